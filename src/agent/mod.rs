@@ -33,7 +33,7 @@ use crate::disk::DataDir;
 use crate::disk::identity::IDENTITY;
 
 use admin::{backup, farewell, upgrade};
-use bootstrap::genesis::{self, Genesis};
+use bootstrap::genesis::{self, BootState};
 pub use bootstrap::join::Ticket;
 use bootstrap::{checks, join, settings, waiting};
 use driver::{Parting, damage, stopping};
@@ -74,7 +74,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     let parting = Parting { grace: config.shutdown_grace, ..Parting::default() };
     let site = Site {
         config: &config,
-        genesis: &genesis,
+        boot: &genesis,
         dir: &dir,
         tasks: &tasks,
         parting: &parting,
@@ -191,7 +191,7 @@ fn cannot_listen(port: u16, error: &std::io::Error, setting: &str) -> anyhow::Er
 }
 
 /// Fails if the cluster's feature level is higher than this build supports.
-fn understands(genesis: &Genesis) -> anyhow::Result<()> {
+fn understands(genesis: &BootState) -> anyhow::Result<()> {
     let level = genesis.level();
     if level > features::LEVEL {
         bail!("this agent cannot be part of its cluster: {}", features::too_old(features::LEVEL, level));
@@ -199,7 +199,7 @@ fn understands(genesis: &Genesis) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn announce(config: &Config, genesis: &Genesis, address: Ipv4Addr) {
+fn announce(config: &Config, genesis: &BootState, address: Ipv4Addr) {
     let cluster = &genesis.identity.cluster[..16];
     let node = &config.node_name;
     let action = if genesis.fresh { "founded a cluster" } else { "resuming" };

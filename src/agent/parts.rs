@@ -36,7 +36,7 @@ use crate::disk::{DataDir, DirFiles, Log, Votes, Writer};
 
 use super::admin::upgrade::{self, Upgrader};
 use super::admin::{farewell, orders};
-use super::bootstrap::genesis::{self, Genesis};
+use super::bootstrap::genesis::{self, BootState};
 use super::bootstrap::settings;
 use super::bootstrap::welcome::Welcome;
 use super::driver::damage::Damage;
@@ -71,7 +71,7 @@ pub struct Site<'a> {
     /// The agent's settings.
     pub config: &'a Config,
     /// The node's identity and election state.
-    pub genesis: &'a Genesis,
+    pub boot: &'a BootState,
     /// The data directory.
     pub dir: &'a DataDir,
     /// Tracks all spawned tasks.
@@ -98,12 +98,12 @@ type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>;
 /// Fails if a component cannot start.
 pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
     let (address, seeds) = site.look_around();
-    announce(site.config, site.genesis, address);
+    announce(site.config, site.boot, address);
     let (node, log, damage) = site.open_node(address, seeds)?;
     let (handle, inbox) = handle::channel(node.snapshot().clone());
     inbox.roll.send_replace(node.roll());
-    let (identity, ca_key) = (&site.genesis.identity, site.genesis.authority_key());
-    let keyholder = Keyholder::new(site.genesis.node_id(), &identity.authority, ca_key.as_deref(), handle.rolls())?;
+    let (identity, ca_key) = (&site.boot.identity, site.boot.authority_key());
+    let keyholder = Keyholder::new(site.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.rolls())?;
     let (observer, observations) = mpsc::channel(OBSERVATIONS);
 
     let own = address::to_dial(address, site.config.mesh_port, site.config.address);
@@ -151,8 +151,8 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let also = reporter.clone();
     // Sending only fails at shutdown, when nothing waits for the report.
     let writer = Writer::spawn(log, move |report| drop(reporter.blocking_send(report)));
-    let (vote, registers) = (site.genesis.vote.clone(), site.genesis.registers.clone());
-    let (files, owed) = (site.files()?, site.genesis.owed);
+    let (vote, registers) = (site.boot.vote.clone(), site.boot.registers.clone());
+    let (files, owed) = (site.files()?, site.boot.owed);
     let votes = Votes::spawn(files, vote, registers, owed, move |report| drop(also.blocking_send(report)));
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
     site.watch(watched);
@@ -176,7 +176,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         bulk,
         joins,
         address,
-        pods: site.genesis.identity.pod_range,
+        pods: site.boot.identity.pod_range,
         resolver,
         directory,
         api,
@@ -193,7 +193,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
 
 impl Site<'_> {
     fn is_trusted(&self) -> bool {
-        genesis::role_of(&self.genesis.identity) != Role::Worker
+        genesis::role_of(&self.boot.identity) != Role::Worker
     }
 
     fn files(&self) -> anyhow::Result<DirFiles> {
@@ -218,7 +218,7 @@ impl Site<'_> {
         seeds: Vec<SocketAddrV4>,
     ) -> anyhow::Result<(Node, Log<DirFiles>, Damage)> {
         let (log, mut recovered) = Log::open(self.dir.log_files()?).context("failed to read the write-ahead log")?;
-        let config = settings::node_config(self.config, self.genesis, address, seeds);
+        let config = settings::node_config(self.config, self.boot, address, seeds);
         let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
         if let Some(envelope) = super::driver::grant_file::load(&self.files()?) {
             node.load_grant(clock::now(), &envelope);
@@ -233,7 +233,7 @@ impl Site<'_> {
 
     /// Returns the seed addresses: where members were last seen, then those used for joining.
     fn seeds(&self, seen: &[SocketAddrV4]) -> Vec<SocketAddrV4> {
-        let joined_by = self.genesis.identity.seeds.iter().filter(|seed| !seen.contains(seed));
+        let joined_by = self.boot.identity.seeds.iter().filter(|seed| !seen.contains(seed));
         seen.iter().chain(joined_by).copied().collect()
     }
 
@@ -245,12 +245,12 @@ impl Site<'_> {
         calls: Arc<dyn Calls>,
         feed: Arc<Feed>,
     ) -> Pods {
-        if self.genesis.identity.witness {
+        if self.boot.identity.witness {
             tracing::info!("running as a witness: this node votes but runs no pods");
             let nothing = Arc::new(Nothing::new(&observer));
             return (Arc::clone(&nothing) as _, nothing, None);
         }
-        let config = settings::docker_config(self.config, self.genesis);
+        let config = settings::docker_config(self.config, self.boot);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
         docker.wait_for(feed);
         self.tasks.spawn(Arc::clone(&docker).run());
@@ -260,7 +260,7 @@ impl Site<'_> {
         docker.mount_by(Arc::clone(&mounter) as _);
         let keeper = Arc::new(Keeper::new(
             config,
-            self.genesis.cluster,
+            self.boot.cluster,
             handle.clone(),
             calls,
             Arc::clone(&docker) as _,
@@ -272,7 +272,7 @@ impl Site<'_> {
 
     async fn start_mesh(&self, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {
         let listen = SocketAddrV4::new(self.config.listen, self.config.mesh_port);
-        let config = mesh::Config { key: self.genesis.key.clone(), listen, discover: true };
+        let config = mesh::Config { key: self.boot.key.clone(), listen, discover: true };
         let mesh = Mesh::start(config, Directory::new(), events, self.shutdown.clone()).await;
         mesh.map_err(|error| anyhow!("{error}: stop the program that uses it, or choose another port with --mesh-port"))
     }
@@ -286,9 +286,9 @@ impl Site<'_> {
         keyholder: Keyholder,
         watched: &Watched,
     ) -> anyhow::Result<(DataPathClient, Arc<Feed>)> {
-        let door = DataPathClient::new(settings::data_path(self.config, self.genesis)?);
+        let door = DataPathClient::new(settings::data_path(self.config, self.boot)?);
         let attached = door.attach().await?;
-        let (members, own_pods) = (watched.directory.subscribe(), self.genesis.identity.pod_range);
+        let (members, own_pods) = (watched.directory.subscribe(), self.boot.identity.pod_range);
         let feed = Arc::new(Feed::new(handle.clone(), members, self.config, own_pods));
         let steward = Arc::new(Steward::new(handle.clone(), self.config, self.is_trusted()));
         self.until_shutdown(door.clone().lend(calls)?);
@@ -316,19 +316,19 @@ impl Site<'_> {
         calls: Arc<dyn Calls>,
         watched: &Watched,
     ) -> anyhow::Result<Certificates> {
-        let node = (self.genesis.node_id(), self.config.node_name.clone(), self.config.api_address());
+        let node = (self.boot.node_id(), self.config.node_name.clone(), self.config.api_address());
         Ok(Certificates::open(
             node,
             keyholder,
             calls,
             watched.directory.subscribe(),
             Box::new(self.files()?),
-            self.genesis.at_rest(),
+            self.boot.at_rest(),
         ))
     }
 
     fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
-        let tokens = api::Tokens { issuer: Issuer::new(self.genesis.key.clone()), roll: handle.rolls() };
+        let tokens = api::Tokens { issuer: Issuer::new(self.boot.key.clone()), roll: handle.rolls() };
         let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
         api = api.with_tokens(tokens).with_dir(self.dir.path());
         if self.config.audit_log > 0 {
@@ -348,7 +348,7 @@ impl Site<'_> {
         relays: api::Relays,
         watched: &Watched,
     ) -> anyhow::Result<()> {
-        let ca = &self.genesis.identity.authority;
+        let ca = &self.boot.identity.authority;
         let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
         certificates.more = Box::new(move || more_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
@@ -362,7 +362,7 @@ impl Site<'_> {
             dir: self.dir.path().to_owned(),
             node: (self.config.node_name.clone(), self.config.api_port),
             handle: handle.clone(),
-            in_memory: self.genesis.at_rest().is_on,
+            in_memory: self.boot.at_rest().is_on,
         };
         if let Err(error) = access.prepare() {
             tracing::warn!(%error, "failed to move the kubeconfig; will retry on the next write");
@@ -387,19 +387,19 @@ impl Site<'_> {
 
     /// Starts the task that fills service account token Secrets, and returns its request queue.
     fn start_filler(&self, handle: &Handle, keyholder: Keyholder) -> mpsc::Sender<Unsigned> {
-        let filler = Filler { handle: handle.clone(), issuer: Issuer::new(self.genesis.key.clone()), keyholder };
+        let filler = Filler { handle: handle.clone(), issuer: Issuer::new(self.boot.key.clone()), keyholder };
         let (wanted_in, wanted) = mpsc::channel(account_secrets::WAITING);
         self.tasks.spawn(filler.run(wanted, self.shutdown.clone()));
         wanted_in
     }
 
     fn callee(&self, local: Local, keyholder: Keyholder, joins: Joins, watched: &Watched) -> Callee {
-        let identity = &self.genesis.identity;
+        let identity = &self.boot.identity;
         let welcome = Welcome {
             chain: identity.chain.clone(),
-            settings: self.genesis.settings.clone(),
+            settings: self.boot.settings.clone(),
             authority: identity.authority.clone(),
-            authority_key: self.genesis.authority_key(),
+            authority_key: self.boot.authority_key(),
             roll: local.handle.rolls(),
             joins,
         };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein::agent::admin::backup;
-use skein::agent::bootstrap::genesis::{self, Genesis};
+use skein::agent::bootstrap::genesis::{self, BootState};
 use skein::agent::bootstrap::settings;
 use skein::config::Settings;
 use skein::disk::identity::{JOINING, REGISTERS, VOTE};
@@ -56,7 +56,7 @@ pub fn corpus() {
     backup::create(&to.join("data"), &to.join("backup"), None).unwrap();
 }
 
-fn token(genesis: &Genesis) -> Token {
+fn token(genesis: &BootState) -> Token {
     Token {
         cluster: genesis.cluster,
         issuer: genesis.node_id(),
@@ -68,7 +68,7 @@ fn token(genesis: &Genesis) -> Token {
     }
 }
 
-fn data_dir(dir: &Path) -> Genesis {
+fn data_dir(dir: &Path) -> BootState {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
     let mut genesis = genesis::load(&mut files, &config, WALL).unwrap();
@@ -99,7 +99,7 @@ fn data_dir(dir: &Path) -> Genesis {
     genesis
 }
 
-fn empty(genesis: &Genesis) -> Store {
+fn empty(genesis: &BootState) -> Store {
     let config = Settings::default().complete("n1").unwrap();
     let config = settings::node_config(&config, genesis, "192.0.2.1".parse().unwrap(), Vec::new());
     let (_, keys) = keys_in(&genesis.registers, &genesis.key);
@@ -125,7 +125,7 @@ fn template(image: &str) -> Value {
 }
 
 /// Builds a small cluster state, writes its objects to `objects.json`, and returns its records.
-fn state(genesis: &Genesis, to: &Path) -> Vec<Vec<u8>> {
+fn state(genesis: &BootState, to: &Path) -> Vec<Vec<u8>> {
     let mut store = empty(genesis);
     let mut records = Vec::new();
     let flush = |store: &mut Store, records: &mut Vec<Vec<u8>>| {
@@ -200,7 +200,7 @@ fn write_log(to: &Path, records: &[Vec<u8>]) {
 }
 
 /// Writes one file per kind of record.
-fn write_records(to: &Path, genesis: &Genesis, records: &[Vec<u8>]) {
+fn write_records(to: &Path, genesis: &BootState, records: &[Vec<u8>]) {
     let mut files: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for raw in records {
         let name = super::read::record_name(&Record::read(raw.clone()).unwrap());
@@ -220,7 +220,7 @@ fn write_records(to: &Path, genesis: &Genesis, records: &[Vec<u8>]) {
 }
 
 /// Writes one file per kind of message.
-fn write_frames(to: &Path, genesis: &Genesis) {
+fn write_frames(to: &Path, genesis: &BootState) {
     let mut messages = elections(genesis);
     let numbers: gossip::Numbers = [(NodeId([3; 32]), (1, 9))].into();
     messages.push(Message::Membership(membership::Message::Probe(7), numbers.clone()));
@@ -264,7 +264,7 @@ fn write_frames(to: &Path, genesis: &Genesis) {
     }
 }
 
-fn recovery(genesis: &Genesis) -> Vec<u8> {
+fn recovery(genesis: &BootState) -> Vec<u8> {
     let (term, generation) = (Term(1_000_003), 1 << 24);
     trust::recovery::Recovery { cluster: genesis.cluster, generation, term, by: genesis.node_id(), at: WALL }
         .sign(&genesis.key)
@@ -279,12 +279,12 @@ fn lease() -> LeaseWrite {
     LeaseWrite { register: "lease/shop/operator".into(), expected, record: Some(record) }
 }
 
-fn member_records(genesis: &Genesis) -> Vec<Vec<u8>> {
+fn member_records(genesis: &BootState) -> Vec<Vec<u8>> {
     let all = genesis.registers.iter().filter(|(name, _)| name.starts_with(trust::member::REGISTERS));
     all.map(|(_, register)| register.value.clone()).collect()
 }
 
-fn elections(genesis: &Genesis) -> Vec<Message> {
+fn elections(genesis: &BootState) -> Vec<Message> {
     use election::Message as Said;
     let (term, held) = (Term(3), Stamp { term: Term(3), seq: 4 });
     let voters = Voters { term, version: 2, members: [genesis.node_id()].into(), ..Voters::default() };

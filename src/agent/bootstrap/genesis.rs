@@ -32,7 +32,7 @@ const JUMP: u64 = 1 << 20;
 const STRIDE: u64 = 1 << 16;
 
 /// The node's identity, keys and election state, as loaded at startup.
-pub struct Genesis {
+pub struct BootState {
     /// The contents of the identity file.
     pub identity: Identity,
     /// The node's key.
@@ -51,7 +51,7 @@ pub struct Genesis {
     pub owed: bool,
 }
 
-impl Genesis {
+impl BootState {
     /// Returns the node's id.
     pub fn node_id(&self) -> NodeId {
         id_of(&self.key)
@@ -89,7 +89,7 @@ pub fn level_of(registers: &Registers) -> u32 {
 
 /// An error loading or creating the node's identity.
 #[derive(Debug, thiserror::Error)]
-pub enum GenesisError {
+pub enum BootstrapError {
     /// A file cannot be read or written, or is damaged.
     #[error(transparent)]
     Sealed(#[from] sealed::SealError),
@@ -130,7 +130,7 @@ pub enum GenesisError {
 ///
 /// # Errors
 /// Fails if the identity cannot be read.
-pub fn cluster_in(files: &dyn Files) -> Result<Option<ClusterId>, GenesisError> {
+pub fn cluster_in(files: &dyn Files) -> Result<Option<ClusterId>, BootstrapError> {
     sealed::read::<Identity>(files, IDENTITY)?.map(|identity| cluster_of(&identity)).transpose()
 }
 
@@ -139,9 +139,9 @@ pub fn cluster_in(files: &dyn Files) -> Result<Option<ClusterId>, GenesisError> 
 /// # Errors
 /// Returns [`BootstrapError::SettingMismatch`] if an explicit setting differs. Also fails if the identity cannot be
 /// read.
-pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), GenesisError> {
+pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), BootstrapError> {
     let Some(identity) = sealed::read::<Identity>(files, IDENTITY)? else { return Ok(()) };
-    let differ = |what, there: String, here: String| Err(GenesisError::Other { what, there, here });
+    let differ = |what, there: String, here: String| Err(BootstrapError::Other { what, there, here });
     if let Some(given) = &config.given.node_name
         && !is_name_for(&identity.name, given)
     {
@@ -176,7 +176,7 @@ fn is_name_for(name: &str, wish: &str) -> bool {
 ///
 /// # Errors
 /// Fails if the data directory is damaged or cannot be read or written.
-pub fn load(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Genesis, GenesisError> {
+pub fn load(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<BootState, BootstrapError> {
     load_traced(files, config, wall, &|_| None)
 }
 
@@ -190,7 +190,7 @@ pub fn load_traced(
     config: &Config,
     wall: Wall,
     traces: &dyn Fn(NodeId) -> Option<Traces>,
-) -> Result<Genesis, GenesisError> {
+) -> Result<BootState, BootstrapError> {
     let known: Option<Identity> = sealed::read(files, IDENTITY)?;
     let fresh = known.is_none();
     let mut identity = match known {
@@ -210,7 +210,7 @@ pub fn load_traced(
     }
     let vote = next_vote(files, registry.as_ref(), id_of(&key), wall)?;
     let owed = !keep_vote(files, &vote)?;
-    Ok(Genesis {
+    Ok(BootState {
         cluster: cluster_of(&identity)?,
         settings: ClusterSettings { pods: identity.pods.unwrap_or(config.pods), services: identity.service_range },
         registers: registry.map_or_else(|| own_records(&identity), |r| r.registers),
@@ -224,7 +224,7 @@ pub fn load_traced(
 
 /// Moves the machine key to `place`, if given, and encrypts or decrypts the CA key to match. Returns whether anything
 /// changed.
-fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlace>) -> Result<bool, GenesisError> {
+fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlace>) -> Result<bool, BootstrapError> {
     let before = (identity.key.clone(), identity.authority_key.clone());
     if let Some(place) = place.filter(|place| *place != strongbox::place_of(&identity.key)) {
         identity.key = locked(key, place)?;
@@ -232,7 +232,7 @@ fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlac
     let at_rest = AtRest::of(identity, key);
     // The build that a failed upgrade trial rolls back to cannot read the encrypted form.
     if let Some(stored) = identity.authority_key.as_mut().filter(|_| !crate::agent::admin::upgrade::trial::is_on()) {
-        *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(GenesisError::Lacks("CA key"))?);
+        *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(BootstrapError::Lacks("CA key"))?);
     }
     Ok(before.0 != identity.key || before.1 != identity.authority_key)
 }
@@ -250,7 +250,7 @@ fn alone(identity: &Identity, me: NodeId, traces: &Traces) -> Registry {
     Registry { voters, registers: own_records(identity) }
 }
 
-fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity, GenesisError> {
+fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity, BootstrapError> {
     let key = SigningKey::from_bytes(&rand::random());
     let authority = Ca::new(KeyPair::generate()?, "skein", wall)?;
     let mut identity = Identity {
@@ -270,7 +270,7 @@ fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity,
     };
     protect_keys(&mut identity, &key, config.key_in)?;
     // An existing vote is left over from an interrupted attempt to create a cluster.
-    files::remove_if_there(files, VOTE).map_err(GenesisError::Draft)?;
+    files::remove_if_there(files, VOTE).map_err(BootstrapError::Draft)?;
     sealed::write(files, IDENTITY, &identity)?;
     Ok(identity)
 }
@@ -284,7 +284,7 @@ fn first_member(
     config: &Config,
     wall: Wall,
     fresh: bool,
-) -> Result<(), GenesisError> {
+) -> Result<(), BootstrapError> {
     let id = id_of(key);
     let member = Member {
         cluster: cluster_of(identity)?,
@@ -318,7 +318,7 @@ fn first_member(
 ///
 /// # Errors
 /// See [`load`].
-pub fn found_after(files: &mut dyn Files, config: &Config, term: Term, wall: Wall) -> Result<Genesis, GenesisError> {
+pub fn found_after(files: &mut dyn Files, config: &Config, term: Term, wall: Wall) -> Result<BootState, BootstrapError> {
     let mut genesis = load(files, config, wall)?;
     if let Some(ballot) = &mut genesis.vote.ballot {
         ballot.term = ballot.term.max(term);
@@ -350,13 +350,13 @@ pub struct Joined {
 /// # Errors
 /// Returns [`BootstrapError::NoMembership`] if the admission is for another machine or has no signature chain to the
 /// cluster's first node.
-pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, GenesisError> {
+pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, BootstrapError> {
     let Joined { key, key_in, admission, authority, authority_key, witness, seeds } = joined;
     if let Some(key) = &authority_key {
         Ca::of_pem(&authority, key)?;
     }
     let members = Members::of(cluster, admission.members.iter().map(Vec::as_slice));
-    let member = members.get(&id_of(&key)).ok_or(GenesisError::NoMembership)?.clone();
+    let member = members.get(&id_of(&key)).ok_or(BootstrapError::NoMembership)?.clone();
     let mut identity = Identity {
         key: hex::encode(key.to_bytes()),
         name: member.name.clone(),
@@ -378,7 +378,7 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
     sealed::write(files, VOTE, &Vote { ballot: Some(Ballot::default()), ..Vote::default() })?;
     // Writing the identity is the commit point: the directory now belongs to a member.
     sealed::write(files, IDENTITY, &identity)?;
-    files::remove_if_there(files, JOINING).map_err(GenesisError::Draft)?;
+    files::remove_if_there(files, JOINING).map_err(BootstrapError::Draft)?;
     Ok(member)
 }
 
@@ -387,7 +387,7 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
 ///
 /// # Errors
 /// Fails if the key cannot be read or stored.
-pub fn draft(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Result<SigningKey, GenesisError> {
+pub fn draft(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Result<SigningKey, BootstrapError> {
     let key = match sealed::read::<Joining>(files, JOINING) {
         Ok(Some(draft)) if draft.cluster == cluster.to_string() => key_of(&draft.key)?,
         // A key from a damaged file or from an attempt to join another cluster is unknown to this cluster.
@@ -421,7 +421,7 @@ fn registers_of(records: impl IntoIterator<Item = SignedMember>) -> Registers {
 }
 
 /// Reads the registers, falling back to their backup copy. Returns `None` if both are lost.
-fn known_registry(files: &dyn Files) -> Result<Option<Registry>, GenesisError> {
+fn known_registry(files: &dyn Files) -> Result<Option<Registry>, BootstrapError> {
     for name in [REGISTERS, REGISTERS_COPY] {
         match registry::read(files, name) {
             Ok(Some(registry)) => return Ok(Some(registry)),
@@ -448,14 +448,14 @@ fn own_records(identity: &Identity) -> Registers {
 ///
 /// # Errors
 /// Fails if the registers or the identity cannot be read or written.
-pub fn endow(files: &mut dyn Files, genesis: &Genesis, parcel: &Parcel) -> Result<(), GenesisError> {
+pub fn endow(files: &mut dyn Files, genesis: &BootState, parcel: &Parcel) -> Result<(), BootstrapError> {
     let identity = Identity { parcel: serde_json::to_string(parcel).ok(), ..genesis.identity.clone() };
     let registry = Registry { registers: own_records(&identity), ..known_registry(files)?.unwrap_or_default() };
     sealed::write(files, REGISTERS, &registry)?;
     Ok(sealed::write(files, IDENTITY, &identity)?)
 }
 
-fn read_vote(files: &dyn Files) -> Result<Option<Vote>, GenesisError> {
+fn read_vote(files: &dyn Files) -> Result<Option<Vote>, BootstrapError> {
     match sealed::read::<Vote>(files, VOTE) {
         Ok(vote) => Ok(vote),
         Err(sealed::SealError::Damaged { reason, .. }) => {
@@ -470,7 +470,7 @@ fn read_vote(files: &dyn Files) -> Result<Option<Vote>, GenesisError> {
 ///
 /// If the vote is lost, a sole voter continues at a term above any it may have held. Any other voter restarts as a
 /// non-voter until a leader promotes it again, as does one that has lost the registers that other voters rely on.
-fn next_vote(files: &dyn Files, registry: Option<&Registry>, me: NodeId, wall: Wall) -> Result<Vote, GenesisError> {
+fn next_vote(files: &dyn Files, registry: Option<&Registry>, me: NodeId, wall: Wall) -> Result<Vote, BootstrapError> {
     let mut vote = match (read_vote(files)?, registry) {
         (Some(vote), registry) if vote.ballot.is_some() => {
             let sole = vote.ballot.as_ref().is_some_and(|ballot| ballot.voters.only(&me));
@@ -485,7 +485,7 @@ fn next_vote(files: &dyn Files, registry: Option<&Registry>, me: NodeId, wall: W
 
 /// Makes the vote durable. Returns `false` if the disk is full or read-only: the agent then runs from memory, and sends
 /// nothing that depends on the vote until it is written.
-fn keep_vote(files: &mut dyn Files, vote: &Vote) -> Result<bool, GenesisError> {
+fn keep_vote(files: &mut dyn Files, vote: &Vote) -> Result<bool, BootstrapError> {
     use std::io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match sealed::write(files, VOTE, vote) {
         Ok(()) => Ok(true),
@@ -526,18 +526,18 @@ fn id_of(key: &SigningKey) -> NodeId {
     NodeId(key.verifying_key().to_bytes())
 }
 
-fn locked(key: &SigningKey, place: KeyPlace) -> Result<String, GenesisError> {
-    strongbox::lock(&hex::encode(key.to_bytes()), place).map_err(|why| GenesisError::Locked("locked", why))
+fn locked(key: &SigningKey, place: KeyPlace) -> Result<String, BootstrapError> {
+    strongbox::lock(&hex::encode(key.to_bytes()), place).map_err(|why| BootstrapError::Locked("locked", why))
 }
 
 /// Unlocks and decodes the key stored in an identity.
 ///
 /// # Errors
 /// Returns [`BootstrapError::Locked`] if it cannot be unlocked, or [`BootstrapError::Lacks`] if it is malformed.
-pub fn key_of(kept: &str) -> Result<SigningKey, GenesisError> {
-    let seed = strongbox::unlock(kept).map_err(|why| GenesisError::Locked("unlocked here", why))?;
+pub fn key_of(kept: &str) -> Result<SigningKey, BootstrapError> {
+    let seed = strongbox::unlock(kept).map_err(|why| BootstrapError::Locked("unlocked here", why))?;
     let mut bytes = [0; 32];
-    hex::decode_to_slice(seed, &mut bytes).map_err(|_| GenesisError::Lacks("key"))?;
+    hex::decode_to_slice(seed, &mut bytes).map_err(|_| BootstrapError::Lacks("key"))?;
     Ok(SigningKey::from_bytes(&bytes))
 }
 
@@ -545,9 +545,9 @@ pub fn key_of(kept: &str) -> Result<SigningKey, GenesisError> {
 ///
 /// # Errors
 /// Returns [`BootstrapError::Lacks`] if the id is malformed.
-pub fn cluster_of(identity: &Identity) -> Result<ClusterId, GenesisError> {
+pub fn cluster_of(identity: &Identity) -> Result<ClusterId, BootstrapError> {
     let mut bytes = [0; 32];
-    hex::decode_to_slice(&identity.cluster, &mut bytes).map_err(|_| GenesisError::Lacks("cluster"))?;
+    hex::decode_to_slice(&identity.cluster, &mut bytes).map_err(|_| BootstrapError::Lacks("cluster"))?;
     Ok(ClusterId(bytes))
 }
 

@@ -13,7 +13,7 @@ fn config(name: &str) -> Config {
     Settings { node_name: Some(name.into()), ..Settings::default() }.complete("host").unwrap()
 }
 
-fn start(files: &mut MemoryFiles, name: &str) -> Genesis {
+fn start(files: &mut MemoryFiles, name: &str) -> BootState {
     load(files, &config(name), WALL).unwrap()
 }
 
@@ -21,12 +21,12 @@ fn vote(files: &MemoryFiles) -> Ballot {
     sealed::read::<Vote>(files, VOTE).unwrap().unwrap().ballot.unwrap()
 }
 
-fn members(genesis: &Genesis) -> Members {
+fn members(genesis: &BootState) -> Members {
     Members::of(genesis.cluster, genesis.registers.values().map(|r| r.value.as_slice()))
 }
 
 /// Joins a new machine to the cluster of `first` and returns its files.
-fn join(first: &Genesis, name: &str) -> MemoryFiles {
+fn join(first: &BootState, name: &str) -> MemoryFiles {
     let mut files = MemoryFiles::default();
     let key = draft(&mut files, first.cluster, KeyPlace::File).unwrap();
     let token = Token {
@@ -256,7 +256,7 @@ fn an_admission_of_another_machine_is_not_kept() {
         witness: false,
         seeds: Vec::new(),
     };
-    assert!(matches!(settle(&mut files, first.cluster, joined), Err(GenesisError::NoMembership)));
+    assert!(matches!(settle(&mut files, first.cluster, joined), Err(BootstrapError::NoMembership)));
     assert!(files.read(IDENTITY).is_err());
 }
 
@@ -311,7 +311,7 @@ fn a_founder_that_has_lost_all_but_its_log_goes_on_if_it_is_alone_there() {
 #[test]
 fn the_ca_key_is_encrypted_while_the_machines_key_is_in_a_credential() {
     let config = crate::config::Settings::default().complete("n1").unwrap();
-    let Genesis { mut identity, key, .. } = load(&mut MemoryFiles::default(), &config, WALL).unwrap();
+    let BootState { mut identity, key, .. } = load(&mut MemoryFiles::default(), &config, WALL).unwrap();
     let clear = identity.authority_key.clone();
     // Simulate an identity written by an older build.
     identity.key = "host:credential".into();

@@ -16,7 +16,7 @@ use skein_net::datapath::DataPathClient;
 
 use crate::agent::admin::invite;
 use crate::agent::admin::upgrade::Upgrader;
-use crate::agent::bootstrap::genesis::Genesis;
+use crate::agent::bootstrap::genesis::BootState;
 use crate::agent::bootstrap::welcome::Welcome;
 use crate::agent::driver::Verdict;
 use crate::agent::driver::frames::{self, Inlets};
@@ -60,7 +60,7 @@ fn config(dir: &Path, name: &str) -> Config {
     settings.complete("host").unwrap()
 }
 
-fn admit(genesis: &Genesis, request: &JoinRequest) -> Verdict {
+fn admit(genesis: &BootState, request: &JoinRequest) -> Verdict {
     let records: Vec<_> = genesis.registers.values().map(|r| r.value.clone()).collect();
     let members = Members::of(genesis.cluster, records.iter().map(Vec::as_slice));
     let now = clock::now().wall;
@@ -77,7 +77,7 @@ fn set_register(dir: &Path, name: &str, value: Vec<u8>) {
     sealed::write(&mut files, REGISTERS, &registry).unwrap();
 }
 
-fn load(dir: &Path) -> Genesis {
+fn load(dir: &Path) -> BootState {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
     genesis::load(&mut files, &config(dir, "any"), clock::now().wall).unwrap()
 }
@@ -91,7 +91,7 @@ impl Cluster {
         Self::serve(dir, genesis).await
     }
 
-    async fn serve(dir: tempfile::TempDir, genesis: Genesis) -> Self {
+    async fn serve(dir: tempfile::TempDir, genesis: BootState) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let at = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
         let places = Places::of(at, &Directory::new());

@@ -20,7 +20,7 @@ use crate::agent::host::{address, machine};
 use crate::config::{Config, DOMAIN, NODE_PORTS};
 
 use super::checks;
-use super::genesis::Genesis;
+use super::genesis::BootState;
 
 /// Maximum time a replaced data path keeps serving its existing connections.
 const RETIREMENT: std::time::Duration = std::time::Duration::from_secs(86_400);
@@ -35,7 +35,7 @@ const HORIZON: std::time::Duration = std::time::Duration::from_secs(86_400);
 const TOMBSTONES: usize = 2_000;
 
 /// Builds the node's configuration. `seeds` are addresses to try for members whose address is unknown.
-pub fn node_config(config: &Config, genesis: &Genesis, address: Ipv4Addr, seeds: Vec<SocketAddrV4>) -> node::Config {
+pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seeds: Vec<SocketAddrV4>) -> node::Config {
     let address = config.address.unwrap_or_else(|| address::of_node(address, genesis.identity.pod_range));
     let store = store::Config {
         node: genesis.node_id(),
@@ -93,11 +93,11 @@ pub fn node_config(config: &Config, genesis: &Genesis, address: Ipv4Addr, seeds:
 }
 
 /// Returns a short id for naming this node's host resources. Several agents may share a host.
-fn tag(genesis: &Genesis) -> String {
+fn tag(genesis: &BootState) -> String {
     hex::encode(&genesis.node_id().0[..4])
 }
 
-pub(crate) fn docker_config(config: &Config, genesis: &Genesis) -> docker::Config {
+pub(crate) fn docker_config(config: &Config, genesis: &BootState) -> docker::Config {
     docker::Config {
         socket: config.docker.clone(),
         dir: config.data.clone(),
@@ -120,7 +120,7 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
 }
 
 /// Builds the configuration of the proxy's network namespace.
-fn namespace_config(config: &Config, genesis: &Genesis) -> proxy::NamespaceConfig {
+fn namespace_config(config: &Config, genesis: &BootState) -> proxy::NamespaceConfig {
     proxy::NamespaceConfig {
         link: format!("{}v{}", checks::OUR_LINKS, tag(genesis)),
         network: link_network(genesis),
@@ -130,7 +130,7 @@ fn namespace_config(config: &Config, genesis: &Genesis) -> proxy::NamespaceConfi
     }
 }
 
-fn proxy_config(config: &Config, genesis: &Genesis) -> proxy::Config {
+fn proxy_config(config: &Config, genesis: &BootState) -> proxy::Config {
     let Shares { connections, flows, exits, .. } = Shares::now();
     proxy::Config {
         connections,
@@ -145,7 +145,7 @@ fn proxy_config(config: &Config, genesis: &Genesis) -> proxy::Config {
     }
 }
 
-pub(crate) fn data_path(config: &Config, genesis: &Genesis) -> std::io::Result<datapath::Setup> {
+pub(crate) fn data_path(config: &Config, genesis: &BootState) -> std::io::Result<datapath::Setup> {
     let namespace = namespace_config(config, genesis);
     // Named after the network namespace and Service range, which only one data path can own, so that a node finds a
     // conflicting one left by another node.
@@ -187,7 +187,7 @@ fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
 
 /// Returns a /30 in 169.254.0.0/16 for the link to the proxy's namespace. It is derived from the node id, so that
 /// agents on one host get different ones.
-pub(crate) fn link_network(genesis: &Genesis) -> ipnet::Ipv4Net {
+pub(crate) fn link_network(genesis: &BootState) -> ipnet::Ipv4Net {
     let id = genesis.node_id().0;
     let third = 64 + id[4] % 128;
     ipnet::Ipv4Net::new(Ipv4Addr::new(169, 254, third, id[5] & 0xfc), 30).expect("30 is a prefix length")

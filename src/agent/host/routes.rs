@@ -12,7 +12,7 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 use skein_net::firewall::stand_in;
 
 use crate::agent::bootstrap::checks::OUR_LINKS;
-use crate::agent::bootstrap::genesis::Genesis;
+use crate::agent::bootstrap::genesis::BootState;
 use crate::agent::bootstrap::settings::link_network;
 use crate::config::Config;
 
@@ -50,7 +50,7 @@ fn read(route: &RouteMessage) -> Option<Route> {
 
 /// Adds, or removes if `wanted` is false, policy rules that route the cluster's ranges through the main table. Without
 /// them a full-tunnel VPN would capture pod traffic.
-pub async fn keep_in_main(config: &Config, genesis: &Genesis, wanted: bool) {
+pub async fn keep_in_main(config: &Config, genesis: &BootState, wanted: bool) {
     let stand_ins = Ipv4Net::new_assert(stand_in(config.pods.network()), config.pods.prefix_len().max(8));
     with_kernel(async |kernel| {
         for range in [config.pods, config.services, stand_ins, link_network(genesis)] {

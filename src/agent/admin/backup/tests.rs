@@ -9,7 +9,7 @@ use skein_object::{Key, kinds};
 use skein_state::store::{Author, Change, Store};
 
 use crate::agent::admin::history;
-use crate::agent::bootstrap::genesis::{self as founding, Genesis};
+use crate::agent::bootstrap::genesis::{self as founding, BootState};
 use crate::config::Settings;
 
 use super::*;
@@ -24,7 +24,7 @@ fn config(dir: &Path, name: &str) -> Config {
     settings.complete("host").unwrap()
 }
 
-fn store_of(config: &Config, genesis: &Genesis, records: Vec<Vec<u8>>) -> Store {
+fn store_of(config: &Config, genesis: &BootState, records: Vec<Vec<u8>>) -> Store {
     let node = settings::node_config(config, genesis, std::net::Ipv4Addr::LOCALHOST, Vec::new());
     let (store, report) = Store::open(node.store, records, clock::now());
     assert!(report.refused.is_empty(), "{:?}", report.refused);

@@ -85,8 +85,8 @@ fn lives(view: &Snapshot, claims: &Claims) -> Result<(), String> {
         Some(entry) => Err(format!("{key} UID ({}) does not match claim ({})", entry.uid, bound.uid)),
         None => Err(format!("service account token has been invalidated: {key} is gone")),
     };
-    let home = kubernetes.namespace.as_str();
-    let within = |kind, bound: &Bound| Key::new(kind, home, bound.name.as_str());
+    let namespace = kubernetes.namespace.as_str();
+    let within = |kind, bound: &Bound| Key::new(kind, namespace, bound.name.as_str());
     is(within(&SERVICE_ACCOUNT, &kubernetes.serviceaccount), &kubernetes.serviceaccount)?;
     if let Some(pod) = &kubernetes.pod {
         is(within(&POD, pod), pod)?;

@@ -64,9 +64,9 @@ impl Filter {
     ) -> Option<Vec<&'a Arc<Entry>>> {
         let field = |label: &str| self.fields.required(label);
         let within = |entry: &&Arc<Entry>| namespace.is_none_or(|n| n == entry.key.namespace);
-        let home = if kind.namespaced { namespace.or_else(|| field("metadata.namespace")) } else { Some("") };
-        if let (Some(name), Some(home)) = (field("metadata.name"), home) {
-            return Some(snapshot.get(&Key::new(kind, home, name)).into_iter().filter(within).collect());
+        let exact_namespace = if kind.namespaced { namespace.or_else(|| field("metadata.namespace")) } else { Some("") };
+        if let (Some(name), Some(exact_namespace)) = (field("metadata.name"), exact_namespace) {
+            return Some(snapshot.get(&Key::new(kind, exact_namespace, name)).into_iter().filter(within).collect());
         }
         if let Some(uid) = field("involvedObject.uid").and_then(|uid| uid.parse().ok()) {
             return Some(snapshot.events_about(uid).filter(within).collect());

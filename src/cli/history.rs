@@ -18,15 +18,15 @@ const ATTEMPTS: usize = 5;
 
 /// The arguments that select an object's namespace.
 #[derive(clap::Args)]
-pub struct Home {
+pub struct NamespaceArgs {
     /// The object's namespace, if its kind is namespaced
     #[arg(short, long, default_value = "default")]
     namespace: String,
 }
 
 /// Prints an object's history.
-pub fn show(dir: &Path, object: &str, home: &Home, format: Format) -> anyhow::Result<()> {
-    let history = history::read(dir, &history::target(object, &home.namespace)?)?;
+pub fn show(dir: &Path, object: &str, scope: &NamespaceArgs, format: Format) -> anyhow::Result<()> {
+    let history = history::read(dir, &history::target(object, &scope.namespace)?)?;
     match format {
         Format::Json => println!("{}", serde_json::to_string_pretty(&history)?),
         Format::Text => print!("{}", table(&history)),
@@ -35,8 +35,8 @@ pub fn show(dir: &Path, object: &str, home: &Home, format: Format) -> anyhow::Re
 }
 
 /// Reverts a change.
-pub fn undo(dir: &Path, object: &str, home: &Home, change: &str, force: bool) -> anyhow::Result<()> {
-    let key = history::target(object, &home.namespace)?;
+pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, force: bool) -> anyhow::Result<()> {
+    let key = history::target(object, &scope.namespace)?;
     let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
     client::wait(async {
         for _ in 0..ATTEMPTS {

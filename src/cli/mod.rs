@@ -178,7 +178,7 @@ enum Command {
         /// The object as KIND/NAME, such as deployment/web
         object: String,
         #[command(flatten)]
-        home: history::Home,
+        primary: history::NamespaceArgs,
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
@@ -202,7 +202,7 @@ enum Command {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        home: history::Home,
+        primary: history::NamespaceArgs,
         #[command(flatten)]
         place: Place,
     },
@@ -340,8 +340,8 @@ pub fn main() -> ExitCode {
         }
         Command::Pace { pace, place } => resolve_data_dir(place, cli.config)
             .and_then(|f| access::run(&f, &Wish::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
-        Command::History { object, home, output, place } => {
-            resolve_data_dir(place, cli.config).and_then(|f| history::show(&f, &object, &home, output))
+        Command::History { object, primary, output, place } => {
+            resolve_data_dir(place, cli.config).and_then(|f| history::show(&f, &object, &primary, output))
         }
         Command::Warden { dir } => {
             agent::host::open_files::as_before();
@@ -352,8 +352,8 @@ pub fn main() -> ExitCode {
             agent::host::heap::give_back();
             agent::traffic::carry(|voice, json| log_to(move || voice.clone(), json))
         }
-        Command::Undo { object, change, force, home, place } => {
-            resolve_data_dir(place, cli.config).and_then(|f| history::undo(&f, &object, &home, &change, force))
+        Command::Undo { object, change, force, primary, place } => {
+            resolve_data_dir(place, cli.config).and_then(|f| history::undo(&f, &object, &primary, &change, force))
         }
         Command::Recover { force, place } => resolve_data_dir(place, cli.config).and_then(|f| recover::run(&f, force)),
     };

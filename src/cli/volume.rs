@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use skein_state::storage::{HOME, PROMOTE, copies, items, text};
+use skein_state::storage::{PRIMARY, PROMOTE, copies, items, text};
 
 use crate::agent::admin::orders::{self, Wish};
 
@@ -37,16 +37,16 @@ pub struct Local {
     pub name: String,
     /// The claim, as `namespace/name`.
     pub claim: String,
-    pub home: String,
+    pub primary: String,
 }
 
 /// Lists all local volumes.
 pub async fn local(client: &Client) -> anyhow::Result<Vec<Local>> {
-    let list = client.get(&format!("/api/v1/persistentvolumes?labelSelector={HOME}")).await?;
+    let list = client.get(&format!("/api/v1/persistentvolumes?labelSelector={PRIMARY}")).await?;
     let all = items(&list["items"]).map(|volume| {
         let (metadata, claim) = (&volume["metadata"], &volume["spec"]["claimRef"]);
         let claim = format!("{}/{}", text(&claim["namespace"]), text(&claim["name"]));
-        Local { name: text(&metadata["name"]).into(), claim, home: text(&metadata["labels"][HOME]).into() }
+        Local { name: text(&metadata["name"]).into(), claim, primary: text(&metadata["labels"][PRIMARY]).into() }
     });
     Ok(all.collect())
 }
@@ -60,7 +60,7 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
         client::wait(async {
             let claim = client.get(&path).await?;
             let volume = local(&client).await?.into_iter().find(|volume| claim["spec"]["volumeName"] == volume.name);
-            Ok((claim, volume.with_context(|| format!("claim {namespace}/{name} has no local volume"))?.home))
+            Ok((claim, volume.with_context(|| format!("claim {namespace}/{name} has no local volume"))?.primary))
         })
     };
     let (mut claim, former) = look()?;
@@ -77,17 +77,17 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
     }
     for _ in 0..150 {
         std::thread::sleep(Duration::from_millis(200));
-        let (claim, home) = look()?;
-        if let Some(of) = known.iter().find(|copy| copy.node == home && home != former).and_then(|copy| copy.of) {
+        let (claim, primary) = look()?;
+        if let Some(of) = known.iter().find(|copy| copy.node == primary && primary != former).and_then(|copy| copy.of) {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
             if let Err(error) = orders::ask(dir, &Wish::AwaitFence { node: former, volume }) {
                 eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");
             }
-            println!("the volume of {namespace}/{name} is on node {home} now, as it was at {of}");
+            println!("the volume of {namespace}/{name} is on node {primary} now, as it was at {of}");
             return Ok(());
         }
         if claim["metadata"]["annotations"][PROMOTE].is_null() {
-            bail!("the volume of {namespace}/{name} is on node {home}, which is still reachable: drain that node to \
+            bail!("the volume of {namespace}/{name} is on node {primary}, which is still reachable: drain that node to \
                  move it");
         }
     }

@@ -80,7 +80,8 @@ pub enum Call {
         /// Its name.
         volume: String,
         /// The node that has it, as far as the caller knows.
-        home: String,
+        #[serde(rename = "home")]
+primary: String,
         /// How many have had it before.
         tenure: u32,
         /// What the far agent is to do.

@@ -152,9 +152,9 @@ impl Finder<'_> {
     fn local(&self, name: &str) -> Result<VolumeSpec, String> {
         let binding = VolumeBinding::of(self.view, name).ok_or_else(|| format!("no leader has assigned volume {name} to a node yet"))?;
         match binding.to {
-            Some(to) => Err(format!("volume {name} is moving from node {} to node {to}", binding.home)),
-            None if binding.home != self.node => {
-                Err(format!("volume {name} is on node {}, and only pods on that node can mount it", binding.home))
+            Some(to) => Err(format!("volume {name} is moving from node {} to node {to}", binding.primary)),
+            None if binding.primary != self.node => {
+                Err(format!("volume {name} is on node {}, and only pods on that node can mount it", binding.primary))
             }
             None => Ok(self.spec(Lasting::Local { volume: binding.volume, tenure: binding.tenure }, true)),
         }

@@ -50,8 +50,8 @@ fn completed(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Va
         // The leader soon creates it in every namespace, and the kubelet waits for it.
         None if name == DEFAULT => Value::Null,
         None => {
-            let home = &key.namespace;
-            let message = format!("error looking up service account {home}/{name}: serviceaccount {name:?} not found");
+            let namespace = &key.namespace;
+            let message = format!("error looking up service account {namespace}/{name}: serviceaccount {name:?} not found");
             return Err(Rejected::Forbidden { key: key.clone(), message });
         }
     };

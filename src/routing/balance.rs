@@ -82,8 +82,8 @@ impl Balancer {
         if let Some(seconds) = backends.affinity_seconds {
             // A temporary substitute does not take over the affinity: the session is on the original endpoint.
             let is_listed = |s: &&Sticky| now < s.until && backends.endpoints.iter().any(|e| e.address == s.address);
-            let home = self.sticky.get(&client).filter(is_listed).map_or(chosen.address, |sticky| sticky.address);
-            self.keep(now, client, home, seconds);
+            let pinned = self.sticky.get(&client).filter(is_listed).map_or(chosen.address, |sticky| sticky.address);
+            self.keep(now, client, pinned, seconds);
         }
         let load = self.loads.entry(chosen.address).or_default();
         load.open += 1;

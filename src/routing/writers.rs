@@ -100,7 +100,7 @@ fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
     let shown = reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).recorded_binding());
     // Either may lag: the binding arrives late after a restart, and the PersistentVolume is derived from it.
     let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.tenure)?;
-    let generation = if pod.node.as_ref() == Some(&binding.home) {
+    let generation = if pod.node.as_ref() == Some(&binding.primary) {
         Some(binding.tenure).filter(|_| !copies::told(&claim).is_empty())
     } else {
         // A pod that is waiting for the volume to move here has not mounted it.
@@ -138,8 +138,8 @@ mod tests {
         view([pod, claim])
     }
 
-    fn binding(home: &str, tenure: u32) -> VolumeBinding {
-        VolumeBinding { tenure, ..VolumeBinding::new("pvc-1", Sort::Local, None, home) }
+    fn binding(primary: &str, tenure: u32) -> VolumeBinding {
+        VolumeBinding { tenure, ..VolumeBinding::new("pvc-1", Sort::Local, None, primary) }
     }
 
     fn show_volume(view: &mut Snapshot, binding: &VolumeBinding) {

@@ -151,12 +151,12 @@ async fn connect(keeper: &Keeper, mut stream: BufReader<tokio::net::UnixStream>)
     let Some(binding) = VolumeBinding::of(&keeper.handle.snapshot(), line.trim_end()) else {
         return refuse(stream, "no leader has assigned the volume to a node yet").await;
     };
-    if binding.home == keeper.config.node {
-        return keeper.serve(&binding.volume, (&binding.home, binding.tenure), VolumeOp::Send, Box::new(stream)).await;
+    if binding.primary == keeper.config.node {
+        return keeper.serve(&binding.volume, (&binding.primary, binding.tenure), VolumeOp::Send, Box::new(stream)).await;
     }
-    match keeper.call(&binding, &binding.home, VolumeOp::Send).await {
-        Ok(mut home) => tokio::io::copy_bidirectional(&mut stream, &mut home).await.map(drop),
-        Err(why) => refuse(stream, &format!("node {} does not answer: {why}", binding.home)).await,
+    match keeper.call(&binding, &binding.primary, VolumeOp::Send).await {
+        Ok(mut primary) => tokio::io::copy_bidirectional(&mut stream, &mut primary).await.map(drop),
+        Err(why) => refuse(stream, &format!("node {} does not answer: {why}", binding.primary)).await,
     }
 }
 

@@ -56,9 +56,9 @@ impl Rounds {
     pub async fn keep(&mut self, keeper: &Keeper, shelf: &Shelf, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
         let view = keeper.handle.snapshot();
         let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, binding, (keeper.clock)()));
-        let surplus = copies::surplus(&view, claim, &binding.home, &wanted).into_iter();
+        let surplus = copies::surplus(&view, claim, &binding.primary, &wanted).into_iter();
         let surplus: Vec<_> =
-            surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != binding.home), node)).collect();
+            surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != binding.primary), node)).collect();
         drop(view);
         if wanted.len() < wish.replicas && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
             self.warned = Some(Instant::now());

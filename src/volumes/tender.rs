@@ -185,7 +185,7 @@ impl Tender {
                 self.tell(
                     Normal,
                     "SizeNotEnforced",
-                    format!("{} on node {} can grow beyond {size}: {why}", dir.display(), binding.home),
+                    format!("{} on node {} can grow beyond {size}: {why}", dir.display(), binding.primary),
                 );
             }
             self.on_shelf(move |shelf| shelf.label(&whose)).await?;
@@ -227,7 +227,7 @@ impl Tender {
     async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
         let (keeper, name) = (&self.keeper, snapshots::content_name(snapshot));
         let (_lock, replica) = (keeper.locks.lock(&name).await, keeper.shelf(&name)?.replica());
-        let begun = snapshots::begun(&keeper.handle.snapshot(), snapshot, volume, &binding.home);
+        let begun = snapshots::begun(&keeper.handle.snapshot(), snapshot, volume, &binding.primary);
         keeper.commit(begun.map_err(Error::other)?).await?;
         if replica.state().is_none() {
             keeper.sync_local(self.shelf.data(binding.tenure), replica).await?;
@@ -251,7 +251,7 @@ impl Tender {
             self.tell(
                 Normal,
                 "Moved",
-                format!("The volume has moved from node {} to node {to}, with no data lost", binding.home),
+                format!("The volume has moved from node {} to node {to}, with no data lost", binding.primary),
             );
         }
         Ok(())
@@ -267,7 +267,7 @@ impl Tender {
             self.tell(
                 Warning,
                 "Promoted",
-                format!("The replica on node {me} has replaced the volume on node {}", binding.home),
+                format!("The replica on node {me} has replaced the volume on node {}", binding.primary),
             );
         }
         Ok(())

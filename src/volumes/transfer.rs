@@ -72,8 +72,8 @@ impl Keeper {
     }
 
     pub(super) async fn call(&self, binding: &VolumeBinding, node: &str, volume_op: VolumeOp) -> io::Result<Stream> {
-        let VolumeBinding { volume, home, tenure, .. } = binding.clone();
-        self.calls.call(node, Call::Volume { volume, home, tenure, volume_op }).await
+        let VolumeBinding { volume, primary, tenure, .. } = binding.clone();
+        self.calls.call(node, Call::Volume { volume, primary, tenure, volume_op }).await
     }
 
     /// Serves a peer's request for a volume, given the primary and generation that the peer believes it has.
@@ -83,7 +83,7 @@ impl Keeper {
     pub async fn serve(
         &self,
         volume: &str,
-        (home, tenure): (&str, u32),
+        (primary, tenure): (&str, u32),
         volume_op: VolumeOp,
         mut stream: Stream,
     ) -> io::Result<()> {
@@ -93,9 +93,9 @@ impl Keeper {
             let binding = VolumeBinding::of(&view, volume).ok_or("it does not know the volume");
             let binding = match volume_op {
                 VolumeOp::Send => binding.and_then(|binding| {
-                    (binding.home == self.config.node).then_some(binding).ok_or("it is not the volume's primary")
+                    (binding.primary == self.config.node).then_some(binding).ok_or("it is not the volume's primary")
                 }),
-                _ => chores::accepts(&view, volume, &shelf.held()?, home, tenure).and(binding),
+                _ => chores::accepts(&view, volume, &shelf.held()?, primary, tenure).and(binding),
             };
             binding.map(|binding| (binding, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
         };

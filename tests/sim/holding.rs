@@ -229,14 +229,14 @@ fn a_pod_of_its_own_waits_for_the_end_of_the_one_before() {
     ask(&mut world, 0, create());
     pass(&mut world, 10);
     let node = world.hosts[0].view.get(&key).expect("object exists").node.clone().expect("it is bound");
-    let home = world.hosts.iter().position(|host| host.name() == node).expect("a host");
-    let elsewhere = (home + 1) % 3;
-    world.isolate(home);
+    let first_host = world.hosts.iter().position(|host| host.name() == node).expect("a host");
+    let elsewhere = (first_host + 1) % 3;
+    world.isolate(first_host);
     pass(&mut world, 3);
     let force = DeleteOptions { grace_seconds: Some(0), ..DeleteOptions::default() };
     ask(&mut world, elsewhere, Change::Delete { key: key.clone(), options: force });
     ask(&mut world, elsewhere, create());
     pass(&mut world, 30);
     let uid = world.hosts[elsewhere].view.get(&key).expect("it is there again").uid;
-    assert!(running(&world).iter().any(|(pod, host)| *pod == uid && *host != home), "it runs once the first cannot");
+    assert!(running(&world).iter().any(|(pod, host)| *pod == uid && *host != first_host), "it runs once the first cannot");
 }

@@ -35,7 +35,7 @@ impl Known {
 #[derive(Default)]
 pub struct Users {
     /// Name prefix of all objects that these users write.
-    pub home: String,
+    pub prefix: String,
     /// The expected state of every object ever written.
     pub known: BTreeMap<Key, Known>,
     /// Uids of objects whose deletion was acknowledged.
@@ -57,7 +57,7 @@ pub enum Told {
 impl Users {
     /// Generates a random request. Returns `None` if the picked object is busy or there is nothing to do.
     pub fn act(&mut self, random: &mut StdRng, view: &Snapshot) -> Option<(RequestId, Request, String)> {
-        let key = pick_key(random, &self.home);
+        let key = pick_key(random, &self.prefix);
         if self.is_busy(&key) {
             return None;
         }
@@ -146,11 +146,11 @@ struct Data {
     n: Option<String>,
 }
 
-fn pick_key(random: &mut StdRng, home: &str) -> Key {
+fn pick_key(random: &mut StdRng, prefix: &str) -> Key {
     if random.random_bool(0.4) {
-        Key::new(&kinds::DEPLOYMENT, "default", format!("{home}d{}", random.random_range(0..3)))
+        Key::new(&kinds::DEPLOYMENT, "default", format!("{prefix}d{}", random.random_range(0..3)))
     } else {
-        Key::new(&kinds::CONFIG_MAP, "default", format!("{home}c{}", random.random_range(0..5)))
+        Key::new(&kinds::CONFIG_MAP, "default", format!("{prefix}c{}", random.random_range(0..5)))
     }
 }
 

@@ -89,8 +89,8 @@ pub fn target(text: &str, namespace: &str) -> anyhow::Result<Key> {
 /// Returns the object's API path.
 pub fn path(key: &Key) -> String {
     let root = if key.kind.group.is_empty() { "/api" } else { "/apis" };
-    let home = if key.kind.namespaced { format!("/namespaces/{}", key.namespace) } else { String::new() };
-    format!("{root}/{}{home}/{}/{}", key.kind.api_version(), key.kind.plural, key.name)
+    let primary = if key.kind.namespaced { format!("/namespaces/{}", key.namespace) } else { String::new() };
+    format!("{root}/{}{primary}/{}/{}", key.kind.api_version(), key.kind.plural, key.name)
 }
 
 /// Reads the history of an object.

@@ -140,9 +140,9 @@ impl Callee {
                     async move { sessions::serve(&*inner.containers, session, stream).await },
                 );
             }
-            Call::Volume { volume, home, tenure, volume_op } => self.spawn(&self.0.round_room, async move {
+            Call::Volume { volume, primary, tenure, volume_op } => self.spawn(&self.0.round_room, async move {
                 let keeper = inner.keeper.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-                keeper.serve(&volume, (&home, tenure), volume_op, stream).await
+                keeper.serve(&volume, (&primary, tenure), volume_op, stream).await
             }),
             Call::Usage => self.spawn(&self.0.other_permits, async move {
                 timeout(PATIENCE, meters::serve(&*inner.containers, stream)).await?
@@ -194,8 +194,8 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
     match call {
         Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
         Call::Volume { volume_op: VolumeOp::Send, .. } => Some("read volumes of other nodes"),
-        Call::Volume { volume, home, .. }
-            if home == worker && VolumeBinding::of(view, volume).is_some_and(|binding| binding.home == worker) =>
+        Call::Volume { volume, primary, .. }
+            if primary == worker && VolumeBinding::of(view, volume).is_some_and(|binding| binding.primary == worker) =>
         {
             None
         }
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn a_worker_calls_for_traffic_and_for_nothing_that_reaches_into_a_node() {
         let view = skein_state::store::Snapshot::default();
-        let volume = |volume_op| Call::Volume { volume: "pvc-1".into(), home: "w".into(), tenure: 0, volume_op };
+        let volume = |volume_op| Call::Volume { volume: "pvc-1".into(), primary: "w".into(), tenure: 0, volume_op };
         let log = Call::Log { container: "c".into(), options: Default::default() };
         for call in [
             log,

@@ -89,7 +89,7 @@ fn all_endpoints() -> Vec<Endpoint> {
         for resource in builtin::resources(group, version)["resources"].as_array().unwrap() {
             let name = resource["name"].as_str().unwrap();
             let (plural, sub) = name.split_once('/').unwrap_or((name, ""));
-            let home = if resource["namespaced"] == true { "/namespaces/default" } else { "" };
+            let prefix = if resource["namespaced"] == true { "/namespaces/default" } else { "" };
             let is_object = builtin::resources(group, version)["resources"]
                 .as_array()
                 .unwrap()
@@ -107,7 +107,7 @@ fn all_endpoints() -> Vec<Endpoint> {
                 let is_session = ["pods/exec", "pods/attach", "pods/portforward"].contains(&name);
                 let right = if is_session { "create" } else { verb };
                 let rule = json!([{"apiGroups": [group], "resources": [name], "verbs": [right]}]);
-                endpoints.push(Endpoint { method: method(verb), path: format!("{root}{home}/{plural}{object}{query}"), rule });
+                endpoints.push(Endpoint { method: method(verb), path: format!("{root}{prefix}/{plural}{object}{query}"), rule });
             }
         }
     }

@@ -202,9 +202,9 @@ pub(super) fn who(subject: &Subject, namespace: &str) -> Option<(Who, String)> {
         "Group" => Some((Who::Group(name.clone()), text)),
         "ServiceAccount" => {
             let given = subject.namespace.as_deref().filter(|given| !given.is_empty());
-            let home = given.or(Some(namespace).filter(|own| !own.is_empty()))?;
-            let text = format!("ServiceAccount \"{name}/{home}\"");
-            Some((Who::User(format!("system:serviceaccount:{home}:{name}")), text))
+            let primary = given.or(Some(namespace).filter(|own| !own.is_empty()))?;
+            let text = format!("ServiceAccount \"{name}/{primary}\"");
+            Some((Who::User(format!("system:serviceaccount:{primary}:{name}")), text))
         }
         _ => None,
     }

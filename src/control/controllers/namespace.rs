@@ -61,14 +61,14 @@ fn show_phase(plan: &mut Plan, entry: &Entry) {
 }
 
 /// Returns the changed object's namespace if it is terminating and must now delete that object, or has become empty.
-pub fn home_of(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
-    let home = Key::cluster(&NAMESPACE, &event.key().namespace);
-    let is_ending = view.get(&home).is_some_and(|namespace| namespace.terminating);
+pub fn terminating_namespace(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+    let namespace_key = Key::cluster(&NAMESPACE, &event.key().namespace);
+    let is_ending = view.get(&namespace_key).is_some_and(|namespace| namespace.terminating);
     let has_to_act = || match &event.new {
         Some(object) => !object.terminating,
-        None => is_empty(view, &home.name),
+        None => is_empty(view, &namespace_key.name),
     };
-    if is_ending && has_to_act() { vec![home] } else { Vec::new() }
+    if is_ending && has_to_act() { vec![namespace_key] } else { Vec::new() }
 }
 
 /// Returns whether nothing blocks the removal of `namespace`.

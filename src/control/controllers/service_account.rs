@@ -24,6 +24,6 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 }
 
 /// Returns the namespace of a deleted ServiceAccount.
-pub fn home_of(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
+pub fn namespace_of_deleted(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
     if event.new.is_some() { Vec::new() } else { vec![Key::cluster(&kinds::NAMESPACE, &event.key().namespace)] }
 }

@@ -153,12 +153,12 @@ struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     /// Compiles a term of a pod in `own_namespace`.
-    fn of(term: &'a PodAffinityTerm, home: &'a str) -> Self {
+    fn of(term: &'a PodAffinityTerm, own_namespace: &'a str) -> Self {
         let selector = term.label_selector.as_ref().and_then(|s| Selector::of_typed(s).ok());
         let namespace_selector = term.namespace_selector.as_ref().and_then(|s| Selector::of_typed(s).ok());
         let listed = term.namespaces.as_deref().unwrap_or_default();
         let namespaces = if listed.is_empty() && namespace_selector.is_none() {
-            vec![home]
+            vec![own_namespace]
         } else {
             listed.iter().map(String::as_str).collect()
         };

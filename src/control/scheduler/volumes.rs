@@ -29,7 +29,7 @@ pub(super) struct Volumes {
     replicas: Vec<copies::ReplicaStatus>,
     is_in_use: bool,
     /// Node names that the chosen node must all equal.
-    homes: Vec<String>,
+    required_nodes: Vec<String>,
     /// Bound volumes, which must be accessible from the node.
     bound: Vec<Volume>,
     unbound: Vec<Unbound>,
@@ -80,9 +80,9 @@ impl Volumes {
                 if unbound.class.makes() == Some(Sort::Local) && unbound.candidates.is_empty() {
                     let source = unbound.claim.source(cluster, Sort::Local);
                     let source = source.map_err(|why| format!("persistentvolumeclaim {name:?}: {why}"))?;
-                    self.homes.extend(source.map(|source| source.home));
+                    self.required_nodes.extend(source.map(|source| source.primary));
                 }
-                self.homes.extend(unbound.claim.users(cluster).next().map(|(_, node)| node.to_owned()));
+                self.required_nodes.extend(unbound.claim.users(cluster).next().map(|(_, node)| node.to_owned()));
                 self.unbound.push(unbound);
             }
         }
@@ -93,13 +93,13 @@ impl Volumes {
     /// being drained.
     fn add_local(&mut self, view: &View, claim: &Claim, binding: VolumeBinding) {
         let cluster = view.cluster();
-        let is_drained = Disk::of(cluster, &binding.home).is_some_and(|home| home.is_cordoned() && home.answers());
+        let is_drained = Disk::of(cluster, &binding.primary).is_some_and(|primary| primary.is_cordoned() && primary.answers());
         let is_idle = claim.users(cluster).next().is_none();
         if is_drained && is_idle && !view.is_cautious() && claim.wish(cluster).replicas > 0 {
             self.moving = self.moving.saturating_add(claim.size());
             self.replicas.extend(copies::known(claim));
         } else {
-            self.homes.push(binding.home);
+            self.required_nodes.push(binding.primary);
         }
     }
 
@@ -124,7 +124,7 @@ impl Volumes {
             self.obstacle.as_deref()
         } else if self.is_in_use {
             Some(IN_USE)
-        } else if self.homes.iter().any(|home| *home != node.name) || !self.bound.iter().all(|v| v.reaches(&node.node))
+        } else if self.required_nodes.iter().any(|primary| *primary != node.name) || !self.bound.iter().all(|v| v.reaches(&node.node))
         {
             Some(ELSEWHERE)
         } else if self.unbound.is_empty() && self.moving == 0 {

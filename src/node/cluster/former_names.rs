@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use skein_auth::trust::{Declined, JoinRequest, Member, Members, Presented, Role};
 use skein_object::{Key, kinds};
-use skein_state::storage::{VolumeBinding, HOME, copies};
+use skein_state::storage::{VolumeBinding, PRIMARY, copies};
 use skein_state::store::{Entry, Snapshot};
 
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
@@ -69,7 +69,7 @@ fn refers_to(entry: &Entry, name: &str) -> bool {
     };
     pins(&object["spec"], name)
         // A volume snapshot's content has only this label.
-        || entry.key.namespace.is_empty() && entry.labels.get(HOME).is_some_and(|home| home == name)
+        || entry.key.namespace.is_empty() && entry.labels.get(PRIMARY).is_some_and(|primary| primary == name)
         || is_claim && copies::told(&object).iter().any(|replica| replica.node == name)
         || selects(&object["metadata"]["annotations"]["skein.dev/copies-on"])
         || selects(&object["parameters"]["copies-on"])
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn data_that_is_labelled_with_a_former_name_reserves_it() {
-        let view = view(&kinds::PERSISTENT_VOLUME, "kept", json!({"metadata": {"labels": {HOME: "n2"}}}));
+        let view = view(&kinds::PERSISTENT_VOLUME, "kept", json!({"metadata": {"labels": {PRIMARY: "n2"}}}));
         assert!(ask(&view, Role::Worker, "n2", false).is_err());
         assert!(ask(&view, Role::Worker, "n2", true).is_ok());
     }

@@ -210,13 +210,13 @@ impl Cluster {
 
 /// Projects the Lease `name` next to the node Leases, or removes it if `spec` is `None`.
 pub(super) fn show_office(now: Now, store: &mut Store, name: &str, spec: Option<Value>) {
-    let home = store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, NODE_LEASES)).map(|entry| entry.value());
-    let lease = spec.zip(home).map(|(spec, home)| {
+    let namespace = store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, NODE_LEASES)).map(|entry| entry.value());
+    let lease = spec.zip(namespace).map(|(spec, namespace)| {
         json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {
                 "name": name, "namespace": NODE_LEASES, "uid": Uid::derived(&[b"lease", name.as_bytes()]),
-                "creationTimestamp": home["metadata"]["creationTimestamp"],
+                "creationTimestamp": namespace["metadata"]["creationTimestamp"],
             },
             "spec": spec,
         })

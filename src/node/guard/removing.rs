@@ -203,7 +203,7 @@ impl Node {
 
 fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
     VolumeBinding::of_node(view, node)
-        .filter(|binding| binding.sort == Sort::Local && binding.home == node)
+        .filter(|binding| binding.sort == Sort::Local && binding.primary == node)
         .map(|binding| binding.volume)
         .collect()
 }

@@ -11,7 +11,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds, write};
 use skein_routing::reader::Reader;
 use skein_routing::{members, sleep};
-use skein_state::storage::{self, Claim, VolumeBinding, HOME, Volume, chores, copies, disk, snapshots, text};
+use skein_state::storage::{self, Claim, VolumeBinding, PRIMARY, Volume, chores, copies, disk, snapshots, text};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use crate::cluster::{MESH_ADDRESS, check_types};
@@ -94,7 +94,7 @@ fn create(view: &Snapshot, worker: &Member, object: &Value) -> Result<Option<Cha
             let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid});
             checked(&kinds::CSI_NODE, json!({"metadata": {"ownerReferences": [owner]}, "spec": object["spec"]}))
         }),
-        "PersistentVolume" => VolumeBinding::of(view, name).filter(|binding| binding.home == worker.name).and_then(|binding| {
+        "PersistentVolume" => VolumeBinding::of(view, name).filter(|binding| binding.primary == worker.name).and_then(|binding| {
             let claim = Claim::with(view, binding.claim?)?;
             Some(Volume::made(&binding, &claim, &claim.class(view)?))
         }),
@@ -146,12 +146,12 @@ fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
     match Claim::with(view, entry.uid) {
         Some(claim) => {
             VolumeBinding::of_claim(view, entry.uid)
-                .is_some_and(|binding| binding.home == worker || binding.to.as_deref() == Some(worker))
+                .is_some_and(|binding| binding.primary == worker || binding.to.as_deref() == Some(worker))
                 || copies::known(&claim).iter().any(|copy| copy.node == worker)
                 || claim.users(view).any(|(_, node)| node == worker)
         }
         None if entry.key.kind.group == snapshots::GROUP => {
-            entry.key.namespace.is_empty() && entry.labels.get(HOME).is_some_and(|home| home == worker)
+            entry.key.namespace.is_empty() && entry.labels.get(PRIMARY).is_some_and(|primary| primary == worker)
                 || snapshots_at(view, worker).iter().any(|(snapshot, _)| snapshot.uid == entry.uid)
         }
         None => false,
@@ -160,14 +160,14 @@ fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
 
 fn is_doomed_volume(view: &Snapshot, worker: &str, entry: &std::sync::Arc<Entry>) -> bool {
     *entry.key.kind == kinds::PERSISTENT_VOLUME
-        && VolumeBinding::of(view, &entry.key.name).is_some_and(|binding| binding.home == worker)
+        && VolumeBinding::of(view, &entry.key.name).is_some_and(|binding| binding.primary == worker)
         && Volume::read(entry).is_doomed(view)
 }
 
 /// Lists the volume snapshots that a node should take, with their claims.
 fn snapshots_at(view: &Snapshot, worker: &str) -> Vec<(std::sync::Arc<Entry>, Claim)> {
     let claims = VolumeBinding::of_node(view, worker)
-        .filter(|binding| binding.home == worker)
+        .filter(|binding| binding.primary == worker)
         .filter_map(|binding| Claim::with(view, binding.claim?));
     claims
         .flat_map(|claim| snapshots::wanted(view, &claim).into_iter().map(move |snapshot| (snapshot, claim.clone())))
@@ -194,8 +194,8 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
         return false;
     }
     let is_asked = old.forced && old.to.as_deref() == Some(worker);
-    let moves = old.to.as_ref() == Some(&new.home) && new.tenure == old.tenure + 1 && (is_asked || old.home == worker);
-    let stays = is_asked && (&new.home, new.tenure) == (&old.home, old.tenure);
+    let moves = old.to.as_ref() == Some(&new.primary) && new.tenure == old.tenure + 1 && (is_asked || old.primary == worker);
+    let stays = is_asked && (&new.primary, new.tenure) == (&old.primary, old.tenure);
     // A node recorded as having handed over keeps no displaced data, so only that node may claim it.
     let is_giver_right = new.given_by.as_deref().is_none_or(|by| by == worker) || stays && new.given_by == old.given_by;
     (moves || stays)

@@ -29,14 +29,14 @@ impl RootCa {
 
     /// Publishes the ConfigMap in `namespace`, or removes it if the namespace is gone.
     pub fn show(&self, now: Now, store: &mut Store, namespace: &Key) {
-        let home = store.snapshot().get(namespace).filter(|_| !self.0.is_empty());
-        let map = home.map(|home| {
+        let owner = store.snapshot().get(namespace).filter(|_| !self.0.is_empty());
+        let map = owner.map(|owner| {
             json!({
                 "kind": "ConfigMap", "apiVersion": "v1",
                 "metadata": {
                     "name": ROOT_CA, "namespace": namespace.name,
-                    "uid": Uid::derived(&[b"root-ca", &home.uid.0]),
-                    "creationTimestamp": home.value()["metadata"]["creationTimestamp"],
+                    "uid": Uid::derived(&[b"root-ca", &owner.uid.0]),
+                    "creationTimestamp": owner.value()["metadata"]["creationTimestamp"],
                     "annotations": {"kubernetes.io/description": "Contains a CA bundle that can be used to verify the \
                         kube-apiserver when using internal endpoints such as the internal service IP or \
                         kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes \

@@ -90,8 +90,8 @@ impl Ledger {
         let text = lease["metadata"]["annotations"][CHARGES].as_str().unwrap_or_default();
         let all: Vec<Alike> = serde_json::from_str(text).unwrap_or_default();
         let counts = |at: i64| (seconds(now) - at).abs() <= OLDEST;
-        let home = lease["metadata"]["namespace"].as_str().unwrap_or_default();
-        Self(all.into_iter().filter(|alike| counts(alike.at)).flat_map(|alike| charges(&alike, home)).collect())
+        let namespace = lease["metadata"]["namespace"].as_str().unwrap_or_default();
+        Self(all.into_iter().filter(|alike| counts(alike.at)).flat_map(|alike| charges(&alike, namespace)).collect())
     }
 
     /// Serializes the charges. Returns `None` if they exceed `MAX_LEDGER_BYTES`.
@@ -139,12 +139,12 @@ fn seconds(at: Wall) -> i64 {
     at.0.div_euclid(1_000_000)
 }
 
-fn charges(alike: &Alike, home: &str) -> Vec<Charge> {
+fn charges(alike: &Alike, namespace: &str) -> Vec<Charge> {
     let takes = amounts(Some(&alike.takes));
     let uid = |text: &[u8]| BASE64.decode(text).ok()?.try_into().ok().map(Uid);
     let uids = alike.of.as_bytes().chunks(UID).filter_map(uid);
     let key = |[version, kind, name]: &[String; 3]| {
-        kinds::by_api_version(version, kind).map(|kind| Key::new(kind, home, name.as_str()))
+        kinds::by_api_version(version, kind).map(|kind| Key::new(kind, namespace, name.as_str()))
     };
     let key = alike.named.as_ref().and_then(key);
     let charge = |uid| Charge {

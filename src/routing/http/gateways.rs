@@ -212,7 +212,7 @@ impl Listener {
     }
 
     /// Returns whether the listener accepts `route`. `gateway_namespace` is the namespace of its Gateway.
-    pub(super) fn allows(&self, reader: &Reader, home: &str, route: &Object) -> bool {
+    pub(super) fn allows(&self, reader: &Reader, gateway_namespace: &str, route: &Object) -> bool {
         let namespaces = &self.spec["allowedRoutes"]["namespaces"];
         self.kinds.contains(&route.entry.key.kind.kind)
             && match text(&namespaces["from"]) {
@@ -225,7 +225,7 @@ impl Listener {
                     ));
                     both.is_some_and(|(selector, namespace)| selector.matches(&namespace.labels))
                 }
-                _ => home == route.namespace(),
+                _ => gateway_namespace == route.namespace(),
             }
     }
 }

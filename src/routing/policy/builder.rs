@@ -177,15 +177,15 @@ impl<'a> Builder<'a> {
         found
     }
 
-    fn peers_of(&mut self, home: &str, ends: &Value) -> usize {
-        let is_of_home = items(ends).any(|end| !end["ipBlock"].is_object() && !end["namespaceSelector"].is_object());
-        let key = (if is_of_home { home } else { "" }.to_owned(), ends.to_string());
-        let peers = self.known.get(&key).copied().unwrap_or_else(|| self.keep(self.spans(home, ends)));
+    fn peers_of(&mut self, policy_namespace: &str, ends: &Value) -> usize {
+        let is_namespaced = items(ends).any(|end| !end["ipBlock"].is_object() && !end["namespaceSelector"].is_object());
+        let key = (if is_namespaced { policy_namespace } else { "" }.to_owned(), ends.to_string());
+        let peers = self.known.get(&key).copied().unwrap_or_else(|| self.keep(self.spans(policy_namespace, ends)));
         self.known.insert(key, peers);
         peers
     }
 
-    fn spans(&self, home: &str, ends: &Value) -> Vec<Span> {
+    fn spans(&self, policy_namespace: &str, ends: &Value) -> Vec<Span> {
         if items(ends).len() == 0 {
             return vec![(0, u32::MAX)];
         }
@@ -200,7 +200,7 @@ impl<'a> Builder<'a> {
                     spans.extend(self.pods(Some(&namespace.key.name), &pods).iter().map(Peer::span));
                 }
             } else {
-                spans.extend(self.pods(Some(home), &pods).iter().map(Peer::span));
+                spans.extend(self.pods(Some(policy_namespace), &pods).iter().map(Peer::span));
             }
         }
         spans

@@ -14,9 +14,9 @@ fn policy(specs: &[&str]) -> Policy {
 }
 
 fn policy_of(number: u8, specs: &[&str]) -> Policy {
-    let pod = |name, address, node, home| {
+    let pod = |name, address, node, namespace_name| {
         let mut pod = pod(name, address);
-        pod["metadata"] = json!({"name": name, "namespace": home, "labels": {"app": name}});
+        pod["metadata"] = json!({"name": name, "namespace": namespace_name, "labels": {"app": name}});
         pod["spec"]["nodeName"] = json!(node);
         pod
     };

@@ -76,11 +76,11 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
     // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just
     // restarted.
     let may_be_stale = !held.may_be_foreign || binding.to.as_deref() == Some(me);
-    if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (binding.home != me || **it != binding.tenure)) {
+    if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (binding.primary != me || **it != binding.tenure)) {
         return Some(VolumeAction::SetAside(other));
     }
     let replica = held.replica.filter(|replica| replica.is_whole);
-    if binding.home != me {
+    if binding.primary != me {
         let is_asked = binding.forced && binding.to.as_deref() == Some(me);
         let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::Take(binding));
         return taken.or(is_asked.then_some(VolumeAction::Decline));
@@ -120,7 +120,7 @@ fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<V
     if is_garbage(view, name, held) {
         return Some(VolumeAction::Discard);
     }
-    let binding = VolumeBinding::of(view, name).filter(|binding| binding.home == me && binding.sort == Sort::Local)?;
+    let binding = VolumeBinding::of(view, name).filter(|binding| binding.primary == me && binding.sort == Sort::Local)?;
     let volume = Volume::named(view, name).filter(|volume| volume.entry.phase.as_deref() == Some("Released"))?;
     volume.is_doomed(view).then_some(VolumeAction::Erase(binding, volume))
 }
@@ -149,7 +149,7 @@ pub fn erased(volume: &Volume) -> Option<Change> {
 /// # Errors
 /// Returns the reason for refusing.
 pub fn accepts(view: &Snapshot, name: &str, held: &Held, from: &str, tenure: u32) -> Result<(), &'static str> {
-    if VolumeBinding::of(view, name).is_none_or(|binding| binding.home != from || binding.tenure != tenure || binding.forced) {
+    if VolumeBinding::of(view, name).is_none_or(|binding| binding.primary != from || binding.tenure != tenure || binding.forced) {
         return Err("it knows of a different primary for the volume");
     }
     if !held.tenures.is_empty() || held.replica.is_some_and(|replica| replica.is_restored) {

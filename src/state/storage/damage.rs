@@ -50,8 +50,8 @@ pub struct Damage {
 /// Returns the damage of a volume on its `primary` node.
 ///
 /// A node that cannot write cannot clear the condition either, so in that case its Node status must confirm the damage.
-pub fn of(claim: &Claim, home: &Disk, volume: &str) -> Option<Damage> {
-    reported(claim, home.name()).filter(|_| home.log_failure().is_none() || home.lists_as_damaged(volume))
+pub fn of(claim: &Claim, primary: &Disk, volume: &str) -> Option<Damage> {
+    reported(claim, primary.name()).filter(|_| primary.log_failure().is_none() || primary.lists_as_damaged(volume))
 }
 
 /// Reads the condition if it is about `node`. After a promotion it is still about the former node for a moment.
@@ -73,13 +73,13 @@ pub fn report(claim: &Claim, node: &str, fault: Option<(Cause, &str)>, now: Wall
 }
 
 /// Returns the change with which the leader reports damage for a primary that cannot write, or withdraws such a report.
-pub fn relay(claim: &Claim, home: &Disk, volume: &str, now: Wall) -> Option<Change> {
-    if home.lists_as_damaged(volume) {
-        let failure = home.log_failure().filter(|_| reported(claim, home.name()).is_none())?;
-        report(claim, home.name(), Some((Cause::Node, &format!("the volume cannot be used, and {failure}"))), now)
+pub fn relay(claim: &Claim, primary: &Disk, volume: &str, now: Wall) -> Option<Change> {
+    if primary.lists_as_damaged(volume) {
+        let failure = primary.log_failure().filter(|_| reported(claim, primary.name()).is_none())?;
+        report(claim, primary.name(), Some((Cause::Node, &format!("the volume cannot be used, and {failure}"))), now)
     } else {
         condition(claim).filter(|condition| condition["reason"] == Cause::Node.reason())?;
-        report(claim, home.name(), None, now)
+        report(claim, primary.name(), None, now)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::store::{Change, Entry, Snapshot};
 use super::{Volume, create, delete, update};
 
 /// The label that names the node with the data. Set on bindings, volumes and snapshot contents.
-pub const HOME: &str = "skein.dev/home";
+pub const PRIMARY: &str = "skein.dev/home";
 
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "skein-deed-";
@@ -56,7 +56,7 @@ pub struct VolumeBinding {
     /// The UID of the bound claim.
     pub claim: Option<Uid>,
     /// The primary node.
-    pub home: String,
+    pub primary: String,
     /// The number of previous primaries. Each data directory belongs to one generation, so stale data is never mistaken
     /// for the volume.
     pub tenure: u32,
@@ -72,9 +72,9 @@ pub struct VolumeBinding {
 
 impl VolumeBinding {
     /// Creates a binding in generation 0.
-    pub fn new(volume: &str, sort: Sort, claim: Option<Uid>, home: &str) -> Self {
-        let (volume, home) = (volume.to_owned(), home.to_owned());
-        Self { volume, sort, claim, home, tenure: 0, to: None, forced: false, given_by: None, entry: None }
+    pub fn new(volume: &str, sort: Sort, claim: Option<Uid>, primary: &str) -> Self {
+        let (volume, primary) = (volume.to_owned(), primary.to_owned());
+        Self { volume, sort, claim, primary, tenure: 0, to: None, forced: false, given_by: None, entry: None }
     }
 
     /// Looks up the binding of a volume.
@@ -89,7 +89,7 @@ impl VolumeBinding {
 
     /// Lists the bindings whose primary or target is `node`.
     pub fn of_node(view: &Snapshot, node: &str) -> impl Iterator<Item = Self> {
-        Self::with(view, HOME, node).chain(Self::with(view, TO, node))
+        Self::with(view, PRIMARY, node).chain(Self::with(view, TO, node))
     }
 
     fn with<'a>(view: &'a Snapshot, label: &str, value: &str) -> impl Iterator<Item = Self> + use<'a> {
@@ -133,7 +133,7 @@ impl VolumeBinding {
             volume: spec["holderIdentity"].as_str()?.to_owned(),
             sort: [Sort::Local, Sort::Nfs, Sort::Foreign].into_iter().find(|sort| sort.word() == word)?,
             claim: label(CLAIM).and_then(|uid| uid.parse().ok()),
-            home: label(HOME).unwrap_or_default(),
+            primary: label(PRIMARY).unwrap_or_default(),
             tenure: spec["leaseTransitions"].as_u64().unwrap_or_default().try_into().ok()?,
             to: label(TO),
             forced: label(FORCED).is_some(),
@@ -147,7 +147,7 @@ impl VolumeBinding {
         let labels = [
             (SORT, Some(self.sort.word().to_owned())),
             (CLAIM, self.claim.map(|uid| uid.to_string())),
-            (HOME, Some(self.home.clone()).filter(|home| !home.is_empty())),
+            (PRIMARY, Some(self.primary.clone()).filter(|primary| !primary.is_empty())),
             (TO, self.to.clone()),
             (FORCED, self.forced.then(|| "true".to_owned())),
             (GIVEN_BY, self.given_by.clone()),
@@ -168,7 +168,7 @@ impl VolumeBinding {
 
     /// Returns the change with which the primary hands the volume to `to` after a final sync.
     pub fn give(&self, to: &str) -> Change {
-        Self { given_by: Some(self.home.clone()), ..self.moved(to) }.write()
+        Self { given_by: Some(self.primary.clone()), ..self.moved(to) }.write()
     }
 
     /// Returns the change with which node `by` takes over the volume, using its replica.
@@ -176,8 +176,8 @@ impl VolumeBinding {
         self.moved(by).write()
     }
 
-    fn moved(&self, home: &str) -> Self {
+    fn moved(&self, primary: &str) -> Self {
         let tenure = self.tenure.saturating_add(1);
-        Self { tenure, entry: self.entry.clone(), ..Self::new(&self.volume, self.sort, self.claim, home) }
+        Self { tenure, entry: self.entry.clone(), ..Self::new(&self.volume, self.sort, self.claim, primary) }
     }
 }

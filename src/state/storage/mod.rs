@@ -35,7 +35,7 @@ use skein_object::{Key, Kind, Quantity, Selector, kinds};
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 pub use claim::{CLAIM_PROTECTION, Claim, PROMOTE, Source};
-pub use deed::{VolumeBinding, HOME, Sort};
+pub use deed::{VolumeBinding, PRIMARY, Sort};
 pub use volume::{VOLUME_PROTECTION, Volume};
 
 /// Adds the protection finalizer to a claim or volume, and the default class to a claim without one.

@@ -15,7 +15,7 @@ use skein_object::{Key, Kind, Quantity, kinds};
 
 use crate::store::{Change, Entry, Snapshot};
 
-use super::{Claim, HOME, Source, Volume, is_deleted, labelled, report, text};
+use super::{Claim, PRIMARY, Source, Volume, is_deleted, labelled, report, text};
 
 /// The snapshot API group.
 pub const GROUP: &str = "snapshot.storage.k8s.io";
@@ -70,7 +70,7 @@ pub fn content<'a>(view: &'a Snapshot, snapshot: &Entry) -> Option<&'a Arc<Entry
 ///
 /// # Errors
 /// Fails if the VolumeSnapshotClass is missing or belongs to another driver, or if the content's CRD is missing.
-pub fn begun(view: &Snapshot, snapshot: &Entry, volume: &Volume, home: &str) -> Result<Change, String> {
+pub fn begun(view: &Snapshot, snapshot: &Entry, volume: &Volume, primary: &str) -> Result<Change, String> {
     let Entry { key, uid, .. } = snapshot;
     let mut spec = json!({"driver": LOCAL, "deletionPolicy": "Delete", "source": {"volumeHandle": volume.name()},
         "volumeSnapshotRef": {"apiVersion": format!("{GROUP}/v1"), "kind": key.kind.kind, "namespace": key.namespace,
@@ -85,7 +85,7 @@ pub fn begun(view: &Snapshot, snapshot: &Entry, volume: &Volume, home: &str) -> 
     let kind = view.get(&defined).and_then(|entry| Some(Definition::of(&entry.value())?.version("v1")?.kind.stored()));
     let key = Key::cluster(kind.ok_or_else(|| format!("{defined} does not exist"))?, content_name(snapshot));
     let object = json!({"apiVersion": format!("{GROUP}/v1"), "kind": key.kind.kind,
-        "metadata": {"name": key.name, "labels": {HOME: home}}, "spec": spec});
+        "metadata": {"name": key.name, "labels": {PRIMARY: primary}}, "spec": spec});
     Ok(Change::Create { key, object })
 }
 
@@ -115,12 +115,12 @@ pub fn failed(snapshot: &Entry, why: &str) -> Change {
 pub(super) fn source(view: &Snapshot, namespace: &str, name: &str) -> Option<Source> {
     let content = content(view, find(view, "VolumeSnapshot", namespace, name)?)?;
     let size = content.value()["status"]["restoreSize"].as_i64()?;
-    Some(Source { name: content.key.name.clone(), tenure: None, home: content.labels.get(HOME)?.clone(), size })
+    Some(Source { name: content.key.name.clone(), tenure: None, primary: content.labels.get(PRIMARY)?.clone(), size })
 }
 
 /// Lists the contents of a node that are to be deleted.
-pub fn doomed<'a>(view: &'a Snapshot, home: &str) -> Vec<&'a Arc<Entry>> {
-    let mut all = kind(view, "VolumeSnapshotContent").map(|kind| labelled(view, kind, HOME, home)).unwrap_or_default();
+pub fn doomed<'a>(view: &'a Snapshot, primary: &str) -> Vec<&'a Arc<Entry>> {
+    let mut all = kind(view, "VolumeSnapshotContent").map(|kind| labelled(view, kind, PRIMARY, primary)).unwrap_or_default();
     all.retain(|content| {
         let spec = &content.value()["spec"];
         let snapshot = &spec["volumeSnapshotRef"]["uid"];

@@ -306,7 +306,7 @@ impl Store {
     }
 
     /// Returns the uid of the namespace for a new object, failing if the namespace is missing or terminating.
-    pub(super) fn home(&self, key: &Key) -> Result<Option<Uid>, Rejected> {
+    pub(super) fn namespace_for(&self, key: &Key) -> Result<Option<Uid>, Rejected> {
         if !key.kind.namespaced {
             return Ok(None);
         }

@@ -27,19 +27,19 @@ fn node(host: usize) -> Key {
 
 impl Story {
     /// Creates a scenario whose volume is on `primary`, behind a Service. Also returns the host that the user talks to.
-    fn with_home(home: usize, partition: &str) -> (Self, usize) {
-        let (mut story, user) = (Self::new(partition), (home + 1) % 3);
+    fn with_primary(primary: usize, partition: &str) -> (Self, usize) {
+        let (mut story, user) = (Self::new(partition), (primary + 1) % 3);
         let spec = json!({"selector": {"app": "db"}, "ports": [{"port": 80}]});
         make(&mut story.world, user, &Key::new(&kinds::SERVICE, "default", "db"), json!({"spec": spec}));
-        if story.writers() != [home] {
-            let others = [user, (home + 2) % 3];
+        if story.writers() != [primary] {
+            let others = [user, (primary + 2) % 3];
             others.iter().for_each(|host| story.cordon(user, *host, true));
             story.delete(user, pod());
             story.pass(20, None);
             others.iter().for_each(|host| story.cordon(user, *host, false));
         }
         story.pass(3, None);
-        assert_eq!((story.writers(), story.routed_by(home)), (vec![home], vec![NODES[home].to_owned()]));
+        assert_eq!((story.writers(), story.routed_by(primary)), (vec![primary], vec![NODES[primary].to_owned()]));
         (story, user)
     }
 
@@ -74,9 +74,9 @@ impl Story {
         host.docker.stop_daemon(host.clock(self.world.now), true);
     }
 
-    fn is_damaged(&self, user: usize, home: usize) -> bool {
+    fn is_damaged(&self, user: usize, primary: usize) -> bool {
         let claim = Claim::named(&self.world.hosts[user].view, "default", &claim().name).expect("it exists");
-        damage::reported(&claim, NODES[home]).is_some()
+        damage::reported(&claim, NODES[primary]).is_some()
     }
 
     /// Lists the nodes of the pods to which a host routes the Service.
@@ -96,22 +96,22 @@ impl Story {
 
 #[test]
 fn promote_after_leaves_a_node_whose_disk_has_failed() {
-    for (home, partition) in [(0, "run"), (1, "hold"), (2, "run")] {
-        let (mut story, user) = Story::with_home(home, partition);
+    for (primary, partition) in [(0, "run"), (1, "hold"), (2, "run")] {
+        let (mut story, user) = Story::with_primary(primary, partition);
         story.annotate(user, "skein.dev/when-lost", "promote-after=20s");
         story.pass(1, None);
-        story.fail_disk(home);
+        story.fail_disk(primary);
         story.pass(18, None);
-        assert!(story.is_damaged(user, home) && story.writers() == [home], "home {home}");
+        assert!(story.is_damaged(user, primary) && story.writers() == [primary], "home {primary}");
         story.overlap = if partition == "hold" { 0 } else { 4 };
         story.pass(45, None);
-        story.assert_left(user, home);
+        story.assert_left(user, primary);
     }
 }
 
 #[test]
 fn the_drain_of_a_node_whose_disk_has_failed_ends_and_the_volume_waits_for_the_word() {
-    let (mut story, user) = Story::with_home(1, "run");
+    let (mut story, user) = Story::with_primary(1, "run");
     let old = story.world.hosts[user].view.get(&pod()).expect("it exists").uid;
     story.fail_disk(1);
     story.pass(10, None);
@@ -126,7 +126,7 @@ fn the_drain_of_a_node_whose_disk_has_failed_ends_and_the_volume_waits_for_the_w
 #[test]
 #[ignore = "long: it takes 16 MB of records"]
 fn long_a_node_that_has_dropped_records_still_stops_a_superseded_pod() {
-    let (mut story, user) = Story::with_home(1, "run");
+    let (mut story, user) = Story::with_primary(1, "run");
     story.fail_disk(1);
     for number in 0..22 {
         let key = Key::new(&kinds::CONFIG_MAP, "default", format!("large-{number}"));
@@ -142,7 +142,7 @@ fn long_a_node_that_has_dropped_records_still_stops_a_superseded_pod() {
 
 #[test]
 fn a_full_log_beside_a_sound_volume_gives_up_no_write() {
-    let (mut story, user) = Story::with_home(1, "run");
+    let (mut story, user) = Story::with_primary(1, "run");
     story.annotate(user, "skein.dev/when-lost", "promote-after=5s");
     story.world.fill_disk(1, true).expect("invariants hold");
     story.pass(40, None);
@@ -152,7 +152,7 @@ fn a_full_log_beside_a_sound_volume_gives_up_no_write() {
 #[test]
 fn a_node_whose_docker_is_dead_is_promoted_away_from_only_by_hand() {
     for partition in ["run", "hold"] {
-        let (mut story, user) = Story::with_home(1, partition);
+        let (mut story, user) = Story::with_primary(1, partition);
         story.annotate(user, "skein.dev/when-lost", "promote-after=5s");
         story.kill_docker(1);
         story.pass(3, None);
@@ -169,7 +169,7 @@ fn a_node_whose_docker_is_dead_is_promoted_away_from_only_by_hand() {
 
 #[test]
 fn the_drain_of_a_node_whose_docker_is_dead_loses_nothing() {
-    let (mut story, user) = Story::with_home(1, "run");
+    let (mut story, user) = Story::with_primary(1, "run");
     story.kill_docker(1);
     story.drain(user, 1);
     story.pass(30, None);
@@ -183,7 +183,7 @@ fn the_drain_of_a_node_whose_docker_is_dead_loses_nothing() {
 fn deleting_the_node_of_a_live_machine_gives_up_no_write() {
     // In the second case, the machine cannot recreate its Node while its WAL is full.
     for is_log_full in [false, true] {
-        let (mut story, user) = Story::with_home(1, "run");
+        let (mut story, user) = Story::with_primary(1, "run");
         story.annotate(user, "skein.dev/when-lost", "promote-after=1s");
         story.world.fill_disk(1, is_log_full).expect("invariants hold");
         story.delete(user, node(1));
@@ -196,7 +196,7 @@ fn deleting_the_node_of_a_live_machine_gives_up_no_write() {
 
 #[test]
 fn deleting_the_node_of_a_dead_machine_ends_the_wait() {
-    let (mut story, user) = Story::with_home(1, "run");
+    let (mut story, user) = Story::with_primary(1, "run");
     story.annotate(user, "skein.dev/when-lost", "promote-after=1h");
     story.world.isolate(1);
     story.pass(60, Some(1));
@@ -209,7 +209,7 @@ fn deleting_the_node_of_a_dead_machine_ends_the_wait() {
 #[test]
 fn a_drain_passes_over_a_replica_whose_disk_is_full() {
     for (full, other) in [(0, 2), (2, 0)] {
-        let (mut story, user) = Story::with_home(1, "run");
+        let (mut story, user) = Story::with_primary(1, "run");
         story.shelves.disks[full] = DiskState::Full;
         story.pass(4, None);
         story.drain(user, 1);
@@ -221,7 +221,7 @@ fn a_drain_passes_over_a_replica_whose_disk_is_full() {
 #[test]
 fn a_move_that_fails_is_redirected_or_undone_by_uncordon() {
     for (uncordoned, seconds) in [(1, 10), (0, 25)] {
-        let (mut story, user) = Story::with_home(1, "run");
+        let (mut story, user) = Story::with_primary(1, "run");
         story.cordon(user, 0, true);
         story.shelves.disks[2] = DiskState::Full;
         story.drain(user, 1);
@@ -236,7 +236,7 @@ fn a_move_that_fails_is_redirected_or_undone_by_uncordon() {
 #[test]
 fn a_node_whose_log_is_full_erases_a_deleted_volume_unless_it_is_retained() {
     for policy in ["Delete", "Retain"] {
-        let (mut story, user) = Story::with_home(1, "run");
+        let (mut story, user) = Story::with_primary(1, "run");
         let volume = VolumeBinding::of_node(&story.world.hosts[user].view, NODES[1]).next().expect("it has one").volume;
         story.world.fill_disk(1, true).expect("invariants hold");
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});

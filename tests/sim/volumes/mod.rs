@@ -86,7 +86,7 @@ impl Story {
         let (view, me) = (&self.world.hosts[host].view, NODES[host]);
         let disk = Disk::of(view, me)?;
         let fault = self.shelves.fault(host).or(disk.runtime_failure().map(|_| Cause::Runtime));
-        let own = VolumeBinding::of_node(view, me).filter(|binding| binding.home == me && fault.is_some());
+        let own = VolumeBinding::of_node(view, me).filter(|binding| binding.primary == me && fault.is_some());
         let damaged: BTreeSet<String> = own.map(|binding| binding.volume).collect();
         if damaged.is_empty() == disk.damaged_volumes().is_some() {
             self.world.give(host, Input::DamagedVolumes(damaged)).expect("invariants hold");
@@ -105,24 +105,24 @@ impl Story {
 #[test]
 fn the_disk_is_the_lock_with_or_without_a_leader() {
     let mut story = Story::new("run");
-    let home = story.writers()[0];
-    story.world.isolate(home);
-    story.pass(30, Some(home));
-    story.world.lose_power(home).expect("invariants hold");
-    let host = &mut story.world.hosts[home];
+    let primary = story.writers()[0];
+    story.world.isolate(primary);
+    story.pass(30, Some(primary));
+    story.world.lose_power(primary).expect("invariants hold");
+    let host = &mut story.world.hosts[primary];
     let pod = host.docker.running().next().expect("it has run on");
     host.docker.kill_pod(host.clock(story.world.now), pod);
     assert_eq!(story.writers(), [0; 0]);
-    story.pass(90, Some(home));
-    assert_eq!(story.writers(), [home]);
+    story.pass(90, Some(primary));
+    assert_eq!(story.writers(), [primary]);
 }
 
 #[test]
 fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
     let mut story = Story::new("run");
     for seed in 0..number("SKEIN_SEEDS").unwrap_or(4) {
-        let (mut random, home) = (StdRng::seed_from_u64(seed), story.writers()[0]);
-        let (node, pod) = (Key::cluster(&kinds::NODE, NODES[home]), Key::new(&kinds::POD, "default", "db-0"));
+        let (mut random, primary) = (StdRng::seed_from_u64(seed), story.writers()[0]);
+        let (node, pod) = (Key::cluster(&kinds::NODE, NODES[primary]), Key::new(&kinds::POD, "default", "db-0"));
         story.edit(0, &node, &json!({"spec": {"unschedulable": true}}));
         ask(&mut story.world, 0, skein_state::store::Change::Delete { key: pod, options: Default::default() });
         story.pass(random.random_range(0..4), None);
@@ -131,7 +131,7 @@ fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
         story.pass(random.random_range(1..25), Some(alone));
         story.world.heal();
         story.pass(30, None);
-        assert!(matches!(story.writers()[..], [now] if now != home && story.shelves.has_all(now)), "seed {seed}");
+        assert!(matches!(story.writers()[..], [now] if now != primary && story.shelves.has_all(now)), "seed {seed}");
         story.edit(0, &node, &json!({"spec": {"unschedulable": null}}));
         story.pass(2, None);
     }
@@ -140,14 +140,14 @@ fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
 #[test]
 fn with_a_run_lease_not_even_a_promotion_makes_two_writers() {
     let mut story = Story::new("hold");
-    let home = story.writers()[0];
-    story.world.isolate(home);
-    story.pass(6, Some(home));
+    let primary = story.writers()[0];
+    story.world.isolate(primary);
+    story.pass(6, Some(primary));
     let claim = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data-db-0");
-    story.edit((home + 1) % 3, &claim, &json!({"metadata": {"annotations": {PROMOTE: "true"}}}));
-    story.pass(40, Some(home));
+    story.edit((primary + 1) % 3, &claim, &json!({"metadata": {"annotations": {PROMOTE: "true"}}}));
+    story.pass(40, Some(primary));
     story.world.heal();
     story.pass(20, None);
-    assert!(matches!(story.writers()[..], [now] if now != home && !story.shelves.has_all(now)));
+    assert!(matches!(story.writers()[..], [now] if now != primary && !story.shelves.has_all(now)));
     assert_eq!(story.shelves.set_aside, 1);
 }

@@ -130,7 +130,7 @@ impl Run {
         Ok(())
     }
 
-    fn home(&self) -> usize {
+    fn primary(&self) -> usize {
         (0..3).find(|host| self.running(*host).is_some()).expect("the pod runs")
     }
 
@@ -158,17 +158,17 @@ fn schedule(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
     let mut random = StdRng::seed_from_u64(seed);
     let (is_automatic, partition) = (seed % 2 == 1, if seed % 3 == 2 { "hold" } else { "run" });
     let mut run = Run::new(partition, if is_automatic { "promote-after=2s" } else { "wait" }, bug)?;
-    let home = run.home();
-    let other = (home + random.random_range(1..3)) % 3;
+    let primary = run.primary();
+    let other = (primary + random.random_range(1..3)) % 3;
     if random.random_bool(0.5) {
-        run.kill(home)?;
+        run.kill(primary)?;
     } else {
-        run.world.stall(home, Duration::from_secs(600));
+        run.world.stall(primary, Duration::from_secs(600));
     }
     run.pass(random.random_range(0..3))?;
     match random.random_range(0..3) {
-        0 => run.world.isolate(home),
-        1 => run.cut(home, other),
+        0 => run.world.isolate(primary),
+        1 => run.cut(primary, other),
         _ => {}
     }
     run.pass(random.random_range(4..8))?;
@@ -178,7 +178,7 @@ fn schedule(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
     run.pass(random.random_range(1..20))?;
     run.world.heal();
     for _ in 0..45 {
-        let is_replaced = (0..3).any(|host| host != home && run.running(host).is_some());
+        let is_replaced = (0..3).any(|host| host != primary && run.running(host).is_some());
         if is_replaced {
             break;
         }
@@ -187,7 +187,7 @@ fn schedule(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
     // Well under the minute after which a data path without an agent gives up its addresses anyway.
     run.pass(5)?;
     match Vec::from_iter(run.pass(2)?)[..] {
-        [Some(host)] if host != home => Ok(run.fenced),
+        [Some(host)] if host != primary => Ok(run.fenced),
         ref answered => Err(format!("the new pod does not answer at the address: {answered:?}")),
     }
 }
@@ -204,7 +204,7 @@ fn no_write_is_acknowledged_by_a_superseded_volume_while_its_node_is_reachable()
 #[test]
 fn the_address_leaves_a_node_that_cannot_write_and_so_misses_the_new_pod() {
     let mut run = Run::new("run", "wait", None).expect("start succeeds");
-    let (home, holder) = (run.home(), run.paths.holder.expect("it is held"));
+    let (primary, holder) = (run.primary(), run.paths.holder.expect("it is held"));
     let user = (holder + 1) % 3;
     run.world.fill_disk(holder, true).expect("invariants hold");
     run.pass(12).expect("invariants hold");
@@ -212,25 +212,25 @@ fn the_address_leaves_a_node_that_cannot_write_and_so_misses_the_new_pod() {
     let key = Key::new(&kinds::POD, "default", "db-0");
     ask(&mut run.world, user, skein_state::store::Change::Delete { key, options: Default::default() });
     run.pass(5).expect("invariants hold");
-    if home == holder {
+    if primary == holder {
         run.annotate_claim(user, &json!({PROMOTE: "true"}));
     }
     run.pass(15).expect("invariants hold");
-    assert_eq!(run.pass(1).expect("invariants hold"), [Some(run.home())].into());
+    assert_eq!(run.pass(1).expect("invariants hold"), [Some(run.primary())].into());
 }
 
 #[test]
 fn the_only_pod_answers_through_every_node_while_its_agent_is_away() {
     let always_answers = |bug| {
         let mut run = Run::new("run", "wait", bug).expect("start succeeds");
-        let home = run.home();
-        run.kill(home).expect("invariants hold");
+        let primary = run.primary();
+        run.kill(primary).expect("invariants hold");
         (0..90).all(|second| {
             if second == 80 {
-                run.world.bring_back(home).expect("invariants hold");
+                run.world.bring_back(primary).expect("invariants hold");
             }
             run.pass(1).expect("invariants hold");
-            (0..3).all(|host| run.request(host) == Some(home))
+            (0..3).all(|host| run.request(host) == Some(primary))
         })
     };
     assert!(always_answers(None));
@@ -241,15 +241,15 @@ fn the_only_pod_answers_through_every_node_while_its_agent_is_away() {
 fn whichever_link_breaks_the_address_ends_on_a_node_that_reaches_the_pod() {
     let moves_and_answers = |one, other, bug| {
         let mut run = Run::new("run", "wait", bug).expect("start succeeds");
-        let (home, holder) = (run.home(), run.paths.holder.expect("it is held"));
+        let (primary, holder) = (run.primary(), run.paths.holder.expect("it is held"));
         run.cut(one, other);
         let mut has_moved = false;
         for _ in 0..7 {
             run.pass(1).expect("invariants hold");
             has_moved |= run.paths.holder != Some(holder);
         }
-        let must_move = holder != home && [one, other].contains(&holder) && [one, other].contains(&home);
-        has_moved == must_move && run.pass(10).expect("invariants hold") == [Some(home)].into()
+        let must_move = holder != primary && [one, other].contains(&holder) && [one, other].contains(&primary);
+        has_moved == must_move && run.pass(10).expect("invariants hold") == [Some(primary)].into()
     };
     let links = [(0, 1), (0, 2), (1, 2)];
     assert_eq!(links.map(|(one, other)| moves_and_answers(one, other, None)), [true; 3]);

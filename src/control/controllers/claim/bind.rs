@@ -51,8 +51,8 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
         None | Some(Sort::Foreign) if waits => Ok(waiting(claim)),
         None => Err("the class has no provisioner, and none of its volumes matches".into()),
         Some(Sort::Foreign) => Ok(ask_driver(claim, &class, node.as_ref())),
-        Some(sort) => choose_home(view, claim, &class, sort, node).map(|home| match home.filter(|_| !waits) {
-            Some(home) => decide(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &home)),
+        Some(sort) => choose_primary(view, claim, &class, sort, node).map(|primary| match primary.filter(|_| !waits) {
+            Some(primary) => decide(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &primary)),
             None => waiting(claim),
         }),
     };
@@ -114,7 +114,7 @@ fn decide(claim: &Claim, binding: &VolumeBinding) -> Plan {
 
 /// Chooses the primary node, which creates the directory: the node of the data source, else the pod's node, else the
 /// node with the most free space. Returns `None` if the choice has to wait for a pod.
-fn choose_home(
+fn choose_primary(
     view: &Snapshot,
     claim: &Claim,
     class: &Class,
@@ -122,7 +122,7 @@ fn choose_home(
     node: Option<Disk>,
 ) -> Result<Option<String>, String> {
     let disks: Vec<Disk> = match (claim.source(view, sort)?, node) {
-        (Some(source), _) => Vec::from_iter(Disk::of(view, &source.home)),
+        (Some(source), _) => Vec::from_iter(Disk::of(view, &source.primary)),
         (None, Some(node)) => vec![node],
         (None, None) => Disk::open(view).filter(|disk| class.allows(&disk.entry.labels)).collect(),
     };

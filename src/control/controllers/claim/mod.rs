@@ -77,14 +77,14 @@ fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
 fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     let asked = &claim.object["spec"]["resources"]["requests"]["storage"];
     if volume.sort() == Sort::Local {
-        let Some(home) = VolumeBinding::of(view, volume.name()).and_then(|binding| Disk::of(view, &binding.home)) else {
+        let Some(primary) = VolumeBinding::of(view, volume.name()).and_then(|binding| Disk::of(view, &binding.primary)) else {
             return Plan::default();
         };
-        let most = disk::free(view, &home.node).max(0).saturating_add(volume.size());
+        let most = disk::free(view, &primary.node).max(0).saturating_add(volume.size());
         if claim.size() > most {
             let message = format!(
                 "node {} has room for {}, but {} was requested",
-                home.name(),
+                primary.name(),
                 Quantity::binary(most),
                 storage::text(asked)
             );

@@ -32,32 +32,32 @@ pub struct Outage {
 
 impl Outage {
     /// Returns the outage of a volume's primary node, if there is one.
-    pub fn of(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, home: Option<&Disk>, now: Wall) -> Option<Self> {
+    pub fn of(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, primary: Option<&Disk>, now: Wall) -> Option<Self> {
         let after = |since: Option<Wall>| Some(since? + claim.wish(view).promote_after?);
-        let Some(home) = home else {
+        let Some(primary) = primary else {
             // A live machine recreates its Node. Once it is presumed dead, there is nothing to wait for.
-            let gone = disk::presumed_alive_until(view, &binding.home);
+            let gone = disk::presumed_alive_until(view, &binding.primary);
             let (state, due) = ((gone <= now).then_some("is lost"), claim.wish(view).promote_after.map(|_| gone));
             return Some(Self { state, due, changes_at: Some(gone), can_hand_over: false });
         };
-        if !home.answers() {
-            let since = home.lost_since();
+        if !primary.answers() {
+            let since = primary.lost_since();
             return Some(Self { state: since.map(|_| "is lost"), due: after(since), ..Self::default() });
         }
-        let damage = damage::of(claim, home, &binding.volume);
+        let damage = damage::of(claim, primary, &binding.volume);
         // A node that has just returned may hold the record that clears the condition.
-        let settled = damage.filter(|_| !home.is_returning());
+        let settled = damage.filter(|_| !primary.is_returning());
         // Without Docker the pod usually keeps running and nothing is synced, so only the user may decide to discard
         // those writes.
         let due = after(settled.filter(|damage| damage.cause != Cause::Runtime).map(|damage| damage.since));
         let state = match damage.map(|damage| damage.cause) {
             Some(Cause::Runtime) => Some("has no container runtime"),
             Some(_) => Some("cannot use it"),
-            None if home.log_failure().is_some() => Some("cannot write to its data directory"),
-            None if home.runtime_failure().is_some() => None,
+            None if primary.log_failure().is_some() => Some("cannot write to its data directory"),
+            None if primary.runtime_failure().is_some() => None,
             None => return None,
         };
-        let can_hand_over = home.log_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
+        let can_hand_over = primary.log_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
         Some(Self { state, due, changes_at: None, can_hand_over })
     }
 }
@@ -85,7 +85,7 @@ pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Ou
             (None, None) => "No reachable node has a copy".into(),
         };
         let drain = if outage.can_hand_over { ". Draining the node loses no data" } else { "" };
-        let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", binding.home);
+        let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", binding.primary);
         telling(&claim.entry, Warning, "VolumeUnavailable", message)
     });
     for at in [outage.due, outage.changes_at].into_iter().flatten().filter(|at| *at > now) {
@@ -102,7 +102,7 @@ fn request(claim: &Claim) -> Option<&str> {
 /// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
 fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Option<(String, Wall)> {
     let request = request(claim);
-    let is_meant = |copy: &ReplicaStatus| copy.node != binding.home && request.is_none_or(|it| it == "true" || it == copy.node);
+    let is_meant = |copy: &ReplicaStatus| copy.node != binding.primary && request.is_none_or(|it| it == "true" || it == copy.node);
     let ranked = copies::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
         let is_idle = Disk::of(view, &copy.node).filter(Disk::can_take_volumes)?.runtime_failure().is_some();
         (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.of?))

@@ -23,11 +23,11 @@ const RETRY_OTHERS_AFTER: Duration = Duration::from_secs(120);
 
 /// Takes the next step for a local volume that is bound.
 pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Plan {
-    let home = Disk::of(view, &binding.home);
-    if let Some(change) = home.as_ref().and_then(|home| damage::relay(claim, home, &binding.volume, now)) {
+    let primary = Disk::of(view, &binding.primary);
+    if let Some(change) = primary.as_ref().and_then(|primary| damage::relay(claim, primary, &binding.volume, now)) {
         return doing([change]);
     }
-    if let Some(outage) = Outage::of(view, binding, claim, home.as_ref(), now) {
+    if let Some(outage) = Outage::of(view, binding, claim, primary.as_ref(), now) {
         return failover::promote(view, binding, claim, &outage, now).unwrap_or_else(|| {
             let mut plan = failover::warn(view, binding, claim, &outage, now);
             if outage.can_hand_over {
@@ -43,7 +43,7 @@ pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) 
     if edit::annotation(&object, PROMOTE).is_some() {
         // If left in place, the annotation would trigger a promotion the next time the primary is briefly unreachable.
         edit::unannotate(&mut object, PROMOTE);
-        let message = format!("The volume is on node {}, which is reachable: removed the annotation {PROMOTE}", binding.home);
+        let message = format!("The volume is on node {}, which is reachable: removed the annotation {PROMOTE}", binding.primary);
         return Plan {
             changes: vec![edit::update(&claim.entry, object)],
             ..telling(&claim.entry, Normal, "AtHome", message)
@@ -59,14 +59,14 @@ fn follow_pods(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wal
         return doing([VolumeBinding { to: to.map(str::to_owned), forced: false, ..binding.clone() }.write()]);
     }
     let mut plan = to.and_then(|to| give_up_move(view, binding, claim, to, now)).unwrap_or_default();
-    let strays = claim.users(view).filter(|(_, node)| *node != binding.home && Some(*node) != to);
+    let strays = claim.users(view).filter(|(_, node)| *node != binding.primary && Some(*node) != to);
     plan.changes.extend(strays.filter_map(|(pod, node)| end_stray(view, pod, node)));
     plan
 }
 
 /// Returns the node on which a pod is waiting for the volume, if the volume may move there.
 fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim) -> Option<&'a str> {
-    if claim.users(view).any(|(_, node)| node == binding.home) || claim.wish(view).replicas == 0 {
+    if claim.users(view).any(|(_, node)| node == binding.primary) || claim.wish(view).replicas == 0 {
         return None;
     }
     let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_begun(pod)).map(|(_, node)| node);
@@ -83,10 +83,10 @@ fn give_up_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &st
         return None;
     }
     let is_able = |disk: &Disk| disk.runtime_failure().is_none();
-    let wait = if Disk::of(view, &binding.home).is_some_and(|home| !home.is_cordoned() && is_able(&home)) {
+    let wait = if Disk::of(view, &binding.primary).is_some_and(|primary| !primary.is_cordoned() && is_able(&primary)) {
         Duration::ZERO
     } else {
-        let others = Disk::open(view).filter(|disk| disk.name() != to && disk.name() != binding.home && is_able(disk));
+        let others = Disk::open(view).filter(|disk| disk.name() != to && disk.name() != binding.primary && is_able(disk));
         let others = others.filter(|disk| disk::free(view, &disk.node) >= claim.size());
         others.map(|disk| if is_failing(disk.name()) { RETRY_OTHERS_AFTER } else { REDIRECT_AFTER }).min()?
     };

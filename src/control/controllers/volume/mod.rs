@@ -44,10 +44,10 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 /// Reports why the data of a released volume is not deleted yet, and deletes the volume if its node has left the
 /// cluster.
 fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now: Wall) -> Plan {
-    let node = &binding.home;
-    if let Some(home) = Disk::of(view, node) {
+    let node = &binding.primary;
+    if let Some(primary) = Disk::of(view, node) {
         let message = format!("The data is on node {node}, which is lost: bring it back, or run `agent remove {node}`");
-        return home
+        return primary
             .lost_since()
             .map_or_else(Plan::default, |_| telling(&volume.entry, Warning, "VolumeFailedDelete", message));
     }
@@ -65,7 +65,7 @@ fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now:
 fn end_alone(view: &Snapshot, binding: &VolumeBinding) -> Option<Change> {
     // A leader that has not received the Node may be missing the volume too. The claim would then get a second, empty
     // volume.
-    let is_homeless = view.is_complete() && binding.sort != Sort::Foreign && Disk::of(view, &binding.home).is_none();
+    let is_homeless = view.is_complete() && binding.sort != Sort::Foreign && Disk::of(view, &binding.primary).is_none();
     binding.end().filter(|_| binding.claim.is_none() || is_left(view, binding) || is_homeless)
 }
 
@@ -89,7 +89,7 @@ fn sync_binding(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding
     let is_free = binding.claim.is_none() || is_left(view, binding) || is_given_away;
     match binding.sort {
         Sort::Foreign if is_free => binding.end(),
-        Sort::Nfs if Disk::of(view, &binding.home).is_none() => binding.end(),
+        Sort::Nfs if Disk::of(view, &binding.primary).is_none() => binding.end(),
         _ => {
             (is_free && binding.claim != own).then(|| VolumeBinding { claim: own, to: None, forced: false, ..binding.clone() }.write())
         }
@@ -121,10 +121,10 @@ fn mend_object(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>
     }
     let is_bound = volume.entry.phase.as_deref() == Some("Bound") || binding.is_some_and(|binding| binding.claim.is_some());
     let is_there = |node: &str| Disk::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
-    let awaits_home = volume.is_doomed(view) && binding.is_some_and(|binding| is_there(&binding.home));
+    let awaits_primary = volume.is_doomed(view) && binding.is_some_and(|binding| is_there(&binding.primary));
     if !volume.entry.terminating {
         storage::admit(view, volume.entry.key.kind, &mut object);
-    } else if !is_bound && !awaits_home && edit::has_finalizer(&object, VOLUME_PROTECTION) {
+    } else if !is_bound && !awaits_primary && edit::has_finalizer(&object, VOLUME_PROTECTION) {
         edit::unfinalize(&mut object, VOLUME_PROTECTION);
     }
     (object != volume.object).then(|| edit::update(&volume.entry, object))

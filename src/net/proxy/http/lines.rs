@@ -137,7 +137,7 @@ pub(super) struct Lent {
     pub pick: Option<Pick>,
     pub is_new: bool,
     line: Option<Line>,
-    home: Option<(Arc<Shared>, Upstream)>,
+    return_to: Option<(Arc<Shared>, Upstream)>,
 }
 
 impl Lent {
@@ -152,8 +152,8 @@ impl Lent {
         if let Some((shared, twin)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, line.share()?))) {
             shared.gateway.lines.put((address, upstream.clone()), twin);
         }
-        let home = pool.filter(|_| !upstream.h2).map(|shared| (Arc::clone(shared), upstream));
-        Self { address, pick, is_new, line: Some(line), home }
+        let return_to = pool.filter(|_| !upstream.h2).map(|shared| (Arc::clone(shared), upstream));
+        Self { address, pick, is_new, line: Some(line), return_to }
     }
 
     /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
@@ -182,7 +182,7 @@ impl Lent {
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        if let (Some(mut line), Some((shared, upstream))) = (self.line.take(), self.home.take())
+        if let (Some(mut line), Some((shared, upstream))) = (self.line.take(), self.return_to.take())
             && line.is_ready()
         {
             shared.gateway.lines.put((self.address, upstream), line);

@@ -89,7 +89,7 @@ impl Node {
             if let Some(meta) = object["metadata"].as_object_mut() {
                 meta.remove("resourceVersion");
             }
-            let record = Record::new(&object, 1, self.ledger.store.home_of(&key));
+            let record = Record::new(&object, 1, self.ledger.store.namespace_uid(&key));
             if record.object.len() > MAX_LEASE {
                 tracing::warn!(%key, "failed to migrate a Lease of {} bytes to a register: the limit is {MAX_LEASE}", record.object.len());
                 continue;
@@ -106,8 +106,8 @@ impl Node {
         // `kube-system` is never deleted, and holds thousands of volume bindings.
         let leases = leases.filter(|(key, _)| split_register(key).0 != "kube-system");
         let homeless = |value: &[u8]| {
-            let home = Record::read(value).and_then(|(record, _)| record.home());
-            home.is_some_and(|home| self.ledger.store.snapshot().is_gone(home))
+            let namespace = Record::read(value).and_then(|(record, _)| record.namespace_uid());
+            namespace.is_some_and(|namespace| self.ledger.store.snapshot().is_gone(namespace))
         };
         let homeless = leases.filter(|(_, register)| homeless(&register.value));
         let homeless: Vec<_> = homeless.map(|(key, register)| (key.clone(), version_of(&register.value))).collect();

@@ -270,7 +270,7 @@ fn record_of(key: &Key, decision: &Decision, version: u64) -> Result<Option<Vec<
         let (field, value) = ("metadata".into(), key.name.clone());
         return Err(Rejected::Invalid { key: key.clone(), field, value, message });
     }
-    Ok(Some(Record::new(object, version, decision.home).to_bytes()))
+    Ok(Some(Record::new(object, version, decision.namespace).to_bytes()))
 }
 
 fn size_of(object: &Value) -> usize {

@@ -32,7 +32,7 @@ pub struct Record {
     pub version: u64,
     /// The UID of the Lease's namespace.
     #[n(2)]
-    pub home: Option<ByteVec>,
+    pub namespace_uid: Option<ByteVec>,
 }
 
 /// Identifies one version of one Lease.
@@ -76,8 +76,8 @@ pub enum Refusal {
 
 impl Record {
     /// Creates the record for `object`.
-    pub fn new(object: &Value, version: u64, home: Option<Uid>) -> Self {
-        Self { object: json::write(object), version, home: home.map(|uid| uid.0.to_vec().into()) }
+    pub fn new(object: &Value, version: u64, namespace_uid: Option<Uid>) -> Self {
+        Self { object: json::write(object), version, namespace_uid: namespace_uid.map(|uid| uid.0.to_vec().into()) }
     }
 
     /// Encodes the record as CBOR.
@@ -95,8 +95,8 @@ impl Record {
     }
 
     /// Returns the UID of the Lease's namespace.
-    pub fn home(&self) -> Option<Uid> {
-        Some(Uid(self.home.as_ref()?.as_slice().try_into().ok()?))
+    pub fn namespace_uid(&self) -> Option<Uid> {
+        Some(Uid(self.namespace_uid.as_ref()?.as_slice().try_into().ok()?))
     }
 }
 

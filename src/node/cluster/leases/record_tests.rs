@@ -19,7 +19,7 @@ fn write(expected: Option<u64>, version: u64) -> LeaseWrite {
 fn a_record_reads_back() {
     let bytes = Record::new(&lease("a"), 9, Some(Uid([3; 16]))).to_bytes();
     let (record, object) = Record::read(&bytes).expect("a record");
-    assert_eq!((object, record.version, record.home()), (lease("a"), 9, Some(Uid([3; 16]))));
+    assert_eq!((object, record.version, record.namespace_uid()), (lease("a"), 9, Some(Uid([3; 16]))));
     assert_eq!(version_of(&bytes), Some(Version { uid: Uid([7; 16]), number: 9 }));
     assert_eq!(version_of(b""), None);
 }

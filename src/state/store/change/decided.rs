@@ -43,7 +43,7 @@ pub struct Decision {
     /// The object's uid.
     pub uid: Uid,
     /// The uid of the object's namespace.
-    pub home: Option<Uid>,
+    pub namespace: Option<Uid>,
     /// The published object, or `None` if it is being created.
     pub before: Option<Arc<Entry>>,
     /// The object's state after the change.
@@ -120,15 +120,15 @@ impl Store {
     }
 
     /// Returns the uid of an object's namespace, if the namespace exists and is not terminating.
-    pub fn home_of(&self, key: &Key) -> Option<Uid> {
-        self.home(key).ok().flatten()
+    pub fn namespace_uid(&self, key: &Key) -> Option<Uid> {
+        self.namespace_for(key).ok().flatten()
     }
 
     fn create_decided(&mut self, key: Key, mut object: Value) -> Result<Decision, Rejected> {
         if class::of_object(&key, Some(&object)) == Class::Projection {
             return Err(Rejected::Projection { key });
         }
-        let home = self.home(&key)?;
+        let namespace = self.namespace_for(&key)?;
         if self.snapshot.get(&key).is_some() || self.holder(&key).is_some() || self.decided.has(&key) {
             return Err(Rejected::AlreadyExists { key });
         }
@@ -137,7 +137,7 @@ impl Store {
         object["metadata"]["uid"] = uid.to_string().into();
         object["metadata"]["creationTimestamp"] = self.now.wall.to_string().into();
         check(&key, &object)?;
-        Ok(Decision { uid, home, before: None, after: After::Object(object) })
+        Ok(Decision { uid, namespace, before: None, after: After::Object(object) })
     }
 
     fn update_decided(&self, key: Key, mut object: Value, when: &Precondition) -> Result<Decision, Rejected> {
@@ -191,11 +191,11 @@ impl Store {
 
     fn decision(&self, key: &Key, when: &Precondition, after: After) -> Result<Decision, Rejected> {
         let before = self.shown_decided(key, when)?;
-        let home = self.home_of(key);
+        let namespace = self.namespace_uid(key);
         let same = matches!(&after, After::Object(object)
             if json::write(object) == json::write(&without_revision(before.value())));
         let after = if same { After::Same } else { after };
-        Ok(Decision { uid: before.uid, home, before: Some(Arc::clone(before)), after })
+        Ok(Decision { uid: before.uid, namespace, before: Some(Arc::clone(before)), after })
     }
 
     fn shown_decided(&self, key: &Key, when: &Precondition) -> Result<&Arc<Entry>, Rejected> {

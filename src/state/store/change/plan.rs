@@ -120,7 +120,7 @@ impl Store {
         if class::of_object(&key, Some(&object)) == Class::Projection {
             return Err(Rejected::Projection { key });
         }
-        let namespace = self.home(&key)?;
+        let namespace = self.namespace_for(&key)?;
         if self.holder(&key).is_some() || self.projections.has(&key) || self.decided.has(&key) {
             return Err(Rejected::AlreadyExists { key });
         }

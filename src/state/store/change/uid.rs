@@ -22,18 +22,18 @@ const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 /// Returns the *origin* from which an object's uid is derived, or `None` if the uid is random.
 pub fn origin(key: &Key, intent: &Map<String, Value>, namespace: Option<Uid>) -> Option<Uid> {
     let meta = intent.get("metadata").unwrap_or(&Value::Null);
-    let home: &[u8] = namespace.as_ref().map_or(&[], |uid| &uid.0);
+    let namespace_uid: &[u8] = namespace.as_ref().map_or(&[], |uid| &uid.0);
     if *key.kind == kinds::NAMESPACE {
         return Some(Uid::derived(&[b"namespace", key.name.as_bytes()]));
     }
     if *key.kind == kinds::SERVICE_ACCOUNT && key.name == DEFAULT_ACCOUNT {
-        return Some(Uid::derived(&[b"serviceaccount", home, key.name.as_bytes()]));
+        return Some(Uid::derived(&[b"serviceaccount", namespace_uid, key.name.as_bytes()]));
     }
     if *key.kind == kinds::SERVICE && (&*key.namespace, &*key.name) == API_SERVICE {
-        return Some(Uid::derived(&[b"service", home, key.name.as_bytes()]));
+        return Some(Uid::derived(&[b"service", namespace_uid, key.name.as_bytes()]));
     }
     if let Some(of) = displaced::of_intent(intent) {
-        return Some(Uid::derived(&[b"displaced", home, &of.0]));
+        return Some(Uid::derived(&[b"displaced", namespace_uid, &of.0]));
     }
     if *key.kind == kinds::NODE {
         let id = hex::decode(meta["annotations"][NODE_ID].as_str()?).ok()?;
@@ -81,12 +81,12 @@ mod tests {
     fn only_what_two_sides_may_make_at_once_has_an_origin() {
         let map = |v: Value| v.as_object().cloned().unwrap();
         let none = map(json!({}));
-        let home = Some(Uid([1; 16]));
+        let namespace_uid = Some(Uid([1; 16]));
         assert!(origin(&Key::cluster(&kinds::NAMESPACE, "shop"), &none, None).is_some());
-        assert!(origin(&Key::new(&kinds::SERVICE_ACCOUNT, "shop", "default"), &none, home).is_some());
-        assert!(origin(&Key::new(&kinds::SERVICE_ACCOUNT, "shop", "ci"), &none, home).is_none());
-        assert!(origin(&Key::new(&kinds::SERVICE, "default", "kubernetes"), &none, home).is_some());
-        assert!(origin(&Key::new(&kinds::SERVICE, "shop", "kubernetes"), &none, home).is_none());
+        assert!(origin(&Key::new(&kinds::SERVICE_ACCOUNT, "shop", "default"), &none, namespace_uid).is_some());
+        assert!(origin(&Key::new(&kinds::SERVICE_ACCOUNT, "shop", "ci"), &none, namespace_uid).is_none());
+        assert!(origin(&Key::new(&kinds::SERVICE, "default", "kubernetes"), &none, namespace_uid).is_some());
+        assert!(origin(&Key::new(&kinds::SERVICE, "shop", "kubernetes"), &none, namespace_uid).is_none());
         assert!(origin(&Key::cluster(&kinds::NODE, "n1"), &none, None).is_none());
         let node = map(json!({"metadata": {"annotations": {NODE_ID: "00ff"}}}));
         assert!(origin(&Key::cluster(&kinds::NODE, "n1"), &node, None).is_some());
@@ -95,14 +95,14 @@ mod tests {
             map(json!({"metadata": {"labels": {TEMPLATE_HASH: hash},
                 "ownerReferences": [{"controller": true, "uid": Uid([7; 16])}]}}))
         };
-        assert_eq!(origin(&key, &owned("a"), home), origin(&key, &owned("a"), home));
-        assert_ne!(origin(&key, &owned("a"), home), origin(&key, &owned("b"), home));
-        assert!(origin(&key, &none, home).is_none());
+        assert_eq!(origin(&key, &owned("a"), namespace_uid), origin(&key, &owned("a"), namespace_uid));
+        assert_ne!(origin(&key, &owned("a"), namespace_uid), origin(&key, &owned("b"), namespace_uid));
+        assert!(origin(&key, &none, namespace_uid).is_none());
         let run = map(json!({"metadata": {"annotations": {SCHEDULED: "2025-11-23T12:14:00Z"},
             "ownerReferences": [{"controller": true, "uid": Uid([7; 16])}]}}));
         let job = |name: &str| Key::new(&kinds::JOB, "shop", name);
-        assert!(origin(&job("tidy-1"), &run, home).is_some());
-        assert_ne!(origin(&job("tidy-1"), &run, home), origin(&job("tidy-2"), &run, home));
-        assert!(origin(&job("tidy-1"), &none, home).is_none());
+        assert!(origin(&job("tidy-1"), &run, namespace_uid).is_some());
+        assert_ne!(origin(&job("tidy-1"), &run, namespace_uid), origin(&job("tidy-2"), &run, namespace_uid));
+        assert!(origin(&job("tidy-1"), &none, namespace_uid).is_none());
     }
 }

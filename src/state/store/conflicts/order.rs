@@ -232,7 +232,7 @@ impl Store {
     /// Creates or finds the copy of an object. Returns the copy's key and uid once it is published.
     fn ensure_copy(&mut self, term: Term, key: &Key, uid: Uid, parts: &Parts) -> Result<Option<(Key, Uid)>, String> {
         let own = copy_key(key, uid, &key.namespace);
-        let at = if key.kind.namespaced && self.home(&own).is_ok() { own } else { copy_key(key, uid, LAST_RESORT) };
+        let at = if key.kind.namespaced && self.namespace_for(&own).is_ok() { own } else { copy_key(key, uid, LAST_RESORT) };
         if let Some((copy_uid, found)) = self.holder(&at) {
             return match of_intent(&found.working.intent()) {
                 Some(of) if of == uid => Ok(found.shown.is_some().then_some((at, copy_uid))),

@@ -60,9 +60,9 @@ impl Mad {
 }
 
 fn odd_birth(rig: &Rig) -> (Uid, Birth) {
-    let home = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
+    let namespace_uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     let key = Key::new(&kinds::CONFIG_MAP, "shop", "odd");
-    (Uid([5; 16]), Birth { key, created: Wall(7), turn: 0, origin: None, namespace: Some(home) })
+    (Uid([5; 16]), Birth { key, created: Wall(7), turn: 0, origin: None, namespace: Some(namespace_uid) })
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
     let mad = config(2, 1);
     let actor = Actor::new(mad.node, 1);
     let mut scribe = Scribe::new(mad.node, 1, mad.key);
-    let home = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
+    let namespace_uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     let mut keys = Vec::new();
     for (k, kind) in kinds::KINDS.iter().enumerate().filter(|(_, kind)| ***kind != kinds::EVENT) {
         for (i, (path, leaf)) in odd_leaves().into_iter().enumerate() {
@@ -349,7 +349,7 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
             let uid = Uid::derived(&[b"odd", &[u8::try_from(k).unwrap(), u8::try_from(i).unwrap()]]);
             let created = Wall(if i % 3 == 0 { i64::MIN } else { i64::MAX });
             let (turn, origin) = (u64::MAX, Some(Uid([9; 16])));
-            let birth = Birth { key: key.clone(), created, turn, origin, namespace: Some(home) };
+            let birth = Birth { key: key.clone(), created, turn, origin, namespace: Some(namespace_uid) };
             let chunk = Document::default().write(&actor, vec![(path.into(), Some(leaf))]).unwrap().chunk;
             rig.merge(&scribe.write(change(uid, Some(&birth), i % 2 == 0, &chunk))).unwrap();
             let value = ODD_VALUES[i % ODD_VALUES.len()].as_bytes();
@@ -395,8 +395,8 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
 
 #[test]
 fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_comes_first() {
-    let home = Rig::new(1);
-    let (uid, younger) = odd_birth(&home);
+    let namespace_uid = Rig::new(1);
+    let (uid, younger) = odd_birth(&namespace_uid);
     let elder = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
     let (mut mad, mut other) = (Mad::new(2, 1), Mad::new(3, 1));
     let (mut one, mut two) = (Document::default(), Document::default());
@@ -417,7 +417,7 @@ fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_co
     for flush in [true, false] {
         for order in orders(records.len()) {
             let mut rig = Rig::bare(7);
-            rig.take_all(&home);
+            rig.take_all(&namespace_uid);
             for at in &order {
                 let _ = rig.merge(&records[*at]);
                 if flush {

@@ -170,7 +170,7 @@ impl Store {
         let not_found = |key: &Key| Rejected::NotFound { key: key.clone() };
         match change {
             Change::Create { key, object } => {
-                self.home(&key)?;
+                self.namespace_for(&key)?;
                 if self.ephemerals.get(&key).is_some() {
                     return Err(Rejected::AlreadyExists { key });
                 }

@@ -94,8 +94,8 @@ mod tests {
         for turn in 2..2_000 {
             let kinds = [&POD, &POD, &POD, &SERVICE, &CONFIG_MAP, &RESOURCE_QUOTA, &EVENT];
             let kind = kinds[random.random_range(0..kinds.len())];
-            let (home, name) = (random.random_range(0..2), random.random_range(0..6));
-            let key = Key::new(kind, format!("n{home}"), format!("o{name}"));
+            let (namespace, name) = (random.random_range(0..2), random.random_range(0..6));
+            let key = Key::new(kind, format!("n{namespace}"), format!("o{name}"));
             let cpu = format!("{}m", random.random_range(1..1_000));
             let object = json!({
                 "metadata": {"name": key.name, "uid": Uid::derived(&[key.to_string().as_bytes()])},
@@ -105,11 +105,11 @@ mod tests {
             });
             let entry = Arc::new(Entry::of(key.clone(), Revision(turn), &object));
             view.show(&key, random.random_bool(0.7).then_some(entry), Revision(turn));
-            for home in ["n0", "n1"] {
-                let has_quota = view.list(&RESOURCE_QUOTA, Some(home)).next().is_some();
+            for namespace in ["n0", "n1"] {
+                let has_quota = view.list(&RESOURCE_QUOTA, Some(namespace)).next().is_some();
                 assert_eq!(
-                    view.tally(home).map(|t| (**t).clone()),
-                    has_quota.then(|| view.counted_whole(home)),
+                    view.tally(namespace).map(|t| (**t).clone()),
+                    has_quota.then(|| view.counted_whole(namespace)),
                     "{turn}"
                 );
             }

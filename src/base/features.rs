@@ -29,7 +29,7 @@ pub enum Feature {
     /// History compaction: records that belong to a document's later epochs.
     Epochs,
     /// The GC watermark and tombstone garbage collection.
-    Horizon,
+    Watermark,
     /// Caretaker decisions: a partition without a leader writes to registers of its own.
     Caretakers,
     /// Five voters. A leader running an older build would demote two of them.
@@ -62,7 +62,7 @@ impl Feature {
     /// Returns the level that introduced this feature.
     pub fn level(self) -> u32 {
         match self {
-            Self::Epochs | Self::Horizon | Self::Caretakers => 3,
+            Self::Epochs | Self::Watermark | Self::Caretakers => 3,
             Self::FiveVoters | Self::Generations | Self::Leases | Self::RunLeases => 4,
             Self::ServiceAccounts => 5,
             Self::Guard => 7,

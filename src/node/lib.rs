@@ -99,7 +99,7 @@ pub struct Config {
     /// received in the join handshake.
     pub registers: Registers,
     /// Interval at which the GC watermark advances: one day. A member may lag by 30 intervals.
-    pub horizon: std::time::Duration,
+    pub watermark: std::time::Duration,
     /// Number of tombstones that triggers an immediate collection if all members are reachable.
     pub tombstones: usize,
     /// Run-lease deadline of each exactly-one pod, as an earlier run of this agent passed it to the pod fencer.
@@ -158,7 +158,7 @@ impl Node {
         let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);
         let mut node = Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), left: false, seen };
         node.read_roll(now);
-        node.cluster.learn_horizon(now, &mut node.ledger);
+        node.cluster.reload_watermark(now, &mut node.ledger);
         node.cluster.show_all_leases(now, &mut node.ledger);
         (node, report)
     }
@@ -365,8 +365,8 @@ impl Node {
     fn outputs(&mut self, now: Now) -> Vec<Effect> {
         self.answer_leases(now);
         self.cluster.tell_news(now, &mut self.ledger);
-        self.cluster.horizons.say_standing_to_all(now, &mut self.ledger, false);
-        let mut effects = self.cluster.horizons.take_displaced();
+        self.cluster.watermarks.say_standing_to_all(now, &mut self.ledger, false);
+        let mut effects = self.cluster.watermarks.take_displaced();
         effects.extend(self.ledger.batch());
         effects.extend(self.ledger.publication());
         effects.extend(self.host.deadlines());

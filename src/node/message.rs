@@ -18,7 +18,7 @@ use skein_base::transport::Lane;
 use skein_consensus::{election, membership};
 use skein_object::hold::Slot;
 use skein_state::gossip;
-use skein_state::store::HorizonProgress;
+use skein_state::store::WatermarkProgress;
 
 use super::cluster::leases::record;
 use super::{Done, Order, run_leases};
@@ -461,14 +461,14 @@ struct StandingBody {
 }
 
 fn standing(said: Said, ask: bool) -> Vec<u8> {
-    let Said { standing: HorizonProgress { acked, floor, cleared }, blank } = said;
+    let Said { standing: WatermarkProgress { acked, floor, cleared }, blank } = said;
     let body = StandingBody { acked, floor, cleared, blank, ask };
     minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }
 
 fn read_standing(bytes: &[u8]) -> Result<(Said, bool), minicbor::decode::Error> {
     let StandingBody { acked, floor, cleared, blank, ask } = minicbor::decode(bytes)?;
-    Ok((Said { standing: HorizonProgress { acked, floor, cleared }, blank }, ask))
+    Ok((Said { standing: WatermarkProgress { acked, floor, cleared }, blank }, ask))
 }
 
 /// Encodes the CBOR array `[bytes, bytes]`.

@@ -29,7 +29,7 @@ use skein_object::{Key, kinds};
 use skein_state::gossip::{self, Gossip, Holdings, Origin};
 use skein_state::store::record::{Draft, Record, Scribe};
 use skein_state::store::{
-    Author, Change, DeleteOptions, Horizon, HorizonProgress, Index, Overgrown, PARTS, Precondition, Range, RecordId,
+    Author, Change, DeleteOptions, Watermark, WatermarkProgress, Index, Overgrown, PARTS, Precondition, Range, RecordId,
     Store, Sum, Verified,
 };
 
@@ -210,7 +210,7 @@ fn write_records(to: &Path, genesis: &BootState, records: &[Vec<u8>]) {
     let key = Key::new(&kinds::EVENT, "shop", "started");
     let event = scribe.write_as(99, Draft::Event(Uid([9; 16]), &key, 5, Some(br#"{"reason":"Started"}"#)));
     files.insert("Event".into(), event.to_vec());
-    let acked = scribe.write_as(100, Draft::Acked(3, &Horizon::default()));
+    let acked = scribe.write_as(100, Draft::Acked(3, &Watermark::default()));
     files.insert("Acked".into(), acked.to_vec());
     let forgotten = scribe.write_as(101, Draft::Forgotten(&[Uid([8; 16])], &[]));
     files.insert("Forgotten".into(), forgotten.to_vec());
@@ -236,7 +236,7 @@ fn write_frames(to: &Path, genesis: &BootState) {
     messages.push(Message::Level(7));
     messages.push(Message::Heartbeat(Heartbeat { term: Term(3), count: 40 }));
     messages.push(Message::Clock(WALL));
-    let standing = HorizonProgress { acked: 3, floor: 2, cleared: 1 };
+    let standing = WatermarkProgress { acked: 3, floor: 2, cleared: 1 };
     messages.push(Message::Standing { said: Said { standing, blank: false }, ask: true });
     let (number, about) = (8, NodeId([4; 32]));
     messages.push(Message::Membership(membership::Message::Ask { number, about }, numbers.clone()));

@@ -20,7 +20,7 @@ const COUNTED: &[&str] = &[
 /// Number of seeds in a default run.
 const SEEDS: u64 = 60;
 
-const ALONE: Plan = Plan { nodes: Some(1), bug: None, horizon: None, tombstones: None, print: false };
+const ALONE: Plan = Plan { nodes: Some(1), bug: None, watermark: None, tombstones: None, print: false };
 
 #[test]
 fn every_seed_keeps_every_promise() {

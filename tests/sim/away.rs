@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use skein_base::ids::RequestId;
 use skein_node::{Input, Request};
 use skein_object::{Key, kinds, write};
-use skein_state::store::{Change, DeleteOptions, Horizon, Precondition};
+use skein_state::store::{Change, DeleteOptions, Watermark, Precondition};
 
 use crate::invariants;
 use crate::world::{Plan, World};
@@ -27,7 +27,7 @@ fn key(name: &str) -> Key {
 
 impl Away {
     fn new(seed: u64) -> Self {
-        Self::of(seed, Plan { horizon: Some(Duration::from_secs(1)), ..Plan::default() })
+        Self::of(seed, Plan { watermark: Some(Duration::from_secs(1)), ..Plan::default() })
     }
 
     fn of(seed: u64, plan: Plan) -> Self {
@@ -74,9 +74,9 @@ impl Away {
         self.world.network.cut(others.iter().flat_map(|other| [(host, *other), (*other, host)]).collect())
     }
 
-    fn horizon(&self, host: usize) -> Horizon {
+    fn watermark(&self, host: usize) -> Watermark {
         let register = self.world.hosts[host].disk.registers.get("horizon");
-        register.and_then(|register| Horizon::of_bytes(&register.value)).unwrap_or_default()
+        register.and_then(|register| Watermark::of_bytes(&register.value)).unwrap_or_default()
     }
 }
 
@@ -91,28 +91,28 @@ fn many_tombstones_go_at_once_while_all_are_there_and_wait_for_who_is_away() {
     };
     make_and_delete(&mut away, "a");
     away.run(60);
-    let horizon = away.horizon(0);
-    assert_eq!((horizon.number, horizon.floor), (1, 1), "the watermark advances within a minute instead of a day");
+    let watermark = away.watermark(0);
+    assert_eq!((watermark.number, watermark.floor), (1, 1), "the watermark advances within a minute instead of a day");
 
     let cut = away.isolate(2);
     away.run(10);
     make_and_delete(&mut away, "b");
     away.run(30);
-    assert_eq!(away.horizon(0).number, 1, "an absent node must not fall behind the watermark within minutes");
+    assert_eq!(away.watermark(0).number, 1, "an absent node must not fall behind the watermark within minutes");
     away.world.network.mend(cut);
     away.run(60);
-    let horizon = away.horizon(2);
-    assert_eq!((horizon.number, horizon.floor), (2, 2), "all are there again: {horizon:?}");
+    let watermark = away.watermark(2);
+    assert_eq!((watermark.number, watermark.floor), (2, 2), "all are there again: {watermark:?}");
 }
 
 #[test]
 fn a_node_that_slept_past_the_horizon_brings_nothing_back() {
     for seed in 0..3 {
-        sleep_past_the_horizon(seed);
+        sleep_past_the_watermark(seed);
     }
 }
 
-fn sleep_past_the_horizon(seed: u64) {
+fn sleep_past_the_watermark(seed: u64) {
     let mut away = Away::new(seed);
     away.run(20);
     let count = away.world.hosts.len();
@@ -143,13 +143,13 @@ fn sleep_past_the_horizon(seed: u64) {
         away.run(1);
         away.delete(awake[1], &format!("passing-{n}"));
     }
-    let horizon = away.horizon(awake[0]);
-    assert!(horizon.floor > 5, "the watermark advanced without the offline node: {horizon:?}");
+    let watermark = away.watermark(awake[0]);
+    assert!(watermark.floor > 5, "the watermark advanced without the offline node: {watermark:?}");
 
     away.world.start_agent(sleeper).expect("start succeeds");
     assert!(away.get(sleeper, "old-5").is_some(), "it does not know yet");
     // Kill the node as soon as it learns of the watermark. It must still know it after the restart.
-    while away.horizon(sleeper).floor == 0 {
+    while away.watermark(sleeper).floor == 0 {
         let soon = away.world.now + Duration::from_millis(10);
         away.world.run_until(soon).expect("invariants hold");
     }

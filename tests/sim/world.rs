@@ -45,7 +45,7 @@ pub struct Plan {
     /// The injected bug, if any.
     pub bug: Option<Bug>,
     /// Interval at which the GC watermark advances. Defaults to a day.
-    pub horizon: Option<Duration>,
+    pub watermark: Option<Duration>,
     /// Number of tombstones that advances the watermark early. Defaults to thousands.
     pub tombstones: Option<usize>,
     /// Whether to print the trace while running.
@@ -352,7 +352,7 @@ impl World {
             Due::Look => {
                 self.at(Duration::from_secs(1), Due::Look);
                 self.look_for_rare_states();
-                return if self.plan.horizon.is_some() {
+                return if self.plan.watermark.is_some() {
                     // A node that was offline past the GC watermark may undo its deletions.
                     Ok(())
                 } else {
@@ -466,7 +466,7 @@ impl World {
             host.disk.durable.retain(|raw| !Record::read(raw.as_slice()).is_ok_and(buries_pod));
         }
         let mut config = host.config(seed);
-        config.horizon = self.plan.horizon.unwrap_or(config.horizon);
+        config.watermark = self.plan.watermark.unwrap_or(config.watermark);
         config.tombstones = self.plan.tombstones.unwrap_or(config.tombstones);
         let now = host.clock(self.now);
         let (mut node, report) = Node::new(config, host.disk.durable.clone(), now);

@@ -29,7 +29,7 @@ pub(crate) const SOCKETS: &str = "/run/skein-traffic";
 /// Kubernetes' default limit of pods per node.
 const MAX_PODS: u32 = 110;
 /// Interval at which the GC watermark advances, if there is garbage to collect.
-const HORIZON: std::time::Duration = std::time::Duration::from_secs(86_400);
+const GC_INTERVAL: std::time::Duration = std::time::Duration::from_secs(86_400);
 /// Number of tombstones that triggers an early collection while all members are reachable. Each takes 1 KB of memory,
 /// which adds up when objects are created and deleted by the thousand.
 const TOMBSTONES: usize = 2_000;
@@ -73,7 +73,7 @@ pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seed
         mesh_port: config.mesh_port,
         ballot: genesis.vote.ballot.clone().unwrap_or_default(),
         registers: genesis.registers.clone(),
-        horizon: HORIZON,
+        watermark: GC_INTERVAL,
         tombstones: TOMBSTONES,
         leases: Board::new(&config.data).read(),
         seeds,

@@ -165,7 +165,7 @@ impl Cluster {
             self.tell_refused(now, ledger, &refused);
         }
         if !self.arrivals.are_waiting() {
-            self.learn_horizon(now, ledger);
+            self.reload_watermark(now, ledger);
         }
         for from in lacking {
             // A dependency was lost in transit: run anti-entropy.
@@ -177,7 +177,7 @@ impl Cluster {
     /// Merges one record whose author has been authorized.
     fn merge_record(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, record: Verified) -> Outcome {
         let (author, id) = (record.record().author, record.id());
-        if let Some(shadow) = &mut self.horizons.shadow {
+        if let Some(shadow) = &mut self.watermarks.shadow {
             shadow.take(record.clone());
             // A manifest is needed to check other records, so it also goes into the store.
             if !matches!(record.record().body, Body::Manifest { .. }) {
@@ -243,7 +243,7 @@ impl Cluster {
             return Some(Outcome::Rejected);
         }
         // A node in a full resync has no state to validate against, and takes its state from a trusted member.
-        let is_blank = self.horizons.shadow.is_some() && is_from_trusted && conduct::may_sign(&record.body);
+        let is_blank = self.watermarks.shadow.is_some() && is_from_trusted && conduct::may_sign(&record.body);
         if member.role != Role::Worker || is_blank {
             return None;
         }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use skein_base::ids::NodeId;
 use skein_base::time::{Mono, Now};
 use skein_state::gossip;
-use skein_state::store::{Horizon, HorizonProgress, Store};
+use skein_state::store::{Watermark, WatermarkProgress, Store};
 
 use crate::Effect;
 use crate::ledger::Ledger;
@@ -35,7 +35,7 @@ const ASKING: Duration = Duration::from_secs(1);
 
 /// The watermark progress of all members.
 #[derive(Default)]
-pub(crate) struct Horizons {
+pub(crate) struct Watermarks {
     pub(super) pace: Pace,
     connected: BTreeSet<NodeId>,
     told: BTreeMap<NodeId, Told>,
@@ -54,7 +54,7 @@ pub(crate) struct Horizons {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Said {
     /// The member's progress.
-    pub standing: HorizonProgress,
+    pub standing: WatermarkProgress,
     /// Whether the member is in a full resync and offers no records of its own.
     pub blank: bool,
 }
@@ -69,7 +69,7 @@ struct Told {
     before: u64,
 }
 
-impl Horizons {
+impl Watermarks {
     pub fn new() -> Self {
         // The registers on disk must be read first.
         Self { unlearned: true, ..Self::default() }
@@ -91,7 +91,7 @@ impl Horizons {
     }
 
     /// Returns the progress that `peer` has reported.
-    pub fn standing(&self, peer: &NodeId) -> HorizonProgress {
+    pub fn standing(&self, peer: &NodeId) -> WatermarkProgress {
         self.told.get(peer).map(|told| told.said.standing).unwrap_or_default()
     }
 
@@ -112,14 +112,14 @@ impl Horizons {
     }
 
     fn own_standing(&self, store: &Store) -> Said {
-        Said { standing: store.horizon_progress(), blank: self.shadow.is_some() }
+        Said { standing: store.watermark_progress(), blank: self.shadow.is_some() }
     }
 
     /// Broadcasts this node's progress if it has changed or is due to be sent again.
     pub fn say_standing_to_all(&mut self, now: Now, ledger: &mut Ledger, anyway: bool) {
         let said = self.own_standing(&ledger.store);
         let (before, at) = self.said;
-        let due = said.standing != HorizonProgress::default() && now.mono.since(at) >= self.pace.stretch(AGAIN);
+        let due = said.standing != WatermarkProgress::default() && now.mono.since(at) >= self.pace.stretch(AGAIN);
         if !anyway && said == before && !due {
             return;
         }
@@ -151,7 +151,7 @@ impl Horizons {
             // count as complete. The register with the new watermark is on its way.
             return false;
         }
-        if own == HorizonProgress::default() {
+        if own == WatermarkProgress::default() {
             return true;
         }
         let told = self.told.get(&from).map(|told| told.said).unwrap_or_default();
@@ -176,24 +176,24 @@ impl Horizons {
 
 /// Returns whether a blank node that requires `own` may copy the state of a peer with the given progress. A peer that
 /// has collected more than this node knows of cannot say which UIDs are deleted.
-fn may_be_taken(standing: HorizonProgress, own: HorizonProgress) -> bool {
+fn may_be_taken(standing: WatermarkProgress, own: WatermarkProgress) -> bool {
     standing.acked >= own.floor && standing.cleared <= own.cleared
 }
 
 impl Cluster {
     /// Reloads the watermark from the registers if it may have changed. Call it only when the merge queue is empty: the
     /// queued records were accepted under the old watermark and may be invalid under the new one.
-    pub fn learn_horizon(&mut self, now: Now, ledger: &mut Ledger) {
-        if !std::mem::take(&mut self.horizons.unlearned) {
+    pub fn reload_watermark(&mut self, now: Now, ledger: &mut Ledger) {
+        if !std::mem::take(&mut self.watermarks.unlearned) {
             return;
         }
-        let moved = self.registered_horizon().is_some_and(|horizon| ledger.store.set_horizon(now, horizon));
+        let moved = self.registered_watermark().is_some_and(|watermark| ledger.store.set_watermark(now, watermark));
         if self.peers.is_too_old(&ledger.store) {
             // This may already have been the case in the previous run.
             self.go_blank(now, ledger);
         } else if moved {
             tracing::info!(
-                horizon = ledger.store.horizon(),
+                watermark = ledger.store.watermark(),
                 tombstones = ledger.store.tombstones(),
                 "tombstones collected"
             );
@@ -203,56 +203,56 @@ impl Cluster {
     }
 
     fn go_blank(&mut self, now: Now, ledger: &mut Ledger) {
-        if self.horizons.shadow.is_some() {
+        if self.watermarks.shadow.is_some() {
             return;
         }
-        tracing::warn!(horizon = ledger.store.horizon(), "this node was away too long; replacing its state with the cluster's");
-        self.horizons.shadow = Some(Shadow::default());
+        tracing::warn!(watermark = ledger.store.watermark(), "this node was away too long; replacing its state with the cluster's");
+        self.watermarks.shadow = Some(Shadow::default());
         self.restart_gossip(now, ledger);
     }
 
     pub(super) fn restart_gossip(&mut self, now: Now, ledger: &mut Ledger) {
         self.telling.restart(ledger.store.incarnation());
-        self.horizons.say_standing_to_all(now, ledger, true);
-        for peer in self.horizons.connected.clone() {
+        self.watermarks.say_standing_to_all(now, ledger, true);
+        for peer in self.watermarks.connected.clone() {
             self.gossip(now, ledger, gossip::Input::Connected(peer));
         }
     }
 
     /// Handles a new connection to a member.
     pub fn connected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
-        self.horizons.connected.insert(peer);
+        self.watermarks.connected.insert(peer);
         self.set_connected(now, ledger, peer, Some(now.mono));
         self.leading.tell_members(&mut ledger.out, peer);
-        ledger.out.say(peer, Message::Standing { said: self.horizons.own_standing(&ledger.store), ask: false });
+        ledger.out.say(peer, Message::Standing { said: self.watermarks.own_standing(&ledger.store), ask: false });
         self.gossip(now, ledger, gossip::Input::Connected(peer));
     }
 
     /// Handles a closed connection.
     pub(super) fn disconnected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         self.set_connected(now, ledger, peer, None);
-        self.horizons.not_connected(peer);
+        self.watermarks.not_connected(peer);
         self.gossip(now, ledger, gossip::Input::Gone(peer));
     }
 
     /// Handles a completed anti-entropy session. Returns whether the peer's state has replaced this node's.
     pub(super) fn exchange_finished(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId, began: Mono) -> bool {
-        let nobody_is_too_old = ledger.store.required_progress() == HorizonProgress::default();
-        let acked = match self.horizons.acked_at(&peer, began) {
+        let nobody_is_too_old = ledger.store.required_progress() == WatermarkProgress::default();
+        let acked = match self.watermarks.acked_at(&peer, began) {
             Some(acked) => acked,
             // The peer was disconnected for a while, or appeared to be, and does not repeat an unchanged report.
             None if nobody_is_too_old => 0,
             // A blank peer's actual state is unknown.
             None => {
-                ledger.out.say(peer, Message::Standing { said: self.horizons.own_standing(&ledger.store), ask: true });
+                ledger.out.say(peer, Message::Standing { said: self.watermarks.own_standing(&ledger.store), ask: true });
                 return false;
             }
         };
         // A worker may have omitted any record.
-        let (is_blank, is_trusted) = (self.horizons.shadow.is_some(), self.peers.members.is_trusted(&peer));
+        let (is_blank, is_trusted) = (self.watermarks.shadow.is_some(), self.peers.members.is_trusted(&peer));
         if is_blank {
-            let told = self.horizons.standing(&peer);
-            if !is_trusted || !may_be_taken(HorizonProgress { acked, ..told }, ledger.store.required_progress()) {
+            let told = self.watermarks.standing(&peer);
+            if !is_trusted || !may_be_taken(WatermarkProgress { acked, ..told }, ledger.store.required_progress()) {
                 return false;
             }
             self.rejoin(now, ledger, peer);
@@ -266,13 +266,13 @@ impl Cluster {
 
     /// Replaces this node's state with the records received during the full resync.
     fn rejoin(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
-        let Some(shadow) = self.horizons.shadow.take() else { return };
+        let Some(shadow) = self.watermarks.shadow.take() else { return };
         // Some records may have arrived before the removal or the manifest that voids them.
         let (mut records, counts) = (shadow.into_records(), removals::counts(&self.peers.members, &ledger.store));
         records.retain(move |record| counts(record.record()));
         let displaced = ledger.store.rejoin(now, records);
         tracing::warn!(from = self.peers.name_of(&peer), displaced = displaced.len(), "replaced the local state with the cluster's");
-        self.horizons.displace(
+        self.watermarks.displace(
             now,
             ledger,
             &displaced,
@@ -282,7 +282,7 @@ impl Cluster {
     }
 
     /// Returns the watermark in the quorum register, or `None` if there is none yet.
-    pub fn registered_horizon(&self) -> Option<Horizon> {
-        Horizon::of_bytes(&self.leading.registers().get(REGISTER)?.value)
+    pub fn registered_watermark(&self) -> Option<Watermark> {
+        Watermark::of_bytes(&self.leading.registers().get(REGISTER)?.value)
     }
 }

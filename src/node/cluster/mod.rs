@@ -46,7 +46,7 @@ use super::{Config, Effect, Node};
 use arrivals::Arrivals;
 use caretaking::Caretaking;
 use clock::Clock;
-use horizon::Horizons;
+use horizon::Watermarks;
 use joining::Joining;
 use leases::Leases;
 use levels::Levels;
@@ -59,7 +59,7 @@ use telling::Telling;
 pub use caretaking::CARETAKER;
 pub(super) use caretaking::{Office, signed};
 pub(super) use conduct::check_types;
-pub(super) use horizon::REGISTER as HORIZON;
+pub(super) use horizon::REGISTER as WATERMARK;
 pub use horizon::Said;
 pub(super) use joining::Asker;
 pub(super) use leading::Leading;
@@ -71,7 +71,7 @@ pub(super) use peers::MESH_ADDRESS;
 pub(super) struct Cluster {
     pub leading: Leading,
     pub peers: Peers,
-    pub horizons: Horizons,
+    pub watermarks: Watermarks,
     pub returns: Returns,
     caretaking: Caretaking,
     partings: Partings,
@@ -91,7 +91,7 @@ impl Cluster {
         Self {
             leading: Leading::new(me, seed, config.ballot.clone(), config.registers.clone()),
             peers: Peers::new(me, seed, config.cluster, config.seeds.clone()),
-            horizons: Horizons::new(),
+            watermarks: Watermarks::new(),
             caretaking: Caretaking::new(now),
             partings: Partings::default(),
             returns: Returns::new(now),
@@ -192,7 +192,7 @@ impl Node {
                 Message::Membership(message, numbers) => {
                     self.cluster.peers.has_said_something(&from);
                     self.watch_peers(now, membership::Input::Received { from, message });
-                    if self.cluster.horizons.shadow.is_none() {
+                    if self.cluster.watermarks.shadow.is_none() {
                         self.cluster.gossip(now, &mut self.ledger, gossip::Input::Heard { from, numbers });
                     }
                 }
@@ -200,12 +200,12 @@ impl Node {
                 Message::ElectionOf(generation, message) => self.hear_of_leading(now, from, generation, message),
                 Message::Recovery(proof) => self.hear_of_recovery(now, from, &proof),
                 Message::Gossip(message) => {
-                    if self.cluster.horizons.listens(now, &mut self.ledger, from, &message) {
+                    if self.cluster.watermarks.listens(now, &mut self.ledger, from, &message) {
                         self.cluster.gossip(now, &mut self.ledger, gossip::Input::Received { from, message });
                     }
                 }
                 Message::Standing { said, ask } => {
-                    self.cluster.horizons.standing_told(now, &mut self.ledger, from, said, ask);
+                    self.cluster.watermarks.standing_told(now, &mut self.ledger, from, said, ask);
                 }
                 Message::Ask { id, ask } => {
                     if self.cluster.asked_as_leader(now, &mut self.ledger, from, id, ask) {
@@ -311,7 +311,7 @@ impl Node {
                 Output::Committed(new) => self.in_effect_now(now, &new),
                 Output::Decided { id, result } => {
                     self.cluster.levels.decided(id);
-                    self.leader_tasks.horizon_decided(&mut self.ledger.store, id, result);
+                    self.leader_tasks.watermark_decided(&mut self.ledger.store, id, result);
                     self.lease_decided(now, id, result);
                     self.holder_decided(now, id, result);
                     self.join_decided(now, id, result);
@@ -334,7 +334,7 @@ impl Node {
             self.tell_election(now);
         }
         self.roll_changed(now);
-        self.cluster.horizons.unlearned = true;
+        self.cluster.watermarks.unlearned = true;
     }
 
     fn role_changed(&mut self, now: Now, role: Role) {

@@ -36,6 +36,6 @@ impl Cluster {
     /// Sets the pace.
     pub fn set_pace(&mut self, slow: bool) {
         let pace = if slow { Pace { election: ELECTION, membership: MEMBERSHIP, rest: REST } } else { Pace::default() };
-        (self.leading.pace, self.peers.pace, self.horizons.pace, self.caretaking.pace) = (pace, pace, pace, pace);
+        (self.leading.pace, self.peers.pace, self.watermarks.pace, self.caretaking.pace) = (pace, pace, pace, pace);
     }
 }

@@ -95,7 +95,7 @@ impl Cluster {
     /// member.
     pub fn review_removals(&mut self, now: Now, ledger: &mut Ledger) {
         let (members, me) = (&self.peers.members, ledger.store.node_id());
-        if self.horizons.shadow.is_some() || members.removal(&me).is_some() {
+        if self.watermarks.shadow.is_some() || members.removal(&me).is_some() {
             return;
         }
         let is_held =
@@ -126,7 +126,7 @@ impl Cluster {
     fn disown(&mut self, now: Now, ledger: &mut Ledger, counts: impl Fn(&Record) -> bool) {
         if let Some(displaced) = ledger.store.disown(now, counts) {
             let why = "This node has discarded the records that it received from a lost machine";
-            self.horizons.displace(now, ledger, &displaced, why);
+            self.watermarks.displace(now, ledger, &displaced, why);
             self.restart_gossip(now, ledger);
         }
     }

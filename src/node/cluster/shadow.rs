@@ -10,7 +10,7 @@ use skein_state::store::{Displaced, How, Index, Verified};
 use crate::Effect;
 use crate::ledger::Ledger;
 
-use super::horizon::Horizons;
+use super::horizon::Watermarks;
 
 /// The records received since the full resync started. Anti-entropy advertises these instead of the store's.
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl Shadow {
     }
 }
 
-impl Horizons {
+impl Watermarks {
     /// Saves the objects that only this node held to a file, and records an Event about it.
     pub(super) fn displace(&mut self, now: Now, ledger: &mut Ledger, displaced: &[Displaced], why: &str) {
         if displaced.is_empty() {

@@ -115,7 +115,7 @@ impl Telling {
 impl Cluster {
     /// Passes an input to the gossip protocol and executes its outputs.
     pub fn gossip(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
-        let outputs = self.telling.gossip.handle(now.mono, input, &Held(&ledger.store, self.horizons.shadow.as_ref()));
+        let outputs = self.telling.gossip.handle(now.mono, input, &Held(&ledger.store, self.watermarks.shadow.as_ref()));
         for output in outputs {
             match output {
                 Output::Send { to, message } => ledger.out.say(to, Message::Gossip(message)),
@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     fn publish(&mut self, now: Now, ledger: &mut Ledger, records: Vec<Verified>) {
-        if !records.is_empty() && self.horizons.shadow.is_none() {
+        if !records.is_empty() && self.watermarks.shadow.is_none() {
             self.gossip(now, ledger, Input::Publish(records));
         }
     }

@@ -7,9 +7,9 @@ use skein_base::features::Feature;
 use skein_base::ids::NodeId;
 use skein_base::time::{Mono, Now};
 use skein_consensus::election::{self, ProposalId, Undecided};
-use skein_state::store::{Horizon, HorizonProgress, RecordId, Store};
+use skein_state::store::{Watermark, WatermarkProgress, RecordId, Store};
 
-use crate::cluster::{Cluster, HORIZON};
+use crate::cluster::{Cluster, WATERMARK};
 
 use super::LeaderTasks;
 
@@ -55,10 +55,10 @@ impl Collecting {
     /// Proposes dropping the tombstones that all members are done with, if there are any.
     fn collection(&mut self, store: &Store, cluster: &mut Cluster) -> Option<election::Input> {
         let me = store.node_id();
-        let standing = |id: &NodeId| if *id == me { store.horizon_progress() } else { cluster.horizons.standing(id) };
-        let standings: Vec<HorizonProgress> = cluster.peers.members.iter().map(|member| standing(&member.id)).collect();
+        let standing = |id: &NodeId| if *id == me { store.watermark_progress() } else { cluster.watermarks.standing(id) };
+        let standings: Vec<WatermarkProgress> = cluster.peers.members.iter().map(|member| standing(&member.id)).collect();
         let floor = standings.iter().map(|s| s.acked).min().unwrap_or(0);
-        let known = cluster.registered_horizon()?;
+        let known = cluster.registered_watermark()?;
         let young = standings.iter().filter(|s| s.acked >= known.floor);
         let cleared = young.map(|s| s.floor).min().unwrap_or(0);
         let wanted = known.collected(floor, cleared);
@@ -68,13 +68,13 @@ impl Collecting {
     /// Proposes the next watermark when it is due and there are tombstones to collect. `idle` is whether the
     /// controllers have no work left.
     fn advance(&mut self, now: Now, store: &mut Store, cluster: &mut Cluster, idle: bool) -> Option<election::Input> {
-        let known = cluster.registered_horizon().unwrap_or_default();
+        let known = cluster.registered_watermark().unwrap_or_default();
         if let Some(batch) = self.sealed {
             if !store.is_durable(batch) {
                 return None;
             }
             self.sealed = None;
-            let next = known.advanced(store.horizon_progress().acked, batch);
+            let next = known.advanced(store.watermark_progress().acked, batch);
             return Some(self.propose(cluster, &next, Some(next.number)));
         }
         if may_hurry(cluster, &known, idle) && store.has_unsealed(self.many) {
@@ -97,10 +97,10 @@ impl Collecting {
         Some(self.propose(cluster, &known.later(passed), None))
     }
 
-    fn propose(&mut self, cluster: &mut Cluster, horizon: &Horizon, acks: Option<u64>) -> election::Input {
+    fn propose(&mut self, cluster: &mut Cluster, watermark: &Watermark, acks: Option<u64>) -> election::Input {
         let id = cluster.leading.number();
         self.proposed = Some((id, acks));
-        election::Input::Propose { id, key: HORIZON.into(), value: horizon.to_bytes() }
+        election::Input::Propose { id, key: WATERMARK.into(), value: watermark.to_bytes() }
     }
 
     /// Handles the outcome of a proposal.
@@ -117,13 +117,13 @@ impl Collecting {
 /// this requires that all members are reachable and done with the previous one; a member that leaves now is then not
 /// done with the next. It also requires idle controllers, which find a deleted object's dependents through its
 /// tombstone.
-fn may_hurry(cluster: &Cluster, known: &Horizon, idle: bool) -> bool {
+fn may_hurry(cluster: &Cluster, known: &Watermark, idle: bool) -> bool {
     known.cleared == known.number && !cluster.peers.is_anyone_silent() && idle
 }
 
 impl LeaderTasks {
     /// Handles the outcome of a watermark proposal.
-    pub fn horizon_decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), Undecided>) {
+    pub fn watermark_decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), Undecided>) {
         self.collecting.decided(store, id, result);
     }
 
@@ -142,9 +142,9 @@ impl LeaderTasks {
         let sole = cluster.peers.members.iter().count() == 1;
         if sole {
             // No other member could have newer records.
-            store.ack(store.horizon());
+            store.ack(store.watermark());
         }
-        if store.is_too_old() || cluster.horizons.may_be_behind() || self.collecting.proposed.is_some() {
+        if store.is_too_old() || cluster.watermarks.may_be_behind() || self.collecting.proposed.is_some() {
             return None;
         }
         let settled = now.mono.since(office) >= self.collecting.period / UNSURE && cluster.knows_most();
@@ -153,7 +153,7 @@ impl LeaderTasks {
             store.set_complete(true);
             self.look_at_everything();
         }
-        if !cluster.leading.may_use(Feature::Horizon) {
+        if !cluster.leading.may_use(Feature::Watermark) {
             return None;
         }
         let idle = self.work.is_done(now.mono);

@@ -42,7 +42,7 @@ pub(super) struct Epochs {
     /// The histories that wait to be compacted.
     found: Option<Found>,
     /// The GC watermark at which superseded documents were last dropped.
-    horizon: u64,
+    watermark: u64,
 }
 
 impl Epochs {
@@ -55,8 +55,8 @@ impl Epochs {
         }
         self.looked = (now.mono, ledger.store.large_records());
         self.next = now.mono + LOOK;
-        if self.horizon != ledger.store.horizon() {
-            self.horizon = ledger.store.horizon();
+        if self.watermark != ledger.store.watermark() {
+            self.watermark = ledger.store.watermark();
             ledger.store.forget_former_documents();
         }
         if !cluster.leading.may_use(Feature::Epochs) {

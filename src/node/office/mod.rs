@@ -75,7 +75,7 @@ impl LeaderTasks {
             placement: Placement::default(),
             self_check: SelfCheck::default(),
             granting: Granting::default(),
-            collecting: Collecting::new(config.horizon, config.tombstones),
+            collecting: Collecting::new(config.watermark, config.tombstones),
             epochs: Epochs::default(),
         }
     }

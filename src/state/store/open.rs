@@ -124,9 +124,9 @@ impl Store {
                     manifests.insert(&record);
                     Ok(())
                 }
-                Body::Acked { number, horizon } => {
+                Body::Acked { number, watermark } => {
                     if record.author == config.node {
-                        sealed.found_ack(*number, horizon, &record.raw);
+                        sealed.found_ack(*number, watermark, &record.raw);
                     }
                     Ok(())
                 }

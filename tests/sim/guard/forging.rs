@@ -362,7 +362,7 @@ fn a_workers_rumour_makes_no_member_of_twenty_lost() {
 
 #[test]
 fn a_worker_cannot_bring_back_a_binding_whose_tombstone_is_collected() {
-    let plan = Plan { horizon: Some(std::time::Duration::from_secs(1)), ..Plan::default() };
+    let plan = Plan { watermark: Some(std::time::Duration::from_secs(1)), ..Plan::default() };
     let mut world = World::of(6, plan, 4);
     world.storm = false;
     world.hosts[WORKER].role = Role::Worker;

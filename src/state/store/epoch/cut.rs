@@ -79,10 +79,10 @@ impl Store {
         let decided: &[Kept] = &object.changes[..count];
         let former = object.epoch.as_deref();
         let Some(begun) = begin(at.uid, next, former, decided) else { return false };
-        let horizon = self.horizon();
+        let watermark = self.watermark();
         let mut clock = former.map_or_else(Clock::default, |former| former.decision.clock.clone());
-        decided.iter().for_each(|kept| clock.raise(kept.serial(), horizon));
-        clock.forget(horizon);
+        decided.iter().for_each(|kept| clock.raise(kept.serial(), watermark));
+        clock.forget(watermark);
         if clock.runs.len() > MOST_RUNS || clock.ended.len() > MOST_RUNS {
             return false;
         }
@@ -101,13 +101,13 @@ impl Store {
 
     /// Drops the retained records of previous epochs once the GC watermark has moved far enough past them.
     pub fn forget_former_documents(&mut self) {
-        let horizon = self.horizon();
+        let watermark = self.watermark();
         for object in self.objects.values_mut().filter(|object| !object.former.is_empty()) {
             let decided = object
                 .epoch
                 .as_ref()
                 .map_or(0, |epoch| epoch.decision.clock.runs.values().map(|(_, raised)| *raised).max().unwrap_or(0));
-            if decided.saturating_add(KEPT) < horizon {
+            if decided.saturating_add(KEPT) < watermark {
                 object.former = Vec::new();
             }
         }

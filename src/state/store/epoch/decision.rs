@@ -82,16 +82,16 @@ impl Clock {
     }
 
     /// Advances the clock to cover a record.
-    pub fn raise(&mut self, serial: Serial, horizon: u64) {
+    pub fn raise(&mut self, serial: Serial, watermark: u64) {
         let reached = self.runs.entry((serial.author, serial.incarnation)).or_default();
         if serial.seq > reached.0 {
-            *reached = (serial.seq, horizon);
+            *reached = (serial.seq, watermark);
         }
     }
 
     /// Prunes the runs that a later run has superseded and that were last raised more than [`RETAINED_WATERMARKS`]
     /// watermarks ago. This bounds the clock however often nodes restart. Late changes from a pruned run are rejected.
-    pub fn forget(&mut self, horizon: u64) {
+    pub fn forget(&mut self, watermark: u64) {
         let mut last: BTreeMap<NodeId, u64> = BTreeMap::new();
         for (author, run) in self.runs.keys() {
             // Keys are sorted, so each node's latest run is inserted last.
@@ -99,7 +99,7 @@ impl Clock {
         }
         let ended = &mut self.ended;
         self.runs.retain(|(author, run), (_, raised)| {
-            let keep = last[author] == *run || raised.saturating_add(KEPT) >= horizon;
+            let keep = last[author] == *run || raised.saturating_add(KEPT) >= watermark;
             if !keep {
                 let floor = ended.entry(*author).or_default();
                 *floor = (*floor).max(*run);

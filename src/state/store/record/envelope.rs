@@ -17,7 +17,7 @@ use skein_object::Key;
 
 use crate::store::epoch::{Decision, Name, Serial};
 use crate::store::parts::{Birth, Mark, Slot};
-use crate::store::tombstones::Horizon;
+use crate::store::tombstones::Watermark;
 
 use super::credit::Credit;
 use super::wire;
@@ -132,7 +132,7 @@ pub enum Body {
         /// The highest watermark that the author has acknowledged.
         number: u64,
         /// The register's value as known to the author.
-        horizon: Horizon,
+        watermark: Watermark,
     },
     /// Cancels all earlier records of some objects, and some tombstone batches. Stored only on the author's own disk.
     Forgotten {
@@ -283,7 +283,7 @@ pub enum Draft<'a> {
     /// A tombstone batch for garbage collection. See [`Body::Sealed`].
     Sealed(u64, &'a [Uid]),
     /// See [`Body::Acked`].
-    Acked(u64, &'a Horizon),
+    Acked(u64, &'a Watermark),
     /// See [`Body::Forgotten`].
     Forgotten(&'a [Uid], &'a [RecordId]),
     /// See [`Body::Manifest`].

@@ -14,7 +14,7 @@ use skein_object::{Key, Kind, kinds};
 use crate::store::class::{self, Class};
 use crate::store::epoch::{Clock, Decision, Name, Serial};
 use crate::store::parts::{Birth, Mark, Slot};
-use crate::store::tombstones::Horizon;
+use crate::store::tombstones::Watermark;
 
 use super::credit::{Credit, CreditBody};
 use super::envelope::{Body, Draft, RecordError, RecordId, of_cbor, to_cbor};
@@ -94,7 +94,7 @@ struct RunBody {
     #[n(2)]
     seq: Option<u64>,
     #[n(3)]
-    horizon: Option<u64>,
+    watermark: Option<u64>,
 }
 
 #[derive(Encode, Decode)]
@@ -209,7 +209,7 @@ struct AckedBody {
     #[n(0)]
     number: u64,
     #[n(1)]
-    horizon: Horizon,
+    watermark: Watermark,
 }
 
 #[derive(Encode, Decode)]
@@ -296,7 +296,7 @@ pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Credit, serial: Serial
         Draft::Manifest(member, ids) => {
             (19, to_cbor(&ManifestBody { member: member.0, ids: ids.iter().flat_map(|id| id.0).collect() }))
         }
-        Draft::Acked(number, horizon) => (17, to_cbor(&AckedBody { number, horizon: horizon.clone() })),
+        Draft::Acked(number, watermark) => (17, to_cbor(&AckedBody { number, watermark: watermark.clone() })),
         Draft::Forgotten(uids, batches) => {
             let uids = uids.iter().flat_map(|uid| uid.0).collect();
             let batches = batches.iter().flat_map(|id| id.0).collect();
@@ -364,8 +364,8 @@ pub(in crate::store) fn decode(
             Body::Sealed { number: b.number, uids: sixteens(&b.uids)?.map(Uid).collect() }
         }
         17 => {
-            let AckedBody { number, horizon } = of_cbor(body)?;
-            Body::Acked { number, horizon }
+            let AckedBody { number, watermark } = of_cbor(body)?;
+            Body::Acked { number, watermark }
         }
         18 => {
             let b: ForgottenBody = of_cbor(body)?;
@@ -417,14 +417,14 @@ impl SerialBody {
 }
 
 fn epoch_body<'a>(uid: Uid, birth: &Birth, decision: &Decision, chunk: &'a [u8]) -> EpochBody<'a> {
-    let run = |author: NodeId, incarnation, seq, horizon| RunBody { author: author.0, incarnation, seq, horizon };
+    let run = |author: NodeId, incarnation, seq, watermark| RunBody { author: author.0, incarnation, seq, watermark };
     let clock = &decision.clock;
     EpochBody {
         uid: uid.0,
         birth: birth_body(birth),
         former: decision.former,
         heads: decision.heads.iter().map(|head| run(head.author, head.incarnation, Some(head.seq), None)).collect(),
-        runs: clock.runs.iter().map(|((a, i), (seq, horizon))| run(*a, *i, Some(*seq), Some(*horizon))).collect(),
+        runs: clock.runs.iter().map(|((a, i), (seq, watermark))| run(*a, *i, Some(*seq), Some(*watermark))).collect(),
         ended: clock.ended.iter().map(|(author, incarnation)| run(*author, *incarnation, None, None)).collect(),
         generation: decision.generation,
         chunk,
@@ -434,7 +434,7 @@ fn epoch_body<'a>(uid: Uid, birth: &Birth, decision: &Decision, chunk: &'a [u8])
 fn decision(b: &EpochBody<'_>, number: u64, chunk: std::ops::Range<usize>) -> Decision {
     let author = |run: &RunBody| NodeId(run.author);
     let seq = |run: &RunBody| run.seq.unwrap_or(0);
-    let runs = b.runs.iter().map(|r| ((author(r), r.incarnation), (seq(r), r.horizon.unwrap_or(0))));
+    let runs = b.runs.iter().map(|r| ((author(r), r.incarnation), (seq(r), r.watermark.unwrap_or(0))));
     let head = |head: &RunBody| Serial { author: author(head), incarnation: head.incarnation, seq: seq(head) };
     let ended = b.ended.iter().map(|run| (author(run), run.incarnation)).collect();
     let clock = Clock { runs: runs.collect(), ended };

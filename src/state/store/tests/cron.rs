@@ -11,7 +11,7 @@ const RUNS: u64 = 1_440;
 struct Cluster {
     leader: Rig,
     follower: Rig,
-    register: Horizon,
+    register: Watermark,
     runs: u64,
 }
 
@@ -23,7 +23,7 @@ impl Cluster {
     fn new() -> Self {
         let (leader, mut follower) = (Rig::new(1), Rig::bare(2));
         follower.take_all(&leader);
-        Self { leader, follower, register: Horizon::default(), runs: 0 }
+        Self { leader, follower, register: Watermark::default(), runs: 0 }
     }
 
     /// Simulates a day of runs. Each new run replaces the oldest one.
@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     fn exchange(&mut self) {
-        let acked = self.leader.store.horizon_progress().acked;
+        let acked = self.leader.store.watermark_progress().acked;
         let theirs: std::collections::BTreeSet<_> = self.follower.store.record_ids().into_iter().collect();
         let ours = self.leader.store.record_ids().into_iter().filter(|id| !theirs.contains(id)).collect();
         for record in self.leader.store.records_of(&ours) {
@@ -50,10 +50,10 @@ impl Cluster {
         self.leader.store.take_news();
     }
 
-    fn decide(&mut self, horizon: Horizon) {
-        self.register = horizon;
+    fn decide(&mut self, watermark: Watermark) {
+        self.register = watermark;
         for rig in [&mut self.leader, &mut self.follower] {
-            rig.store.set_horizon(rig.now, self.register.clone());
+            rig.store.set_watermark(rig.now, self.register.clone());
             rig.flush();
         }
     }
@@ -62,14 +62,14 @@ impl Cluster {
     fn collect(&mut self) {
         if let Some(batch) = self.leader.store.seal(self.leader.now) {
             self.leader.flush();
-            let next = self.register.advanced(self.leader.store.horizon_progress().acked, batch);
+            let next = self.register.advanced(self.leader.store.watermark_progress().acked, batch);
             self.decide(next);
             self.leader.store.ack(self.register.number);
             self.leader.flush();
         }
         self.exchange();
-        let dropped = self.follower.store.horizon_progress().floor;
-        let next = self.register.collected(self.follower.store.horizon_progress().acked, dropped);
+        let dropped = self.follower.store.watermark_progress().floor;
+        let next = self.register.collected(self.follower.store.watermark_progress().acked, dropped);
         self.decide(next);
         for rig in [&mut self.leader, &mut self.follower] {
             // Simulate the periodic WAL rewrite.

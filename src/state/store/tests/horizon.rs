@@ -20,7 +20,7 @@ use super::*;
 struct Frame {
     to: usize,
     from: usize,
-    progress: HorizonProgress,
+    progress: WatermarkProgress,
     records: Vec<Vec<u8>>,
 }
 
@@ -28,7 +28,7 @@ struct World {
     random: StdRng,
     rigs: Vec<Rig>,
     /// The value of the quorum register.
-    register: Horizon,
+    register: Watermark,
     /// The uids in the batches that the register names.
     sealed: BTreeMap<u64, Vec<Uid>>,
     /// The node that is offline.
@@ -62,7 +62,7 @@ impl World {
             first.iter().for_each(|record| drop(rig.merge(record)));
             rig.flush();
         }
-        let (register, deleted) = (Horizon::default(), BTreeSet::new());
+        let (register, deleted) = (Watermark::default(), BTreeSet::new());
         Self {
             random,
             rigs,
@@ -110,7 +110,7 @@ impl World {
     }
 
     /// Returns whether node `to` accepts records from a sender with this `progress`.
-    fn hears(&self, to: usize, progress: HorizonProgress) -> bool {
+    fn hears(&self, to: usize, progress: WatermarkProgress) -> bool {
         let own = self.rigs[to].store.required_progress();
         progress.acked >= own.floor && progress.cleared >= own.cleared
     }
@@ -128,7 +128,7 @@ impl World {
         if news.is_empty() || Some(from) == self.asleep {
             return;
         }
-        let progress = self.rigs[from].store.horizon_progress();
+        let progress = self.rigs[from].store.watermark_progress();
         for to in (0..self.rigs.len()).filter(|to| *to != from && Some(*to) != self.asleep) {
             let mut records = news.clone();
             if self.random.random_bool(0.3) {
@@ -165,7 +165,7 @@ impl World {
 
     /// Runs a full anti-entropy session, or a rejoin if one of the nodes is too old.
     fn exchange(&mut self, a: usize, b: usize) {
-        let all = [self.rigs[a].store.horizon_progress(), self.rigs[b].store.horizon_progress()];
+        let all = [self.rigs[a].store.watermark_progress(), self.rigs[b].store.watermark_progress()];
         let blank = [a, b].map(|index| self.rigs[index].store.is_too_old());
         if blank[0] || blank[1] {
             return self.rejoin(a, b, blank);
@@ -188,7 +188,7 @@ impl World {
 
     fn rejoin(&mut self, a: usize, b: usize, blank: [bool; 2]) {
         let (old, other) = if blank[0] { (a, b) } else { (b, a) };
-        let (progress, own) = (self.rigs[other].store.horizon_progress(), self.rigs[old].store.horizon_progress());
+        let (progress, own) = (self.rigs[other].store.watermark_progress(), self.rigs[old].store.watermark_progress());
         let ahead = progress.cleared > self.rigs[old].store.required_progress().cleared;
         if blank == [true, true] || progress.acked < self.register.floor || ahead {
             return;
@@ -231,7 +231,7 @@ impl World {
             }
             self.decide(leader, batch);
         } else {
-            let all: Vec<HorizonProgress> = self.rigs.iter().map(|rig| rig.store.horizon_progress()).collect();
+            let all: Vec<WatermarkProgress> = self.rigs.iter().map(|rig| rig.store.watermark_progress()).collect();
             let floor = all.iter().map(|s| s.acked).min().unwrap();
             let young = all.iter().filter(|s| s.acked >= self.register.floor);
             let cleared = young.map(|s| s.floor).min().unwrap();
@@ -242,7 +242,7 @@ impl World {
 
     /// Commits the next watermark.
     fn decide(&mut self, leader: usize, batch: RecordId) {
-        let acked = self.rigs[leader].store.horizon_progress().acked;
+        let acked = self.rigs[leader].store.watermark_progress().acked;
         self.register = self.register.advanced(acked, batch);
         self.sealed.retain(|number, _| *number <= acked);
         self.sealed.insert(self.register.number, self.rigs[leader].store.batches.uids(batch));
@@ -253,7 +253,7 @@ impl World {
 
     fn learn(&mut self, index: usize) {
         let rig = &mut self.rigs[index];
-        rig.store.set_horizon(rig.now, self.register.clone());
+        rig.store.set_watermark(rig.now, self.register.clone());
         rig.flush();
     }
 
@@ -372,7 +372,7 @@ fn play(seed: u64) -> usize {
         world.step();
     }
     if seed.is_multiple_of(2) {
-        let slept = world.rigs[sleeper].store.horizon_progress().acked;
+        let slept = world.rigs[sleeper].store.watermark_progress().acked;
         for _ in 0..400 {
             world.step();
             if world.register.floor > slept {
@@ -396,7 +396,7 @@ fn play(seed: u64) -> usize {
     assert_eq!(world.rigs[0].store.batches.records().count(), 0, "no batch is left");
     for rig in &mut world.rigs {
         rig.crash();
-        rig.store.set_horizon(rig.now, world.register.clone());
+        rig.store.set_watermark(rig.now, world.register.clone());
         rig.flush();
     }
     world.settle();
@@ -405,7 +405,7 @@ fn play(seed: u64) -> usize {
 
 /// Builds a cluster of two in which a deletion reached both nodes. One then went offline while the other collected the
 /// tombstone. Returns the offline node, the online node and the register.
-fn slept() -> (Rig, Rig, Horizon) {
+fn slept() -> (Rig, Rig, Watermark) {
     let (mut awake, mut sleeper) = (Rig::new(1), Rig::bare(2));
     awake.create(config_map("x", json!({"k": "0"})));
     sleeper.take_all(&awake);
@@ -413,9 +413,9 @@ fn slept() -> (Rig, Rig, Horizon) {
     sleeper.take_all(&awake);
     let batch = awake.store.seal(awake.now).expect("there is a tombstone");
     awake.flush();
-    let register = Horizon::default().advanced(0, batch).collected(1, 1).collected(1, 1);
+    let register = Watermark::default().advanced(0, batch).collected(1, 1).collected(1, 1);
     awake.store.ack(1);
-    awake.store.set_horizon(awake.now, register.clone());
+    awake.store.set_watermark(awake.now, register.clone());
     awake.flush();
     assert_eq!((awake.store.tombstones(), awake.store.batches.records().count()), (0, 0));
     (sleeper, awake, register)
@@ -424,7 +424,7 @@ fn slept() -> (Rig, Rig, Horizon) {
 #[test]
 fn the_disk_of_who_slept_too_long_does_not_bring_back_what_a_forgotten_tombstone_had_ended() {
     let (mut sleeper, awake, register) = slept();
-    sleeper.store.set_horizon(sleeper.now, register.clone());
+    sleeper.store.set_watermark(sleeper.now, register.clone());
     assert!(sleeper.store.is_too_old());
     let ids = awake.store.record_ids().into_iter().collect();
     let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
@@ -436,8 +436,8 @@ fn the_disk_of_who_slept_too_long_does_not_bring_back_what_a_forgotten_tombstone
     sleeper.crash();
     assert_eq!(sleeper.visible(), awake.visible());
     assert_eq!(
-        sleeper.store.horizon_progress(),
-        HorizonProgress { acked: 1, floor: 1, cleared: 1 },
+        sleeper.store.watermark_progress(),
+        WatermarkProgress { acked: 1, floor: 1, cleared: 1 },
         "the progress is restored without the register"
     );
 }
@@ -451,7 +451,7 @@ fn what_a_history_was_cut_to_meanwhile_is_nothing_that_the_sleeper_alone_had() {
     sleeper.take_all(&awake);
     assert!(cut(&mut awake, "y"));
     set(&mut sleeper, "z", "own", "1");
-    sleeper.store.set_horizon(sleeper.now, register);
+    sleeper.store.set_watermark(sleeper.now, register);
     let ids = awake.store.record_ids().into_iter().collect();
     let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
     let displaced = sleeper.store.rejoin(sleeper.now, cluster);
@@ -462,30 +462,30 @@ fn what_a_history_was_cut_to_meanwhile_is_nothing_that_the_sleeper_alone_had() {
 #[test]
 fn what_is_told_of_the_horizon_is_on_disk() {
     let (mut sleeper, _, register) = slept();
-    sleeper.store.set_horizon(sleeper.now, Horizon::default().advanced(0, RecordId([7; 16])));
+    sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
     sleeper.store.ack(1);
-    assert_eq!(sleeper.store.horizon_progress(), HorizonProgress::default(), "not durable yet");
+    assert_eq!(sleeper.store.watermark_progress(), WatermarkProgress::default(), "not durable yet");
     sleeper.flush();
-    assert_eq!(sleeper.store.horizon_progress().acked, 1);
-    sleeper.store.set_horizon(sleeper.now, register);
-    assert_eq!(sleeper.store.horizon_progress().floor, 0);
+    assert_eq!(sleeper.store.watermark_progress().acked, 1);
+    sleeper.store.set_watermark(sleeper.now, register);
+    assert_eq!(sleeper.store.watermark_progress().floor, 0);
     sleeper.flush();
-    assert_eq!(sleeper.store.horizon_progress(), HorizonProgress { acked: 1, floor: 1, cleared: 1 });
+    assert_eq!(sleeper.store.watermark_progress(), WatermarkProgress { acked: 1, floor: 1, cleared: 1 });
 }
 
 #[test]
 fn a_disk_that_has_lost_records_takes_its_ack_back() {
     let (mut sleeper, _, _) = slept();
-    sleeper.store.set_horizon(sleeper.now, Horizon::default().advanced(0, RecordId([7; 16])));
+    sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
     sleeper.store.ack(1);
     sleeper.flush();
     sleeper.store.lost_records();
-    assert_eq!(sleeper.store.horizon_progress().acked, 0);
+    assert_eq!(sleeper.store.watermark_progress().acked, 0);
     assert!(!sleeper.store.is_too_old(), "the floor is still 0");
     sleeper.flush();
     sleeper.store.ack(1);
     sleeper.flush();
-    assert_eq!(sleeper.store.horizon_progress().acked, 1, "after the next exchange");
+    assert_eq!(sleeper.store.watermark_progress().acked, 1, "after the next exchange");
 }
 
 #[test]

@@ -32,11 +32,11 @@ fn a_record_is_read_as_it_was_written() {
 fn what_collects_tombstones_is_read_as_it_was_written() {
     let uids = [Uid([1; 16]), Uid([2; 16])];
     let ids = [RecordId([3; 16])];
-    let horizon = Horizon::default().advanced(0, ids[0]);
+    let watermark = Watermark::default().advanced(0, ids[0]);
     let mut scribe = scribe();
     let read = |raw| Record::read(raw).unwrap().body;
     assert_eq!(read(scribe.write(Draft::Sealed(7, &uids))), Body::Sealed { number: 7, uids: uids.to_vec() });
-    assert_eq!(read(scribe.write(Draft::Acked(7, &horizon))), Body::Acked { number: 7, horizon });
+    assert_eq!(read(scribe.write(Draft::Acked(7, &watermark))), Body::Acked { number: 7, watermark });
     let forgotten = Body::Forgotten { uids: uids.to_vec(), batches: ids.to_vec() };
     assert_eq!(read(scribe.write(Draft::Forgotten(&uids, &ids))), forgotten);
 }

@@ -7,7 +7,7 @@ use skein_base::ids::{PersistId, Uid};
 
 use crate::store::record::{Draft, RecordId};
 
-use super::horizon::{Horizon, HorizonProgress};
+use super::horizon::{Watermark, WatermarkProgress};
 
 /// A batch whose number is more than this far ahead of the known watermark is ignored.
 const AHEAD: u64 = 64;
@@ -16,7 +16,7 @@ const AHEAD: u64 = 64;
 #[derive(Debug, Default)]
 pub(in crate::store) struct Batches {
     /// The newest known value of the register.
-    horizon: Horizon,
+    watermark: Watermark,
     by_id: BTreeMap<RecordId, Sealed>,
     /// The uids whose tombstones were dropped but whose batch is not cleared yet.
     collected: BTreeSet<Uid>,
@@ -25,9 +25,9 @@ pub(in crate::store) struct Batches {
     /// The latest record of this node's progress.
     ack: Option<Arc<[u8]>>,
     /// The progress in records that are not durable yet.
-    arriving: VecDeque<(PersistId, HorizonProgress)>,
+    arriving: VecDeque<(PersistId, WatermarkProgress)>,
     /// The progress in the latest durable record.
-    durable: HorizonProgress,
+    durable: WatermarkProgress,
 }
 
 /// A batch of tombstones.
@@ -59,9 +59,9 @@ impl Batches {
 
     /// Restores this node's progress from a record on disk. The ack and the watermark only grow, so the highest record
     /// is the newest.
-    pub fn found_ack(&mut self, number: u64, horizon: &Horizon, record: &Arc<[u8]>) {
-        if (number, horizon.age()) >= (self.acked, self.horizon.age()) {
-            (self.acked, self.horizon, self.ack) = (number, horizon.clone(), Some(Arc::clone(record)));
+    pub fn found_ack(&mut self, number: u64, watermark: &Watermark, record: &Arc<[u8]>) {
+        if (number, watermark.age()) >= (self.acked, self.watermark.age()) {
+            (self.acked, self.watermark, self.ack) = (number, watermark.clone(), Some(Arc::clone(record)));
             self.durable = self.progress();
         }
     }
@@ -73,13 +73,13 @@ impl Batches {
 
     /// Learns a value of the register. Returns whether `floor` or `cleared` advanced, or `None` if the value is not
     /// newer.
-    pub(super) fn learn(&mut self, horizon: Horizon) -> Option<bool> {
-        let known = &self.horizon;
-        if horizon.age() <= known.age() {
+    pub(super) fn learn(&mut self, watermark: Watermark) -> Option<bool> {
+        let known = &self.watermark;
+        if watermark.age() <= known.age() {
             return None;
         }
-        let moved = horizon.floor > known.floor || horizon.cleared > known.cleared;
-        self.horizon = horizon;
+        let moved = watermark.floor > known.floor || watermark.cleared > known.cleared;
+        self.watermark = watermark;
         Some(moved)
     }
 
@@ -92,9 +92,9 @@ impl Batches {
 
     /// Lowers the ack to the floor. Returns whether it was higher.
     pub(super) fn doubt_ack(&mut self) -> bool {
-        let doubted = self.acked > self.horizon.floor;
+        let doubted = self.acked > self.watermark.floor;
         if doubted {
-            self.acked = self.horizon.floor;
+            self.acked = self.watermark.floor;
             self.durable = self.progress();
         }
         doubted
@@ -102,7 +102,7 @@ impl Batches {
 
     /// Returns the draft of a record of this node's progress.
     pub(super) fn draft(&self) -> Draft<'_> {
-        Draft::Acked(self.acked, &self.horizon)
+        Draft::Acked(self.acked, &self.watermark)
     }
 
     /// Sets the latest progress record, and the WAL batch that it is written in.
@@ -119,20 +119,20 @@ impl Batches {
     }
 
     /// Returns this node's progress, whether durable or not.
-    fn progress(&self) -> HorizonProgress {
+    fn progress(&self) -> WatermarkProgress {
         let applied = !self.is_behind();
-        let (floor, cleared) = if applied { (self.horizon.floor, self.horizon.cleared) } else { (0, 0) };
-        HorizonProgress { acked: self.acked, floor, cleared }
+        let (floor, cleared) = if applied { (self.watermark.floor, self.watermark.cleared) } else { (0, 0) };
+        WatermarkProgress { acked: self.acked, floor, cleared }
     }
 
     /// Returns this node's durable progress.
-    pub(super) fn durable_progress(&self) -> HorizonProgress {
+    pub(super) fn durable_progress(&self) -> WatermarkProgress {
         self.durable
     }
 
     /// Returns whether this node's ack is below the floor, so that other members have dropped tombstones it may lack.
     pub(super) fn is_behind(&self) -> bool {
-        !self.has_acked(self.horizon.floor)
+        !self.has_acked(self.watermark.floor)
     }
 
     /// Returns whether this node has all tombstones up to watermark `number`.
@@ -142,12 +142,12 @@ impl Batches {
 
     /// Returns the watermark number up to which tombstones are dropped.
     pub fn floor(&self) -> u64 {
-        self.horizon.floor
+        self.watermark.floor
     }
 
     /// Returns the newest known GC watermark.
-    pub(super) fn horizon(&self) -> &Horizon {
-        &self.horizon
+    pub(super) fn watermark(&self) -> &Watermark {
+        &self.watermark
     }
 
     /// Returns the batch records, which are replicated.
@@ -178,7 +178,7 @@ impl Batches {
 
     /// Returns whether a received batch should be stored.
     pub(super) fn wants(&self, id: RecordId, number: u64) -> bool {
-        let ahead = number > self.horizon.number.saturating_add(AHEAD);
+        let ahead = number > self.watermark.number.saturating_add(AHEAD);
         !self.by_id.contains_key(&id) && !ahead && !self.is_over(id, number)
     }
 
@@ -187,7 +187,7 @@ impl Batches {
     pub(super) fn take_due(&mut self) -> Due {
         let mut dropped = Vec::new();
         for (id, batch) in self.by_id.iter_mut().filter(|(_, batch)| !batch.dropped) {
-            if batch.number <= self.horizon.floor && self.horizon.batch(batch.number) == Some(*id) {
+            if batch.number <= self.watermark.floor && self.watermark.batch(batch.number) == Some(*id) {
                 batch.dropped = true;
                 dropped.extend(batch.uids.iter().copied());
             }
@@ -209,11 +209,11 @@ impl Batches {
 
     /// Returns whether the register names a batch. Only a named batch takes effect.
     fn is_named(&self, id: RecordId, number: u64) -> bool {
-        self.horizon.batch(number) == Some(id)
+        self.watermark.batch(number) == Some(id)
     }
 
     /// Returns whether a batch is obsolete: it was cleared, or it can never take effect.
     fn is_over(&self, id: RecordId, number: u64) -> bool {
-        number <= self.horizon.cleared || number <= self.horizon.number && !self.is_named(id, number)
+        number <= self.watermark.cleared || number <= self.watermark.number && !self.is_named(id, number)
     }
 }

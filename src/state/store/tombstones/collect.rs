@@ -24,7 +24,7 @@ use crate::store::record::{Draft, RecordId};
 use crate::store::state::Store;
 
 use super::batches::Due;
-use super::horizon::{Horizon, HorizonProgress};
+use super::horizon::{Watermark, WatermarkProgress};
 use super::kept::Tombstone;
 
 /// Maximum number of tombstones in a batch. The rest wait for the next one.
@@ -32,20 +32,20 @@ pub const MOST_SEALED: usize = 100_000;
 
 impl Store {
     /// Returns the number of the cluster's GC watermark as known to this node. It starts at 0 and never decreases.
-    pub fn horizon(&self) -> u64 {
-        self.batches.horizon().number
+    pub fn watermark(&self) -> u64 {
+        self.batches.watermark().number
     }
 
     /// Returns this node's durable garbage collection progress.
-    pub fn horizon_progress(&self) -> HorizonProgress {
+    pub fn watermark_progress(&self) -> WatermarkProgress {
         self.batches.durable_progress()
     }
 
     /// Returns the progress that a peer needs for this node to accept its records, and that this node needs to serve
     /// peers.
-    pub fn required_progress(&self) -> HorizonProgress {
-        let Horizon { floor, cleared, .. } = *self.batches.horizon();
-        HorizonProgress { acked: floor, floor, cleared }
+    pub fn required_progress(&self) -> WatermarkProgress {
+        let Watermark { floor, cleared, .. } = *self.batches.watermark();
+        WatermarkProgress { acked: floor, floor, cleared }
     }
 
     /// Returns whether this node has fallen behind the GC watermark. Records that only it holds may have been deleted
@@ -60,9 +60,9 @@ impl Store {
     }
 
     /// Applies a GC watermark from the register, ignoring older values. Returns whether `floor` or `cleared` advanced.
-    pub fn set_horizon(&mut self, now: Now, horizon: Horizon) -> bool {
+    pub fn set_watermark(&mut self, now: Now, watermark: Watermark) -> bool {
         self.advance(now);
-        let Some(moved) = self.batches.learn(horizon) else { return false };
+        let Some(moved) = self.batches.learn(watermark) else { return false };
         self.write_progress();
         self.collect();
         moved
@@ -108,7 +108,7 @@ impl Store {
     /// [`Store::is_durable`] returns `true` for it.
     pub fn seal(&mut self, now: Now) -> Option<RecordId> {
         self.advance(now);
-        let number = self.batches.horizon().number + 1;
+        let number = self.batches.watermark().number + 1;
         let uids: Vec<Uid> = self.sealable().take(MOST_SEALED).collect();
         if uids.is_empty() {
             return None;

@@ -23,7 +23,7 @@ const MOST_NAMES: usize = 256;
 /// The GC watermark, as stored in the quorum register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct Horizon {
+pub struct Watermark {
     /// The newest watermark number.
     #[n(0)]
     pub number: u64,
@@ -51,7 +51,7 @@ struct Name {
 
 /// A member's progress in tombstone garbage collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HorizonProgress {
+pub struct WatermarkProgress {
     /// The member has every undropped tombstone in the batches up to this number, and none of the objects that they
     /// deleted.
     pub acked: u64,
@@ -61,7 +61,7 @@ pub struct HorizonProgress {
     pub cleared: u64,
 }
 
-impl Horizon {
+impl Watermark {
     /// Encodes the register's value.
     pub fn to_bytes(&self) -> Vec<u8> {
         crate::store::record::to_cbor(self)
@@ -69,9 +69,9 @@ impl Horizon {
 
     /// Decodes the register's value. Returns `None` if it is invalid for this version.
     pub fn of_bytes(bytes: &[u8]) -> Option<Self> {
-        let horizon: Self = crate::store::record::of_cbor(bytes).ok()?;
-        let sound = horizon.cleared <= horizon.floor && horizon.floor <= horizon.number;
-        (sound && horizon.names.len() <= MOST_NAMES).then_some(horizon)
+        let watermark: Self = crate::store::record::of_cbor(bytes).ok()?;
+        let sound = watermark.cleared <= watermark.floor && watermark.floor <= watermark.number;
+        (sound && watermark.names.len() <= MOST_NAMES).then_some(watermark)
     }
 
     /// Returns a key that only grows, so that the later of two register values compares higher.
@@ -127,29 +127,29 @@ mod tests {
 
     #[test]
     fn a_horizon_survives_its_wire_form() {
-        let mut horizon = Horizon::default();
+        let mut watermark = Watermark::default();
         for n in 1..=200 {
-            horizon = horizon.advanced(n - 1, id(n));
+            watermark = watermark.advanced(n - 1, id(n));
         }
-        assert_eq!(Horizon::of_bytes(&horizon.to_bytes()), Some(horizon.clone()));
-        assert!(horizon.to_bytes().len() < 3_000, "it is written to every disk");
-        assert_eq!((horizon.number, horizon.floor, horizon.cleared), (200, 170, 140));
-        assert_eq!((horizon.batch(105), horizon.batch(104)), (Some(id(105)), None));
-        assert_eq!(Horizon::of_bytes(b"\xff"), None);
+        assert_eq!(Watermark::of_bytes(&watermark.to_bytes()), Some(watermark.clone()));
+        assert!(watermark.to_bytes().len() < 3_000, "it is written to every disk");
+        assert_eq!((watermark.number, watermark.floor, watermark.cleared), (200, 170, 140));
+        assert_eq!((watermark.batch(105), watermark.batch(104)), (Some(id(105)), None));
+        assert_eq!(Watermark::of_bytes(b"\xff"), None);
     }
 
     #[test]
     fn a_leader_makes_void_what_it_has_not_acked() {
-        let horizon = Horizon::default().advanced(0, id(1)).advanced(1, id(2)).advanced(1, id(3));
-        assert_eq!((horizon.batch(1), horizon.batch(2), horizon.batch(3)), (Some(id(1)), None, Some(id(3))));
+        let watermark = Watermark::default().advanced(0, id(1)).advanced(1, id(2)).advanced(1, id(3));
+        assert_eq!((watermark.batch(1), watermark.batch(2), watermark.batch(3)), (Some(id(1)), None, Some(id(3))));
     }
 
     #[test]
     fn what_is_collected_never_comes_back() {
-        let horizon = Horizon::default().advanced(0, id(1)).advanced(1, id(2)).collected(2, 1);
-        assert_eq!((horizon.floor, horizon.cleared), (2, 0), "cleared lags behind floor");
-        let horizon = horizon.collected(1, 9);
-        assert_eq!((horizon.floor, horizon.cleared), (2, 2));
-        assert_eq!(horizon.collected(9, 0).floor, 2, "not beyond the newest");
+        let watermark = Watermark::default().advanced(0, id(1)).advanced(1, id(2)).collected(2, 1);
+        assert_eq!((watermark.floor, watermark.cleared), (2, 0), "cleared lags behind floor");
+        let watermark = watermark.collected(1, 9);
+        assert_eq!((watermark.floor, watermark.cleared), (2, 2));
+        assert_eq!(watermark.collected(9, 0).floor, 2, "not beyond the newest");
     }
 }

@@ -23,7 +23,7 @@ mod rejoin;
 
 pub(super) use batches::Batches;
 pub(super) use collect::MOST_SEALED;
-pub use horizon::{Horizon, HorizonProgress, KEPT};
+pub use horizon::{Watermark, WatermarkProgress, KEPT};
 pub(super) use kept::{Tombstone, Tombstones};
 pub(super) use manifests::Manifests;
 pub use rejoin::{Displaced, How};

@@ -15,7 +15,7 @@ use skein_node::message::{Ask, Heartbeat, Held, LeaseWrite, Leased, Message, Ref
 use skein_node::{Petition, Succession};
 use skein_object::hold::Slot;
 use skein_state::gossip::{self, Numbers, Origin, Part, Records, SessionId, Step};
-use skein_state::store::{HorizonProgress, Range};
+use skein_state::store::{WatermarkProgress, Range};
 
 use crate::guard::forging::batch;
 use crate::guard::hostile::*;
@@ -55,7 +55,7 @@ impl Attacker {
             }
             MessageKind::Standing => {
                 let standing =
-                    HorizonProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
+                    WatermarkProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
                 let lie = Message::Standing { said: Said { standing, blank: self.chance(0.3) }, ask: self.chance(0.5) };
                 // A high floor would block the worker's own records, so usually follow up with the truth.
                 let truth = self.chance(0.9).then_some(Message::Standing { said: Said::default(), ask: false });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_state::store::epoch::{Clock, Decision, Serial};
 use skein_state::store::record::{Body, Draft, Scribe};
-use skein_state::store::{Author, Birth, Change, DeleteOptions, Horizon, Mark, Precondition, RecordId, Slot};
+use skein_state::store::{Author, Birth, Change, DeleteOptions, Watermark, Mark, Precondition, RecordId, Slot};
 
 use crate::guard::forging::{admin_binding, forge, scribe_of, verified};
 use crate::guard::hostile::*;
@@ -106,7 +106,7 @@ impl Attacker {
             // An Event record with the key of another kind of object.
             RecordKind::Unreadable => scribe.write(Draft::Event(uid, &pod("other"), number, Some(&value))),
             RecordKind::Sealed => scribe.write(Draft::Sealed(number, &[uid])),
-            RecordKind::Acked => scribe.write(Draft::Acked(number, &Horizon::default())),
+            RecordKind::Acked => scribe.write(Draft::Acked(number, &Watermark::default())),
             RecordKind::Forgotten => scribe.write(Draft::Forgotten(&[uid], &[RecordId::of(&self.held_record().raw)])),
             RecordKind::Manifest => scribe.write(Draft::Manifest(self.member(world), &[])),
             RecordKind::Event => self.event(world, scribe),

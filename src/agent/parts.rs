@@ -29,7 +29,7 @@ use skein_net::firewall::firewalld;
 use skein_net::mesh::{self, Directory, Mesh};
 use skein_node::Node;
 use skein_runtime::{Docker, Nothing, Runtime};
-use skein_volumes::{Keeper, Mounter};
+use skein_volumes::{VolumeManager, Mounter};
 
 use crate::config::Config;
 use crate::disk::{DataDir, DirFiles, Log, Votes, Writer};
@@ -89,7 +89,7 @@ struct Watched {
     places: watch::Sender<Places>,
 }
 
-type Pods = (Arc<dyn Runtime>, Arc<dyn Containers>, Option<Arc<Keeper>>);
+type Pods = (Arc<dyn Runtime>, Arc<dyn Containers>, Option<Arc<VolumeManager>>);
 type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>;
 
 /// Starts all tasks and returns the handle to the node. The API is served on `listener`.
@@ -116,7 +116,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let mesh = site.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (exit, feed) = site.start_traffic(&handle, Arc::clone(&calls), keyholder.clone(), &watched).await?;
-    let (runtime, local, keeper) = site.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
+    let (runtime, local, volume_manager) = site.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
     let reach = Reach { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
     let api = site.api(&handle, Arc::new(reach))?;
     let relays = api::Relays::default();
@@ -136,7 +136,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), site.parting.trying.clone());
     let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(site.config)?));
     let local =
-        Local { exit, containers: local, keeper, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
+        Local { exit, containers: local, volume_manager, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
     let callee = site.callee(local, keyholder.clone(), joins_in, &watched);
     site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
     site.until_shutdown(authority::keep(handle.clone(), site.files()?, identity.clone(), ca_key));
@@ -258,7 +258,7 @@ impl Site<'_> {
         let config = settings::volumes_config(self.config);
         let mounter = Arc::new(Mounter::new(&config));
         docker.mount_by(Arc::clone(&mounter) as _);
-        let keeper = Arc::new(Keeper::new(
+        let volume_manager = Arc::new(VolumeManager::new(
             config,
             self.boot.cluster,
             handle.clone(),
@@ -266,8 +266,8 @@ impl Site<'_> {
             Arc::clone(&docker) as _,
             || clock::now().wall,
         ));
-        self.tasks.spawn(Arc::clone(&keeper).run(mounter, self.shutdown.clone()));
-        (Arc::clone(&docker) as _, docker, Some(keeper))
+        self.tasks.spawn(Arc::clone(&volume_manager).run(mounter, self.shutdown.clone()));
+        (Arc::clone(&docker) as _, docker, Some(volume_manager))
     }
 
     async fn start_mesh(&self, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {

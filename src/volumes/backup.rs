@@ -20,7 +20,7 @@ use skein_state::storage::VolumeBinding;
 
 use crate::replication::{Index, Replica, Round, nobody_writes};
 
-use super::keeper::{Keeper, LOOK};
+use super::keeper::{VolumeManager, LOOK};
 use super::nfs::Visit;
 use super::shelf::Shelf;
 use super::transfer::refuse;
@@ -122,17 +122,17 @@ impl Vault {
 }
 
 /// Serves backup requests forever.
-pub(super) async fn serve(keeper: &Keeper) {
-    let listener = match listen(&keeper.config.socket) {
+pub(super) async fn serve(volume_manager: &VolumeManager) {
+    let listener = match listen(&volume_manager.config.socket) {
         Ok(listener) => listener,
         Err(error) => {
-            return tracing::warn!(%error, socket = ?keeper.config.socket, "failed to listen on the backup socket; volumes cannot be backed up from this node");
+            return tracing::warn!(%error, socket = ?volume_manager.config.socket, "failed to listen on the backup socket; volumes cannot be backed up from this node");
         }
     };
     let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
     let serve = async |accepted: io::Result<(tokio::net::UnixStream, _)>| match accepted {
         // The error has already been sent to the client.
-        Ok((stream, _)) => drop(connect(keeper, BufReader::new(stream)).await),
+        Ok((stream, _)) => drop(connect(volume_manager, BufReader::new(stream)).await),
         Err(_) => tokio::time::sleep(LOOK).await,
     };
     commands.for_each_concurrent(4, serve).await;
@@ -145,16 +145,16 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600)).map(|()| listener)
 }
 
-async fn connect(keeper: &Keeper, mut stream: BufReader<tokio::net::UnixStream>) -> io::Result<()> {
+async fn connect(volume_manager: &VolumeManager, mut stream: BufReader<tokio::net::UnixStream>) -> io::Result<()> {
     let mut line = String::new();
     (&mut stream).take(256).read_line(&mut line).await?;
-    let Some(binding) = VolumeBinding::of(&keeper.handle.snapshot(), line.trim_end()) else {
+    let Some(binding) = VolumeBinding::of(&volume_manager.handle.snapshot(), line.trim_end()) else {
         return refuse(stream, "no leader has assigned the volume to a node yet").await;
     };
-    if binding.primary == keeper.config.node {
-        return keeper.serve(&binding.volume, (&binding.primary, binding.tenure), VolumeOp::Send, Box::new(stream)).await;
+    if binding.primary == volume_manager.config.node {
+        return volume_manager.serve(&binding.volume, (&binding.primary, binding.tenure), VolumeOp::Send, Box::new(stream)).await;
     }
-    match keeper.call(&binding, &binding.primary, VolumeOp::Send).await {
+    match volume_manager.call(&binding, &binding.primary, VolumeOp::Send).await {
         Ok(mut primary) => tokio::io::copy_bidirectional(&mut stream, &mut primary).await.map(drop),
         Err(why) => refuse(stream, &format!("node {} does not answer: {why}", binding.primary)).await,
     }

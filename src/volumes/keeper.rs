@@ -33,7 +33,7 @@ const IDLE: Duration = Duration::from_secs(600);
 const GATHER: Duration = Duration::from_millis(10);
 
 /// State shared by all volume tasks of a node.
-pub struct Keeper {
+pub struct VolumeManager {
     pub(super) config: Config,
     pub(super) cluster: ClusterId,
     pub(super) handle: Handle,
@@ -51,7 +51,7 @@ pub struct Keeper {
     damaged: Mutex<BTreeSet<String>>,
 }
 
-impl Keeper {
+impl VolumeManager {
     /// Creates a manager, which does nothing until [`Self::run`].
     pub fn new(
         config: Config,

@@ -31,7 +31,7 @@ mod tests;
 use std::io;
 use std::path::PathBuf;
 
-pub use keeper::Keeper;
+pub use keeper::VolumeManager;
 pub use mounter::Mounter;
 
 /// Volume settings of a node.

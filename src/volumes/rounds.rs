@@ -16,7 +16,7 @@ use skein_state::store::Change;
 use crate::replication::{Index, Report};
 
 use super::apart;
-use super::keeper::Keeper;
+use super::keeper::VolumeManager;
 use super::shelf::Shelf;
 use super::transfer::FROZEN_IN_VAIN;
 
@@ -53,9 +53,9 @@ impl Course {
 
 impl Rounds {
     /// Runs the syncs that are due and deletes surplus replicas. Returns the time until the next sync.
-    pub async fn keep(&mut self, keeper: &Keeper, shelf: &Shelf, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
-        let view = keeper.handle.snapshot();
-        let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, binding, (keeper.clock)()));
+    pub async fn keep(&mut self, volume_manager: &VolumeManager, shelf: &Shelf, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
+        let view = volume_manager.handle.snapshot();
+        let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, binding, (volume_manager.clock)()));
         let surplus = copies::surplus(&view, claim, &binding.primary, &wanted).into_iter();
         let surplus: Vec<_> =
             surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != binding.primary), node)).collect();
@@ -67,22 +67,22 @@ impl Rounds {
                 wanted.len(),
                 wish.replicas
             );
-            keeper.tell(&claim.entry, Warning, "TooFewCopies", message);
+            volume_manager.tell(&claim.entry, Warning, "TooFewCopies", message);
         }
         for (disk, node) in surplus {
             if disk.is_none()
-                || disk.is_some_and(|disk| disk.answers()) && keeper.have_discarded(binding, &node).await.is_ok()
+                || disk.is_some_and(|disk| disk.answers()) && volume_manager.have_discarded(binding, &node).await.is_ok()
             {
                 self.replicas.remove(&node);
                 std::fs::remove_file(shelf.index(&node)).ok();
-                report(keeper, binding, |claim| copies::dropped(claim, &node)).await?;
+                report(volume_manager, binding, |claim| copies::dropped(claim, &node)).await?;
             }
         }
         let mut next = Duration::MAX;
         for node in wanted {
             if self.replicas.entry(node.clone()).or_default().wait(wish.every).is_zero() {
                 // A failure is reported in the claim.
-                self.make(keeper, shelf, binding, &node).await.ok();
+                self.make(volume_manager, shelf, binding, &node).await.ok();
             }
             next = next.min(self.replicas[&node].wait(wish.every));
         }
@@ -90,16 +90,16 @@ impl Rounds {
     }
 
     /// Runs one sync to `node` and reports the result in the claim.
-    pub async fn make(&mut self, keeper: &Keeper, shelf: &Shelf, binding: &VolumeBinding, node: &str) -> io::Result<()> {
+    pub async fn make(&mut self, volume_manager: &VolumeManager, shelf: &Shelf, binding: &VolumeBinding, node: &str) -> io::Result<()> {
         let course = self.replicas.entry(node.to_owned()).or_default();
         let known = |claim: &Claim| copies::known(claim).into_iter().find(|replica| replica.node == node);
-        let first = |claim: &Claim| copies::begun(claim, node, (keeper.clock)());
+        let first = |claim: &Claim| copies::begun(claim, node, (volume_manager.clock)());
         let began = Instant::now();
         let sent = async {
-            report(keeper, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
-            send(keeper, shelf, binding, node, &mut course.index).await
+            report(volume_manager, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
+            send(volume_manager, shelf, binding, node, &mut course.index).await
         };
-        let (sent, now) = (sent.await, (keeper.clock)());
+        let (sent, now) = (sent.await, (volume_manager.clock)());
         let cost = match &sent {
             Ok(done) => done.frozen,
             Err(error) if error.kind() == FROZEN_IN_VAIN => began.elapsed().min(Duration::from_secs(30)),
@@ -108,7 +108,7 @@ impl Rounds {
         course.last = Some((Instant::now(), cost * RESPITE));
         course.failures = if sent.is_ok() { 0 } else { course.failures + 1 };
         let is_in_trouble = course.failures > 1;
-        let told = report(keeper, binding, |claim| match &sent {
+        let told = report(volume_manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_told =
                     known(claim).is_some_and(|replica| replica.is_sound && replica.of.is_some_and(|of| now < of + REMINDER));
@@ -124,29 +124,29 @@ impl Rounds {
 }
 
 async fn send(
-    keeper: &Keeper,
+    volume_manager: &VolumeManager,
     shelf: &Shelf,
     binding: &VolumeBinding,
     node: &str,
     kept: &mut Option<Arc<Index>>,
 ) -> io::Result<Report> {
-    if !disk::answers(&keeper.handle.snapshot(), node) {
+    if !disk::answers(&volume_manager.handle.snapshot(), node) {
         return Err(io::Error::other(format!("node {node} does not answer")));
     }
     if binding.to.is_some() && shelf.is_full() {
         // The final sync runs without the stored index, so that a node with a full disk can be drained.
         *kept = None;
         std::fs::remove_file(shelf.index(node)).ok();
-        return keeper.sync_to(binding, node, None).await;
+        return volume_manager.sync_to(binding, node, None).await;
     }
     // Take the index out, so that it is reopened after a disk error.
     let (open, path) = (kept.take(), shelf.index(node));
     let index = apart(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
-    let done = keeper.sync_to(binding, node, Some(Arc::clone(&index))).await?;
+    let done = volume_manager.sync_to(binding, node, Some(Arc::clone(&index))).await?;
     *kept = Some(index);
     Ok(done)
 }
 
-async fn report(keeper: &Keeper, binding: &VolumeBinding, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
-    keeper.write(|view| plan(&Claim::with(view, binding.claim?)?)).await
+async fn report(volume_manager: &VolumeManager, binding: &VolumeBinding, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
+    volume_manager.write(|view| plan(&Claim::with(view, binding.claim?)?)).await
 }

@@ -16,7 +16,7 @@ use skein_state::storage::disk::Disk;
 use skein_state::storage::{Claim, VolumeBinding, Sort, Volume, copies, snapshots};
 use skein_state::store::{Change, Entry};
 
-use super::keeper::{Keeper, LOOK};
+use super::keeper::{VolumeManager, LOOK};
 use super::nfs::Visit;
 use super::rounds::Rounds;
 use super::shelf::Shelf;
@@ -31,7 +31,7 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
 /// The task that manages one volume on this node.
 pub struct Tender {
-    keeper: Arc<Keeper>,
+    volume_manager: Arc<VolumeManager>,
     name: String,
     shelf: Shelf,
     rounds: Rounds,
@@ -44,9 +44,9 @@ pub struct Tender {
 }
 
 impl Tender {
-    pub fn new(keeper: Arc<Keeper>, name: String, shelf: Shelf) -> Self {
+    pub fn new(volume_manager: Arc<VolumeManager>, name: String, shelf: Shelf) -> Self {
         Self {
-            keeper,
+            volume_manager,
             name,
             shelf,
             rounds: Rounds::default(),
@@ -58,7 +58,7 @@ impl Tender {
 
     /// Runs until there is nothing to do and the node holds no data of the volume.
     pub async fn run(mut self) {
-        let (mut news, mut pause) = (self.keeper.news.subscribe(), SOON);
+        let (mut news, mut pause) = (self.volume_manager.news.subscribe(), SOON);
         loop {
             let grounds = self.grounds();
             match self.step().await {
@@ -71,7 +71,7 @@ impl Tender {
                 Err((reason, error)) => {
                     // Do not report the first failure: another node may just not have seen the latest change yet.
                     if pause > SOON {
-                        self.tell(Warning, reason, format!("On node {}: {error}", self.keeper.config.node));
+                        self.tell(Warning, reason, format!("On node {}: {error}", self.volume_manager.config.node));
                     }
                     sleep(pause).await;
                     pause = LONGEST.min(pause * 2);
@@ -81,13 +81,13 @@ impl Tender {
     }
 
     fn grounds(&self) -> Vec<Revision> {
-        chores::grounds(&self.keeper.handle.snapshot(), &self.name)
+        chores::grounds(&self.volume_manager.handle.snapshot(), &self.name)
     }
 
     /// Executes the next action. Returns the maximum time until the next check.
     async fn step(&mut self) -> Result<Option<Duration>, (&'static str, Error)> {
-        let _lock = self.keeper.locks.lock(&self.name).await;
-        let cluster = self.keeper.cluster;
+        let _lock = self.volume_manager.locks.lock(&self.name).await;
+        let cluster = self.volume_manager.cluster;
         let look = move |shelf: &Shelf| {
             let may_be_foreign = shelf.belongs_to(cluster) != Some(true);
             Ok((chores::Held { may_be_foreign, ..shelf.held()? }, shelf.0.exists()))
@@ -97,10 +97,10 @@ impl Tender {
             // Treat an unreadable disk as holding no usable data.
             Err(_) => (chores::Held::default(), true),
         };
-        let volume_action = chores::next(&self.keeper.handle.snapshot(), &self.keeper.config.node, &self.name, &held);
+        let volume_action = chores::next(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node, &self.name, &held);
         if !matches!(volume_action, Some(VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Miss(_))) {
             self.runtime_down_since = None;
-            self.keeper.set_damaged(&self.name, false).await;
+            self.volume_manager.set_damaged(&self.name, false).await;
         }
         let Some(volume_action) = volume_action else { return Ok(is_here.then_some(LOOK)) };
         if held.may_be_foreign && matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Promote(_)) {
@@ -128,7 +128,7 @@ impl Tender {
             _ => None,
         };
         if let Some(tenure) = given_up
-            && self.keeper.writers.run_on(self.shelf.data(tenure)).await.map_err(Error::other)?
+            && self.volume_manager.writers.run_on(self.shelf.data(tenure)).await.map_err(Error::other)?
         {
             return Ok(SOON);
         }
@@ -152,7 +152,7 @@ impl Tender {
     }
 
     async fn make(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
-        let view = self.keeper.handle.snapshot();
+        let view = self.volume_manager.handle.snapshot();
         let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
         let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.sort));
         drop(view);
@@ -162,13 +162,13 @@ impl Tender {
         } else if !self.shelf.data(0).exists() {
             let (source, new) = (source.map_err(Error::other)?, self.on_shelf(Shelf::begin_new).await?);
             if let Some(source) = source {
-                let (_lock, from) = (self.keeper.locks.lock(&source.name).await, self.keeper.shelf(&source.name)?);
+                let (_lock, from) = (self.volume_manager.locks.lock(&source.name).await, self.volume_manager.shelf(&source.name)?);
                 let dir = source.tenure.map_or_else(|| from.replica().data(), |tenure| from.data(tenure));
-                self.keeper.sync_local(dir, new.clone()).await?;
+                self.volume_manager.sync_local(dir, new.clone()).await?;
             }
             self.on_shelf(move |shelf| shelf.promote(&new, 0)).await?;
         }
-        if self.keeper.commit(Volume::made(binding, claim, &class)).await? {
+        if self.volume_manager.commit(Volume::made(binding, claim, &class)).await? {
             self.tell(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
         }
         Ok(())
@@ -191,15 +191,15 @@ impl Tender {
             self.on_shelf(move |shelf| shelf.label(&whose)).await?;
         }
         if self.snapshots_at <= Instant::now() {
-            let wanted = snapshots::wanted(&self.keeper.handle.snapshot(), &claim);
+            let wanted = snapshots::wanted(&self.volume_manager.handle.snapshot(), &claim);
             for snapshot in wanted {
                 if let Err(why) = self.snapshot(binding, volume, &snapshot).await {
                     self.snapshots_at = Instant::now() + LOOK;
-                    self.keeper.commit(snapshots::failed(&snapshot, &why.to_string())).await?;
+                    self.volume_manager.commit(snapshots::failed(&snapshot, &why.to_string())).await?;
                 }
             }
         }
-        Ok(LOOK.min(self.rounds.keep(&self.keeper, &self.shelf, binding, &claim).await?))
+        Ok(LOOK.min(self.rounds.keep(&self.volume_manager, &self.shelf, binding, &claim).await?))
     }
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
@@ -207,15 +207,15 @@ impl Tender {
         let fault = self.on_shelf(move |shelf| Ok(shelf.fault(tenure))).await?.map(|why| (Cause::Volume, why));
         let is_sound = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
-        let (keeper, fault) = (&self.keeper, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
-        keeper.set_damaged(&self.name, fault.is_some()).await;
-        self.report(|claim| damage::report(claim, &keeper.config.node, fault, (keeper.clock)())).await?;
+        let (volume_manager, fault) = (&self.volume_manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
+        volume_manager.set_damaged(&self.name, fault.is_some()).await;
+        self.report(|claim| damage::report(claim, &volume_manager.config.node, fault, (volume_manager.clock)())).await?;
         Ok(is_sound)
     }
 
     /// Returns why the container runtime is down, once that has lasted for [`RUNTIME_GRACE`].
     fn runtime_fault(&mut self) -> Option<String> {
-        let (me, disk) = (&self.keeper.config.node, Disk::of(&self.keeper.handle.snapshot(), &self.keeper.config.node));
+        let (me, disk) = (&self.volume_manager.config.node, Disk::of(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node));
         let why = disk.as_ref().and_then(Disk::runtime_failure);
         self.runtime_down_since = why.map(|_| self.runtime_down_since.unwrap_or_else(Instant::now));
         // A restart of the agent must not restart the wait of `promote-after`.
@@ -225,20 +225,20 @@ impl Tender {
     }
 
     async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
-        let (keeper, name) = (&self.keeper, snapshots::content_name(snapshot));
-        let (_lock, replica) = (keeper.locks.lock(&name).await, keeper.shelf(&name)?.replica());
-        let begun = snapshots::begun(&keeper.handle.snapshot(), snapshot, volume, &binding.primary);
-        keeper.commit(begun.map_err(Error::other)?).await?;
+        let (volume_manager, name) = (&self.volume_manager, snapshots::content_name(snapshot));
+        let (_lock, replica) = (volume_manager.locks.lock(&name).await, volume_manager.shelf(&name)?.replica());
+        let begun = snapshots::begun(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
+        volume_manager.commit(begun.map_err(Error::other)?).await?;
         if replica.state().is_none() {
-            keeper.sync_local(self.shelf.data(binding.tenure), replica).await?;
+            volume_manager.sync_local(self.shelf.data(binding.tenure), replica).await?;
         }
-        let content = snapshots::content(&keeper.handle.snapshot(), snapshot).cloned();
+        let content = snapshots::content(&volume_manager.handle.snapshot(), snapshot).cloned();
         for change in content
-            .map(|content| snapshots::taken(snapshot, &content, volume.size(), (keeper.clock)()))
+            .map(|content| snapshots::taken(snapshot, &content, volume.size(), (volume_manager.clock)()))
             .into_iter()
             .flatten()
         {
-            if !keeper.commit(change).await? {
+            if !volume_manager.commit(change).await? {
                 break;
             }
         }
@@ -246,8 +246,8 @@ impl Tender {
     }
 
     async fn give(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
-        self.rounds.make(&self.keeper, &self.shelf, binding, to).await?;
-        if self.keeper.commit(binding.give(to)).await? {
+        self.rounds.make(&self.volume_manager, &self.shelf, binding, to).await?;
+        if self.volume_manager.commit(binding.give(to)).await? {
             self.tell(
                 Normal,
                 "Moved",
@@ -258,12 +258,12 @@ impl Tender {
     }
 
     async fn take(&self, binding: &VolumeBinding) -> io::Result<()> {
-        let me = &self.keeper.config.node;
+        let me = &self.volume_manager.config.node;
         let held = self.on_shelf(|shelf| shelf.replica().settle().and_then(|()| shelf.held())).await?;
         if held.replica.is_some_and(|replica| replica.is_restored) {
             self.report(copies::all_dropped).await?;
         }
-        if self.keeper.commit(binding.take(me)).await? {
+        if self.volume_manager.commit(binding.take(me)).await? {
             self.tell(
                 Warning,
                 "Promoted",
@@ -274,12 +274,12 @@ impl Tender {
     }
 
     async fn decline(&self) -> io::Result<()> {
-        self.report(|claim| copies::missing(claim, &self.keeper.config.node, (self.keeper.clock)())).await
+        self.report(|claim| copies::missing(claim, &self.volume_manager.config.node, (self.volume_manager.clock)())).await
     }
 
     async fn demote(&self, tenure: u32) -> io::Result<()> {
-        let (me, now) = (&self.keeper.config.node, (self.keeper.clock)());
-        let of = Volume::named(&self.keeper.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
+        let (me, now) = (&self.volume_manager.config.node, (self.volume_manager.clock)());
+        let of = Volume::named(&self.volume_manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
         match self.on_shelf(move |shelf| shelf.demote(tenure, of)).await {
             Ok(()) => self.report(|claim| copies::copied(claim, me, now, "this node was the primary until then")).await,
             // All data was handed over, and a disk too full for the replica's label could not receive a sync either.
@@ -292,7 +292,7 @@ impl Tender {
 
     async fn set_aside(&self, tenure: u32) -> io::Result<()> {
         let kept = self.on_shelf(move |shelf| shelf.set_aside(tenure)).await?;
-        let (me, kept) = (&self.keeper.config.node, kept.display());
+        let (me, kept) = (&self.volume_manager.config.node, kept.display());
         let message = format!(
             "The data on node {me} may be newer than the replica that replaced it: it is kept there in {kept} \
              until you delete it"
@@ -316,7 +316,7 @@ impl Tender {
         } else {
             self.on_shelf(Shelf::erase).await?;
         }
-        self.keeper.write(|view| chores::erased(&Volume::named(view, &self.name)?)).await
+        self.volume_manager.write(|view| chores::erased(&Volume::named(view, &self.name)?)).await
     }
 
     async fn on_shelf<T: Send + 'static>(
@@ -328,19 +328,19 @@ impl Tender {
     }
 
     fn claim(&self) -> Option<Claim> {
-        let view = self.keeper.handle.snapshot();
+        let view = self.volume_manager.handle.snapshot();
         Claim::with(&view, VolumeBinding::of(&view, &self.name)?.claim?)
     }
 
     async fn report(&self, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
-        self.keeper.write(|_| plan(&self.claim()?)).await
+        self.volume_manager.write(|_| plan(&self.claim()?)).await
     }
 
     /// Emits an Event on the claim, or on the volume if it has no claim.
     fn tell(&self, kind: NoteType, reason: &'static str, message: String) {
-        let volume = || Some(Volume::named(&self.keeper.handle.snapshot(), &self.name)?.entry);
+        let volume = || Some(Volume::named(&self.volume_manager.handle.snapshot(), &self.name)?.entry);
         match self.claim().map(|claim| claim.entry).or_else(volume) {
-            Some(about) => self.keeper.tell(&about, kind, reason, message),
+            Some(about) => self.volume_manager.tell(&about, kind, reason, message),
             None => tracing::warn!(volume = ?self.name, reason, said = ?message, "volume"),
         }
     }

@@ -20,7 +20,7 @@ use skein_state::storage::{self, Claim, VolumeBinding, Volume, chores};
 use crate::replication::{self, Index, Replica, Report, Round, Thaw};
 
 use super::apart;
-use super::keeper::{Keeper, LOOK};
+use super::keeper::{VolumeManager, LOOK};
 use super::shelf::Shelf;
 
 /// The error kind of a sync that failed after it had frozen a pod.
@@ -37,7 +37,7 @@ const BURST: Duration = Duration::from_millis(50);
 /// syncs. There is no read timeout: either end may be silent while it reads a large file.
 const STALL: Duration = Duration::from_secs(120);
 
-impl Keeper {
+impl VolumeManager {
     /// Syncs a directory to a replica on this machine.
     pub(super) async fn sync_local(&self, dir: PathBuf, to: Replica) -> io::Result<Report> {
         apart(self.round(dir, None, None, move |round| round.copy(&to))).await

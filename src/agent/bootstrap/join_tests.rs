@@ -117,7 +117,7 @@ impl Cluster {
             (DataPathClient::new(crate::agent::bootstrap::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
         let callee = Callee::new(
-            Local { exit, containers: Arc::new(NoLogs), keeper: None, handle, api: None, upgrader },
+            Local { exit, containers: Arc::new(NoLogs), volume_manager: None, handle, api: None, upgrader },
             keyholder,
             welcome,
             places,

@@ -17,7 +17,7 @@ use skein_handle::Handle;
 use skein_io::{Call, Containers, VolumeOp, Stream};
 use skein_net::datapath::DataPathClient;
 use skein_state::storage::VolumeBinding;
-use skein_volumes::Keeper;
+use skein_volumes::VolumeManager;
 
 use crate::agent::admin::upgrade::Upgrader;
 use crate::agent::bootstrap::welcome::Welcome;
@@ -50,7 +50,7 @@ pub struct Local {
     /// The container runtime.
     pub containers: Arc<dyn Containers>,
     /// The volume manager; `None` on a witness.
-    pub keeper: Option<Arc<Keeper>>,
+    pub volume_manager: Option<Arc<VolumeManager>>,
     /// The handle to the node's event loop.
     pub handle: Handle,
     /// The API server for relayed requests; `None` on a worker.
@@ -62,7 +62,7 @@ pub struct Local {
 struct Inner {
     exit: DataPathClient,
     containers: Arc<dyn Containers>,
-    keeper: Option<Arc<Keeper>>,
+    volume_manager: Option<Arc<VolumeManager>>,
     round_room: Arc<Semaphore>,
     keyholder: Keyholder,
     handle: Handle,
@@ -83,7 +83,7 @@ impl Callee {
     /// Creates a server that runs calls on `tasks` until `shutdown`. It signs certificates only if this node holds the
     /// CA key.
     pub fn new(
-        Local { exit, containers, keeper, handle, api, upgrader }: Local,
+        Local { exit, containers, volume_manager, handle, api, upgrader }: Local,
         keyholder: Keyholder,
         welcome: Welcome,
         places: watch::Receiver<Places>,
@@ -95,7 +95,7 @@ impl Callee {
         Self(Arc::new(Inner {
             exit,
             containers,
-            keeper,
+            volume_manager,
             round_room: room(ROUNDS),
             keyholder,
             handle,
@@ -141,8 +141,8 @@ impl Callee {
                 );
             }
             Call::Volume { volume, primary, tenure, volume_op } => self.spawn(&self.0.round_room, async move {
-                let keeper = inner.keeper.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-                keeper.serve(&volume, (&primary, tenure), volume_op, stream).await
+                let volume_manager = inner.volume_manager.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+                volume_manager.serve(&volume, (&primary, tenure), volume_op, stream).await
             }),
             Call::Usage => self.spawn(&self.0.other_permits, async move {
                 timeout(PATIENCE, meters::serve(&*inner.containers, stream)).await?

@@ -141,7 +141,7 @@ fn note(about: &Entry, kind: NoteType, component: &'static str, reason: &'static
 /// Returns whether the object is a projection, which every node computes locally. A projection is neither deleted nor
 /// waited for; it disappears with its source.
 fn computed(entry: &Entry) -> bool {
-    class::is_projection(&entry.key, class::keeper(|label| entry.labels.get(label).map(String::as_str)))
+    class::is_projection(&entry.key, class::manager(|label| entry.labels.get(label).map(String::as_str)))
 }
 
 /// Returns whether objects can be created in `namespace`: it exists and is not terminating.

@@ -74,7 +74,7 @@ pub struct Atom {
 
 /// Returns the class of the object at `key`. If given, `object` supplies its labels.
 pub fn of_object(key: &Key, object: Option<&Value>) -> Class {
-    let managed_by = object.and_then(|o| keeper(|label| o["metadata"]["labels"][label].as_str()));
+    let managed_by = object.and_then(|o| manager(|label| o["metadata"]["labels"][label].as_str()));
     if *key.kind == kinds::EVENT {
         Class::Ephemeral
     } else if is_projection(key, managed_by) {
@@ -85,7 +85,7 @@ pub fn of_object(key: &Key, object: Option<&Value>) -> Class {
 }
 
 /// Returns an object's manager, as named by its labels.
-pub fn keeper<'a>(label: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
+pub fn manager<'a>(label: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
     label(COMPUTED_BY).or_else(|| label(MANAGED_BY))
 }
 

@@ -15,7 +15,7 @@ use skein_object::{NoteType, kinds};
 use skein_state::storage::drivers::{self, Driver};
 use skein_state::storage::{self, Claim};
 
-use super::super::keeper::{Keeper, LOOK};
+use super::super::keeper::{VolumeManager, LOOK};
 use super::wire::{Expand, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
 use super::{Drivers, text};
 
@@ -31,12 +31,12 @@ type Socket = (PathBuf, i64, i64);
 
 impl Drivers {
     /// Tracks drivers as they register and disappear. Never returns.
-    pub async fn follow(&self, keeper: &Keeper) {
-        let (mut news, mut known) = (keeper.news.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
-        let (registry, node) = (self.root.join("plugins_registry"), &keeper.config.node);
+    pub async fn follow(&self, volume_manager: &VolumeManager) {
+        let (mut news, mut known) = (volume_manager.news.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
+        let (registry, node) = (self.root.join("plugins_registry"), &volume_manager.config.node);
         loop {
             // Driver manifests require these directories. They are created only once a CSIDriver exists.
-            if !registry.exists() && keeper.handle.snapshot().list(&kinds::CSI_DRIVER, None).next().is_some() {
+            if !registry.exists() && volume_manager.handle.snapshot().list(&kinds::CSI_DRIVER, None).next().is_some() {
                 let made = ["pods", "plugins", "plugins_registry"].map(|name| fs::create_dir_all(self.root.join(name)));
                 tracing::debug!(?made, "created the directories for CSI drivers");
             }
@@ -55,17 +55,17 @@ impl Drivers {
                 .send_replace(known.values().map(|(driver, socket)| (driver.name.clone(), socket.clone())).collect());
             let all: BTreeMap<_, _> = known.values().map(|(driver, _)| (&driver.name, driver)).collect();
             let all = Vec::from_iter(all.into_values());
-            if let Err(error) = keeper.write(|view| drivers::announce(view, node, &all)).await {
+            if let Err(error) = volume_manager.write(|view| drivers::announce(view, node, &all)).await {
                 tracing::debug!(%error, "failed to announce CSI drivers; will retry");
             }
-            self.expand(keeper).await;
+            self.expand(volume_manager).await;
             tokio::time::sleep(OFTEN).await;
         }
     }
 
     /// Expands the file systems of volumes that were resized.
-    async fn expand(&self, keeper: &Keeper) {
-        let pending = drivers::growing(&keeper.handle.snapshot(), &keeper.config.node);
+    async fn expand(&self, volume_manager: &VolumeManager) {
+        let pending = drivers::growing(&volume_manager.handle.snapshot(), &volume_manager.config.node);
         for (pod, claim, volume) in pending {
             let csi = &volume.object["spec"]["csi"];
             let (driver, handle) = (storage::text(&csi["driver"]), storage::text(&csi["volumeHandle"]));
@@ -79,10 +79,10 @@ impl Drivers {
                 let (_lock, expand) =
                     (self.locks.lock(handle).await, Expand { volume: handle.into(), path, size, staging });
                 call::<_, ()>(&self.socket(driver)?, "/csi.v1.Node/NodeExpandVolume", expand).await?;
-                keeper.write(|view| Some(drivers::grown(&Claim::with(view, claim.entry.uid)?, &volume))).await
+                volume_manager.write(|view| Some(drivers::grown(&Claim::with(view, claim.entry.uid)?, &volume))).await
             };
             if let Err(why) = grown.await {
-                keeper.tell(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
+                volume_manager.tell(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
                 tokio::time::sleep(LOOK).await;
             }
         }

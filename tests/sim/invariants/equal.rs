@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use skein_object::{Key, kinds};
-use skein_state::store::class::{is_projection, keeper};
+use skein_state::store::class::{is_projection, manager};
 
 use crate::host::Host;
 
@@ -30,7 +30,7 @@ pub fn check(hosts: &[Host]) -> Result<(), String> {
 
 fn shown(host: &Host) -> BTreeMap<&Key, Value> {
     let entries = host.view.all().filter(|entry| {
-        let managed_by = keeper(|label| entry.labels.get(label).map(String::as_str));
+        let managed_by = manager(|label| entry.labels.get(label).map(String::as_str));
         *entry.key.kind != kinds::EVENT && !is_projection(&entry.key, managed_by)
     });
     let value = |entry: &std::sync::Arc<skein_state::store::Entry>| {

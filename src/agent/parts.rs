@@ -41,7 +41,7 @@ use super::bootstrap::settings;
 use super::bootstrap::welcome::Welcome;
 use super::driver::damage::Damage;
 use super::driver::frames::{self, Inlets};
-use super::driver::keepsakes::Keepsakes;
+use super::driver::keepsakes::DisplacedFiles;
 use super::driver::pulse::Pulse;
 use super::driver::{Driver, Parting, Verdict};
 use super::host::open_files::Shares;
@@ -161,7 +161,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let driver = Driver {
         node,
         inbox,
-        keepsakes: Keepsakes::new(site.dir.path().to_owned()),
+        displaced_files: DisplacedFiles::new(site.dir.path().to_owned()),
         data: site.dir.path().to_owned(),
         writer,
         votes,

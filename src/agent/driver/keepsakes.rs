@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use crate::agent::replace_file;
 
 /// Writes displaced files and retries failed writes.
-pub struct Keepsakes {
+pub struct DisplacedFiles {
     dir: PathBuf,
     waiting: Vec<(String, Vec<u8>)>,
 }
 
-impl Keepsakes {
+impl DisplacedFiles {
     /// Creates a writer for the given data directory.
     pub fn new(dir: PathBuf) -> Self {
         Self { dir, waiting: Vec::new() }
@@ -46,12 +46,12 @@ mod tests {
     #[test]
     fn what_the_disk_does_not_take_is_tried_again() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut keepsakes = Keepsakes::new(dir.path().join("later"));
-        keepsakes.keep("displaced-1.json".into(), b"{}".to_vec());
-        assert_eq!(keepsakes.waiting.len(), 1);
+        let mut displaced_files = DisplacedFiles::new(dir.path().join("later"));
+        displaced_files.keep("displaced-1.json".into(), b"{}".to_vec());
+        assert_eq!(displaced_files.waiting.len(), 1);
         std::fs::create_dir(dir.path().join("later")).expect("a directory");
-        keepsakes.try_again();
-        assert_eq!(keepsakes.waiting.len(), 0);
+        displaced_files.try_again();
+        assert_eq!(displaced_files.waiting.len(), 0);
         assert_eq!(std::fs::read(dir.path().join("later/displaced-1.json")).expect("a file"), b"{}");
     }
 }

@@ -39,7 +39,7 @@ use super::host::warden::Board;
 use super::host::{address, clock};
 
 use damage::Damage;
-use keepsakes::Keepsakes;
+use keepsakes::DisplacedFiles;
 use pulse::Pulse;
 
 /// A turn of the loop longer than this is worth a word in the log.
@@ -57,7 +57,7 @@ pub struct Driver {
     /// Where requests come from and snapshots and routes go.
     pub inbox: Inbox,
     /// What only this node held when it came back after too long.
-    pub keepsakes: Keepsakes,
+    pub displaced_files: DisplacedFiles,
     /// The data directory, where a worker's key grant goes.
     pub data: PathBuf,
     /// Where records go.
@@ -249,7 +249,7 @@ impl Driver {
             }
             Report::Recovered(place) => {
                 self.troubles.remove(&place);
-                self.keepsakes.try_again();
+                self.displaced_files.try_again();
                 if self.troubles.is_empty() {
                     tracing::info!("the disk can be written again");
                 }
@@ -286,7 +286,7 @@ impl Driver {
         for effect in others.into_iter().chain(actions) {
             match effect {
                 Effect::Persist { id, records, urgent } => self.writer.write(Job::Append { id, records, urgent }),
-                Effect::Displaced { name, text } => self.keepsakes.keep(name, text),
+                Effect::Displaced { name, text } => self.displaced_files.keep(name, text),
                 Effect::Save { id, ballot, registers } => self.votes.save(id, ballot, registers),
                 Effect::Deadlines(deadlines) => self.board.write(&deadlines),
                 Effect::Send { to, lane, messages } => {

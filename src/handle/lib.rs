@@ -27,7 +27,7 @@ const GLANCE: Duration = Duration::from_millis(20);
 pub type Answer = Result<Committed, Rejected>;
 
 /// A request and where its answer goes.
-pub type Letter = (Request, oneshot::Sender<Answer>);
+pub type PendingRequest = (Request, oneshot::Sender<Answer>);
 
 /// Whether to recover by force, and where the answer goes.
 pub type Recovery = (bool, oneshot::Sender<Result<String, String>>);
@@ -35,7 +35,7 @@ pub type Recovery = (bool, oneshot::Sender<Result<String, String>>);
 /// A door to the node's loop. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    requests: mpsc::Sender<Letter>,
+    requests: mpsc::Sender<PendingRequest>,
     recoveries: mpsc::Sender<Recovery>,
     notes: mpsc::Sender<Input>,
     orders: mpsc::Sender<(Order, oneshot::Sender<Done>)>,
@@ -49,7 +49,7 @@ pub struct Handle {
 #[derive(Debug)]
 pub struct Inbox {
     /// Requests come out here.
-    pub requests: mpsc::Receiver<Letter>,
+    pub requests: mpsc::Receiver<PendingRequest>,
     /// Who wants a new generation of the cluster.
     pub recoveries: mpsc::Receiver<Recovery>,
     /// What users are to be told, which needs no answer.

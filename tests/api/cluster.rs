@@ -240,8 +240,8 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let mut reviewed = None;
-        let letter = tokio::select! {
-            letter = door.requests.recv() => letter,
+        let incoming = tokio::select! {
+            incoming = door.requests.recv() => incoming,
             Some(Ok(input)) = reviews.join_next() => {
                 reviewed = Some(input);
                 None
@@ -249,7 +249,7 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
             _ = tick.tick() => None,
         };
         let mut machine = machine.lock().expect("the lock is not poisoned");
-        match letter {
+        match incoming {
             Some((request, answer)) => {
                 next = next.next();
                 waiting.insert(next, answer);

@@ -25,7 +25,7 @@ use skein_auth::trust::{Admission, Declined, JoinRequest};
 use skein_base::ids::RequestId;
 use skein_base::time::Now;
 use skein_control::controllers::Unsigned;
-use skein_handle::{Answer, Inbox, Letter, Recovery};
+use skein_handle::{Answer, Inbox, PendingRequest, Recovery};
 use skein_kubelet::action::{DnsSpec, Observation};
 use skein_net::mesh::{Directory, Mesh, Peer};
 use skein_node::io::TICK;
@@ -351,7 +351,7 @@ impl Callers {
         id
     }
 
-    fn admit(&mut self, (request, answer): Letter) -> Input {
+    fn admit(&mut self, (request, answer): PendingRequest) -> Input {
         let id = self.number();
         self.waiting.insert(id, answer);
         Input::Request { id, request }

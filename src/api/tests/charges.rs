@@ -41,7 +41,7 @@ impl Node {
 
 /// Applies Lease writes in one order for both nodes, or rejects them if there is no leader.
 async fn decide(
-    mut requests: tokio::sync::mpsc::Receiver<skein_handle::Letter>,
+    mut requests: tokio::sync::mpsc::Receiver<skein_handle::PendingRequest>,
     at: usize,
     nodes: Arc<[Node; 2]>,
     leads: bool,
@@ -77,13 +77,13 @@ fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
     let mut requests = Vec::new();
     let node = |_| {
         let view = Snapshot::starting_at(Revision(1 << 16));
-        let (handle, Inbox { requests: letters, snapshot, .. }) = channel(view.clone());
-        requests.push(letters);
+        let (handle, Inbox { requests: receiver, snapshot, .. }) = channel(view.clone());
+        requests.push(receiver);
         Node { view: Mutex::new(view), shown: snapshot, handle, charges: Charges::default() }
     };
     let nodes = Arc::new([0, 1].map(node));
-    for (at, letters) in requests.into_iter().enumerate() {
-        tokio::spawn(decide(letters, at, Arc::clone(&nodes), leads));
+    for (at, receiver) in requests.into_iter().enumerate() {
+        tokio::spawn(decide(receiver, at, Arc::clone(&nodes), leads));
     }
     let quota = json!({"metadata": {"name": "few", "uid": Uid([1; 16])}, "spec": {"hard": {"pods": pods.to_string()}}});
     for node in &*nodes {

@@ -12,13 +12,13 @@ pub fn plain(path: &str) -> Option<Cow<'_, str>> {
     if !path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
         return Some(Cow::Borrowed(path));
     }
-    let plain: String = letters(path).map(|(letter, _)| letter).collect();
+    let plain: String = normalized_chars(path).map(|(letter, _)| letter).collect();
     let climbs = plain.split('/').any(|segment| matches!(segment.split(';').next(), Some("." | "..")));
     (!climbs).then_some(Cow::Owned(plain))
 }
 
 /// Iterates over the characters of the [`normalize`]d path, each with the unmodified remainder that follows it.
-fn letters(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
+fn normalized_chars(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
     let all = std::iter::from_fn(move || {
         let next = rest.chars().next()?;
         let escaped = rest.strip_prefix('%').and_then(|after| u8::from_str_radix(after.get(..2)?, 16).ok());
@@ -48,7 +48,7 @@ impl Choice {
         let new = match (new, &self.path) {
             // The suffix keeps its escapes: many servers treat `a%2Fb` as one segment and `a/b` as two.
             (NewPath::Prefix(new), Test::Prefix(old)) => {
-                match letters(path).filter(|(letter, _)| *letter == '/').nth(old.matches('/').count()) {
+                match normalized_chars(path).filter(|(letter, _)| *letter == '/').nth(old.matches('/').count()) {
                     Some((_, rest)) => [new.trim_end_matches('/'), "/", rest].concat(),
                     None => new.trim_end_matches('/').to_owned(),
                 }

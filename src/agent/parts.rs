@@ -97,7 +97,7 @@ type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>;
 /// # Errors
 /// Fails if a component cannot start.
 pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
-    let (address, seeds) = site.look_around();
+    let (address, seeds) = site.find_addresses();
     announce(site.config, site.boot, address);
     let (node, log, damage) = site.open_node(address, seeds)?;
     let (handle, inbox) = handle::channel(node.snapshot().clone());
@@ -201,7 +201,7 @@ impl Site<'_> {
     }
 
     /// Returns this host's address and the seed addresses of members.
-    fn look_around(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
+    fn find_addresses(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
         let places = Places::read(self.dir.path());
         let (last, seen) = places.map_or((None, Vec::new()), |places| (Some(*places.own.ip()), places.others));
         let seeds = self.seeds(&seen);

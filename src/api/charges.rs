@@ -28,7 +28,7 @@ use super::status::Status;
 /// Maximum time that a request waits for the ledger. A side without a leader gets a caretaker sooner than this.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// Maximum wait for a new snapshot before retrying.
-const LOOK: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which an object visible here is assumed visible on all nodes, so that its charge can be dropped. The
 /// ledger holds about 500 charges.
 const SHOWN_EVERYWHERE: Duration = Duration::from_secs(3);
@@ -242,7 +242,7 @@ impl NamespaceQueue {
                         judged.into_iter().map(|answer| answer.and(Err(Status::unavailable(&*text)))).collect();
                     return answer(waiting, judged);
                 }
-                Err(_) => drop(tokio::time::timeout(LOOK, snapshots.changed()).await),
+                Err(_) => drop(tokio::time::timeout(RETRY_INTERVAL, snapshots.changed()).await),
             }
         }
     }

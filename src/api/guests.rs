@@ -16,7 +16,7 @@ use super::clock::now;
 use super::places::Place;
 
 /// Interval between checks without a trust state change, since expiry produces no event.
-const LOOK: Duration = Duration::from_secs(600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 type Chain = Vec<CertificateDer<'static>>;
 
@@ -55,7 +55,7 @@ impl Guests {
     /// Rechecks all connections whenever the trust state changes, until the node's event loop exits.
     pub async fn watch(&self) {
         let (mut rolls, mut removed) = (self.handle.rolls(), self.handle.roll().members.removed().count());
-        while !matches!(tokio::time::timeout(LOOK, rolls.changed()).await, Ok(Err(_))) {
+        while !matches!(tokio::time::timeout(RECHECK_INTERVAL, rolls.changed()).await, Ok(Err(_))) {
             let roll = self.handle.roll();
             // It is unknown which connections use tokens signed by a removed member, so close all without a
             // certificate. Clients reconnect.

@@ -82,7 +82,7 @@ impl Api {
         let pods: Vec<_> = one_of_each_first(view.list(&POD, Some(name)));
         let until = Instant::now() + LOOKING;
         for pod in pods.iter().take(MAX_PODS).take_while(|_| Instant::now() < until) {
-            survey.look(&pod.key.name, &pod.value());
+            survey.check_pod(&pod.key.name, &pod.value());
         }
         Ok(survey.warnings(name, pods.len()))
     }

@@ -28,7 +28,7 @@ const AFTER: Duration = Duration::from_secs(5);
 /// Minimum interval between scans for orders, so that the routes of one manifest share one certificate.
 const REST: Duration = Duration::from_secs(1);
 /// Maximum interval between scans, in case the clock changes.
-const LOOK: Duration = Duration::from_secs(3_600);
+const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Issues certificates on one node. The leader handles ACME orders, and nodes with the CA key sign the others.
 pub struct CertIssuer {
@@ -67,7 +67,7 @@ impl CertIssuer {
                     let news = self.handle.until(|view| {
                         read.is_stale(view) || !orders.is_empty() && leads(view, &self.node) != is_leader
                     });
-                    timeout(next.map_or(LOOK, |(_, wait)| wait.min(LOOK)), news).await.ok();
+                    timeout(next.map_or(MAX_SCAN_INTERVAL, |(_, wait)| wait.min(MAX_SCAN_INTERVAL)), news).await.ok();
                 }
             }
         }

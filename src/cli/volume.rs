@@ -56,14 +56,14 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
     let client = Client::of(&kubeconfig::read(dir)?)?;
     let [within, named] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
     let path = format!("/api/v1/namespaces/{within}/persistentvolumeclaims/{named}");
-    let look = || {
+    let fetch = || {
         client::wait(async {
             let claim = client.get(&path).await?;
             let volume = local(&client).await?.into_iter().find(|volume| claim["spec"]["volumeName"] == volume.name);
             Ok((claim, volume.with_context(|| format!("claim {namespace}/{name} has no local volume"))?.primary))
         })
     };
-    let (mut claim, former) = look()?;
+    let (mut claim, former) = fetch()?;
     let known = copies::told(&claim);
     if !known.iter().any(|copy| copy.of.is_some() && to.is_none_or(|to| to == copy.node)) {
         bail!("claim {namespace}/{name} has no replica on {}", to.map_or("any node".into(), |to| format!("node {to:?}")));
@@ -73,11 +73,11 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
         if client::wait(client.put(&path, &claim))? {
             break;
         }
-        claim = look()?.0;
+        claim = fetch()?.0;
     }
     for _ in 0..150 {
         std::thread::sleep(Duration::from_millis(200));
-        let (claim, primary) = look()?;
+        let (claim, primary) = fetch()?;
         if let Some(of) = known.iter().find(|copy| copy.node == primary && primary != former).and_then(|copy| copy.of) {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
             if let Err(error) = orders::ask(dir, &Wish::AwaitFence { node: former, volume }) {

@@ -318,7 +318,7 @@ fn in_doubt(segments: &[(u64, Found)], recovered: &Recovered) -> Vec<Vec<u8>> {
 ///
 /// # Errors
 /// Returns any error from the file layer, or `NotFound` if compactions keep removing segments during the read.
-pub fn look(files: &(impl Files + ?Sized)) -> io::Result<Recovered> {
+pub fn read_concurrently(files: &(impl Files + ?Sized)) -> io::Result<Recovered> {
     /// A compaction takes far longer than a read, so even a second collision is rare.
     const TRIES: usize = 5;
     let mut result = read_all(files);

@@ -29,7 +29,7 @@ mod tests;
 pub use files::{Files, DirFiles};
 pub use folder::{DataDir, DataDirError};
 pub use identity::{Identity, Joining, Registry, Vote};
-pub use log::{Log, Piece, Recovered, look};
+pub use log::{Log, Piece, Recovered, read_concurrently};
 pub use memory::{MemoryFiles, Tail};
 pub use votes::Votes;
 pub use writer::{Job, Place, Report, Writer};

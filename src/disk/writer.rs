@@ -203,7 +203,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
 
     /// Appends the buffered records, and syncs if that is due.
     pub(super) fn flush(&mut self) {
-        let result = if self.forgotten { self.look_again() } else { self.append().and_then(|()| self.sync_if_due()) };
+        let result = if self.forgotten { self.probe_disk() } else { self.append().and_then(|()| self.sync_if_due()) };
         match result {
             // Recovery is not complete until the compaction.
             Ok(()) if self.forgotten => {}
@@ -234,7 +234,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
     }
 
     /// Probes whether the disk is writable again, and requests a compaction if it is.
-    fn look_again(&mut self) -> io::Result<()> {
+    fn probe_disk(&mut self) -> io::Result<()> {
         if self.asked || self.due.is_none_or(|due| due > Instant::now()) {
             return Ok(());
         }

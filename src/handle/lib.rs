@@ -223,9 +223,9 @@ mod tests {
     #[tokio::test]
     async fn who_waits_for_something_rare_sees_it_and_not_every_snapshot_before() {
         let (handle, door) = channel(Snapshot::default());
-        let mut looks = 0;
+        let mut checks = 0;
         let waiting = handle.until(|view| {
-            looks += 1;
+            checks += 1;
             view.revision() == Revision(1_000)
         });
         let showing = async {
@@ -235,7 +235,7 @@ mod tests {
             }
         };
         assert!(tokio::join!(waiting, showing).0.is_some());
-        assert!(looks < 100, "{looks} looks");
+        assert!(checks < 100, "{checks} looks");
         drop(door);
         assert!(handle.until(|_| false).await.is_none());
     }

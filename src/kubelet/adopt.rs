@@ -28,7 +28,7 @@ impl Worker {
         }
         if let Some(seed) = self.seed.take() {
             self.recall(cx, &seed);
-            self.look_at_size();
+            self.check_resize();
         }
     }
 

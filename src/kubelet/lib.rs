@@ -274,7 +274,7 @@ impl Kubelet {
                 self.report.refresh();
             }
             Input::Changed => {
-                self.look(now, view, &mut out);
+                self.sync_pods(now, view, &mut out);
                 for observation in self.early.take().into_iter().flatten() {
                     self.observe(now, view, observation, &mut out);
                 }
@@ -289,7 +289,7 @@ impl Kubelet {
     }
 
     /// Syncs the workers with the pods that the snapshot binds to this node.
-    fn look(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
+    fn sync_pods(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         let mut new = Vec::new();
         for entry in view.on_node(&self.config.node) {
             let worker = self.workers.entry(entry.uid).or_insert_with(|| {
@@ -297,8 +297,8 @@ impl Kubelet {
                 let (namespace, name) = (entry.key.namespace.clone(), entry.key.name.clone());
                 Worker::new(PodRef { namespace, name, uid: entry.uid })
             });
-            worker.look(now, view, entry);
-            worker.look_at_claims(view, &self.config.node);
+            worker.sync(now, view, entry);
+            worker.check_claims(view, &self.config.node);
         }
         let here = |worker: &Worker| {
             let entry = view.by_uid_of(&kinds::POD, worker.pod.uid);

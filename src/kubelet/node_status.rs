@@ -110,7 +110,7 @@ impl NodeReport {
         if self.transitions.is_none() {
             self.recall(view, config);
         }
-        self.look(view, config);
+        self.check_node(view, config);
         if *runtime == self.runtime && !std::mem::take(&mut self.stale) {
             return None;
         }
@@ -135,7 +135,7 @@ impl NodeReport {
 
     /// Republishes the status if the Node in the snapshot has none. The Node may have been created after the first
     /// publish.
-    fn look(&mut self, view: &Snapshot, config: &Config) {
+    fn check_node(&mut self, view: &Snapshot, config: &Config) {
         let Some(entry) = view.get(&Key::cluster(&kinds::NODE, config.node.as_str())) else { return };
         if self.revision.replace(entry.revision) != Some(entry.revision)
             && entry.value()["status"]["nodeInfo"].is_null()

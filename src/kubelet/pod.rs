@@ -190,7 +190,7 @@ impl Worker {
     }
 
     /// Syncs the worker with the pod's snapshot entry.
-    pub fn look(&mut self, now: Now, view: &Snapshot, entry: &Entry) {
+    pub fn sync(&mut self, now: Now, view: &Snapshot, entry: &Entry) {
         if self.revision != Some(entry.revision) {
             self.revision = Some(entry.revision);
             if !self.known {
@@ -216,7 +216,7 @@ impl Worker {
     }
 
     /// Wakes a waiting pod whose claims have become mountable.
-    pub fn look_at_claims(&mut self, view: &Snapshot, node: &str) {
+    pub fn check_claims(&mut self, view: &Snapshot, node: &str) {
         if self.volumes.are_awaited && self.object.as_ref().is_some_and(|pod| lasting::find(view, node, pod).is_ok()) {
             (self.dirty, self.volumes.are_awaited) = (true, false);
             self.sandbox_retry.hurry();
@@ -247,7 +247,7 @@ impl Worker {
         self.dirty |= before.is_some_and(|old| conditions(&old) != conditions(&pod));
         let terminating = pod.metadata.deletion_timestamp.is_some();
         self.object = Some(Arc::new(pod));
-        self.look_at_size();
+        self.check_resize();
         if terminating {
             self.begin_teardown(now, first);
         } else {

@@ -52,7 +52,7 @@ impl Worker {
     }
 
     /// Records whether the spec's resources differ from the allocated ones.
-    pub fn look_at_size(&mut self) {
+    pub fn check_resize(&mut self) {
         let asked = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
         self.resize.asked =
             asked.zip(&self.slots).any(|(asked, slot)| differences(asked, &slot.container).next().is_some());

@@ -180,7 +180,7 @@ impl Node {
         self.members_changed(now);
         self.elect(now, election::Input::Tick);
         self.upkeep(now);
-        self.host.look_again(now, &mut self.ledger);
+        self.host.resync(now, &mut self.ledger);
         self.begin_holding(now);
         self.host.wake(now, &mut self.ledger, kubelet::Input::Changed);
         self.settle(now);
@@ -242,7 +242,7 @@ impl Node {
         self.give_up_on_reviews(now);
         self.measure_load(now);
         self.rebalance(now);
-        self.look_after_duty(now);
+        self.run_self_check(now);
         self.give_up_on_leases(now);
         self.keep_leases(now);
         self.raise_level(now);
@@ -251,7 +251,7 @@ impl Node {
         self.cluster.review_removals(now, &mut self.ledger);
         self.cluster.doubt_connections(now, &mut self.ledger);
         self.take_care(now);
-        self.cluster.look_at_partings(now, &mut self.ledger);
+        self.cluster.poll_partitions(now, &mut self.ledger);
         self.keep_granting(now);
         self.ask_for_run_leases(now);
         self.tidy_up(now);
@@ -262,7 +262,7 @@ impl Node {
     /// Lets the modules react to visible changes, and to each other, until nothing changes any more.
     fn settle(&mut self, now: Now) {
         for _ in 0..ROUNDS {
-            self.cluster.look_for_returns(now);
+            self.cluster.update_rejoin_barrier(now);
             let events = self.fresh_events();
             self.dispatch(now, &events);
             self.left = false;
@@ -329,7 +329,7 @@ impl Node {
                 // No controller acts on Events.
                 Err(_) if *kind == kinds::EVENT => {}
                 // The watch history overflowed: resync everything.
-                Err(_) => self.leader_tasks.work.look_again(),
+                Err(_) => self.leader_tasks.work.request_resync(),
             }
         }
         events.sort_by_key(|e| e.revision);
@@ -339,11 +339,11 @@ impl Node {
 
     fn dispatch(&mut self, now: Now, events: &[Arc<WatchEvent>]) {
         let decides = self.cluster.decides().is_some();
-        if self.leader_tasks.work.must_look_again() {
+        if self.leader_tasks.work.take_resync_request() {
             if decides {
-                self.leader_tasks.look_at_everything();
+                self.leader_tasks.resync();
             }
-            self.host.look_again(now, &mut self.ledger);
+            self.host.resync(now, &mut self.ledger);
         }
         for event in events {
             self.cluster.notice(now, &self.ledger.store, event);

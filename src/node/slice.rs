@@ -16,7 +16,7 @@ const LEAST: usize = 4;
 const MOST: usize = 128;
 
 /// Cost of reconciling a key or trying a pod. Each resulting change costs [`CHANGE_COST`].
-pub(super) const LOOK: usize = 1;
+pub(super) const RECONCILE_COST: usize = 1;
 pub(super) const CHANGE: usize = 3;
 
 /// The work budget, and the part of it left in this iteration.
@@ -79,7 +79,7 @@ mod tests {
             slice.begin();
             let mut time = Duration::ZERO;
             while slice.room() > 0 {
-                slice.spend(LOOK);
+                slice.spend(RECONCILE_COST);
                 time += piece;
             }
             slice.took(time);

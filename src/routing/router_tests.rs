@@ -190,9 +190,9 @@ proptest! {
         let mut view = view([]);
         let config = Config::of("n1");
         let mut router = Router::new(config.clone());
-        for (step, look) in steps {
+        for (step, should_update) in steps {
             apply(&mut view, &step);
-            if look {
+            if should_update {
                 router.update(&view);
                 prop_assert_eq!(&*router.routes(), &routes(&view, &config, &Routes::default()));
             }

@@ -20,7 +20,7 @@ use skein_state::storage::VolumeBinding;
 
 use crate::replication::{Index, Replica, Round, nobody_writes};
 
-use super::keeper::{VolumeManager, LOOK};
+use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::nfs::Visit;
 use super::shelf::Shelf;
 use super::transfer::refuse;
@@ -133,7 +133,7 @@ pub(super) async fn serve(volume_manager: &VolumeManager) {
     let serve = async |accepted: io::Result<(tokio::net::UnixStream, _)>| match accepted {
         // The error has already been sent to the client.
         Ok((stream, _)) => drop(connect(volume_manager, BufReader::new(stream)).await),
-        Err(_) => tokio::time::sleep(LOOK).await,
+        Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
     };
     commands.for_each_concurrent(4, serve).await;
 }

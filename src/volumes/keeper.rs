@@ -26,7 +26,7 @@ use super::tender::Tender;
 use super::{Config, Mounter, apart, backup};
 
 /// Interval between periodic checks, since directories vanish and disks fail without notice.
-pub(super) const LOOK: Duration = Duration::from_secs(5);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Poll interval while the node has no volumes, when only the disk size can change.
 const IDLE: Duration = Duration::from_secs(600);
 /// Delay for batching changes, so that a busy cluster does not keep the manager busy.
@@ -114,7 +114,7 @@ impl VolumeManager {
             let done = told.and(self.erase_snapshots().await);
             let done = done.inspect_err(|error| tracing::debug!(%error, "failed to reconcile volumes; will retry"));
             let is_idle = matches!(done, Ok(0)) && tended.is_empty();
-            timeout_at(Instant::now() + if is_idle { IDLE } else { LOOK }, news.changed()).await.ok();
+            timeout_at(Instant::now() + if is_idle { IDLE } else { POLL_INTERVAL }, news.changed()).await.ok();
         }
     }
 

@@ -16,7 +16,7 @@ use skein_state::storage::disk::Disk;
 use skein_state::storage::{Claim, VolumeBinding, Sort, Volume, copies, snapshots};
 use skein_state::store::{Change, Entry};
 
-use super::keeper::{VolumeManager, LOOK};
+use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::nfs::Visit;
 use super::rounds::Rounds;
 use super::shelf::Shelf;
@@ -88,11 +88,11 @@ impl Tender {
     async fn step(&mut self) -> Result<Option<Duration>, (&'static str, Error)> {
         let _lock = self.volume_manager.locks.lock(&self.name).await;
         let cluster = self.volume_manager.cluster;
-        let look = move |shelf: &Shelf| {
+        let read_state = move |shelf: &Shelf| {
             let may_be_foreign = shelf.belongs_to(cluster) != Some(true);
             Ok((chores::Held { may_be_foreign, ..shelf.held()? }, shelf.0.exists()))
         };
-        let (held, is_here) = match self.on_shelf(look).await {
+        let (held, is_here) = match self.on_shelf(read_state).await {
             Ok(found) => found,
             // Treat an unreadable disk as holding no usable data.
             Err(_) => (chores::Held::default(), true),
@@ -102,7 +102,7 @@ impl Tender {
             self.runtime_down_since = None;
             self.volume_manager.set_damaged(&self.name, false).await;
         }
-        let Some(volume_action) = volume_action else { return Ok(is_here.then_some(LOOK)) };
+        let Some(volume_action) = volume_action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
         if held.may_be_foreign && matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Promote(_)) {
             let shelf = self.shelf.clone();
             tokio::task::spawn_blocking(move || shelf.assign_to(cluster)).await.ok();
@@ -120,7 +120,7 @@ impl Tender {
         if let VolumeAction::Give(binding, _) = &volume_action
             && !self.is_sound(binding).await?
         {
-            return Ok(LOOK);
+            return Ok(POLL_INTERVAL);
         }
         let given_up = match &volume_action {
             VolumeAction::Give(binding, _) | VolumeAction::Erase(binding, _) => Some(binding.tenure),
@@ -137,11 +137,11 @@ impl Tender {
         }
         match volume_action {
             VolumeAction::Tend(binding, volume) => return self.tend(&binding, &volume).await,
-            VolumeAction::Miss(binding) => return self.is_sound(&binding).await.map(|_| LOOK),
+            VolumeAction::Miss(binding) => return self.is_sound(&binding).await.map(|_| POLL_INTERVAL),
             VolumeAction::Make(binding, claim) => self.make(&binding, &claim).await?,
             VolumeAction::Give(binding, to) => self.give(&binding, &to).await?,
             VolumeAction::Take(binding) => self.take(&binding).await?,
-            VolumeAction::Decline => return self.decline().await.map(|()| LOOK),
+            VolumeAction::Decline => return self.decline().await.map(|()| POLL_INTERVAL),
             VolumeAction::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.replica(), tenure)).await?,
             VolumeAction::Demote(tenure) => self.demote(tenure).await?,
             VolumeAction::SetAside(tenure) => self.set_aside(tenure).await?,
@@ -176,7 +176,7 @@ impl Tender {
 
     async fn tend(&mut self, binding: &VolumeBinding, volume: &Volume) -> io::Result<Duration> {
         let is_sound = self.is_sound(binding).await?;
-        let Some(claim) = self.claim().filter(|_| is_sound) else { return Ok(LOOK) };
+        let Some(claim) = self.claim().filter(|_| is_sound) else { return Ok(POLL_INTERVAL) };
         let (tenure, size) = (binding.tenure, volume.size());
         if self.limited.replace((tenure, size)) != Some((tenure, size)) {
             let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
@@ -194,12 +194,12 @@ impl Tender {
             let wanted = snapshots::wanted(&self.volume_manager.handle.snapshot(), &claim);
             for snapshot in wanted {
                 if let Err(why) = self.snapshot(binding, volume, &snapshot).await {
-                    self.snapshots_at = Instant::now() + LOOK;
+                    self.snapshots_at = Instant::now() + POLL_INTERVAL;
                     self.volume_manager.commit(snapshots::failed(&snapshot, &why.to_string())).await?;
                 }
             }
         }
-        Ok(LOOK.min(self.rounds.keep(&self.volume_manager, &self.shelf, binding, &claim).await?))
+        Ok(POLL_INTERVAL.min(self.rounds.keep(&self.volume_manager, &self.shelf, binding, &claim).await?))
     }
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.

@@ -20,7 +20,7 @@ use skein_state::storage::{self, Claim, VolumeBinding, Volume, chores};
 use crate::replication::{self, Index, Replica, Report, Round, Thaw};
 
 use super::apart;
-use super::keeper::{VolumeManager, LOOK};
+use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::shelf::Shelf;
 
 /// The error kind of a sync that failed after it had frozen a pod.
@@ -67,7 +67,7 @@ impl VolumeManager {
 
     /// Asks another node to delete its replica.
     pub(super) async fn have_discarded(&self, binding: &VolumeBinding, node: &str) -> io::Result<()> {
-        let answer = timeout(LOOK, async { self.call(binding, node, VolumeOp::Discard).await?.read_u8().await }).await??;
+        let answer = timeout(POLL_INTERVAL, async { self.call(binding, node, VolumeOp::Discard).await?.read_u8().await }).await??;
         if answer == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
     }
 
@@ -279,7 +279,7 @@ fn stands(was: &VolumeBinding, now: &VolumeBinding) -> bool {
 pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why: &str) -> io::Result<()> {
     stream.write_all(&replication::refusal(why)).await?;
     stream.shutdown().await?;
-    timeout(LOOK, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.ok();
+    timeout(POLL_INTERVAL, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.ok();
     Err(Error::other(why.to_owned()))
 }
 

@@ -8,7 +8,7 @@ use skein_node::Input;
 use skein_node::message::Message;
 use skein_state::gossip;
 
-use crate::network::{self, Frame, LOOK};
+use crate::network::{self, Frame, LINK_POLL_INTERVAL};
 use crate::world::{Bug, Due, World};
 
 /// Maximum number of cached decoded messages.
@@ -77,12 +77,12 @@ impl World {
         Ok(message)
     }
 
-    pub fn look_after_links(&mut self) -> Result<(), String> {
-        self.at(LOOK, Due::Links);
+    pub fn poll_links(&mut self) -> Result<(), String> {
+        self.at(LINK_POLL_INTERVAL, Due::Links);
         let hosts = &self.hosts;
         let knows = |a: usize, b: usize| hosts[a].node.is_some() && hosts[a].peers.contains(&hosts[b].id());
         let wanted = |(a, b)| knows(a, b) && knows(b, a);
-        let changes = self.network.look(self.now, &mut self.random, hosts.len(), wanted);
+        let changes = self.network.poll(self.now, &mut self.random, hosts.len(), wanted);
         self.connections(changes)?;
         self.refuse()
     }

@@ -16,13 +16,13 @@ use skein_state::store::{Change, Precondition};
 use crate::quiet::{leader, wait};
 use crate::seeds::number;
 use crate::stories::{ask, pass};
-use crate::users::look;
+use crate::users::read_value;
 use crate::world::{Plan, World};
 
 /// Number of seeds in a default run.
 const SEEDS: u64 = 16;
 /// Interval at which pods are sampled during a heal. Replica counts are checked on every `CHECK_EVERY`th sample.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const COUNT: u32 = 10;
 /// Maximum time until the replica counts are exact.
 const EXACT: Duration = Duration::from_secs(5);
@@ -96,7 +96,7 @@ fn notice(world: &World, seen: &mut BTreeMap<Uid, String>) {
 }
 
 fn wanted(world: &World, app: &str) -> usize {
-    usize::try_from(look(&world.hosts[0].view, &deployment(app)).unwrap_or(0)).expect("few")
+    usize::try_from(read_value(&world.hosts[0].view, &deployment(app)).unwrap_or(0)).expect("few")
 }
 
 /// Creates a cluster of `count` hosts without faults.
@@ -150,7 +150,7 @@ fn heal(seed: u64) -> Cost {
     let since = world.now;
     let mut cost = Cost::default();
     for turn in 1..=1_500 {
-        world.run_until(since + LOOK * turn).expect("invariants hold");
+        world.run_until(since + POLL_INTERVAL * turn).expect("invariants hold");
         notice(&world, &mut seen);
         if turn.is_multiple_of(COUNT) && running(&world).iter().any(|(app, pods)| pods.len() != wanted(&world, app)) {
             cost.exact = world.now - since;

@@ -26,7 +26,7 @@ const LEASE: Duration = Duration::from_secs(15);
 const DEADLINE: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(2);
 /// Interval at which the candidates are stepped.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a response.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Number of seeds in a default run.
@@ -104,7 +104,7 @@ impl Contest {
     fn run(&mut self, time: Duration) -> Result<(), String> {
         let end = self.world.now + time;
         while self.world.now < end {
-            self.world.run_until(self.world.now + LOOK)?;
+            self.world.run_until(self.world.now + POLL_INTERVAL)?;
             for (host, id, result) in std::mem::take(&mut self.world.heard) {
                 self.hear(host, id, result)?;
             }
@@ -126,7 +126,7 @@ impl Contest {
         }
         // All candidates act at the same moments, so that they often conflict.
         let round = u32::try_from(now.as_millis() / RETRY.as_millis()).expect("short") + 1;
-        candidate.next = RETRY * round + LOOK * self.random.random_range(0..2);
+        candidate.next = RETRY * round + POLL_INTERVAL * self.random.random_range(0..2);
         if self.world.hosts[candidate.host].node.is_none() || self.random.random_bool(0.03) {
             // The connection is lost, so switch to another node.
             candidate.host = self.random.random_range(0..self.world.hosts.len());
@@ -332,7 +332,7 @@ impl Calm {
             if let Some(at) = self.world.heard.iter().position(|(_, heard, _)| *heard == id) {
                 return self.world.heard.remove(at).2;
             }
-            self.world.run_until(self.world.now + LOOK).expect("invariants hold");
+            self.world.run_until(self.world.now + POLL_INTERVAL).expect("invariants hold");
         }
         panic!("no answer in ten seconds");
     }

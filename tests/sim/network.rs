@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use skein_node::message::Message;
 
 /// Interval at which connections are updated.
-pub const LOOK: Duration = Duration::from_millis(50);
+pub const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Interval at which a disconnected member is dialled.
 const REDIAL: Duration = Duration::from_secs(1);
@@ -140,7 +140,7 @@ impl Network {
     }
 
     /// Opens and closes connections. `wanted` returns whether both hosts are up and know each other.
-    pub fn look(
+    pub fn poll(
         &mut self,
         now: Duration,
         random: &mut StdRng,

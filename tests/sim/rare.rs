@@ -107,7 +107,7 @@ fn leads(host: &Host) -> bool {
 
 impl World {
     /// Counts the rare states that currently hold. All of them involve several hosts.
-    pub fn look_for_rare_states(&mut self) {
+    pub fn count_rare_states(&mut self) {
         if self.is_alone() {
             return;
         }

@@ -121,7 +121,7 @@ impl Users {
 }
 
 /// Reads an object's current value.
-pub fn look(view: &Snapshot, key: &Key) -> Wish {
+pub fn read_value(view: &Snapshot, key: &Key) -> Wish {
     let entry = view.get(key).filter(|e| !e.terminating)?;
     let Shown { spec, data } = serde_json::from_slice(&entry.json).ok()?;
     if key.kind == &kinds::DEPLOYMENT { spec.replicas } else { data.n?.parse().ok() }

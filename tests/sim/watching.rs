@@ -28,7 +28,7 @@ const SEEDS: u64 = 2;
 /// Duration of the leader changes in a run.
 const STORM: Duration = Duration::from_secs(45);
 /// Interval between client actions.
-const LOOK: Duration = Duration::from_millis(100);
+const CLIENT_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of yields before watches are read, more than it takes to wake one.
 const HOPS: u32 = 4;
 
@@ -136,7 +136,7 @@ impl Story {
             }
             self.slow_down();
             self.write()?;
-            self.pass(LOOK).await?;
+            self.pass(CLIENT_INTERVAL).await?;
             self.watch().await?;
         }
         self.world.calm_down()?;
@@ -330,7 +330,7 @@ impl Story {
                     }
                 }
             }
-            self.pass(LOOK).await?;
+            self.pass(CLIENT_INTERVAL).await?;
             if self.seats.iter().flat_map(|seat| &seat.watchers).all(Watcher::is_watching) {
                 return Ok(());
             }

@@ -20,7 +20,7 @@ use skein_state::store::{Change, Snapshot};
 use crate::host::Host;
 use crate::invariants;
 use crate::ledger::Ledger;
-use crate::network::{Frame, LOOK, Network};
+use crate::network::{Frame, LINK_POLL_INTERVAL, Network};
 use crate::rare::Rare;
 use crate::trace::Trace;
 
@@ -93,7 +93,7 @@ pub enum Due {
     /// A stalled agent resumes.
     Wake(usize),
     Wardens,
-    Look,
+    PeriodicCheck,
     User,
     Fault,
     /// A host's wall clock is set.
@@ -212,9 +212,9 @@ impl World {
             let pause = self.pause(200, 4_000);
             self.at(pause, if index == 0 { Due::Restart(0) } else { Due::Join(index) });
         }
-        self.at(LOOK, Due::Links);
+        self.at(LINK_POLL_INTERVAL, Due::Links);
         self.at(WARDENS, Due::Wardens);
-        self.at(Duration::from_secs(1), Due::Look);
+        self.at(Duration::from_secs(1), Due::PeriodicCheck);
         self.at(Duration::from_secs(2), Due::User);
         self.at(Duration::from_secs(4), Due::Fault);
     }
@@ -315,7 +315,7 @@ impl World {
                 self.line(format!("docker {index}: {observation:?}"));
                 self.give(index, Input::Observed(observation))?;
             }
-            self.look_at_leases(index);
+            self.enforce_run_leases(index);
             invariants::always(&self.hosts[index])?;
             invariants::twice::check(&self.hosts, &self.ledger)?;
         } else if let Some((_, due)) = self.due.pop_first() {
@@ -343,15 +343,15 @@ impl World {
                 }
             }
             Due::Frame(frame) => return self.arrive(*frame),
-            Due::Links => return self.look_after_links(),
+            Due::Links => return self.poll_links(),
             Due::Wake(host) => return self.wake(host),
             Due::Wardens => {
                 self.at(WARDENS, Due::Wardens);
-                (0..self.hosts.len()).for_each(|host| self.look_at_leases(host));
+                (0..self.hosts.len()).for_each(|host| self.enforce_run_leases(host));
             }
-            Due::Look => {
-                self.at(Duration::from_secs(1), Due::Look);
-                self.look_for_rare_states();
+            Due::PeriodicCheck => {
+                self.at(Duration::from_secs(1), Due::PeriodicCheck);
+                self.count_rare_states();
                 return if self.plan.watermark.is_some() {
                     // A node that was offline past the GC watermark may undo its deletions.
                     Ok(())

@@ -19,7 +19,7 @@ use crate::agent::bootstrap::genesis;
 use crate::agent::host::clock;
 use crate::config::{NODE_PORTS, Settings};
 use crate::disk::identity::REGISTERS;
-use crate::disk::{DirFiles, look, registry};
+use crate::disk::{DirFiles, read_concurrently, registry};
 
 use super::invite;
 
@@ -148,7 +148,7 @@ fn told(kind: &Kind, edit: &FieldEdit) -> Field {
 /// Returns the object's edits, by opening a store with only the records for `key`.
 fn edits(dir: &Path, key: &Key) -> anyhow::Result<Vec<Edit>> {
     // Opening the files would create the directory.
-    let log = DirFiles::open(dir.join("log")).and_then(|files| look(&files));
+    let log = DirFiles::open(dir.join("log")).and_then(|files| read_concurrently(&files));
     let log = log.with_context(|| format!("failed to read the write-ahead log in {}", dir.display()))?;
     let uid = |raw: &Vec<u8>| Record::read(raw.as_slice()).ok().and_then(|record| record.body.uid());
     let named: BTreeSet<Uid> = log.records.iter().filter_map(|raw| born(raw, key)).collect();

@@ -106,7 +106,7 @@ fn short(cluster: ClusterId) -> String {
 /// Tries each member in turn until one admits this machine or the cluster refuses it.
 async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> anyhow::Result<Admitted> {
     let routes = routes::all().await;
-    let look = |settings: &ClusterSettings| {
+    let check_settings = |settings: &ClusterSettings| {
         genesis::agree(config, settings)?;
         let theirs = Config { pods: settings.pods, services: settings.services, ..config.clone() };
         checks::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
@@ -118,7 +118,7 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
     }
     loop {
         for address in addresses {
-            match apply_at(mesh, applicant, *address, look).await {
+            match apply_at(mesh, applicant, *address, check_settings).await {
                 Ok(admitted) => return Ok(admitted),
                 Err(Failure::Final(reason)) => return Err(anyhow!(reason)),
                 Err(Failure::Passing(reason)) => {
@@ -140,14 +140,14 @@ async fn apply_at(
     mesh: &Mesh,
     applicant: &Applicant<'_>,
     address: SocketAddrV4,
-    look: impl Fn(&ClusterSettings) -> Result<(), String>,
+    check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
 ) -> Result<Admitted, Failure> {
     let called = mesh.call_stranger(&[address], None, Call::Join, DIAL).await;
     let (member, stream) = called.map_err(|reason| {
         // Strip the address, which the caller adds again.
         Failure::Passing(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
     })?;
-    let applied = tokio::time::timeout(ANSWER, applicant.apply(member, stream, look)).await;
+    let applied = tokio::time::timeout(ANSWER, applicant.apply(member, stream, check_settings)).await;
     applied.unwrap_or_else(|_| Err(Failure::Passing("timed out waiting for an answer".into())))
 }
 

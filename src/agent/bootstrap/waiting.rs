@@ -6,23 +6,23 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 
 /// Interval between checks.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Extension of systemd's start timeout requested on each check. Also covers the startup that follows.
 const LONGER: u32 = 90_000_000;
 
 /// Waits until `is_ready` returns `true`. Logs `what` once and reports it to systemd.
-pub async fn until(what: &str, mut look: impl FnMut() -> bool) {
-    if look() {
+pub async fn until(what: &str, mut is_ready: impl FnMut() -> bool) {
+    if is_ready() {
         return;
     }
     tracing::warn!("waiting for {what}");
-    while !look() {
+    while !is_ready() {
         // Ignore the error: there may be no systemd to notify.
         let _ = sd_notify::notify(&[
             NotifyState::Status(&format!("waiting for {what}")),
             NotifyState::ExtendTimeoutUsec(LONGER),
         ]);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     tracing::info!("finished waiting");
     let _ = sd_notify::notify(&[NotifyState::Status("")]);

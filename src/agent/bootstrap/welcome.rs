@@ -203,7 +203,7 @@ impl Applicant<'_> {
         &self,
         member: NodeId,
         mut stream: Stream,
-        look: impl Fn(&ClusterSettings) -> Result<(), String>,
+        check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
     ) -> Result<Admitted, Failure> {
         let hello: serde_json::Value = wire::read(&mut stream).await?;
         let hello = read_hello(hello, self.invitation.token.cluster, member)?;
@@ -211,7 +211,7 @@ impl Applicant<'_> {
             return Err(Failure::Passing("it is not one of the members that the token names".into()));
         }
         hello.time.into_iter().for_each(clock::hear);
-        look(&hello.settings).map_err(Failure::Final)?;
+        check_settings(&hello.settings).map_err(Failure::Final)?;
         let (token, name) = (self.invitation.present(&self.id, &member), self.name.to_owned());
         let level = features::LEVEL;
         wire::write(&mut stream, &Application { protocol: PROTOCOL, token, name, level }).await?;

@@ -54,7 +54,7 @@ fn token() -> Token {
 async fn apply(
     n: u8,
     verdict: impl Fn(&Members, &JoinRequest) -> Verdict + Send + 'static,
-    look: impl Fn(&ClusterSettings) -> Result<(), String>,
+    check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
 ) -> (Result<Admitted, Failure>, bool) {
     let record = founder(n).sign(&key(n));
     let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
@@ -77,7 +77,7 @@ async fn apply(
     });
     let invitation = Invitation::parse(&token().text(&key(1))).unwrap();
     let applicant = Applicant { invitation: &invitation, id: id(9), name: "n2" };
-    let result = applicant.apply(id(n), Box::new(here), look).await;
+    let result = applicant.apply(id(n), Box::new(here), check_settings).await;
     let _ = served.await;
     (result, node.await.unwrap())
 }

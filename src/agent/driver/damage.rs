@@ -11,12 +11,12 @@ use skein_state::store::{OpenReport, Slot};
 
 use crate::agent::bootstrap::genesis::Traces;
 use crate::agent::replace_file;
-use crate::disk::{DataDir, Recovered, look};
+use crate::disk::{DataDir, Recovered, read_concurrently};
 
 /// The report's file name in the data directory. It has one line per damaged piece.
 pub const FILE: &str = "damage";
 /// Interval between checks for whether the operator has deleted the file.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of lines in the file.
 const LINES: usize = 1_000;
 /// Size of the WAL frame header that precedes a record.
@@ -65,7 +65,7 @@ impl Damage {
     /// Returns whether the operator has accepted the loss by deleting the file. Checks at most once per
     /// `POLL_INTERVAL`.
     pub fn is_given_up(&mut self, now: Mono) -> bool {
-        if self.lines.is_empty() || now.since(self.looked) < LOOK {
+        if self.lines.is_empty() || now.since(self.looked) < POLL_INTERVAL {
             return false;
         }
         self.looked = now;
@@ -111,7 +111,7 @@ fn about(bytes: &[u8]) -> String {
 /// Scans the WAL of a node that has lost its ballot and registers. Returns `None` if another node has written records
 /// or the WAL is damaged.
 pub fn traces(dir: &DataDir, me: NodeId) -> Option<Traces> {
-    let recovered = look(&dir.log_files().ok()?).ok()?;
+    let recovered = read_concurrently(&dir.log_files().ok()?).ok()?;
     let mut term = Term(0);
     for raw in &recovered.records {
         let record = Record::read(raw.as_slice()).ok()?;
@@ -154,9 +154,9 @@ mod tests {
     fn who_removes_the_file_gives_up_what_is_lost() {
         let dir = tempfile::tempdir().unwrap();
         let mut damage = Damage::note(dir.path(), &lost("a"), &OpenReport::default(), Wall(0));
-        assert!(!damage.is_given_up(Mono(LOOK)));
+        assert!(!damage.is_given_up(Mono(POLL_INTERVAL)));
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
-        assert!(!damage.is_given_up(Mono(LOOK)), "checks are rate limited");
-        assert!(damage.is_given_up(Mono(LOOK * 2)));
+        assert!(!damage.is_given_up(Mono(POLL_INTERVAL)), "checks are rate limited");
+        assert!(damage.is_given_up(Mono(POLL_INTERVAL * 2)));
     }
 }

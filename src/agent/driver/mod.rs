@@ -214,7 +214,7 @@ impl Driver {
             if leaving && !self.node.is_in_office() {
                 parting.done.cancel();
             }
-            self.look_at_damage(now);
+            self.check_damage(now);
             if self.node.has_work() || self.node.is_busy() {
                 // The task that was woken last waits for this very thread, and no other can take it: it may be what sends the beats.
                 tokio::task::yield_now().await;
@@ -264,7 +264,7 @@ impl Driver {
     }
 
     /// Ends the time of doubt after a damage: once the node has all, or somebody has given up what is lost.
-    fn look_at_damage(&mut self, now: Now) {
+    fn check_damage(&mut self, now: Now) {
         if self.damage.lines().is_empty() {
             return;
         }

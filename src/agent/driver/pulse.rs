@@ -14,7 +14,7 @@ use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks of the counter.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks without progress that counts as a stall. A slow disk or a long merge can take ten.
 /// Counts checks instead of time, which also passes during suspend.
 const PATIENCE: u32 = 45;
@@ -48,19 +48,19 @@ fn run(turns: &AtomicU64, shutdown: &CancellationToken) {
         tell(NotifyState::WatchdogUsec(u32::try_from(WATCHDOG.as_micros()).unwrap_or(u32::MAX)));
         WATCHDOG
     });
-    let mut count = Count { every: looks(period / 4), ..Count::default() };
+    let mut count = Count { every: checks_in(period / 4), ..Count::default() };
     while !shutdown.is_cancelled() {
-        match count.look(turns.load(Ordering::Relaxed)) {
+        match count.check(turns.load(Ordering::Relaxed)) {
             Finding::Turns => tell(NotifyState::Watchdog),
             Finding::Nothing => {}
             Finding::Stuck => restart(),
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(CHECK_INTERVAL);
     }
 }
 
-fn looks(time: Duration) -> u32 {
-    u32::try_from(time.as_secs() / LOOK.as_secs()).unwrap_or(u32::MAX)
+fn checks_in(time: Duration) -> u32 {
+    u32::try_from(time.as_secs() / CHECK_INTERVAL.as_secs()).unwrap_or(u32::MAX)
 }
 
 fn tell(state: NotifyState<'_>) {
@@ -70,7 +70,7 @@ fn tell(state: NotifyState<'_>) {
 
 /// Re-executes the agent with the same arguments. The process id stays the same, so the parent notices nothing.
 fn restart() {
-    let seconds = PATIENCE * u32::try_from(LOOK.as_secs()).unwrap_or(1);
+    let seconds = PATIENCE * u32::try_from(CHECK_INTERVAL.as_secs()).unwrap_or(1);
     tracing::error!("the event loop has stalled for {seconds} s; restarting the agent; pods keep running");
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "agent".into());
@@ -102,7 +102,7 @@ struct Count {
 }
 
 impl Count {
-    fn look(&mut self, turns: u64) -> Finding {
+    fn check(&mut self, turns: u64) -> Finding {
         self.untold += 1;
         if turns == self.turns {
             self.still += 1;
@@ -124,11 +124,11 @@ mod tests {
     #[test]
     fn a_turn_of_ten_seconds_is_no_reason_and_one_of_a_minute_is() {
         let mut count = Count { every: 15, ..Count::default() };
-        let told = |count: &mut Count, turns: u64| (0..60).filter(|n| count.look(turns + n) == Finding::Turns).count();
+        let told = |count: &mut Count, turns: u64| (0..60).filter(|n| count.check(turns + n) == Finding::Turns).count();
         assert_eq!(told(&mut count, 1), 4);
-        assert!((0..10).all(|_| count.look(60) == Finding::Nothing), "no ping while the loop is stalled");
+        assert!((0..10).all(|_| count.check(60) == Finding::Nothing), "no ping while the loop is stalled");
         assert_eq!(told(&mut count, 61), 4);
-        let stuck = (1..=60).find(|_| count.look(120) == Finding::Stuck);
+        let stuck = (1..=60).find(|_| count.check(120) == Finding::Stuck);
         assert_eq!(stuck, Some(PATIENCE));
     }
 

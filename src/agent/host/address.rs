@@ -20,7 +20,7 @@ pub const NOWHERE: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// An external address from a documentation range, used to look up the default route.
 const OUTSIDE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 9);
 /// Interval between address checks.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of consecutive failed checks after which the address counts as lost. It can vanish briefly during a DHCP
 /// renewal.
 const PATIENCE: u32 = 3;
@@ -89,7 +89,7 @@ pub async fn follow(
     address: watch::Sender<Ipv4Addr>,
     shutdown: CancellationToken,
 ) {
-    let mut ticks = tokio::time::interval(LOOK);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut lacking = 0;
     loop {

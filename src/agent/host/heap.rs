@@ -17,7 +17,7 @@ const LARGE: i32 = 256 << 10;
 /// both, so both are set. A lower value would make every large request fault its pages in again.
 const SPARE: i32 = 4 << 20;
 /// Minimum interval between checks for memory to release.
-const LOOK: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// Ratio of waiting time to trimming time. A trim blocks allocations for about 1 ms, or 100 ms with a heap of hundreds
 /// of MB.
 const SHARE: u32 = 1_000;
@@ -37,14 +37,14 @@ pub fn give_back() {
         nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, SPARE);
     }
     let rounds = || {
-        let (mut rounds, mut wait) = (Rounds::default(), LOOK);
+        let (mut rounds, mut wait) = (Rounds::default(), CHECK_INTERVAL);
         loop {
             std::thread::sleep(wait);
             if rounds.is_due(resident()) {
                 let began = Instant::now();
                 // SAFETY: `malloc_trim` is thread-safe.
                 unsafe { nix::libc::malloc_trim(0) };
-                wait = LOOK.max(began.elapsed() * SHARE);
+                wait = CHECK_INTERVAL.max(began.elapsed() * SHARE);
                 rounds.least = resident();
             }
         }

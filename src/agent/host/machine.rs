@@ -12,7 +12,7 @@ use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
 /// Interval between reads of the host's `resolv.conf`.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reads the machine id, system UUID and boot id. Missing values are empty.
 pub fn names() -> Machine {
@@ -33,7 +33,7 @@ pub fn share_of_processes() -> Option<u32> {
 
 /// Polls the host's `resolv.conf` and publishes changes. A router may hand out its name servers late.
 pub async fn follow_resolver(own: Ipv4Addr, resolver: watch::Sender<DnsSpec>, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
+    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         let now = resolv_conf(own);
         if *resolver.borrow() != now {
             resolver.send_replace(now);

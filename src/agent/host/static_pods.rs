@@ -14,12 +14,12 @@ use skein_object::{Key, kinds};
 use skein_state::store::{Change, MAX_OBJECT_BYTES};
 
 /// Interval between scans of the directory.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reconciles the node's static pods until `shutdown`. Without a directory, the node has none.
 pub async fn keep(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: CancellationToken) {
     let mut told = BTreeMap::new();
-    while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
+    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         let troubles = match dir.clone() {
             None => carry_out(&handle, &node, Manifests::new()).await,
             Some(dir) => {

@@ -42,7 +42,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Delay before retrying a failed renewal.
 const RETRY: Duration = Duration::from_secs(1);
 /// Interval between checks for certificates that need renewal.
-const LOOK: Duration = Duration::from_secs(600);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of names and addresses in a certificate.
 const MAX_NAMES: usize = 128;
 /// Maximum number of names and addresses that older builds will sign.
@@ -328,7 +328,7 @@ impl Certificates {
                 let pause = match self.refresh(here).await {
                     Ok(()) => {
                         complained = false;
-                        LOOK
+                        RENEWAL_CHECK_INTERVAL
                     }
                     Err(reason) => {
                         if !std::mem::replace(&mut complained, true) {

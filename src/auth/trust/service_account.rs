@@ -289,7 +289,7 @@ fn signer(header: &[u8]) -> Result<NodeId, BadJwt> {
 }
 
 /// Returns whether `text` has the shape of a JWT, without verifying it.
-pub fn looks_like_one(text: &str) -> bool {
+pub fn looks_like_jwt(text: &str) -> bool {
     text.len() <= MAX_TEXT && text.split('.').count() == 3
 }
 

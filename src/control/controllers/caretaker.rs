@@ -32,7 +32,7 @@ pub enum Care {
 }
 
 /// Like [`super::reconcile`], but limited to what a caretaker may do.
-pub fn look_after(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
+pub fn reconcile_as_caretaker(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
     let row = controller.row();
     match row.caretaker {
         Care::All => (row.reconcile)(view, key, now),

@@ -31,7 +31,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let lease = view.get(&disruption::key(key)).map(|lease| lease.value());
     let ledger = lease.map(|lease| disruption::entries(&lease, now.wall)).unwrap_or_default();
     for left in ledger.values().filter_map(|at| disruption::left(at, now.wall)) {
-        plan.look_again(Duration::from_micros(left));
+        plan.requeue_after(Duration::from_micros(left));
     }
     // A missing selector selects nothing; an empty one selects everything.
     let selector = spec.selector.as_ref().and_then(|selector| Selector::of_typed(selector).ok());

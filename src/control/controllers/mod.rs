@@ -71,7 +71,7 @@ mod tests;
 use std::time::Duration;
 
 pub use affected::{affected, always, concerned};
-pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, look_after};
+pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, reconcile_as_caretaker};
 pub use horizontal_pod_autoscaler::{
     Answer, Measured, Memory as Load, PodUse, Question, Survey, plan as scale_by_load, survey,
 };
@@ -100,7 +100,7 @@ pub struct Plan {
 
 impl Plan {
     /// Requests another reconcile after `wait`, unless an earlier one is already requested.
-    fn look_again(&mut self, wait: Duration) {
+    fn requeue_after(&mut self, wait: Duration) {
         self.again = Some(self.again.map_or(wait, |w| w.min(wait)));
     }
 

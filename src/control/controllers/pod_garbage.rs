@@ -86,12 +86,12 @@ fn lost_node(entry: &Arc<Entry>, now: Now) -> Plan {
     let Some(since) = since.map(Wall::from_secs).filter(|since| *since <= now.wall) else {
         edit::annotate(&mut object, MISSING_SINCE, &now.wall.0.div_euclid(1_000_000).to_string());
         plan.changes.push(edit::update(entry, object));
-        plan.look_again(QUARANTINE);
+        plan.requeue_after(QUARANTINE);
         return plan;
     };
     let left = (since + QUARANTINE).0.saturating_sub(now.wall.0);
     match u64::try_from(left) {
-        Ok(left) if left > 0 => plan.look_again(Duration::from_micros(left)),
+        Ok(left) if left > 0 => plan.requeue_after(Duration::from_micros(left)),
         _ => {
             let end = end(entry);
             let told = edit::disrupted(entry, Disruption::Orphaned, now.wall).filter(|_| !end.is_empty());

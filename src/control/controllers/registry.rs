@@ -167,7 +167,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: deployment::reconcile,
         refused: Some(deployment::refused),
-        caretaker: Care::Other(deployment::look_after),
+        caretaker: Care::Other(deployment::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::ReplicaSet,
@@ -177,7 +177,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: replica_set::reconcile,
         refused: Some(replica_set::refused),
-        caretaker: Care::Other(replica_set::look_after),
+        caretaker: Care::Other(replica_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::StatefulSet,
@@ -191,7 +191,7 @@ pub const ROWS: &[Row] = &[
         reconcile: stateful_set::reconcile,
         refused: Some(stateful_set::refused),
         // The other side of a partition may have a pod with any ordinal.
-        caretaker: Care::Other(stateful_set::look_after),
+        caretaker: Care::Other(stateful_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::Namespace,
@@ -288,7 +288,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: replication_controller::reconcile,
         refused: Some(replication_controller::refused),
-        caretaker: Care::Other(replication_controller::look_after),
+        caretaker: Care::Other(replication_controller::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::DaemonSet,
@@ -302,7 +302,7 @@ pub const ROWS: &[Row] = &[
         ],
         reconcile: daemon_set::reconcile,
         refused: Some(daemon_set::refused),
-        caretaker: Care::Other(daemon_set::look_after),
+        caretaker: Care::Other(daemon_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::Disruption,

@@ -14,6 +14,6 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 }
 
 /// Like [`reconcile`], but without a leader.
-pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
-    replica_set::look_after(view, key, now)
+pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
+    replica_set::reconcile_as_caretaker(view, key, now)
 }

@@ -35,7 +35,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         plan.changes.push(Change::Status { key: key.clone(), status, when: Precondition::same(entry) });
     }
     if let Some(at) = tally.next_over(now.wall) {
-        plan.look_again(Duration::from_micros(at.0.abs_diff(now.wall.0)) + MOMENT);
+        plan.requeue_after(Duration::from_micros(at.0.abs_diff(now.wall.0)) + MOMENT);
     }
     plan
 }

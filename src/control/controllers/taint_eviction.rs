@@ -31,7 +31,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     for pod in view.on_node(&key.name).filter(|e| !e.terminating) {
         let spec = pod.typed::<Pod>().and_then(|p| p.spec).unwrap_or_default();
         match time_left(&spec, &taints, now.wall) {
-            Some(left) if !left.is_zero() => plan.look_again(left),
+            Some(left) if !left.is_zero() => plan.requeue_after(left),
             Some(_) if plan.changes.len() < BURST => evict(&mut plan, pod, now.wall),
             _ => {}
         }

@@ -144,13 +144,13 @@ impl View {
     pub fn refresh(&mut self, snapshot: &Snapshot) {
         self.cluster = snapshot.clone();
         let changed = std::mem::take(&mut self.stale.0);
-        changed.iter().for_each(|name| self.look_at_node(name));
+        changed.iter().for_each(|name| self.refresh_node(name));
         if !changed.is_empty() {
             self.workers.update_nodes(self.nodes.values());
         }
         self.workers.update_bindings(snapshot);
         for uid in std::mem::take(&mut self.stale.1) {
-            self.look_at_pod(uid);
+            self.refresh_pod(uid);
         }
     }
 
@@ -166,11 +166,11 @@ impl View {
         let mut bound = pod.clone();
         (bound.node, bound.revision) = (Some(node.to_owned()), next);
         self.cluster.show(&pod.key, Some(Arc::new(bound)), next);
-        self.look_at_pod(pod.uid);
+        self.refresh_pod(pod.uid);
         self.stale.1.insert(pod.uid);
     }
 
-    fn look_at_node(&mut self, name: &str) {
+    fn refresh_node(&mut self, name: &str) {
         let node: Option<Arc<Node>> =
             self.cluster.get(&Key::cluster(&kinds::NODE, name)).and_then(|entry| entry.typed()).map(Arc::new);
         if let Some(known) = self.nodes.get(name) {
@@ -197,7 +197,7 @@ impl View {
         }
     }
 
-    fn look_at_pod(&mut self, uid: Uid) {
+    fn refresh_pod(&mut self, uid: Uid) {
         let entry = self.cluster.by_uid_of(&kinds::POD, uid).filter(|entry| !is_finished(entry));
         let node = entry.and_then(|entry| entry.node.clone()).filter(|node| self.nodes.contains_key(node));
         let now = entry.zip(node).and_then(|(entry, node)| Some((node, Taken::of(entry)?)));

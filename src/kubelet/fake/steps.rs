@@ -136,7 +136,7 @@ impl FakeRuntime {
                     known.retain(|v| v.name != volume.name);
                     known.push(volume);
                 }
-                self.look_at_files(pod);
+                self.check_awaited_files(pod);
                 vec![PodEvent::VolumesWritten]
             }
             Step::EndSandbox => {
@@ -239,7 +239,7 @@ impl FakeRuntime {
         let started = self.now.wall;
         self.daemon.start(pod, spec, &id, life.clone(), (self.now.mono, started));
         self.live(&id, life);
-        self.look_at_files(pod);
+        self.check_awaited_files(pod);
         PodEvent::ContainerStarted { name, attempt, id, image_id: format!("sha256:{}", spec.image), started }
     }
 
@@ -260,7 +260,7 @@ impl FakeRuntime {
     }
 
     /// Schedules the exit of containers whose awaited file has appeared.
-    fn look_at_files(&mut self, pod: &PodRef) {
+    fn check_awaited_files(&mut self, pod: &PodRef) {
         let pod = self.daemon.pod(pod);
         let come = |c: &&super::daemon::Container| match &c.life {
             Life::AwaitFile { path, content } => {

@@ -30,7 +30,7 @@ use super::ways::Ways;
 use super::wire::{Hello, Report, Setup, receive, receive_file, send};
 
 /// Interval at which the process checks whether it is still needed. Also the timeout for a connection's first message.
-const LOOK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between attempts to dial missing reverse tunnel connections.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which a retiring process still accepts in-flight calls, and for which it lets the last bytes drain.
@@ -173,14 +173,14 @@ impl Process {
     /// Serves the control socket. Returns `true` if a successor has taken over, or `false` if the process must exit
     /// immediately.
     async fn attend(self: &Arc<Self>, host_resources: Arc<HostResources>) -> io::Result<bool> {
-        let (mut looks, fingerprint) =
-            (tokio::time::interval_at(tokio::time::Instant::now() + LOOK, LOOK), self.setup.fingerprint()?);
+        let (mut checks, fingerprint) =
+            (tokio::time::interval_at(tokio::time::Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL), self.setup.fingerprint()?);
         loop {
             let mut stream = tokio::select! {
                 Ok((stream, _)) = host_resources.control.accept() => stream,
-                _ = looks.tick() => if self.is_wanted(&host_resources).await { continue } else { return Ok(false) },
+                _ = checks.tick() => if self.is_wanted(&host_resources).await { continue } else { return Ok(false) },
             };
-            let Ok(Ok(hello)) = timeout(LOOK, receive(&mut stream)).await else { continue };
+            let Ok(Ok(hello)) = timeout(CHECK_INTERVAL, receive(&mut stream)).await else { continue };
             let (process, weak) = (Arc::clone(self), Arc::downgrade(&host_resources));
             match hello {
                 Hello::Attach(theirs) if theirs == fingerprint => {

@@ -10,16 +10,16 @@ use tokio::process::Command;
 /// Interface patterns for any node's bridge, proxy link and tunnel.
 const LINKS: [&str; 3] = ["skb+", "skv+", "skt+"];
 /// Interval at which to check whether firewalld has started.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits for firewalld and adds our interfaces to its `trusted` zone. Opening `ports` is left to the administrator;
 /// closed ones are logged.
 pub async fn trust(ports: [u16; 2]) {
-    let mut wait = LOOK;
+    let mut wait = POLL_INTERVAL;
     while !(may_run() && change("add").await) {
         tokio::time::sleep(wait).await;
         // Back off, because each call starts Python.
-        wait = if may_run() { wait.saturating_mul(2) } else { LOOK };
+        wait = if may_run() { wait.saturating_mul(2) } else { POLL_INTERVAL };
     }
     for port in ports {
         if !ask(&[format!("--query-port={port}/tcp")]).await {

@@ -94,7 +94,7 @@ impl Gate {
     }
 
     /// Closes connections that have been silent, and unknown peers that have stayed too long.
-    pub(super) fn look(&mut self, now: Instant, silence: std::time::Duration) {
+    pub(super) fn check_timeouts(&mut self, now: Instant, silence: std::time::Duration) {
         let stalled = now.duration_since(self.looked) > limits::STALL;
         self.looked = now;
         for link in self.links.values().cloned().collect::<Vec<_>>() {

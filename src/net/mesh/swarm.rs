@@ -98,7 +98,7 @@ impl Task {
                 _ = tick.tick() => {
                     let is_slow = self.shared.slow.load(std::sync::atomic::Ordering::Relaxed);
                     let silence = if is_slow { limits::SLOW_SILENCE } else { limits::SILENCE };
-                    self.swarm.behaviour_mut().gate.look(Instant::now(), silence);
+                    self.swarm.behaviour_mut().gate.check_timeouts(Instant::now(), silence);
                     self.redial();
                 }
             }

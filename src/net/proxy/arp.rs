@@ -29,7 +29,7 @@ use super::sockets::watched;
 use super::target::now;
 
 /// Interval at which the host's interfaces are rescanned.
-const LOOK: Duration = Duration::from_secs(1);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 const ETHER_TYPE: u16 = 0x0806;
 /// The fixed part of an ARP frame: EtherType, hardware type (Ethernet), protocol type (IPv4), both address lengths, and
 /// the first byte of the operation.
@@ -80,7 +80,7 @@ impl Lan {
                 };
                 let places = fitness.keys().filter_map(link_to).collect();
                 let wire = Wire { socket: &socket, places, fitness };
-                tokio::time::timeout(LOOK, self.attend(&wire)).await.ok();
+                tokio::time::timeout(RESCAN_INTERVAL, self.attend(&wire)).await.ok();
                 if all.is_empty() {
                     break;
                 }
@@ -121,7 +121,7 @@ impl Lan {
                 tracing::info!(%address, "now announcing LAN address");
             }
         }
-        seats.values().map(|seat| seat.due().since(now)).min().unwrap_or(LOOK)
+        seats.values().map(|seat| seat.due().since(now)).min().unwrap_or(RESCAN_INTERVAL)
     }
 
     fn hear(&self, wire: &Wire, frame: &Frame, by: usize) {

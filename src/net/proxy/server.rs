@@ -145,7 +145,7 @@ impl Proxy {
 
     /// Runs until `shutdown` or until the routes channel closes, then drains connections for a while.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut look = Instant::now() + FIREWALL;
+        let mut next_check = Instant::now() + FIREWALL;
         loop {
             let routes = Arc::clone(&self.routes.borrow_and_update());
             self.apply(routes).await;
@@ -153,9 +153,9 @@ impl Proxy {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => break,
-                () = sleep_until(look) => {
-                    self.look_around().await;
-                    look = Instant::now() + FIREWALL;
+                () = sleep_until(next_check) => {
+                    self.housekeeping().await;
+                    next_check = Instant::now() + FIREWALL;
                 }
                 changed = self.routes.changed() => if changed.is_err() { break },
                 Ok(()) = self.fenced.changed() => {}
@@ -171,7 +171,7 @@ impl Proxy {
         if is_new { RETRY_FIRST } else { self.shared.config.retry }
     }
 
-    async fn look_around(&mut self) {
+    async fn housekeeping(&mut self) {
         // Missing iptables was already logged when the namespace was opened.
         if let Err(error @ FirewallError::Refused { .. }) = self.namespace.permit().await {
             tracing::warn!(%error, "failed to add the FORWARD rules; pods may be unable to reach virtual addresses");

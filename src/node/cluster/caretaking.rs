@@ -271,7 +271,7 @@ impl Node {
         tracing::warn!(round, nodes = side, "no leader is reachable; this node is caretaker");
         self.cluster.caretaking.office = Some(now.mono);
         self.ledger.round = round;
-        self.leader_tasks.look_at_everything();
+        self.leader_tasks.resync();
         self.cluster.refresh_reaches(now, &mut self.ledger);
         let message = format!("No leader is reachable; node {} keeps pods running on: {side}", self.ledger.name);
         self.ledger.note_about_itself(now, NoteType::Warning, COMPONENT, "CaretakerStarted", message);

@@ -33,7 +33,7 @@ const ENOUGH: usize = 2;
 /// Age at which a member's samples are dropped: either clock may have been corrected since.
 const FORGOTTEN: Duration = Duration::from_secs(3_600);
 /// Interval between checks when no samples arrive.
-const LOOK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Estimates of the members' wall clocks.
 #[derive(Default)]
@@ -46,7 +46,7 @@ pub(super) struct Clock {
     /// Time of the last check.
     looked: Mono,
     /// Deadline for the next check.
-    next_look: Mono,
+    next_check: Mono,
     /// Microseconds by which the local clock is ahead of the median if it is flagged as wrong, otherwise zero.
     ahead: i64,
     /// The value of `ahead` that was last reported.
@@ -65,7 +65,7 @@ impl Clock {
     /// Drops the samples of former members.
     pub fn retain(&mut self, others: &BTreeSet<NodeId>) {
         self.told.retain(|id, _| others.contains(id));
-        self.next_look = Mono::default();
+        self.next_check = Mono::default();
     }
 
     /// Records a member's current wall time.
@@ -80,16 +80,16 @@ impl Clock {
             told.zeros.pop_front();
         }
         told.last = now.mono;
-        self.next_look = self.next_look.min(Mono(self.looked.0.saturating_add(SPACE)));
+        self.next_check = self.next_check.min(Mono(self.looked.0.saturating_add(SPACE)));
     }
 
     /// Returns the time to use, given the reading of the local clocks.
     pub fn agreed(&mut self, now: Now) -> Now {
         let own = zero(now, now.wall);
-        if now.mono >= self.next_look || own.saturating_sub(self.own).saturating_abs() >= STEP {
+        if now.mono >= self.next_check || own.saturating_sub(self.own).saturating_abs() >= STEP {
             self.own = own;
             self.looked = now.mono;
-            self.next_look = Mono(now.mono.0.saturating_add(LOOK));
+            self.next_check = Mono(now.mono.0.saturating_add(CHECK_INTERVAL));
             self.told.retain(|_, told| now.mono.since(told.last) < FORGOTTEN);
             let ahead = self.disagreement();
             let limit = if self.ahead == 0 { WRONG } else { RIGHT };

@@ -129,8 +129,8 @@ impl Cluster {
     }
 
     /// Publishes changes to the partition history, and reports a partition that has healed.
-    pub fn look_at_partings(&mut self, now: Now, ledger: &mut Ledger) {
-        self.partings.look(now, ledger, &self.peers);
+    pub fn poll_partitions(&mut self, now: Now, ledger: &mut Ledger) {
+        self.partings.poll(now, ledger, &self.peers);
     }
 
     /// Returns whether no join request is queued on this node.
@@ -247,7 +247,7 @@ impl Node {
     pub(super) fn merge_arrivals(&mut self, now: Now) {
         let is_another = self.cluster.merge_arrivals(now, &mut self.ledger, &mut self.host.health);
         if is_another && self.cluster.leading.is_leader() {
-            self.leader_tasks.look_at_everything();
+            self.leader_tasks.resync();
         }
     }
 

@@ -380,7 +380,7 @@ impl Partings {
     }
 
     /// Publishes changes to the history, and reports a partition that has healed.
-    pub fn look(&mut self, now: Now, ledger: &mut Ledger, peers: &Peers) {
+    pub fn poll(&mut self, now: Now, ledger: &mut Ledger, peers: &Peers) {
         if let Some(partition) = self.tick(now, |peer| peers.was_heard_out(peer)) {
             tracing::info!("a partition has healed: {}", partition.lines().join("; "));
             let message: String = partition.lines().join("; ").chars().take(MESSAGE).collect();

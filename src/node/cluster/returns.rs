@@ -70,7 +70,7 @@ impl Returns {
 
     /// Raises or lowers the barrier. `unsynced` means that a reachable member has not synced, and `missing` that a
     /// member is unreachable.
-    fn look(&mut self, now: Mono, half: bool, missing: bool) {
+    fn update(&mut self, now: Mono, half: bool, missing: bool) {
         let passed = now.since(self.counted);
         self.counted = now;
         self.left = match self.since {
@@ -120,13 +120,13 @@ impl Returns {
 
 impl Cluster {
     /// Pauses decisions while a returning member has not synced.
-    pub fn look_for_returns(&mut self, now: Now) {
+    pub fn update_rejoin_barrier(&mut self, now: Now) {
         // Avoid scanning a long member list: a return always starts with a sign, unless this node has just taken over.
         let is_new = self.in_office_since().is_some_and(|since| now.mono.since(since) < HOPE);
-        let looks = self.decides().is_some() && (is_new || self.returns.is_alert(now.mono));
-        let half = looks && self.is_anyone_returning();
-        let missing = looks && self.peers.is_anyone_silent();
-        self.returns.look(now.mono, half, missing);
+        let is_active = self.decides().is_some() && (is_new || self.returns.is_alert(now.mono));
+        let half = is_active && self.is_anyone_returning();
+        let missing = is_active && self.peers.is_anyone_silent();
+        self.returns.update(now.mono, half, missing);
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     fn waited(returns: &mut Returns, times: std::ops::Range<u64>, half: bool, missing: bool) -> u64 {
         let mut waited = 0;
         for millis in times.step_by(100) {
-            returns.look(at(millis), half, missing);
+            returns.update(at(millis), half, missing);
             waited += 100 * u64::from(returns.since.is_some());
         }
         waited

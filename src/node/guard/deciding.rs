@@ -17,7 +17,7 @@ use super::{Order, PACE, Succession, Writes};
 /// Maximum number of queued orders.
 const QUEUE: usize = 64;
 /// Interval between full reconciliations, needed because certificates expire without an event.
-const LOOK: Duration = Duration::from_secs(600);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause in background proposals after the registers were full.
 const REST: Duration = Duration::from_secs(10);
 
@@ -35,7 +35,7 @@ pub(super) struct Deciding {
     answer: Option<(Asker, String)>,
     failed: Option<Undecided>,
     /// Time of the next reconciliation of the registers.
-    look: Mono,
+    next_reconcile: Mono,
     rest: Mono,
     /// Whether the workers' registers may be out of date.
     workers_differ: bool,
@@ -48,8 +48,8 @@ impl Deciding {
         self.open.is_empty()
     }
 
-    pub fn look_again(&mut self) {
-        self.look = Mono::default();
+    pub fn request_reconcile(&mut self) {
+        self.next_reconcile = Mono::default();
     }
 
     pub fn wait(&mut self, asker: Asker, order: Order) -> Result<(), Declined> {
@@ -68,7 +68,7 @@ impl Node {
     /// joining node is not a member yet and would be left out.
     pub(super) fn decide_next(&mut self, now: Now) {
         if !self.cluster.leading.is_leader() {
-            self.guard.deciding.look_again();
+            self.guard.deciding.request_reconcile();
             self.guard.turning.restart(now.mono);
             self.guard.granting = Granting::default();
             for (asker, _) in std::mem::take(&mut self.guard.deciding.queue) {
@@ -117,8 +117,8 @@ impl Node {
 
     fn unasked(&mut self, now: Now, ring: Ring) -> Writes {
         let mut writes = Writes::new();
-        if now.mono >= self.guard.deciding.look {
-            self.guard.deciding.look = now.mono + LOOK;
+        if now.mono >= self.guard.deciding.next_reconcile {
+            self.guard.deciding.next_reconcile = now.mono + RECONCILE_INTERVAL;
             self.guard.deciding.workers_differ = true;
             self.sweep_up_after_the_removed(now);
             writes = self.parcels(&ring, None);

@@ -154,7 +154,7 @@ impl Node {
         if guard.deciding.is_idle() {
             guard.ring = ring;
         }
-        guard.deciding.look_again();
+        guard.deciding.request_reconcile();
         self.ledger.store.set_keys(now, keys);
         self.cluster.set_pace(roll.slow);
         let is_new = roll != *guard.roll;

@@ -179,7 +179,7 @@ impl Node {
             if let Some(node) = node.filter(is_its).filter(|node| !node.terminating)
                 && self.ledger.write(now, Author::Leader, storage::delete(node)).is_err()
             {
-                self.guard.deciding.look_again();
+                self.guard.deciding.request_reconcile();
             }
         }
         let any_removed = roll.members.removed().next().is_some();

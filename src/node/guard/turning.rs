@@ -23,7 +23,7 @@ use super::Guard;
 /// Age at which a key is rotated.
 const LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Interval between passes over all Secrets when no work is known to be due.
-const LOOK: Duration = Duration::from_secs(600);
+const SCAN_INTERVAL: Duration = Duration::from_secs(600);
 /// Number of Secrets processed per tick. One Secret may be a megabyte.
 const AT_ONCE: usize = 8;
 
@@ -115,7 +115,7 @@ impl Node {
         }
         turning.passes = if is_clean { 0 } else { turning.passes + 1 };
         let soon = Duration::from_millis(100 << turning.passes.min(16));
-        (turning.since, turning.next) = (None, now.mono + if is_clean { LOOK } else { soon.min(LOOK) });
+        (turning.since, turning.next) = (None, now.mono + if is_clean { SCAN_INTERVAL } else { soon.min(SCAN_INTERVAL) });
         ring.seals.drain(..ring.seals.len() - 1);
         (is_clean && is_turning).then_some(ring)
     }

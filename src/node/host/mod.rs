@@ -74,7 +74,7 @@ impl Host {
     }
 
     /// Recomputes all projections of the snapshot.
-    pub fn look_again(&mut self, now: Now, ledger: &mut Ledger) {
+    pub fn resync(&mut self, now: Now, ledger: &mut Ledger) {
         self.traffic.start(ledger.store.snapshot());
         self.root_ca.show_everywhere(now, &mut ledger.store);
     }
@@ -170,7 +170,7 @@ impl Node {
     pub fn forget_the_loss(&mut self, now: Now) {
         self.host.forget_the_loss(now, &mut self.ledger);
         if self.cluster.decides().is_some() {
-            self.leader_tasks.look_at_everything();
+            self.leader_tasks.resync();
         }
     }
 

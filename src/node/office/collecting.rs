@@ -16,7 +16,7 @@ use super::LeaderTasks;
 /// A watermark period is counted in this many slices, so that it elapses even under short-lived leaders.
 const SLICES: u32 = 8;
 /// Number of checks per watermark period: every ten seconds for a period of a day.
-const LOOKS: u32 = 8_640;
+const CHECKS_PER_PERIOD: u32 = 8_640;
 /// A new leader does not treat absence as deletion for the watermark period divided by this: one hour for a period of a
 /// day.
 const UNSURE: u32 = 24;
@@ -27,7 +27,7 @@ pub(super) struct Collecting {
     period: Duration,
     /// Number of tombstones that triggers a collection before the period ends.
     many: usize,
-    next_look: Mono,
+    next_check: Mono,
     /// The time up to which slices have been counted.
     counted: Mono,
     /// The closed batch, to be proposed once it is durable.
@@ -41,12 +41,12 @@ pub(super) struct Collecting {
 impl Collecting {
     pub fn new(period: Duration, many: usize) -> Self {
         let start = Mono::default();
-        Self { period, many, next_look: start, counted: start, sealed: None, proposed: None, sure: false }
+        Self { period, many, next_check: start, counted: start, sealed: None, proposed: None, sure: false }
     }
 
     /// Resets the state for a new term as leader. At first, absence is not treated as deletion.
     pub fn begin(&mut self, now: Mono, store: &mut Store, members: usize) {
-        *self = Self { counted: now, next_look: now, ..Self::new(self.period, self.many) };
+        *self = Self { counted: now, next_check: now, ..Self::new(self.period, self.many) };
         if members > 1 {
             store.set_complete(false);
         }
@@ -79,7 +79,7 @@ impl Collecting {
         }
         if may_hurry(cluster, &known, idle) && store.has_unsealed(self.many) {
             self.sealed = store.seal(now);
-            self.next_look = now.mono;
+            self.next_check = now.mono;
             return None;
         }
         let slice = self.period / SLICES;
@@ -91,7 +91,7 @@ impl Collecting {
         self.counted = now.mono;
         if known.slices.saturating_add(passed) >= SLICES {
             self.sealed = store.seal(now);
-            self.next_look = now.mono;
+            self.next_check = now.mono;
             return None;
         }
         Some(self.propose(cluster, &known.later(passed), None))
@@ -135,10 +135,10 @@ impl LeaderTasks {
         cluster: &mut Cluster,
     ) -> Option<election::Input> {
         let office = cluster.leading.since()?;
-        if now.mono < self.collecting.next_look {
+        if now.mono < self.collecting.next_check {
             return None;
         }
-        self.collecting.next_look = now.mono + self.collecting.period / LOOKS;
+        self.collecting.next_check = now.mono + self.collecting.period / CHECKS_PER_PERIOD;
         let sole = cluster.peers.members.iter().count() == 1;
         if sole {
             // No other member could have newer records.
@@ -151,7 +151,7 @@ impl LeaderTasks {
         if !sole && settled && !self.collecting.sure {
             self.collecting.sure = true;
             store.set_complete(true);
-            self.look_at_everything();
+            self.resync();
         }
         if !cluster.leading.may_use(Feature::Watermark) {
             return None;

@@ -22,7 +22,7 @@ use super::LeaderTasks;
 /// Maximum time without progress in scheduling a pod that fits, or in writing to the disk.
 const IDLE: Duration = Duration::from_secs(5);
 /// Interval between checks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of pending pods examined per check. There may be thousands, most of which fit nowhere.
 const FEW: usize = 16;
 
@@ -101,14 +101,14 @@ impl Node {
     }
 
     /// Transfers leadership if this node does not get its work done.
-    pub(crate) fn look_after_duty(&mut self, now: Now) {
+    pub(crate) fn run_self_check(&mut self, now: Now) {
         if self.leader_tasks.self_check.leaving {
             self.elect(now, election::Input::Resign);
         }
         if now.mono < self.leader_tasks.self_check.next {
             return;
         }
-        self.leader_tasks.self_check.next = now.mono + LOOK;
+        self.leader_tasks.self_check.next = now.mono + CHECK_INTERVAL;
         let waits = self.host.health.check(&self.ledger.name).is_err() || self.ledger.durable < self.ledger.taken;
         if self.leader_tasks.self_check.watch_disk(now.mono, waits.then_some(self.ledger.durable)) {
             self.say_whether_able(now);

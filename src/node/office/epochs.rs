@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::ledger::Ledger;
 
 /// Interval between scans for long histories.
-const LOOK: Duration = Duration::from_secs(60);
+const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay of the next scan after a compaction, whose result may be compacted again. Also the interval between
 /// anti-entropy requests.
 const SOON: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ impl Epochs {
             return;
         }
         self.looked = (now.mono, ledger.store.large_records());
-        self.next = now.mono + LOOK;
+        self.next = now.mono + SCAN_INTERVAL;
         if self.watermark != ledger.store.watermark() {
             self.watermark = ledger.store.watermark();
             ledger.store.forget_former_documents();

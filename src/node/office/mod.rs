@@ -85,7 +85,7 @@ impl LeaderTasks {
         self.forget_reviews(now, ledger);
         self.granting = Granting::default();
         self.collecting.begin(now.mono, &mut ledger.store, cluster.peers.members.iter().count());
-        self.look_at_everything();
+        self.resync();
     }
 
     /// Stops the leader tasks when this node steps down.
@@ -97,8 +97,8 @@ impl LeaderTasks {
     }
 
     /// Schedules a full resync of the controllers and the scheduler.
-    pub fn look_at_everything(&mut self) {
-        self.work.look_at_everything();
+    pub fn resync(&mut self) {
+        self.work.start_resync();
         self.placement.start();
     }
 

@@ -36,7 +36,7 @@ pub(crate) struct WorkQueue {
     /// Due keys held back by the rejoin barrier.
     parked: BTreeMap<Work, Mono>,
     failures: BTreeMap<Work, Backoff>,
-    look_again: bool,
+    resync_requested: bool,
 }
 
 struct Busy {
@@ -64,7 +64,7 @@ impl WorkQueue {
     }
 
     /// Starts an incremental resync of all objects.
-    pub fn look_at_everything(&mut self) {
+    pub fn start_resync(&mut self) {
         self.sweep = Some(Sweep::default());
     }
 
@@ -79,13 +79,13 @@ impl WorkQueue {
     }
 
     /// Requests a full resync.
-    pub fn look_again(&mut self) {
-        self.look_again = true;
+    pub fn request_resync(&mut self) {
+        self.resync_requested = true;
     }
 
     /// Returns whether a full resync was requested, and clears the request.
-    pub fn must_look_again(&mut self) -> bool {
-        std::mem::take(&mut self.look_again)
+    pub fn take_resync_request(&mut self) -> bool {
+        std::mem::take(&mut self.resync_requested)
     }
 
     /// Records that a change made by `work` has become visible.
@@ -145,7 +145,7 @@ impl Node {
     pub(crate) fn run_work(&mut self, now: Now, office: Office) {
         let reconcile = match office {
             Office::Leader => controllers::reconcile,
-            Office::Caretaker => controllers::look_after,
+            Office::Caretaker => controllers::reconcile_as_caretaker,
         };
         if !self.cluster.returns.waits_for_others() {
             self.leader_tasks.work.go_on(self.slice.room());
@@ -155,7 +155,7 @@ impl Node {
         }
         while self.slice.room() > 0 {
             let Some(work) = self.leader_tasks.work.due.next(now.mono) else { break };
-            self.slice.spend(slice::LOOK);
+            self.slice.spend(slice::RECONCILE_COST);
             if !self.cluster.returns.may_decide_about(self.ledger.store.snapshot(), &work.1) {
                 self.leader_tasks.work.parked.insert(work, now.mono);
                 continue;

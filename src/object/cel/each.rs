@@ -27,7 +27,7 @@ impl<'a> Run<'a, '_> {
                 [first, second] => self.names.extend([(&**first, key.clone()), (&**second, value)]),
                 _ => {}
             }
-            let done = self.look(inner, key, one, &mut state);
+            let done = self.step(inner, key, one, &mut state);
             self.names.truncate(depth);
             if let Some(answer) = done? {
                 return Ok(answer);
@@ -37,7 +37,7 @@ impl<'a> Run<'a, '_> {
     }
 
     /// Processes one element. Returns the result if the remaining elements cannot change it.
-    fn look(
+    fn step(
         &mut self,
         inner: &'a Loop,
         key: Val<'a>,

@@ -29,7 +29,7 @@ impl Survey {
     }
 
     /// Checks one pod.
-    pub fn look(&mut self, name: &str, pod: &Value) {
+    pub fn check_pod(&mut self, name: &str, pod: &Value) {
         self.seen += 1;
         let pod = Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] };
         let reasons: Vec<_> = checks::breaches(self.standard, &pod).iter().map(|breach| breach.reason).collect();

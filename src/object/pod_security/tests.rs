@@ -100,10 +100,10 @@ fn pods_that_are_there_are_told_of_by_their_faults() {
     assert!(Survey::of(&rules(&[("enforce", "restricted")], None), &baseline).is_none());
     let mut survey = Survey::of(&none, &baseline).unwrap();
     for name in ["d", "b", "c"] {
-        survey.look(name, &with_host_network());
+        survey.check_pod(name, &with_host_network());
     }
-    survey.look("e", &pod(&json!({"containers": []})));
-    survey.look("a", &pod(&json!({"hostPID": true, "volumes": [{"name": "v", "hostPath": {"path": "/"}}]})));
+    survey.check_pod("e", &pod(&json!({"containers": []})));
+    survey.check_pod("a", &pod(&json!({"hostPID": true, "volumes": [{"name": "v", "hostPath": {"path": "/"}}]})));
     let told = [
         "new PodSecurity enforce level only checked against the first 5 of 9 existing pods",
         "existing pods in namespace \"shop\" violate the new PodSecurity enforce level \"baseline:latest\"",

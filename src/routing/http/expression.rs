@@ -31,7 +31,7 @@ pub(super) fn literal_prefix(path: &str) -> String {
 }
 
 /// Returns whether `path` was probably meant as a regular expression or a glob.
-pub(super) fn looks_like_one(path: &str) -> bool {
+pub(super) fn looks_like_regex(path: &str) -> bool {
     path.contains(['*', '(', '|', '[', '{', '?', '^', '\\']) || path.ends_with('$') || path.contains(".+")
 }
 

@@ -288,7 +288,7 @@ impl Adding<'_, '_> {
         let test = way.test(annotations).map_err(|why| dropped(self, why))?;
         if let (Test::Prefix(_), Some(path)) = (&test, way.written())
             && annotations.is_guarded()
-            && expression::looks_like_one(path)
+            && expression::looks_like_regex(path)
         {
             let why = format!("the path {path:?} looks like an expression, but use-regex is not set");
             self.close(ingress, way.host, [way.widest_test()], &why);

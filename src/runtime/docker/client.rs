@@ -25,7 +25,7 @@ use super::error::Error;
 use super::hijack::{self, Hijacked};
 
 /// Timeout for read-only calls.
-pub const LOOK: Duration = Duration::from_secs(10);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for calls that create, start or remove something. On a small machine, dozens of starts may be queued ahead.
 const MAKE: Duration = Duration::from_secs(120);
 /// An image pull fails after this long without progress.
@@ -48,10 +48,10 @@ impl Client {
         let day = 24 * 60 * 60;
         let docker = bollard::Docker::connect_with_unix(&name, day, bollard::API_DEFAULT_VERSION)
             .map_err(|e| Error::sort(&name, e))?;
-        let docker = match tokio::time::timeout(LOOK, docker.negotiate_version()).await {
+        let docker = match tokio::time::timeout(READ_TIMEOUT, docker.negotiate_version()).await {
             Ok(docker) => docker.map_err(|e| Error::sort(&name, e))?,
             Err(_) => {
-                let reason = format!("no answer within {} s", LOOK.as_secs());
+                let reason = format!("no answer within {} s", READ_TIMEOUT.as_secs());
                 return Err(Error::Unreachable { socket: name, reason });
             }
         };
@@ -63,12 +63,12 @@ impl Client {
 
     /// Fails unless the daemon answers.
     pub async fn ping(&self) -> Result<(), Error> {
-        self.call("respond to a ping", LOOK, self.docker.ping()).await.map(drop)
+        self.call("respond to a ping", READ_TIMEOUT, self.docker.ping()).await.map(drop)
     }
 
     /// Returns the daemon's system information.
     pub async fn info(&self) -> Result<SystemInfo, Error> {
-        self.call("return its system information", LOOK, self.docker.info()).await
+        self.call("return its system information", READ_TIMEOUT, self.docker.info()).await
     }
 
     /// Streams the `actions` events of containers with `label`, replaying those since `since` (in seconds). The stream
@@ -89,12 +89,12 @@ impl Client {
     pub async fn list(&self, labels: &[String]) -> Result<Vec<ContainerSummary>, Error> {
         let filters = HashMap::from([("label", labels.to_vec())]);
         let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        self.call("list containers", LOOK, self.docker.list_containers(Some(options)).map(mended)).await
+        self.call("list containers", READ_TIMEOUT, self.docker.list_containers(Some(options)).map(mended)).await
     }
 
     /// Inspects a container by ID or name.
     pub async fn inspect(&self, container: &str) -> Result<ContainerInspectResponse, Error> {
-        self.call("inspect a container", LOOK, self.docker.inspect_container(container, None).map(mended)).await
+        self.call("inspect a container", READ_TIMEOUT, self.docker.inspect_container(container, None).map(mended)).await
     }
 
     /// Inspects a container including its writable layer's size, for which the daemon walks the whole layer.
@@ -152,12 +152,12 @@ impl Client {
 
     /// Inspects an image.
     pub async fn image(&self, reference: &str) -> Result<ImageInspect, Error> {
-        self.call("inspect an image", LOOK, self.docker.inspect_image(reference)).await
+        self.call("inspect an image", READ_TIMEOUT, self.docker.inspect_image(reference)).await
     }
 
     /// Lists all images.
     pub async fn images(&self) -> Result<Vec<ImageSummary>, Error> {
-        self.call("list images", LOOK, self.docker.list_images(None::<ListImagesOptions>)).await
+        self.call("list images", READ_TIMEOUT, self.docker.list_images(None::<ListImagesOptions>)).await
     }
 
     /// Removes an image. The daemon refuses if a container uses it, or if it is tagged in several repositories.
@@ -217,7 +217,7 @@ impl Client {
             attach_stderr: Some(true),
             ..Default::default()
         };
-        let exec = self.call("prepare a command", LOOK, self.docker.create_exec(container, options)).await?;
+        let exec = self.call("prepare a command", READ_TIMEOUT, self.docker.create_exec(container, options)).await?;
         let started = self.call("run a command", MAKE, self.docker.start_exec(&exec.id, None)).await?;
         let mut written = Vec::new();
         if let StartExecResults::Attached { mut output, .. } = started {
@@ -227,7 +227,7 @@ impl Client {
                 written.extend_from_slice(&piece[..piece.len().min(room)]);
             }
         }
-        let ended = self.call("return a command's exit code", LOOK, self.docker.inspect_exec(&exec.id)).await?;
+        let ended = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(&exec.id)).await?;
         let code = ended.exit_code.ok_or_else(|| Error::Nonsense("a command exited without an exit code".into()))?;
         Ok((code, written))
     }
@@ -243,7 +243,7 @@ impl Client {
             detach_keys: Some(DETACH_KEYS.into()),
             ..Default::default()
         };
-        Ok(self.call("prepare a command", LOOK, self.docker.create_exec(container, options)).await?.id)
+        Ok(self.call("prepare a command", READ_TIMEOUT, self.docker.create_exec(container, options)).await?.id)
     }
 
     /// Starts an exec instance and returns its stdio stream.
@@ -271,20 +271,20 @@ impl Client {
 
     /// Returns an exec instance's exit code; `None` while it is running.
     pub async fn exit_code(&self, id: &str) -> Result<Option<i64>, Error> {
-        let found = self.call("return a command's exit code", LOOK, self.docker.inspect_exec(id)).await?;
+        let found = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(id)).await?;
         Ok(found.exit_code)
     }
 
     /// Sets the size of a command's terminal, in characters.
     pub async fn resize_command(&self, id: &str, columns: u16, rows: u16) -> Result<(), Error> {
         let size = bollard::exec::ResizeExecOptions { height: rows, width: columns };
-        self.call("resize a terminal", LOOK, self.docker.resize_exec(id, size)).await
+        self.call("resize a terminal", READ_TIMEOUT, self.docker.resize_exec(id, size)).await
     }
 
     /// Sets the terminal size of a container's main process, in characters.
     pub async fn resize(&self, container: &str, columns: u16, rows: u16) -> Result<(), Error> {
         let size = ResizeContainerTTYOptionsBuilder::default().h(rows.into()).w(columns.into()).build();
-        self.call("resize a terminal", LOOK, self.docker.resize_container_tty(container, size)).await
+        self.call("resize a terminal", READ_TIMEOUT, self.docker.resize_container_tty(container, size)).await
     }
 
     async fn call<T>(

@@ -134,13 +134,13 @@ impl Session<'_> {
                 },
                 _ = ticks.tick() => {
                     age += 1;
-                    self.look_after(&client, age).await?;
+                    self.on_tick(&client, age).await?;
                 }
             }
         }
     }
 
-    async fn look_after(&mut self, client: &Client, age: u64) -> Result<(), Error> {
+    async fn on_tick(&mut self, client: &Client, age: u64) -> Result<(), Error> {
         if age.is_multiple_of(PING_EVERY) {
             client.ping().await?;
         }

@@ -44,7 +44,7 @@ pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, log
         );
         return failed(ImageError::InvalidName, message);
     };
-    match look_or_pull(engine, &reference, always, never, logins).await {
+    match find_or_pull(engine, &reference, always, never, logins).await {
         Ok(Some((Found { id, size, user }, pulled_in))) => {
             engine.pulled().wanted(&id);
             PodEvent::ImageReady { image: image.into(), id, pulled_in, size, user }
@@ -66,7 +66,7 @@ struct Found {
 }
 
 /// Finds or pulls an image and returns it with the pull's duration. `None` if it is absent and may not be pulled.
-async fn look_or_pull(
+async fn find_or_pull(
     engine: &Engine,
     reference: &str,
     always: bool,
@@ -74,7 +74,7 @@ async fn look_or_pull(
     logins: &[Login],
 ) -> Result<Option<(Found, Option<Duration>)>, Error> {
     let client = engine.client()?;
-    let before = match look(&client, reference).await {
+    let before = match inspect(&client, reference).await {
         Err(error) if error.is_missing() => None,
         found => Some(found?),
     };
@@ -84,7 +84,7 @@ async fn look_or_pull(
     let began = Instant::now();
     pull(&client, reference, logins).await?;
     let pulled_in = Some(began.elapsed());
-    let found = look(&client, reference).await?;
+    let found = inspect(&client, reference).await?;
     if before.is_none_or(|before| before.id != found.id) {
         engine.pulled().add(&found.id);
         engine.images_changed.notify_one();
@@ -104,7 +104,7 @@ async fn pull(client: &Client, reference: &str, logins: &[Login]) -> Result<(), 
     Err(first)
 }
 
-async fn look(client: &Client, reference: &str) -> Result<Found, Error> {
+async fn inspect(client: &Client, reference: &str) -> Result<Found, Error> {
     found(client.image(reference).await?)
 }
 

@@ -14,7 +14,7 @@ use super::error::Error;
 use super::{Engine, body, wall};
 
 /// Maximum number of concurrent inspect calls.
-const LOOKS: usize = 8;
+const MAX_CONCURRENT_INSPECTS: usize = 8;
 
 /// Coarse container state from listings and events, enough to detect a missed event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,14 +45,14 @@ impl Engine {
 
     /// Lists our pods in full.
     pub(super) async fn pods(&self, client: &Client, ids: Vec<String>) -> Result<Vec<ListedPod>, Error> {
-        let looks = stream::iter(ids).map(|id| async move {
+        let inspections = stream::iter(ids).map(|id| async move {
             match client.inspect(&id).await {
                 // Gone since it was listed.
                 Err(error) if error.is_missing() => Ok(None),
                 other => other.map(Some),
             }
         });
-        let found: Vec<_> = looks.buffered(LOOKS).try_collect().await?;
+        let found: Vec<_> = inspections.buffered(MAX_CONCURRENT_INSPECTS).try_collect().await?;
         let mut found: Vec<_> = found.into_iter().flatten().collect();
         found.sort_by_key(|c| wall(c.created.as_deref()));
 

@@ -11,7 +11,7 @@ use skein_io::{LogOptions, LogStream};
 use skein_kubelet::action::labels;
 
 use super::Engine;
-use super::client::LOOK;
+use super::client::READ_TIMEOUT;
 use super::container::label_of;
 use super::lines::Lines;
 
@@ -44,7 +44,7 @@ pub async fn last_words(engine: &Engine, container: &str) -> Option<String> {
         end.drain(..end.len().saturating_sub(2_048));
         std::future::ready(Ok(end))
     });
-    let end = tokio::time::timeout(LOOK, end).await.ok()?.ok()?;
+    let end = tokio::time::timeout(READ_TIMEOUT, end).await.ok()?.ok()?;
     Some(String::from_utf8_lossy(&end).into_owned())
 }
 

@@ -53,13 +53,13 @@ pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
         {
             return Ok(answer.clone());
         }
-        let mut now = look(&engine).await?;
+        let mut now = sample(&engine).await?;
         let usable = |seen: &Seen| (YOUNGEST..=OLDEST).contains(&now.taken.duration_since(seen.taken));
         let start = match meter.start.take().filter(usable) {
             Some(start) => start,
             None => {
                 tokio::time::sleep(SHORT).await;
-                std::mem::replace(&mut now, look(&engine).await?)
+                std::mem::replace(&mut now, sample(&engine).await?)
             }
         };
         let answer = between(&start, &now);
@@ -71,13 +71,13 @@ pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
 /// Returns how many bytes of memory each pod uses now, by namespace and name.
 pub async fn memory_by_pod(engine: &Engine) -> BTreeMap<(String, String), u64> {
     let mut pods = BTreeMap::new();
-    for (whose, counts) in look(engine).await.into_iter().flat_map(|seen| seen.containers.into_values()) {
+    for (whose, counts) in sample(engine).await.into_iter().flat_map(|seen| seen.containers.into_values()) {
         *pods.entry((whose.namespace, whose.pod)).or_default() += counts.memory;
     }
     pods
 }
 
-async fn look(engine: &Engine) -> Result<Seen, String> {
+async fn sample(engine: &Engine) -> Result<Seen, String> {
     let client = engine.client().map_err(|e| e.to_string())?;
     let wanted = [node_label(&engine.config.node), format!("{}={CONTAINER}", labels::TYPE)];
     let listed = client.list(&wanted).await.map_err(|e| e.to_string())?;

@@ -15,7 +15,7 @@ use skein_object::{NoteType, kinds};
 use skein_state::storage::drivers::{self, Driver};
 use skein_state::storage::{self, Claim};
 
-use super::super::keeper::{VolumeManager, LOOK};
+use super::super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::wire::{Expand, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
 use super::{Drivers, text};
 
@@ -41,12 +41,12 @@ impl Drivers {
                 tracing::debug!(?made, "created the directories for CSI drivers");
             }
             let Ok(there) = sockets(&registry) else {
-                timeout(LOOK, news.changed()).await.ok();
+                timeout(POLL_INTERVAL, news.changed()).await.ok();
                 continue;
             };
             known.retain(|socket, _| there.contains(socket));
             for socket in Vec::from_iter(there.into_iter().filter(|socket| !known.contains_key(socket))) {
-                match timeout(LOOK, register(&socket.0)).await.unwrap_or_else(|late| Err(late.into())) {
+                match timeout(POLL_INTERVAL, register(&socket.0)).await.unwrap_or_else(|late| Err(late.into())) {
                     Ok(found) => drop(known.insert(socket, found)),
                     Err(error) => tracing::debug!(socket = ?socket.0, ?error, "failed to register a CSI driver"),
                 }
@@ -83,7 +83,7 @@ impl Drivers {
             };
             if let Err(why) = grown.await {
                 volume_manager.tell(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }

@@ -55,12 +55,12 @@ impl Calm {
     /// error.
     pub fn unchanged(&self, root: &Dir) -> Unchanged {
         let found = cores::map(&self.sums, &mut vec![(); cores::count()], |(path, was), ()| {
-            self.look(root, path).ok().filter(|(is, _)| is == was).map(|(_, within)| (path.clone(), within))
+            self.digest(root, path).ok().filter(|(is, _)| is == was).map(|(_, within)| (path.clone(), within))
         });
         found.into_iter().flatten().collect()
     }
 
-    fn look(&self, root: &Dir, path: &[u8]) -> io::Result<(u64, Vec<Vec<u8>>)> {
+    fn digest(&self, root: &Dir, path: &[u8]) -> io::Result<(u64, Vec<Vec<u8>>)> {
         let dir = root.open_dir(OsStr::from_bytes(path))?;
         let place = safe_fs::itself(&dir);
         let (mut sum, mut within) = (self.add(0, b".", &fs::metadata(&place)?), Vec::new());

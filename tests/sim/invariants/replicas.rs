@@ -8,7 +8,7 @@ use skein_object::kinds;
 use skein_state::store::Snapshot;
 
 use crate::host::Host;
-use crate::users::look;
+use crate::users::read_value;
 
 pub const NAME: &str = "replicas are exact";
 
@@ -31,7 +31,7 @@ fn check_view(view: &Snapshot) -> Result<(), String> {
         *pods.entry(app).or_default() += 1;
     }
     for entry in view.list(&kinds::DEPLOYMENT, None) {
-        let (wanted, found) = (look(view, &entry.key).unwrap_or(0), pods.remove(&*entry.key.name).unwrap_or(0));
+        let (wanted, found) = (read_value(view, &entry.key).unwrap_or(0), pods.remove(&*entry.key.name).unwrap_or(0));
         if wanted != found {
             return Err(format!("{NAME}: {} wants {wanted} pods and has {found}", entry.key));
         }

@@ -28,7 +28,7 @@ use skein_state::store::{self, Slot};
 
 use crate::config::Config;
 use crate::disk::identity::{REGISTERS, VOTE};
-use crate::disk::{DataDir, Files, DirFiles, Log, Vote, look, registry, sealed};
+use crate::disk::{DataDir, Files, DirFiles, Log, Vote, read_concurrently, registry, sealed};
 
 pub use file::{BadBackup, Header};
 pub(crate) use keys::keys;
@@ -65,7 +65,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Made>
     invite::no_worker(&identity)?;
     let former = keys(dir)?.0.unwrap_or_default().seals;
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
-    let log = DirFiles::open(dir.join("log")).and_then(|files| look(&files));
+    let log = DirFiles::open(dir.join("log")).and_then(|files| read_concurrently(&files));
     let log = log.with_context(|| format!("failed to read the write-ahead log in {}", dir.display()))?;
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
     let vote: Option<Vote> = sealed::read(&files, VOTE).unwrap_or_default();

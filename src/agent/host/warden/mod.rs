@@ -31,7 +31,7 @@ pub(crate) use cgroup::leave_unit;
 pub const COMMAND: &str = "warden";
 
 /// Interval between deadline checks.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between checks while a pod is expired. If Docker carries out a long-delayed start, the container is killed
 /// while it is still being created.
 const WATCH: Duration = Duration::from_millis(20);
@@ -152,7 +152,7 @@ pub fn run(dir: &Path) -> anyhow::Result<()> {
             return Ok(());
         }
         let over = known.values().any(|until| *until <= now);
-        std::thread::sleep(if over { WATCH } else { LOOK });
+        std::thread::sleep(if over { WATCH } else { POLL_INTERVAL });
     }
 }
 

@@ -30,7 +30,7 @@ pub use runs::owner_of_run;
 /// Source component of this controller's Events.
 const COMPONENT: &str = "cronjob-controller";
 /// Maximum interval between reconciles. A clock adjustment produces no watch event.
-const LOOK: Duration = Duration::from_secs(60);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay of a run after its scheduled time, in microseconds. As upstream, this keeps it from being early by a slightly
 /// slow clock.
 const DELAY: i64 = 100_000;
@@ -91,7 +91,7 @@ impl Sync<'_> {
 
     /// Returns whether `since` is recent enough that no Event has reported it yet.
     fn is_news(&self, since: Wall) -> bool {
-        self.now.wall < since + LOOK
+        self.now.wall < since + RESYNC_INTERVAL
     }
 
     /// Starts the run that is due, if any.
@@ -120,7 +120,7 @@ impl Sync<'_> {
         match due::find(&schedule, &zone, since, deadline, now) {
             Err(why) => self.warn("InvalidSchedule", format!("invalid schedule: {text} : {why}")),
             Ok(found) => {
-                self.plan.look_again(due::until_next(&schedule, &zone, since, now, LOOK));
+                self.plan.requeue_after(due::until_next(&schedule, &zone, since, now, RESYNC_INTERVAL));
                 if let Some(due) = found {
                     self.run(&schedule, &due, &zone);
                 }

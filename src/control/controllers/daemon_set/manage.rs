@@ -50,7 +50,7 @@ fn end_all<'a>(step: &mut Step<'_>, doomed: impl Iterator<Item = &'a Daemon>) {
 fn clear(step: &mut Step<'_>, node: &str, daemon: &Daemon) -> Option<u32> {
     let before = failures(daemon, step.now.wall);
     if let Some(wait) = wait(daemon, before, step.now.wall) {
-        step.plan.look_again(wait);
+        step.plan.requeue_after(wait);
         return None;
     }
     if !step.end(daemon) {

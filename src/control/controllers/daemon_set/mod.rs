@@ -68,7 +68,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 
 /// Like [`reconcile`], but without a leader. Pods of an older template are kept unless the set opts in to rollouts
 /// during a partition. Pods that must never run twice are not created.
-pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
+pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let holds = |change: &Change| matches!(change, Change::Create { object, .. } if hold::holds(object));
     reconcile_with(view, key, now, true).only(|change| !holds(change))
 }
@@ -236,7 +236,7 @@ impl Step<'_> {
     fn end(&mut self, daemon: &Daemon) -> bool {
         let (view, wall) = (self.view, self.now.wall);
         if !*self.may_end.get_or_insert_with(|| !Nodes::new(view, wall).is_any_returning()) {
-            self.plan.look_again(PATIENCE);
+            self.plan.requeue_after(PATIENCE);
             return false;
         }
         if self.ended.len() >= BURST {

@@ -29,7 +29,7 @@ pub fn count(step: &mut Step<'_>, set: &DaemonSet, sites: &BTreeMap<String, Site
     }
     let waits = super::pods(sites).filter_map(|daemon| step.until_available(daemon));
     if let Some(next) = waits.filter(|wait| *wait > Duration::ZERO).min() {
-        step.plan.look_again(next);
+        step.plan.requeue_after(next);
     }
     let before = set.status.as_ref();
     let status = DaemonSetStatus {

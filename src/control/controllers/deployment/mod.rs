@@ -52,7 +52,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 /// Like [`reconcile`], but without a leader. Scales the Deployment and rolls out one that is new on this side of the
 /// partition. Replacing pods of an older template waits for a leader, unless the annotation [`hold::PARTITION`] is
 /// `run`.
-pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
+pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
     reconcile_with(view, key, now, true)
 }
 

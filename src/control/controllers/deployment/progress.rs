@@ -89,7 +89,7 @@ impl Step<'_> {
         if let Some(due) = due(status, deadline) {
             let left = u64::try_from(due.0.saturating_sub(self.now.wall.0)).unwrap_or(0);
             // Add a second, because condition timestamps have one-second resolution.
-            self.plan.look_again(Duration::from_micros(left) + Duration::from_secs(1));
+            self.plan.requeue_after(Duration::from_micros(left) + Duration::from_secs(1));
         }
     }
 

@@ -47,7 +47,7 @@ impl Attempt {
     pub fn of(entry: Arc<Entry>, spec: &JobSpec, nodes: &mut Nodes<'_>, plan: &mut Plan) -> Self {
         let left = if pod::finished(&entry) { None } else { nodes.until_lost(&entry) };
         if let Some(left) = left.filter(|left| !left.is_zero()) {
-            plan.look_again(left);
+            plan.requeue_after(left);
         }
         let lost = left.is_some_and(|left| left.is_zero());
         let object = entry.value();

@@ -39,7 +39,7 @@ pub fn manage(sync: &mut Sync<'_>) {
     let free: Vec<(Option<i32>, Option<Failures>)> = if limits::are_set(sync) {
         limits::ripe(sync).into_iter().take(missing).map(|(index, failures)| (Some(index), Some(failures))).collect()
     } else if let Some(wait) = backoff::remaining(&sync.attempts, sync.now.wall) {
-        return sync.plan.look_again(wait);
+        return sync.plan.requeue_after(wait);
     } else if sync.is_indexed() {
         free_indexes(sync).take(missing).map(|index| (Some(index), None)).collect()
     } else {

@@ -79,7 +79,7 @@ pub fn ripe(sync: &mut Sync<'_>) -> Vec<(i32, Failures)> {
     let next = |index| newest.get(&index).map_or_else(Default::default, |last| after(sync, last));
     let free: Vec<_> = create::free_indexes(sync).map(|index| (index, next(index))).collect();
     if let Some(soonest) = free.iter().filter_map(|(_, (_, wait))| *wait).min() {
-        sync.plan.look_again(soonest);
+        sync.plan.requeue_after(soonest);
     }
     free.into_iter().filter(|(_, (_, wait))| wait.is_none()).map(|(index, (failures, _))| (index, failures)).collect()
 }

@@ -249,7 +249,7 @@ impl Sync<'_> {
             (false, false) if self.status.start_time.is_none() => {
                 self.status.start_time = Some(self.now.wall.time());
                 if let Some(seconds) = self.spec.active_deadline_seconds.and_then(|s| u64::try_from(s).ok()) {
-                    self.plan.look_again(Duration::from_secs(seconds));
+                    self.plan.requeue_after(Duration::from_secs(seconds));
                 }
             }
             _ => {}
@@ -291,7 +291,7 @@ impl Sync<'_> {
         }
         let Some(end) = verdict::ended(&self.status) else { return };
         match left(end + Duration::from_secs(ttl), self.now.wall) {
-            Some(left) => self.plan.look_again(left),
+            Some(left) => self.plan.requeue_after(left),
             None => {
                 let when = Precondition::same(self.entry);
                 let propagation = Some(Propagation::Foreground);

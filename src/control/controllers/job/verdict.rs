@@ -119,7 +119,7 @@ fn is_late(sync: &mut Sync<'_>) -> bool {
     let (Some(seconds), Some(start), false) = (seconds, start, sync.is_suspended()) else { return false };
     match left(start + Duration::from_secs(seconds), sync.now.wall) {
         Some(left) => {
-            sync.plan.look_again(left);
+            sync.plan.requeue_after(left);
             false
         }
         None => true,

@@ -45,7 +45,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 
 /// Like [`reconcile`], but without a leader. Surplus pods created by a caretaker are deleted first, and only pods on
 /// reachable nodes are deleted. Pods that must never run twice are not created.
-pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
+pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let mut nodes = Nodes::new(view, now.wall);
     let plan = reconcile_with(view, key, now, true);
     plan.only(|change| may_delete(view, &mut nodes, change) && !makes_what_holds(change))
@@ -85,12 +85,12 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
             Duration::ZERO => {
                 create::missing(&mut plan, view, entry, holder, &replicas, &lost, (wanted - counted).min(BURST));
             }
-            left => plan.look_again(left),
+            left => plan.requeue_after(left),
         }
     } else if replicas.len() + lost.len() <= wanted {
         // No surplus.
     } else if !surplus::may_go(&mut nodes, &replicas, wanted) {
-        plan.look_again(PATIENCE);
+        plan.requeue_after(PATIENCE);
     } else {
         let doomed = surplus::choose(view, entry, &replicas, &lost, wanted, leaderless);
         surplus::delete(&mut plan, entry, doomed.into_iter().take(BURST));
@@ -136,7 +136,7 @@ fn tell_lost(plan: &mut Plan, nodes: &mut Nodes<'_>, pods: Vec<Arc<Entry>>) -> (
         match left {
             Some(Duration::ZERO) => lost.push(replica),
             Some(left) => {
-                plan.look_again(left);
+                plan.requeue_after(left);
                 live.push(replica);
             }
             None => live.push(replica),

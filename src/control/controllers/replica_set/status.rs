@@ -34,7 +34,7 @@ pub fn count(
         .filter_map(|r| pod::until_available(&r.pod, Duration::from_secs(min_ready), now.wall))
         .collect();
     if let Some(next) = waits.iter().copied().filter(|w| !w.is_zero()).min() {
-        plan.look_again(next);
+        plan.requeue_after(next);
     }
 
     let labels = spec.and_then(|s| s.template.as_ref()?.metadata.as_ref()?.labels.as_ref());

@@ -87,7 +87,7 @@ impl Members {
             let until_lost = nodes.until_lost(&entry).filter(|_| holds);
             let rest = pod::refused_at(&pod).map(|at| rest(at, now.wall));
             for wait in [until_available, until_lost, rest].into_iter().flatten().filter(|wait| !wait.is_zero()) {
-                plan.look_again(wait);
+                plan.requeue_after(wait);
             }
             // A pod held only by a finalizer has already been force-deleted.
             let is_held = entry.terminating && pod.metadata.deletion_grace_period_seconds == Some(0);

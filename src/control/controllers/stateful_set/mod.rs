@@ -46,7 +46,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 /// Like [`reconcile`], but without a leader. Updates the status and deletes surplus pods on reachable nodes. It creates
 /// no pods, since the other side of a partition may have one of the same name, and so deletes none that need a
 /// replacement.
-pub fn look_after(view: &Snapshot, key: &Key, now: Now) -> Plan {
+pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
     reconcile_with(view, key, now, true)
 }
 

@@ -38,7 +38,7 @@ impl Step<'_, '_> {
     pub fn run(mut self) {
         if self.nodes.is_any_returning() {
             // The node may hold a pod or a replica count that the snapshot does not show yet.
-            return self.plan.look_again(PATIENCE);
+            return self.plan.requeue_after(PATIENCE);
         }
         // Set the owners of the claims before any pod is deleted.
         let pods = self.members.numbered();

@@ -168,9 +168,9 @@ impl Cluster {
 
     /// Runs random steps until none are left, calling `check` on every intermediate state. Then asserts that no
     /// controller has work left, triggered or not.
-    pub fn settle_and(&mut self, look: impl Fn(&Self)) {
+    pub fn settle_and(&mut self, check: impl Fn(&Self)) {
         for _ in 0..PATIENCE {
-            look(self);
+            check(self);
             if !self.step() {
                 return self.assert_rest();
             }
@@ -201,7 +201,7 @@ impl Cluster {
         self.wait_and(seconds, |_| {});
     }
 
-    pub fn wait_and(&mut self, seconds: u64, look: impl Fn(&Self)) {
+    pub fn wait_and(&mut self, seconds: u64, check: impl Fn(&Self)) {
         for _ in 0..seconds {
             let second = Duration::from_secs(1);
             self.now = Now { mono: self.now.mono + second, wall: self.now.wall + second };
@@ -211,7 +211,7 @@ impl Cluster {
                 self.later.remove(&key);
                 self.queue.insert(key);
             }
-            self.settle_and(&look);
+            self.settle_and(&check);
         }
     }
 

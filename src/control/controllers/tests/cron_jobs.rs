@@ -6,7 +6,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation};
 
-use crate::controllers::{Controller, look_after, reconcile};
+use crate::controllers::{Controller, reconcile_as_caretaker, reconcile};
 
 use super::cluster::Cluster;
 
@@ -150,7 +150,7 @@ fn a_run_that_is_there_is_never_made_again() {
     let plan = reconcile(Controller::CronJob, &c.view, &key, now);
     assert!(matches!(&plan.changes[..], [Change::Status { status, .. }] if status["lastScheduleTime"].is_string()));
     assert_eq!(plan.notes, []);
-    assert_eq!(look_after(Controller::CronJob, &c.view, &key, now).changes, [], "a caretaker does nothing");
+    assert_eq!(reconcile_as_caretaker(Controller::CronJob, &c.view, &key, now).changes, [], "a caretaker does nothing");
     c.settle();
     // A Job that the user deletes is not recreated.
     c.delete(&run(1), Propagation::Background);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation, RETURNING, UNREACHABLE};
 
-use crate::controllers::{Controller, affected, look_after, pod, reconcile};
+use crate::controllers::{Controller, affected, reconcile_as_caretaker, pod, reconcile};
 
 use super::cluster::Cluster;
 use super::objects::{ready, set_image};
@@ -389,7 +389,7 @@ fn a_caretaker_fills_gaps_and_rolls_nothing_out() {
     c.settle();
     c.edit(&key, |set| set_image(set, "nginx:2"));
     let kinds_of = |c: &Cluster| {
-        let plan = look_after(Controller::DaemonSet, &c.view, &key, c.now);
+        let plan = reconcile_as_caretaker(Controller::DaemonSet, &c.view, &key, c.now);
         let pods = plan.changes.into_iter().filter(|change| *change.key().kind == kinds::POD);
         pods.map(|change| matches!(change, Change::Create { .. })).collect::<Vec<_>>()
     };

@@ -23,24 +23,24 @@ fn roll(seed: u64, replicas: i32, surge: &Value, unavailable: &Value, bounds: (u
     let replicas = usize::try_from(replicas).unwrap();
     let (most, fewest) = (replicas + bounds.0, replicas - bounds.1);
     let what = format!("seed {seed}, {replicas} replicas, surge {surge}, unavailable {unavailable}");
-    let look = |c: &Cluster| {
+    let check = |c: &Cluster| {
         assert!(c.lags || c.active_pods().len() <= most, "{what}: {} pods", c.active_pods().len());
         assert!(c.ready() >= fewest, "{what}: {} ready", c.ready());
     };
     c.edit(&key, |d| set_image(d, "nginx:2"));
-    c.settle_and(look);
+    c.settle_and(check);
     assert_eq!(rollout_status(&c.value(&key)), Ok(true), "{what}");
     assert_eq!(c.ready(), replicas, "{what}");
     assert_eq!(c.sizes().len(), replicas.min(1), "{what}");
 
     // Start a rollout to a broken image, then replace it midway with a working one.
     c.edit(&key, |d| set_image(d, BROKEN));
-    c.settle_and(look);
+    c.settle_and(check);
     if replicas > 0 {
         assert_eq!(rollout_status(&c.value(&key)), Ok(false), "{what}");
     }
     c.edit(&key, |d| set_image(d, "nginx:3"));
-    c.settle_and(look);
+    c.settle_and(check);
     assert_eq!(rollout_status(&c.value(&key)), Ok(true), "{what}");
     assert_eq!(c.ready(), replicas, "{what}");
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 use skein_object::Key;
 use skein_state::store::Propagation;
 
-use crate::controllers::{Controller, look_after, reconcile};
+use crate::controllers::{Controller, reconcile_as_caretaker, reconcile};
 
 use super::cluster::Cluster;
 
@@ -64,5 +64,5 @@ fn a_caretaker_has_no_token_signed() {
     }
     let token = Controller::ServiceAccountToken;
     assert!(reconcile(token, &c.view, &robot, c.now).unsigned.is_some());
-    assert!(look_after(token, &c.view, &robot, c.now).unsigned.is_none());
+    assert!(reconcile_as_caretaker(token, &c.view, &robot, c.now).unsigned.is_none());
 }

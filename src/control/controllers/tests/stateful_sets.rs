@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation, RETURNING};
 
-use crate::controllers::{BURST, Controller, look_after, reconcile, refused};
+use crate::controllers::{BURST, Controller, reconcile_as_caretaker, reconcile, refused};
 
 use super::cluster::Cluster;
 use super::lost_nodes::{Away, taint};
@@ -480,7 +480,7 @@ fn a_caretaker_makes_no_pod_and_ends_only_what_is_too_much() {
     let key = c.create(stateful_set("db", 3));
     c.settle();
     let cared = |c: &Cluster| -> Vec<String> {
-        let plan = look_after(Controller::StatefulSet, &c.view, &key, c.now);
+        let plan = reconcile_as_caretaker(Controller::StatefulSet, &c.view, &key, c.now);
         plan.changes.iter().filter(|change| *change.key() != key).map(|change| change.key().name.clone()).collect()
     };
     let table: [(usize, &str, &[&str]); 3] = [(5, "one", &[]), (3, "two", &[]), (2, "one", &["db-2"])];

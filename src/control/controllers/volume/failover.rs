@@ -89,7 +89,7 @@ pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Ou
         telling(&claim.entry, Warning, "VolumeUnavailable", message)
     });
     for at in [outage.due, outage.changes_at].into_iter().flatten().filter(|at| *at > now) {
-        plan.look_again(Duration::from_micros(at.0.abs_diff(now.0)));
+        plan.requeue_after(Duration::from_micros(at.0.abs_diff(now.0)));
     }
     plan
 }

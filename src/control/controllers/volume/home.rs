@@ -34,7 +34,7 @@ pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) 
                 let Plan { changes, notes, again, .. } = follow_pods(view, binding, claim, now);
                 plan.changes = changes;
                 plan.notes.extend(notes);
-                again.into_iter().for_each(|wait| plan.look_again(wait));
+                again.into_iter().for_each(|wait| plan.requeue_after(wait));
             }
             plan
         });
@@ -96,7 +96,7 @@ fn give_up_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &st
         let created = serde_json::from_value(pod.value()["metadata"]["creationTimestamp"].take());
         let due = created.map_or(now, |created| Wall::of(&created) + wait);
         if due > now && !wait.is_zero() {
-            plan.look_again(Duration::from_micros(due.0.abs_diff(now.0)));
+            plan.requeue_after(Duration::from_micros(due.0.abs_diff(now.0)));
         } else {
             let message = format!("Node {to} cannot take the last sync of the volume: the pod is scheduled again");
             plan.notes = telling(&claim.entry, Warning, "MoveGivenUp", message).notes;

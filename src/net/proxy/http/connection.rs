@@ -32,7 +32,7 @@ use super::tls::{self, Greeted};
 /// Timeout for the TLS handshake, and for the head of the first request.
 const FIRST: Duration = Duration::from_secs(10);
 /// Interval between idle checks. A connection with no request in flight between two checks is closed.
-const LOOK: Duration = Duration::from_secs(60);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum size of a request or response head, and the read size for bodies, in bytes.
 pub(super) const BUFFER: usize = 64 * 1024;
 
@@ -64,7 +64,7 @@ impl Connection {
         let mut ended = 0;
         while self.begun.load(Ordering::Relaxed) != ended {
             ended = self.ended.load(Ordering::Relaxed);
-            sleep(LOOK).await;
+            sleep(IDLE_CHECK_INTERVAL).await;
         }
     }
 }

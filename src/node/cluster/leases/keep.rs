@@ -19,7 +19,7 @@ use super::record::{
 };
 
 /// Interval between the leader's maintenance passes.
-const LOOK: Duration = Duration::from_secs(5);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Publishes all Leases in the registers loaded from disk.
@@ -54,12 +54,12 @@ impl Node {
     /// Leader only: runs the Lease maintenance if it is due.
     pub(crate) fn keep_leases(&mut self, now: Now) {
         if !self.cluster.leading.is_leader()
-            || now.mono < self.cluster.leases.next_look
+            || now.mono < self.cluster.leases.next_check
             || !self.may_use(Feature::Leases)
         {
             return;
         }
-        self.cluster.leases.next_look = now.mono + LOOK;
+        self.cluster.leases.next_check = now.mono + MAINTENANCE_INTERVAL;
         self.move_leases(now);
         self.let_go_of_leases(now);
         self.compact_registers(now);

@@ -60,7 +60,7 @@ pub(crate) struct Leases {
     queue: VecDeque<(Asker, LeaseWrite)>,
     /// Leader only: each member's recent request IDs, to drop duplicated frames.
     taken: BTreeMap<NodeId, BTreeSet<u64>>,
-    next_look: Mono,
+    next_check: Mono,
     /// Whether the startup grace period is running, and its end.
     is_young: bool,
     young_until: Option<Mono>,

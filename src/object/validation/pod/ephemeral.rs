@@ -88,16 +88,16 @@ mod tests {
 
     #[test]
     fn they_can_be_added_and_nothing_else() {
-        let look = json!({"name": "look", "image": "web:1", "targetContainerName": "web"});
-        assert_eq!(causes(&json!([look]), &json!([])), [""; 0]);
-        let removed = causes(&json!([]), &json!([look]));
+        let debugger = json!({"name": "look", "image": "web:1", "targetContainerName": "web"});
+        assert_eq!(causes(&json!([debugger]), &json!([])), [""; 0]);
+        let removed = causes(&json!([]), &json!([debugger]));
         assert_eq!(
             removed,
             [r#"spec.ephemeralContainers: Forbidden: existing ephemeral containers "look" may not be removed"#
                 .to_owned()
                 + "\n"]
         );
-        let changed = causes(&json!([{"name": "look", "image": "web:2"}]), &json!([look]));
+        let changed = causes(&json!([{"name": "look", "image": "web:2"}]), &json!([debugger]));
         assert!(changed[0].contains("may not be changed"), "{changed:?}");
     }
 

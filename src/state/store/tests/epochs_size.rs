@@ -6,7 +6,7 @@ use super::epochs::{converge, give, ids, same};
 use super::*;
 
 /// The number of compaction checks per simulated day. A real leader checks every minute.
-const LOOKS: usize = 10;
+const CHECKS_PER_DAY: usize = 10;
 
 /// A cluster whose last node is offline from the first day to the last. Each day the leader and two other nodes are
 /// online and write; the rest return days later.
@@ -69,12 +69,12 @@ impl Years {
     fn day(&mut self, edits: usize) {
         self.change_shifts();
         self.days += 1;
-        for part in 0..LOOKS {
+        for part in 0..CHECKS_PER_DAY {
             for object in 0..self.objects {
-                (0..edits).skip(part).step_by(LOOKS).for_each(|_| self.edit(object));
+                (0..edits).skip(part).step_by(CHECKS_PER_DAY).for_each(|_| self.edit(object));
             }
             for node in &mut self.nodes {
-                node.wait(Duration::from_secs(86_400) / LOOKS as u32);
+                node.wait(Duration::from_secs(86_400) / CHECKS_PER_DAY as u32);
             }
             for at in self.nodes[0].store.overgrown(usize::MAX) {
                 let leader = &mut self.nodes[0];

@@ -58,7 +58,7 @@ impl Store {
         let mut lost = Lost { keep: &keep, epochs, forgotten: BTreeSet::new(), displaced: Vec::new() };
         let objects = self.objects.iter();
         let mut affected: BTreeSet<Uid> =
-            objects.filter(|(uid, o)| lost.look_at(self, **uid, o)).map(|(uid, _)| *uid).collect();
+            objects.filter(|(uid, o)| lost.scan(self, **uid, o)).map(|(uid, _)| *uid).collect();
         let tombstones = self.tombstones.iter().filter(|(_, tombstone)| lost.forgets(&tombstone.record));
         let tombstones: BTreeMap<Uid, Key> =
             tombstones.map(|(uid, tombstone)| (uid, tombstone.birth.key.clone())).collect();
@@ -170,7 +170,7 @@ impl Lost<'_> {
     }
 
     /// Collects the records of an object that only this node holds. Returns whether there are any.
-    fn look_at(&mut self, store: &Store, uid: Uid, object: &Object) -> bool {
+    fn scan(&mut self, store: &Store, uid: Uid, object: &Object) -> bool {
         let before = self.forgotten.len();
         let (mut born, mut asked) = (false, false);
         visit_documents(object, &mut |record| {

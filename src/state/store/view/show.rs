@@ -64,7 +64,7 @@ impl Store {
                     Some(gone(entry.unwrap_or_else(|| entry_of(&step.key, self.snapshot.revision(), value))))
                 })
             }
-            What::Look { uid, last: before } => {
+            What::Current { uid, last: before } => {
                 self.reveal(&step.key);
                 let last = last.filter(|last| last.uid == *uid).or_else(|| before.clone());
                 self.committed(&step.key, *uid).or_else(|| last.map(gone))
@@ -119,7 +119,7 @@ impl Store {
     /// Defers the response until all pending writes are durable.
     pub(in crate::store) fn follow(&mut self, key: &Key, uid: Uid) -> Receipt {
         let last = self.committed(key, uid).map(|committed| committed.entry);
-        Receipt::Pending(self.then_show(key, What::Look { uid, last }))
+        Receipt::Pending(self.then_show(key, What::Current { uid, last }))
     }
 
     /// Defers the response for an ephemeral object until revisions are available again.

@@ -36,7 +36,7 @@ pub enum What {
         asks: bool,
     },
     /// Responds with the object's state at that time.
-    Look {
+    Current {
         /// The object.
         uid: Uid,
         /// The object's last state, in case it is removed in the meantime.
@@ -50,7 +50,7 @@ pub enum What {
 
 impl Step {
     fn is_about(&self, uid: Uid) -> bool {
-        matches!(&self.what, What::Parts { uid: u, .. } | What::Look { uid: u, .. } if *u == uid)
+        matches!(&self.what, What::Parts { uid: u, .. } | What::Current { uid: u, .. } if *u == uid)
     }
 }
 
@@ -107,14 +107,14 @@ impl Steps {
     /// with `last`.
     pub fn take_away(&mut self, uid: Uid, last: Option<&Arc<Entry>>) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.what = What::Look { uid, last: last.cloned() };
+            step.what = What::Current { uid, last: last.cloned() };
         }
     }
 
     /// Discards an object's queued states. Waiting callers get its state at the time of publication.
     pub fn forget_parts(&mut self, uid: Uid) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.what = if step.ticket.is_some() { What::Look { uid, last: None } } else { What::Reveal };
+            step.what = if step.ticket.is_some() { What::Current { uid, last: None } } else { What::Reveal };
         }
     }
 }

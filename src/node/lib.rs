@@ -60,7 +60,7 @@ use skein_routing as routing;
 use skein_state::gossip;
 use skein_state::store::{self, OpenReport, Snapshot, Store, WatchEvent};
 
-use cluster::{Asker, Cluster, Office};
+use cluster::{Asker, Cluster, ActingAs};
 use guard::Guard;
 use host::{Host, Machine};
 use ledger::Ledger;
@@ -266,9 +266,9 @@ impl Node {
             let events = self.fresh_events();
             self.dispatch(now, &events);
             self.left = false;
-            if let Some(office) = self.may_act(now) {
-                self.leader_tasks.place_pods(now, &mut self.ledger, &mut self.cluster, &mut self.slice, office);
-                self.run_work(now, office);
+            if let Some(acting_as) = self.may_act(now) {
+                self.leader_tasks.place_pods(now, &mut self.ledger, &mut self.cluster, &mut self.slice, acting_as);
+                self.run_work(now, acting_as);
                 self.left = self.leader_tasks.is_due(now);
             }
             self.ledger.tell_losses(now);
@@ -280,13 +280,13 @@ impl Node {
     }
 
     /// Returns the role in which this node may run the controllers now, or `None` if it may not.
-    fn may_act(&mut self, now: Now) -> Option<Office> {
-        let office = self.cluster.decides()?;
-        let able = !self.cluster.gives_way(now, office)
+    fn may_act(&mut self, now: Now) -> Option<ActingAs> {
+        let acting_as = self.cluster.decides()?;
+        let able = !self.cluster.gives_way(now, acting_as)
             && !self.must_learn_first(now)
             && !self.cluster.peers.is_too_old(&self.ledger.store)
             && self.host.health.check(&self.ledger.name).is_ok();
-        able.then_some(office)
+        able.then_some(acting_as)
     }
 
     /// Returns whether this node may have lost records that its peers still hold, and so must not make decisions yet.

@@ -74,11 +74,11 @@ fn a_leader_whose_disk_hangs_leaves_its_office_to_one_that_works() {
 fn a_leader_that_is_about_to_stop_is_followed_at_once() {
     let mut world = world(3, LEVEL);
     let before = leader(&world).expect("a leader exists");
-    assert!(world.hosts[before].node.as_ref().is_some_and(Node::is_in_office));
+    assert!(world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership));
     world.give(before, Input::Leave).expect("invariants hold");
     pass(&mut world, 300);
     assert!(leader(&world).is_some_and(|now| now != before), "another leads");
-    assert!(!world.hosts[before].node.as_ref().is_some_and(Node::is_in_office));
+    assert!(!world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership));
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn an_answer_to_a_leader_that_is_none_any_more_counts_for_nothing() {
     pass(&mut world, 1);
     let leader = |world: &World| world.hosts.iter().position(|h| h.node.as_ref().is_some_and(|n| n.leads().is_some()));
     let before = leader(&world).expect("a leader exists");
-    assert!(world.hosts[before].node.as_ref().is_some_and(Node::is_in_office) && pods(&world, before).is_empty());
+    assert!(world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership) && pods(&world, before).is_empty());
     world.give(before, skein_node::Input::Leave).expect("invariants hold");
     pass(&mut world, 30);
     assert_ne!(leader(&world), Some(before));

@@ -211,7 +211,7 @@ impl Driver {
                     parting.retired.cancel();
                 }
             }
-            if leaving && !self.node.is_in_office() {
+            if leaving && !self.node.can_transfer_leadership() {
                 parting.done.cancel();
             }
             self.check_damage(now);

@@ -37,7 +37,7 @@ use crate::ledger::Ledger;
 use crate::message::Heartbeat;
 
 use super::Cluster;
-use super::leading::show_office;
+use super::leading::project_role_lease;
 
 /// Time without a new heartbeat after which a node assumes that it has no leader.
 const SILENCE: Duration = Duration::from_secs(8);
@@ -56,14 +56,14 @@ const COMPONENT: &str = "caretaker";
 
 /// The role in which this node runs the leader tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Office {
+pub(crate) enum ActingAs {
     /// The elected leader.
     Leader,
     /// The caretaker of a partition without a leader.
     Caretaker,
 }
 
-impl Office {
+impl ActingAs {
     /// Returns the author of the changes made in this role.
     pub fn author(self) -> Author {
         match self {
@@ -83,7 +83,7 @@ pub(super) struct Caretaking {
     /// Time of the last leader liveness check.
     looked: Mono,
     /// The time at which this node became the caretaker, if it is one.
-    office: Option<Mono>,
+    acting_since: Option<Mono>,
     /// Name of the caretaker last published in the Lease.
     shown: Option<String>,
     /// Unscheduled pods, and the time at which each appeared on this node.
@@ -97,7 +97,7 @@ impl Caretaking {
             newest: Heartbeat::default(),
             heard: now,
             looked: now,
-            office: None,
+            acting_since: None,
             shown: None,
             unbound: BTreeMap::new(),
         }
@@ -110,7 +110,7 @@ impl Caretaking {
 
     /// Ends the caretaker role because this node has become the leader.
     pub fn give_up(&mut self) {
-        self.office = None;
+        self.acting_since = None;
     }
 
     /// Tracks unscheduled pods.
@@ -170,16 +170,16 @@ pub(crate) fn signed(change: Change) -> Change {
 
 impl Cluster {
     /// Returns the role in which this node runs the leader tasks, if any.
-    pub fn decides(&self) -> Option<Office> {
+    pub fn decides(&self) -> Option<ActingAs> {
         if self.leading.is_leader() {
-            return Some(Office::Leader);
+            return Some(ActingAs::Leader);
         }
-        self.caretaking.office.map(|_| Office::Caretaker)
+        self.caretaking.acting_since.map(|_| ActingAs::Caretaker)
     }
 
     /// Returns the time at which this node became the leader or the caretaker, if it is either.
-    pub(super) fn in_office_since(&self) -> Option<Mono> {
-        self.leading.since().or(self.caretaking.office)
+    pub(super) fn acting_since(&self) -> Option<Mono> {
+        self.leading.since().or(self.caretaking.acting_since)
     }
 
     /// Records a leader heartbeat relayed by a member.
@@ -189,8 +189,8 @@ impl Cluster {
 
     /// Returns whether this node is a caretaker that has just learned of a leader. It makes no decisions until it has
     /// stepped down.
-    pub fn gives_way(&self, now: Now, office: Office) -> bool {
-        office == Office::Caretaker && self.caretaking.hears_a_leader(now.mono)
+    pub fn gives_way(&self, now: Now, acting_as: ActingAs) -> bool {
+        acting_as == ActingAs::Caretaker && self.caretaking.hears_a_leader(now.mono)
     }
 
     /// Publishes the caretaker of this partition if it has changed.
@@ -198,7 +198,7 @@ impl Cluster {
         let name = caretaker.map(|id| self.peers.name_of(&id));
         if name != self.caretaking.shown {
             let spec = name.as_ref().map(|name| json!({"holderIdentity": name, "acquireTime": now.wall.micro_time()}));
-            show_office(now, &mut ledger.store, CARETAKER, spec);
+            project_role_lease(now, &mut ledger.store, CARETAKER, spec);
             self.partings.cared_for(name.as_deref());
             self.caretaking.shown = name;
         }
@@ -206,8 +206,8 @@ impl Cluster {
 
     /// Returns whether it is certain that no other node has bound an unscheduled pod. A pod created elsewhere may have
     /// been bound in another partition, so the leader first completes anti-entropy with all reachable members.
-    pub fn may_bind(&mut self, now: Now, ledger: &mut Ledger, office: Office, pod: &Entry) -> bool {
-        if office == Office::Caretaker {
+    pub fn may_bind(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, pod: &Entry) -> bool {
+        if acting_as == ActingAs::Caretaker {
             return self.caretaking.may_bind(pod);
         }
         if ledger.store.is_made_here(pod.uid) {
@@ -256,7 +256,7 @@ impl Node {
             .flatten();
         let acts = caretaker.is_some_and(|least| least == self.ledger.store.node_id());
         self.cluster.show_caretaker(now, &mut self.ledger, caretaker);
-        match (acts, self.cluster.caretaking.office) {
+        match (acts, self.cluster.caretaking.acting_since) {
             (true, None) => self.become_caretaker(now),
             (false, Some(since)) => self.cease_to_be_caretaker(now, since, hears),
             // Members can become lost through the passage of time alone.
@@ -269,7 +269,7 @@ impl Node {
         let round = self.ledger.store.caretaker_round().saturating_add(1);
         let side = self.cluster.peers.side(&self.ledger.store);
         tracing::warn!(round, nodes = side, "no leader is reachable; this node is caretaker");
-        self.cluster.caretaking.office = Some(now.mono);
+        self.cluster.caretaking.acting_since = Some(now.mono);
         self.ledger.round = round;
         self.leader_tasks.resync();
         self.cluster.refresh_reaches(now, &mut self.ledger);
@@ -278,9 +278,9 @@ impl Node {
     }
 
     fn cease_to_be_caretaker(&mut self, now: Now, since: Mono, hears: bool) {
-        self.cluster.caretaking.office = None;
+        self.cluster.caretaking.acting_since = None;
         self.ledger.round = 0;
-        self.leave_office(now);
+        self.step_down(now);
         let why = if hears { "A leader is reachable again" } else { "Another node is caretaker" };
         let pods = self.ledger.store.snapshot().list(&kinds::POD, None);
         let made = pods.filter(|pod| is_made_by_caretaker(pod)).count();
@@ -293,6 +293,6 @@ impl Node {
 
     /// Returns whether this node is the caretaker of a partition without a leader.
     pub fn is_caretaker(&self) -> bool {
-        self.cluster.decides() == Some(Office::Caretaker)
+        self.cluster.decides() == Some(ActingAs::Caretaker)
     }
 }

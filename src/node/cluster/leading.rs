@@ -204,12 +204,12 @@ impl Cluster {
         let spec = leader.map(|leader| {
             json!({"holderIdentity": leader, "leaseTransitions": ledger.term.0, "acquireTime": acquired.micro_time()})
         });
-        show_office(now, &mut ledger.store, LEADER, spec);
+        project_role_lease(now, &mut ledger.store, LEADER, spec);
     }
 }
 
 /// Projects the Lease `name` next to the node Leases, or removes it if `spec` is `None`.
-pub(super) fn show_office(now: Now, store: &mut Store, name: &str, spec: Option<Value>) {
+pub(super) fn project_role_lease(now: Now, store: &mut Store, name: &str, spec: Option<Value>) {
     let namespace = store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, NODE_LEASES)).map(|entry| entry.value());
     let lease = spec.zip(namespace).map(|(spec, namespace)| {
         json!({

@@ -57,7 +57,7 @@ use returns::Returns;
 use telling::Telling;
 
 pub use caretaking::CARETAKER;
-pub(super) use caretaking::{Office, signed};
+pub(super) use caretaking::{ActingAs, signed};
 pub(super) use conduct::check_types;
 pub(super) use horizon::REGISTER as WATERMARK;
 pub use horizon::Said;
@@ -346,7 +346,7 @@ impl Node {
                 self.cluster.leading.begin(now.mono);
                 self.cluster.caretaking.give_up();
                 self.ledger.round = 0;
-                self.leader_tasks.take_office(now, &mut self.ledger, &self.cluster);
+                self.leader_tasks.start(now, &mut self.ledger, &self.cluster);
                 // A member's records are not known to be complete until an anti-entropy session with it in this term.
                 self.cluster.refresh_reaches(now, &mut self.ledger);
             }
@@ -354,7 +354,7 @@ impl Node {
                 self.ledger.term = self.ledger.term.max(term);
                 if self.cluster.leading.end() {
                     tracing::info!(term = term.0, "stepped down as leader");
-                    self.leave_office(now);
+                    self.step_down(now);
                 }
                 if let Some(leader) = leader {
                     let name = self.cluster.peers.name_of(&leader);
@@ -367,8 +367,8 @@ impl Node {
     }
 
     /// Stops the leader tasks when this node ceases to be the leader or the caretaker.
-    fn leave_office(&mut self, now: Now) {
-        self.leader_tasks.leave_office(now, &mut self.ledger);
+    fn step_down(&mut self, now: Now) {
+        self.leader_tasks.stop(now, &mut self.ledger);
         self.cluster.refresh_reaches(now, &mut self.ledger);
         self.cluster.joining.end(&mut self.ledger.out);
         self.no_lease_can_be_decided(now);

@@ -151,7 +151,7 @@ impl Peers {
 
     /// Returns the reachability of `peer`. `acting_since` is set if this node is the leader or the caretaker. With
     /// `in_grace_period`, a lost member is reported as only unreachable.
-    fn reach(&self, peer: &NodeId, office: Option<Mono>, patience: bool) -> Reach {
+    fn reach(&self, peer: &NodeId, acting_since: Option<Mono>, patience: bool) -> Reach {
         match self.membership.state(peer) {
             State::Unreachable | State::Lost if self.contacts.get(peer).is_some_and(|s| s.connected.is_some()) => {
                 Reach::Returning
@@ -160,8 +160,8 @@ impl Peers {
             State::Lost => Reach::Lost,
             State::Unreachable => Reach::Unreachable,
             State::Alive => {
-                let Some(office) = office else { return Reach::Reachable };
-                let settled = self.contacts.get(peer).is_some_and(|s| s.exchanged >= Some(s.answers_since.max(office)));
+                let Some(acting_since) = acting_since else { return Reach::Reachable };
+                let settled = self.contacts.get(peer).is_some_and(|s| s.exchanged >= Some(s.answers_since.max(acting_since)));
                 if settled { Reach::Reachable } else { Reach::Returning }
             }
         }
@@ -344,9 +344,9 @@ impl Cluster {
     /// Requests anti-entropy with returning members. A leader must know every member's records before it deletes
     /// anything.
     pub(super) fn request_exchanges(&mut self, now: Now, ledger: &mut Ledger) {
-        let office = self.in_office_since();
+        let acting_since = self.acting_since();
         let due = |contact: &Contact| contact.asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_RETRY_INTERVAL);
-        let returning = |id: &NodeId| self.peers.reach(id, office, false) == Reach::Returning;
+        let returning = |id: &NodeId| self.peers.reach(id, acting_since, false) == Reach::Returning;
         let wanted: Vec<NodeId> =
             self.peers.contacts.iter().filter(|(id, s)| due(s) && returning(id)).map(|(id, _)| *id).collect();
         for peer in wanted {
@@ -356,8 +356,8 @@ impl Cluster {
 
     /// Returns whether any member is reachable again but has not completed anti-entropy yet.
     pub fn is_anyone_returning(&self) -> bool {
-        let office = self.in_office_since();
-        self.peers.contacts.keys().any(|peer| self.peers.reach(peer, office, false) == Reach::Returning)
+        let acting_since = self.acting_since();
+        self.peers.contacts.keys().any(|peer| self.peers.reach(peer, acting_since, false) == Reach::Returning)
     }
 
     /// Starts anti-entropy with `peer` unless it was requested recently.
@@ -378,19 +378,19 @@ impl Cluster {
 
     /// Returns whether this node has synced with a majority of the members since it became the leader.
     pub fn knows_most(&self) -> bool {
-        let office = self.leading.since();
-        let known = self.peers.contacts.values().filter(|s| s.exchanged.is_some() && s.exchanged >= office).count();
+        let acting_since = self.leading.since();
+        let known = self.peers.contacts.values().filter(|s| s.exchanged.is_some() && s.exchanged >= acting_since).count();
         (known + 1) * 2 > self.peers.contacts.len() + 1
     }
 
     /// Projects the members' reachability onto their Nodes and pods.
     pub(super) fn refresh_reaches(&mut self, now: Now, ledger: &mut Ledger) {
-        let (office, many) = (self.in_office_since(), self.peers.sees_half(&ledger.store));
+        let (acting_since, many) = (self.acting_since(), self.peers.sees_half(&ledger.store));
         let reaches: Vec<(String, Reach)> = self
             .peers
             .contacts
             .keys()
-            .map(|id| (self.peers.name_of(id), self.peers.reach(id, office, self.must_be_patient_with(now, id, many))))
+            .map(|id| (self.peers.name_of(id), self.peers.reach(id, acting_since, self.must_be_patient_with(now, id, many))))
             .collect();
         for (name, reach) in reaches {
             ledger.store.set_reach(now, &name, reach);

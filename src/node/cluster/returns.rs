@@ -122,7 +122,7 @@ impl Cluster {
     /// Pauses decisions while a returning member has not synced.
     pub fn update_rejoin_barrier(&mut self, now: Now) {
         // Avoid scanning a long member list: a return always starts with a sign, unless this node has just taken over.
-        let is_new = self.in_office_since().is_some_and(|since| now.mono.since(since) < HOPE);
+        let is_new = self.acting_since().is_some_and(|since| now.mono.since(since) < HOPE);
         let is_active = self.decides().is_some() && (is_new || self.returns.is_alert(now.mono));
         let half = is_active && self.is_anyone_returning();
         let missing = is_active && self.peers.is_anyone_silent();

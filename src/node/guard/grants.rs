@@ -112,10 +112,10 @@ impl Node {
         }
         let leading = &self.cluster.leading;
         let Some(leader) = leading.leader(self.ledger.store.node_id()) else { return };
-        let office = (leader, leading.term());
-        let is_due = own.reported.is_none_or(|(to, at)| to != office || now.mono.since(at) >= REPORT_INTERVAL);
+        let leadership = (leader, leading.term());
+        let is_due = own.reported.is_none_or(|(to, at)| to != leadership || now.mono.since(at) >= REPORT_INTERVAL);
         if is_due && leading.may_use(Feature::KeyGrants) {
-            own.reported = Some((office, now.mono));
+            own.reported = Some((leadership, now.mono));
             let stored = own.stored.clone().filter(|stored| *stored == own.newest);
             self.ledger.out.say(leader, Message::Grant(GrantMessage::Stored(stored)));
         }

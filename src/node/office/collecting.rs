@@ -134,7 +134,7 @@ impl LeaderTasks {
         store: &mut Store,
         cluster: &mut Cluster,
     ) -> Option<election::Input> {
-        let office = cluster.leading.since()?;
+        let leader_since = cluster.leading.since()?;
         if now.mono < self.collecting.next_check {
             return None;
         }
@@ -147,7 +147,7 @@ impl LeaderTasks {
         if store.is_too_old() || cluster.watermarks.may_be_behind() || self.collecting.proposed.is_some() {
             return None;
         }
-        let settled = now.mono.since(office) >= self.collecting.period / UNSURE && cluster.knows_most();
+        let settled = now.mono.since(leader_since) >= self.collecting.period / UNSURE && cluster.knows_most();
         if !sole && settled && !self.collecting.sure {
             self.collecting.sure = true;
             store.set_complete(true);

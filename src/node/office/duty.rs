@@ -90,7 +90,7 @@ impl LeaderTasks {
 
 impl Node {
     /// Returns whether this node is the leader and there is another voter that could take over.
-    pub fn is_in_office(&self) -> bool {
+    pub fn can_transfer_leadership(&self) -> bool {
         self.leads().is_some() && !self.cluster.leading.is_sole()
     }
 
@@ -136,7 +136,7 @@ impl Node {
     }
 
     fn leave_for_the_disk(&mut self, now: Now) {
-        if self.is_in_office() && self.leader_tasks.self_check.asked.is_none_or(|asked| now.mono.since(asked) >= IDLE) {
+        if self.can_transfer_leadership() && self.leader_tasks.self_check.asked.is_none_or(|asked| now.mono.since(asked) >= IDLE) {
             self.leader_tasks.self_check.asked = Some(now.mono);
             tracing::warn!("the disk takes no writes; transferring leadership");
             self.elect(now, election::Input::Resign);

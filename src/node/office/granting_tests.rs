@@ -48,10 +48,10 @@ fn what_comes_late_is_not_heard() {
 #[test]
 fn a_slot_is_free_a_lease_after_the_last_and_after_the_office_began() {
     let mut granting = Granting::default();
-    let office = at(0);
-    assert!(!granting.has_expired(&slot(), office, at(15_749)));
-    assert!(granting.has_expired(&slot(), office, at(15_750)), "leases of earlier leaders have ended");
+    let leader_since = at(0);
+    assert!(!granting.has_expired(&slot(), leader_since, at(15_749)));
+    assert!(granting.has_expired(&slot(), leader_since, at(15_750)), "leases of earlier leaders have ended");
     granting.granted.insert(slot(), at(30_000));
-    assert!(!granting.has_expired(&slot(), office, at(30_749)));
-    assert!(granting.has_expired(&slot(), office, at(30_750)));
+    assert!(!granting.has_expired(&slot(), leader_since, at(30_749)));
+    assert!(granting.has_expired(&slot(), leader_since, at(30_750)));
 }

@@ -11,8 +11,8 @@ use super::LeaderTasks;
 impl LeaderTasks {
     /// Resolves the conflicts left by merges, once every reachable member has synced.
     pub(super) fn put_in_order(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
-        let (Some(office), Some(since)) = (cluster.leading.since(), ledger.store.in_disorder_since()) else { return };
-        let since = since.max(office);
+        let (Some(leader_since), Some(since)) = (cluster.leading.since(), ledger.store.in_disorder_since()) else { return };
+        let since = since.max(leader_since);
         let unheard = cluster.peers.unheard_since(since);
         if !unheard.is_empty() {
             for peer in unheard {

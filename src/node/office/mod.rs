@@ -81,7 +81,7 @@ impl LeaderTasks {
     }
 
     /// Starts the leader tasks after this node was elected.
-    pub fn take_office(&mut self, now: Now, ledger: &mut Ledger, cluster: &Cluster) {
+    pub fn start(&mut self, now: Now, ledger: &mut Ledger, cluster: &Cluster) {
         self.forget_reviews(now, ledger);
         self.granting = Granting::default();
         self.collecting.begin(now.mono, &mut ledger.store, cluster.peers.members.iter().count());
@@ -89,7 +89,7 @@ impl LeaderTasks {
     }
 
     /// Stops the leader tasks when this node steps down.
-    pub fn leave_office(&mut self, now: Now, ledger: &mut Ledger) {
+    pub fn stop(&mut self, now: Now, ledger: &mut Ledger) {
         self.forget_reviews(now, ledger);
         self.work.rest();
         self.placement.rest();

@@ -18,7 +18,7 @@ use skein_object::{Key, Note, NoteType, kinds};
 use skein_state::storage::{self, disk};
 use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
 
-use crate::cluster::{Cluster, Office};
+use crate::cluster::{Cluster, ActingAs};
 use crate::ledger::{Ledger, Waiter};
 use crate::slice::Slice;
 
@@ -78,7 +78,7 @@ struct Stuck {
 
 /// The context for scheduling pods in one iteration.
 pub(super) struct Turn {
-    pub office: Office,
+    pub acting_as: ActingAs,
     pub view: View,
     /// Failure reason hashes by requirements hash, valid until the next pod is placed.
     misfits: BTreeMap<u64, u64>,
@@ -276,7 +276,7 @@ impl LeaderTasks {
         ledger: &mut Ledger,
         cluster: &mut Cluster,
         slice: &mut Slice,
-        office: Office,
+        acting_as: ActingAs,
     ) {
         if self.placement.bindings > 0 || !self.placement.find_more(ledger.store.snapshot()) {
             return;
@@ -289,10 +289,10 @@ impl LeaderTasks {
         let snapshot = ledger.store.snapshot();
         let mut view = self.placement.view.take().unwrap_or_else(|| View::of(snapshot));
         view.refresh(snapshot);
-        view.set_cautious(office == Office::Caretaker);
+        view.set_cautious(acting_as == ActingAs::Caretaker);
         let returns = cluster.returns.waits_for_others() || cluster.is_anyone_returning();
-        let preempts = office == Office::Leader && !returns;
-        let mut turn = Turn { office, view, misfits: BTreeMap::new(), preempts };
+        let preempts = acting_as == ActingAs::Leader && !returns;
+        let mut turn = Turn { acting_as, view, misfits: BTreeMap::new(), preempts };
         for key in due {
             let known = self.placement.stuck.get(&self.placement.place_of(&key));
             if known.is_some_and(|stuck| {
@@ -308,7 +308,7 @@ impl LeaderTasks {
                 continue;
             };
             if cluster.returns.may_decide_about(ledger.store.snapshot(), &key)
-                && cluster.may_bind(now, ledger, office, &entry)
+                && cluster.may_bind(now, ledger, acting_as, &entry)
             {
                 self.place(now, ledger, &mut turn, &entry);
             } else {
@@ -328,10 +328,10 @@ impl LeaderTasks {
         match scheduler::schedule(&turn.view, &pod) {
             Ok(node) => {
                 turn.misfits.clear();
-                if self.bind(now, ledger, turn.office, entry, &node) {
+                if self.bind(now, ledger, turn.acting_as, entry, &node) {
                     turn.view.assume(entry, &node);
                     if nominated(&pod).is_some() {
-                        end_nomination(now, ledger, turn.office, entry);
+                        end_nomination(now, ledger, turn.acting_as, entry);
                     }
                 }
             }
@@ -342,18 +342,18 @@ impl LeaderTasks {
                 let needs = if node.is_none() { scheduler::needs(&turn.view, &pod) } else { None };
                 turn.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
                 let moved = node != nominated(&pod);
-                self.tell_stuck(now, ledger, turn.office, entry, Verdict { reason, needs, node, moved });
+                self.tell_stuck(now, ledger, turn.acting_as, entry, Verdict { reason, needs, node, moved });
             }
         }
     }
 
     /// Binds a pod to a node. Returns whether the store accepted the binding.
-    fn bind(&mut self, now: Now, ledger: &mut Ledger, office: Office, entry: &Entry, node: &str) -> bool {
+    fn bind(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, node: &str) -> bool {
         let key = entry.key.clone();
         let message = format!("Successfully assigned {}/{} to {node}", key.namespace, key.name);
         let change = Change::Bind { key: key.clone(), when: Precondition::same(entry), node: node.to_owned() };
         self.placement.begin_binding();
-        match ledger.commit(now, office.author(), None, change, Waiter::Binding) {
+        match ledger.commit(now, acting_as.author(), None, change, Waiter::Binding) {
             Ok(shown) => {
                 if shown.is_some() {
                     self.binding_shown();
@@ -372,7 +372,7 @@ impl LeaderTasks {
     }
 
     /// Reports why a pod is unschedulable, unless that is already reported.
-    fn tell_stuck(&mut self, now: Now, ledger: &mut Ledger, office: Office, entry: &Entry, verdict: Verdict) {
+    fn tell_stuck(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, verdict: Verdict) {
         let Verdict { reason, needs, node, moved } = verdict;
         let told = hash(&reason);
         let place = self.placement.place_of(&entry.key);
@@ -403,7 +403,7 @@ impl LeaderTasks {
                 status["nominatedNodeName"] = node.into();
             }
             let change = Change::Status { key: entry.key.clone(), status, when: Precondition::same(entry) };
-            if let Err(rejected) = ledger.write(now, office.author(), change) {
+            if let Err(rejected) = ledger.write(now, acting_as.author(), change) {
                 tracing::debug!(key = %entry.key, %rejected, "failed to update the pod's status");
             }
         }

@@ -13,7 +13,7 @@ use skein_object::NoteType;
 use skein_object::disruption::Disruption;
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition};
 
-use crate::cluster::Office;
+use crate::cluster::ActingAs;
 use crate::ledger::{Ledger, Waiter};
 
 use super::LeaderTasks;
@@ -87,9 +87,9 @@ impl LeaderTasks {
 
 /// Clears the nomination of a pod that is now bound. That empties the scheduler's part of the status: the binding
 /// itself shows that the pod is scheduled.
-pub(super) fn end_nomination(now: Now, ledger: &mut Ledger, office: Office, pod: &Entry) {
+pub(super) fn end_nomination(now: Now, ledger: &mut Ledger, acting_as: ActingAs, pod: &Entry) {
     let change = Change::Status { key: pod.key.clone(), status: json!({}), when: Precondition::same(pod) };
-    if let Err(rejected) = ledger.write(now, office.author(), change) {
+    if let Err(rejected) = ledger.write(now, acting_as.author(), change) {
         tracing::debug!(key = %pod.key, %rejected, "failed to update the pod's status");
     }
 }

@@ -13,7 +13,7 @@ use skein_object::{Key, NoteType, kinds};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, WatchEvent};
 
 use crate::Node;
-use crate::cluster::Office;
+use crate::cluster::ActingAs;
 
 use super::placement::note;
 
@@ -65,7 +65,7 @@ impl Node {
         if self.leader_tasks.rebalancing.back.is_empty() || now.mono < self.leader_tasks.rebalancing.next {
             return;
         }
-        if self.may_act(now) != Some(Office::Leader) {
+        if self.may_act(now) != Some(ActingAs::Leader) {
             return self.leader_tasks.rebalancing.back.clear();
         }
         let (round, cluster) = (&mut self.leader_tasks.rebalancing, self.ledger.store.snapshot().clone());

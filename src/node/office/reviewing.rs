@@ -24,7 +24,7 @@ use skein_object::{Key, Kind, Note, limits, quota};
 use skein_state::store::{Change, Snapshot};
 
 use crate::Node;
-use crate::cluster::Office;
+use crate::cluster::ActingAs;
 use crate::io::{Effect, Review};
 use crate::ledger::Ledger;
 
@@ -53,7 +53,7 @@ pub(super) struct Reviews {
 struct Asked {
     work: Work,
     change: Change,
-    office: Office,
+    acting_as: ActingAs,
     until: Mono,
 }
 
@@ -108,7 +108,7 @@ impl Reviews {
         &mut self,
         now: Now,
         ledger: &mut Ledger,
-        office: Office,
+        acting_as: ActingAs,
         work: &Work,
         change: Change,
     ) -> Option<Change> {
@@ -119,7 +119,7 @@ impl Reviews {
         let id = self.asks;
         let by = skein_control::controllers::account(work.0);
         ledger.out.push(Effect::Review(Box::new(Review { id, by, change: change.clone() })));
-        self.asked.insert(id, Asked { work: work.clone(), change, office, until: now.mono + PATIENCE });
+        self.asked.insert(id, Asked { work: work.clone(), change, acting_as, until: now.mono + PATIENCE });
         let held = Held { changes: 0, refused: false, notes: Vec::new() };
         self.plans.entry(work.clone()).or_insert(held).changes += 1;
         None
@@ -159,13 +159,13 @@ impl Node {
     /// Handles the result of a review: commits the mutated change, or records the denial.
     pub(crate) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, String>) {
         // A review requested in an earlier leadership period is no longer known.
-        let Some(Asked { work, change, office, .. }) = self.leader_tasks.reviews.asked.remove(&id) else { return };
+        let Some(Asked { work, change, acting_as, .. }) = self.leader_tasks.reviews.asked.remove(&id) else { return };
         let made = match result {
             Ok(change)
-                if self.may_act(now) == Some(office)
+                if self.may_act(now) == Some(acting_as)
                     && self.cluster.returns.may_decide_about(self.ledger.store.snapshot(), &work.1) =>
             {
-                self.make(now, office, &work, change)
+                self.make(now, acting_as, &work, change)
             }
             Ok(_) => Err(None),
             Err(why) => Err(Some(why)),

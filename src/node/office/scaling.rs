@@ -15,7 +15,7 @@ use skein_object::kinds::HORIZONTAL_POD_AUTOSCALER;
 use skein_state::store::Snapshot;
 
 use crate::Node;
-use crate::cluster::Office;
+use crate::cluster::ActingAs;
 use crate::io::Effect;
 
 /// Interval between metrics collections.
@@ -53,7 +53,7 @@ impl Node {
         self.leader_tasks.scaling.next = now.mono + PERIOD;
         let view = self.ledger.store.snapshot();
         let there: BTreeSet<Uid> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.uid).collect();
-        if there.is_empty() || self.may_act(now) != Some(Office::Leader) {
+        if there.is_empty() || self.may_act(now) != Some(ActingAs::Leader) {
             // Every new leader starts without history, including this node when it leads again.
             self.leader_tasks.scaling.memories.clear();
             return;
@@ -68,7 +68,7 @@ impl Node {
         let view = self.ledger.store.snapshot();
         let keys: BTreeSet<Key> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.key.clone()).collect();
         let work = keys.iter().map(|key| (Controller::HorizontalPodAutoscaler, key.clone()));
-        if self.may_act(now) == Some(Office::Leader) {
+        if self.may_act(now) == Some(ActingAs::Leader) {
             self.leader_tasks.work.add_all(work, now.mono);
             (self.leader_tasks.scaling.measured, self.leader_tasks.scaling.fresh) = (measured, keys);
         }

@@ -15,7 +15,7 @@ use skein_state::storage;
 use skein_state::store::{Author, Change, Precondition, Snapshot};
 
 use crate::Node;
-use crate::cluster::Office;
+use crate::cluster::ActingAs;
 use crate::ledger::{Ledger, Waiter};
 
 use super::work::{Work, reason};
@@ -115,10 +115,10 @@ impl Node {
     ///
     /// # Errors
     /// The reason for the failure, if it is worth reporting.
-    pub(super) fn make(&mut self, now: Now, office: Office, work: &Work, change: Change) -> Result<(), Option<String>> {
+    pub(super) fn make(&mut self, now: Now, acting_as: ActingAs, work: &Work, change: Change) -> Result<(), Option<String>> {
         if let Some(why) = self.leader_tasks.securing.forbidden(self.ledger.store.snapshot(), &change) {
             return Err(Some(why));
         }
-        self.commit(now, office.author(), None, change, Waiter::Work(work.clone())).map_err(reason)
+        self.commit(now, acting_as.author(), None, change, Waiter::Work(work.clone())).map_err(reason)
     }
 }

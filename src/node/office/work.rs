@@ -9,7 +9,7 @@ use skein_control::controllers::{self, Controller, Plan};
 use skein_object::{Key, Note, write};
 use skein_state::store::{Change, Rejected, Snapshot, Store};
 
-use crate::cluster::{Office, signed};
+use crate::cluster::{ActingAs, signed};
 use crate::io::{Effect, TICK};
 use crate::ledger::Ledger;
 use crate::{Node, slice};
@@ -142,10 +142,10 @@ impl WorkQueue {
 
 impl Node {
     /// Reconciles the due keys.
-    pub(crate) fn run_work(&mut self, now: Now, office: Office) {
-        let reconcile = match office {
-            Office::Leader => controllers::reconcile,
-            Office::Caretaker => controllers::reconcile_as_caretaker,
+    pub(crate) fn run_work(&mut self, now: Now, acting_as: ActingAs) {
+        let reconcile = match acting_as {
+            ActingAs::Leader => controllers::reconcile,
+            ActingAs::Caretaker => controllers::reconcile_as_caretaker,
         };
         if !self.cluster.returns.waits_for_others() {
             self.leader_tasks.work.go_on(self.slice.room());
@@ -174,17 +174,17 @@ impl Node {
                 }
             }
             let view = self.ledger.store.snapshot();
-            let plan = match (office, &work) {
+            let plan = match (acting_as, &work) {
                 // Metrics are not part of the snapshot.
-                (Office::Leader, (Controller::HorizontalPodAutoscaler, key)) => self.leader_tasks.scaling.plan(now, view, key),
+                (ActingAs::Leader, (Controller::HorizontalPodAutoscaler, key)) => self.leader_tasks.scaling.plan(now, view, key),
                 (_, (controller, key)) => reconcile(*controller, view, key, now),
             };
             self.slice.spend(slice::CHANGE * plan.changes.len());
-            self.carry_out(now, office, &work, plan);
+            self.carry_out(now, acting_as, &work, plan);
         }
     }
 
-    fn carry_out(&mut self, now: Now, office: Office, work: &Work, plan: Plan) {
+    fn carry_out(&mut self, now: Now, acting_as: ActingAs, work: &Work, plan: Plan) {
         let Plan { changes, notes, again, unsigned } = plan;
         if let Some(unsigned) = unsigned {
             // The key does not become busy: if the token is requested twice, the second write finds a changed Secret.
@@ -198,7 +198,7 @@ impl Node {
         let quiet = changes.is_empty();
         let mut refused = false;
         for change in changes {
-            if let Err((change, why)) = self.carry_out_change(now, office, work, change) {
+            if let Err((change, why)) = self.carry_out_change(now, acting_as, work, change) {
                 refused = true;
                 self.leader_tasks.work.refuse(now, &mut self.ledger, work, &change, why);
             }
@@ -213,19 +213,19 @@ impl Node {
     fn carry_out_change(
         &mut self,
         now: Now,
-        office: Office,
+        acting_as: ActingAs,
         work: &Work,
         change: Change,
     ) -> Result<(), (Change, Option<String>)> {
-        let change = if office == Office::Caretaker { signed(change) } else { change };
-        tracing::debug!(node = self.ledger.name, ?office, controller = ?work.0, key = %work.1, about = %change.key(), "change");
+        let change = if acting_as == ActingAs::Caretaker { signed(change) } else { change };
+        tracing::debug!(node = self.ledger.name, ?acting_as, controller = ?work.0, key = %work.1, about = %change.key(), "change");
         let view = self.ledger.store.snapshot();
         let complete = complete(change.clone()).and_then(|complete| classified(view, complete));
         let complete = complete.map_err(|why| (change.clone(), Some(why)))?;
         let done = self.check_kind(&complete).map_err(reason);
         let done =
-            done.and_then(|()| match self.leader_tasks.reviews.have_reviewed(now, &mut self.ledger, office, work, complete) {
-                Some(complete) => self.make(now, office, work, complete),
+            done.and_then(|()| match self.leader_tasks.reviews.have_reviewed(now, &mut self.ledger, acting_as, work, complete) {
+                Some(complete) => self.make(now, acting_as, work, complete),
                 None => Ok(()),
             });
         done.map_err(|why| (change, why))

@@ -57,7 +57,8 @@ pub struct Identity {
     pub witness: bool,
     /// A copy of this member's key envelope. Without it, losing the registers would lose all Secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub parcel: Option<String>,
+    #[serde(rename = "parcel")]
+pub key_envelope: Option<String>,
     /// The member addresses known when this node joined.
     #[serde(default)]
     pub seeds: Vec<SocketAddrV4>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use skein_auth::trust::ring::Parcel;
+use skein_auth::trust::ring::KeyEnvelope;
 use skein_auth::trust::{Admission, Declined, JoinRequest, Roll};
 use skein_base::ids::{NodeId, PersistId, RequestId, Uid};
 use skein_base::time::Mono;
@@ -179,7 +179,7 @@ pub enum Effect {
     /// Publishes the trust state to use for authentication from now on.
     Roll(Arc<Roll>),
     /// Replaces this worker's stored key grant, for [`super::Node::load_grant`]. Answered by one [`Input::GrantSaved`].
-    SaveGrant(Parcel),
+    SaveGrant(KeyEnvelope),
     /// Rewrites the write-ahead log, which may contain deleted Secrets.
     Scrub,
     /// Responds to an [`Input::Order`].

@@ -13,7 +13,7 @@ use skein::agent::bootstrap::settings;
 use skein::config::Settings;
 use skein::disk::identity::{JOINING, REGISTERS, VOTE};
 use skein::disk::{DirFiles, Log, Registry, sealed};
-use skein_auth::trust::ring::{self, Parcel};
+use skein_auth::trust::ring::{self, KeyEnvelope};
 use skein_auth::trust::{self, Admission, Declined, JoinRequest, Removal, Ring, Role, Token, TokenId};
 use skein_base::crypto::Seal;
 use skein_base::features;
@@ -86,10 +86,10 @@ fn data_dir(dir: &Path) -> BootState {
     genesis.registers.insert(features::REGISTER.into(), level);
     let seal = Seal([5; 32]);
     let ring = Ring { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };
-    let value = ring::json(&Parcel::close(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
+    let value = ring::json(&KeyEnvelope::close(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
     genesis
         .registers
-        .insert(Parcel::register(&genesis.node_id()), Register { stamp: Stamp { term: Term(3), seq: 4 }, value });
+        .insert(KeyEnvelope::register(&genesis.node_id()), Register { stamp: Stamp { term: Term(3), seq: 4 }, value });
     let voters = Voters { term: Term(3), version: 2, members: [genesis.node_id(), id].into(), ..Voters::default() };
     let registry = Registry { voters: voters.clone(), registers: genesis.registers.clone() };
     sealed::write(&mut files, REGISTERS, &registry).unwrap();

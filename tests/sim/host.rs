@@ -83,7 +83,7 @@ pub struct Disk {
     pub registers: Registers,
     pub saving: VecDeque<(SaveId, Option<Ballot>, Option<Registers>)>,
     /// A worker's key grant.
-    pub grant: Option<skein_auth::trust::ring::Parcel>,
+    pub grant: Option<skein_auth::trust::ring::KeyEnvelope>,
     pub slow: bool,
     /// Whether the WAL rejects writes.
     pub full: bool,

@@ -87,7 +87,7 @@ pub enum Due {
     Disk(usize, u64, PersistId),
     Saved(usize, u64, SaveId),
     /// A worker's disk has written its key grant. Ignored if that incarnation of the agent has ended.
-    GrantSaved(usize, u64, Box<skein_auth::trust::ring::Parcel>),
+    GrantSaved(usize, u64, Box<skein_auth::trust::ring::KeyEnvelope>),
     Frame(Box<Frame>),
     Links,
     /// A stalled agent resumes.

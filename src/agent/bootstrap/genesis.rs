@@ -11,7 +11,7 @@ use ed25519_dalek::SigningKey;
 use ipnet::Ipv4Net;
 use rcgen::KeyPair;
 
-use skein_auth::trust::ring::Parcel;
+use skein_auth::trust::ring::KeyEnvelope;
 use skein_auth::trust::{Admission, Ca, ClusterSettings, Member, Members, Role, SignedMember};
 use skein_base::features;
 use skein_base::ids::{ClusterId, NodeId, Term};
@@ -265,7 +265,7 @@ fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity,
         authority: authority.pem().to_owned(),
         chain: Vec::new(),
         witness: false,
-        parcel: None,
+        key_envelope: None,
         seeds: Vec::new(),
     };
     protect_keys(&mut identity, &key, config.key_in)?;
@@ -369,7 +369,7 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
         authority,
         chain: chain(&member, &admission.members),
         witness: witness || member.role == Role::Witness,
-        parcel: None,
+        key_envelope: None,
         seeds,
     };
     protect_keys(&mut identity, &key, Some(key_in))?;
@@ -438,8 +438,8 @@ fn known_registry(files: &dyn Files) -> Result<Option<Registry>, BootstrapError>
 /// peers.
 fn own_records(identity: &Identity) -> Registers {
     let mut registers = registers_of(identity.chain.iter().filter_map(|text| hex::decode(text).ok()));
-    if let Some((member, parcel)) = own_record(identity).zip(identity.parcel.clone()) {
-        registers.insert(Parcel::register(&member.id), Register { stamp: Stamp::default(), value: parcel.into() });
+    if let Some((member, key_envelope)) = own_record(identity).zip(identity.key_envelope.clone()) {
+        registers.insert(KeyEnvelope::register(&member.id), Register { stamp: Stamp::default(), value: key_envelope.into() });
     }
     registers
 }
@@ -448,8 +448,8 @@ fn own_records(identity: &Identity) -> Registers {
 ///
 /// # Errors
 /// Fails if the registers or the identity cannot be read or written.
-pub fn endow(files: &mut dyn Files, genesis: &BootState, parcel: &Parcel) -> Result<(), BootstrapError> {
-    let identity = Identity { parcel: serde_json::to_string(parcel).ok(), ..genesis.identity.clone() };
+pub fn endow(files: &mut dyn Files, genesis: &BootState, key_envelope: &KeyEnvelope) -> Result<(), BootstrapError> {
+    let identity = Identity { key_envelope: serde_json::to_string(key_envelope).ok(), ..genesis.identity.clone() };
     let registry = Registry { registers: own_records(&identity), ..known_registry(files)?.unwrap_or_default() };
     sealed::write(files, REGISTERS, &registry)?;
     Ok(sealed::write(files, IDENTITY, &identity)?)

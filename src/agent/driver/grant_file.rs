@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use skein_auth::trust::ring::Parcel;
+use skein_auth::trust::ring::KeyEnvelope;
 use skein_node::Input;
 
 use crate::disk::{DirFiles, sealed};
@@ -11,14 +11,14 @@ use crate::disk::{DirFiles, sealed};
 pub const FILE: &str = "grants";
 
 /// Reads the stored grant. A damaged file counts as none: the leader sends the grant again.
-pub fn load(files: &DirFiles) -> Option<Parcel> {
+pub fn load(files: &DirFiles) -> Option<KeyEnvelope> {
     sealed::read(files, FILE)
         .inspect_err(|error| tracing::warn!(%error, "failed to read the key grant; Secrets wait for the leader"))
         .ok()?
 }
 
 /// Replaces the stored grant, durably, and returns the result for the node. Blocks.
-pub fn save(directory: &Path, envelope: &Parcel) -> Input {
+pub fn save(directory: &Path, envelope: &KeyEnvelope) -> Input {
     let write = || anyhow::Ok(sealed::write(&mut DirFiles::open(PathBuf::from(directory))?, FILE, envelope)?);
     let result = write().inspect_err(|error| {
         tracing::warn!(%error, "failed to store the key grant; after a reboot, pods may wait for the leader");
@@ -37,7 +37,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = DirFiles::open(directory.path().to_owned()).unwrap();
         assert_eq!(load(&files), None);
-        let envelope = Parcel::close(&"keys", "digest".into(), &key(1), &id(2)).unwrap();
+        let envelope = KeyEnvelope::close(&"keys", "digest".into(), &key(1), &id(2)).unwrap();
         assert!(matches!(save(directory.path(), &envelope), Input::GrantSaved { is_durable: true }));
         assert_eq!(load(&files), Some(envelope.clone()));
         std::fs::write(directory.path().join(FILE), "damaged\n").unwrap();

@@ -115,12 +115,12 @@ pub(crate) async fn keep(handle: Handle, mut files: DirFiles, mut identity: Iden
             let order = Order::Entrust { certificate: identity.authority.clone(), key: Private(key.clone()) };
             again = handle.order(order).await.is_err();
         }
-        if let Some((ring, parcel)) = &roll.ring {
-            let mut wanted = Identity { parcel: String::from_utf8(parcel.clone()).ok(), ..identity.clone() };
+        if let Some((ring, key_envelope)) = &roll.ring {
+            let mut wanted = Identity { key_envelope: String::from_utf8(key_envelope.clone()).ok(), ..identity.clone() };
             if let Some((authorities, _)) = &ring.authority {
                 (wanted.authority, wanted.authority_key) = (authorities.current.clone(), None);
             }
-            if wanted.parcel != identity.parcel {
+            if wanted.key_envelope != identity.key_envelope {
                 match tokio::task::block_in_place(|| sealed::write(&mut files, IDENTITY, &wanted)) {
                     Ok(()) => identity = wanted,
                     Err(_) => again = true,

@@ -15,7 +15,7 @@ use skein_base::crypto::{Seal, SealId};
 use skein_base::ids::NodeId;
 
 use super::Ring;
-use super::ring::{Grant, Parcel, digest};
+use super::ring::{Grant, KeyEnvelope, digest};
 
 /// Maximum total [`cost`] of the Secrets in one grant. In base64 this still fits in a frame.
 pub const MAX_GRANT_BYTES: usize = 2 << 20;
@@ -25,7 +25,7 @@ pub const MAX_GRANT_BYTES: usize = 2 << 20;
 #[serde(rename_all = "kebab-case")]
 pub enum GrantMessage {
     /// From the leader: the worker's complete set of keys from now on.
-    Grant(Parcel),
+    Grant(KeyEnvelope),
     /// From a worker: the digest of the grant that it uses, if that is on its disk.
     Stored(Option<String>),
 }
@@ -50,16 +50,16 @@ pub fn digest_of(ring: &[SealId], secrets: &BTreeSet<String>) -> String {
 }
 
 /// Encrypts the keys of `secrets` for a worker. Returns `None` if `worker` is not a valid public key.
-pub fn encrypt(ring: &Ring, secrets: &BTreeSet<String>, leader: &SigningKey, worker: &NodeId) -> Option<Parcel> {
+pub fn encrypt(ring: &Ring, secrets: &BTreeSet<String>, leader: &SigningKey, worker: &NodeId) -> Option<KeyEnvelope> {
     let ids: Vec<SealId> = ring.seals.iter().map(Seal::id).collect();
     let keys = |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.of(name).0).collect::<Vec<u8>>());
     let digest = digest_of(&ids, secrets);
     let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).collect() };
-    Parcel::close(&content, digest, leader, worker)
+    KeyEnvelope::close(&content, digest, leader, worker)
 }
 
 /// Decrypts a grant. Returns `None` if it is damaged or for another worker.
-pub fn decrypt(envelope: &Parcel, worker: &SigningKey) -> Option<Grant> {
+pub fn decrypt(envelope: &KeyEnvelope, worker: &SigningKey) -> Option<Grant> {
     let content: Content = envelope.open(worker)?;
     let mut grant = Grant::new();
     for (name, keys) in content.secrets {

@@ -94,7 +94,7 @@ impl Ring {
 
 /// Keys encrypted for one member, stored as JSON in that member's register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parcel {
+pub struct KeyEnvelope {
     /// The leader that encrypted the envelope.
     from: NodeId,
     /// A digest of the contents, from which the next leader can see whether the envelope is up to date.
@@ -105,7 +105,7 @@ pub struct Parcel {
     sealed: String,
 }
 
-impl Parcel {
+impl KeyEnvelope {
     /// Returns the name of a member's register.
     pub fn register(id: &NodeId) -> String {
         format!("{REGISTERS}{id}")

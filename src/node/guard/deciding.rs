@@ -121,7 +121,7 @@ impl Node {
             self.guard.deciding.next_reconcile = now.mono + RECONCILE_INTERVAL;
             self.guard.deciding.workers_differ = true;
             self.sweep_up_after_the_removed(now);
-            writes = self.parcels(&ring, None);
+            writes = self.envelope_writes(&ring, None);
             writes.extend(self.spent_credentials(now));
         }
         if !writes.is_empty() {

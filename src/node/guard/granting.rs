@@ -13,7 +13,7 @@ use std::time::Duration;
 use ed25519_dalek::SigningKey;
 
 use skein_auth::trust::grant::{self, MAX_GRANT_BYTES};
-use skein_auth::trust::ring::Parcel;
+use skein_auth::trust::ring::KeyEnvelope;
 use skein_auth::trust::{Member, Ring};
 use skein_base::crypto::{Seal, SealId};
 use skein_base::ids::{NodeId, Uid};
@@ -58,7 +58,7 @@ pub(super) enum Output {
     /// Write to the grant log.
     Log(Change),
     /// Send a worker its grant.
-    Send(NodeId, Parcel),
+    Send(NodeId, KeyEnvelope),
     /// Record an Event.
     Warn(Note),
 }
@@ -189,7 +189,7 @@ impl Worker {
 
 /// Returns the Secrets that a worker's register names. A leader of an older build logs them nowhere else.
 pub(super) fn named_in(registers: &Registers, worker: &NodeId) -> BTreeSet<String> {
-    let envelope = registers.get(&Parcel::register(worker)).and_then(|register| Parcel::read(&register.value));
+    let envelope = registers.get(&KeyEnvelope::register(worker)).and_then(|register| KeyEnvelope::read(&register.value));
     envelope.map(|envelope| envelope.secrets).unwrap_or_default()
 }
 

@@ -97,7 +97,7 @@ impl Rig {
         }
     }
 
-    fn deliver(&mut self, to: NodeId, envelope: &Parcel) {
+    fn deliver(&mut self, to: NodeId, envelope: &KeyEnvelope) {
         self.sent += 1;
         assert!(message::encode(&[Message::Grant(GrantMessage::Grant(envelope.clone()))]).len() < MAX_FRAME_BYTES);
         let worker = self.workers.iter().find(|worker| worker.id == to).unwrap();
@@ -196,10 +196,10 @@ fn a_pod_whose_keys_do_not_fit_fails_alone_and_a_long_log_has_several_pages() {
 fn the_names_in_a_register_of_an_older_leader_are_logged_and_not_granted_again() {
     let mut rig = Rig::new(1);
     let (worker, secrets) = (rig.workers[0].id, BTreeSet::from(["shop/past".to_owned()]));
-    let envelope = Parcel::close(&rig.ring.grant(&secrets), String::new(), &key(1), &worker).unwrap();
+    let envelope = KeyEnvelope::close(&rig.ring.grant(&secrets), String::new(), &key(1), &worker).unwrap();
     let value = skein_auth::trust::ring::json(&envelope.naming(secrets.clone()));
     rig.registers
-        .insert(Parcel::register(&worker), skein_consensus::election::Register { stamp: Default::default(), value });
+        .insert(KeyEnvelope::register(&worker), skein_consensus::election::Register { stamp: Default::default(), value });
     rig.run(3);
     rig.assert_holds(0, &[]);
     assert_eq!(grant_log::read(&rig.view, &worker), secrets);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_auth::trust::Member;
 use skein_auth::trust::grant::{self, GrantMessage};
-use skein_auth::trust::ring::{Grant, Parcel};
+use skein_auth::trust::ring::{Grant, KeyEnvelope};
 use skein_base::features::Feature;
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::{Mono, Now};
@@ -29,7 +29,7 @@ pub(super) struct OwnGrant {
     /// The digest of the newest grant.
     newest: String,
     /// The newest grant and its arrival time, until it is handed to the disk.
-    unsaved: Option<(Parcel, Mono)>,
+    unsaved: Option<(KeyEnvelope, Mono)>,
     /// The digest of the grant being written. Writes run one at a time to preserve their order.
     saving: Option<String>,
     /// The digest of the grant on the disk.
@@ -40,7 +40,7 @@ pub(super) struct OwnGrant {
 
 impl Node {
     /// Gives a worker the grant that it stored with [`Effect::SaveGrant`]. Call it before [`Node::start`].
-    pub fn load_grant(&mut self, now: Now, envelope: &Parcel) {
+    pub fn load_grant(&mut self, now: Now, envelope: &KeyEnvelope) {
         let Some(keys) = grant::decrypt(envelope, &self.guard.key) else {
             return tracing::warn!("failed to decrypt the stored key grant; Secrets wait for the leader");
         };
@@ -70,7 +70,7 @@ impl Node {
         }
     }
 
-    fn take_grant(&mut self, now: Now, envelope: Parcel) {
+    fn take_grant(&mut self, now: Now, envelope: KeyEnvelope) {
         let Some(keys) = grant::decrypt(&envelope, &self.guard.key) else {
             return tracing::warn!("failed to decrypt the leader's key grant");
         };
@@ -103,7 +103,7 @@ impl Node {
         // A grant without the old cluster key can decrypt a Secret only with the record that carries that key. Until
         // that record is durable, the stored grant is needed to start the pods after a power failure.
         let is_ready =
-            |(_, since): &mut (Parcel, Mono)| store.opens_all_granted() || now.mono.since(*since) >= MAX_SAVE_DELAY;
+            |(_, since): &mut (KeyEnvelope, Mono)| store.opens_all_granted() || now.mono.since(*since) >= MAX_SAVE_DELAY;
         if own.saving.is_none()
             && let Some((envelope, _)) = own.unsaved.take_if(is_ready)
         {

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use skein_auth::trust::credential::{self, Credentials};
-use skein_auth::trust::ring::{self, Parcel, Summary};
+use skein_auth::trust::ring::{self, KeyEnvelope, Summary};
 use skein_auth::trust::{Ring, Roll};
 use skein_base::crypto::Seal;
 use skein_base::features::Feature;
@@ -100,19 +100,19 @@ impl Guard {
 /// Decrypts the envelope of the member that owns `key`. Returns the key ring, if the member is trusted, and the keys
 /// for Secrets.
 pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<Ring>, Keys) {
-    let parcel = own_parcel(registers, key).and_then(Parcel::read);
-    let Some(parcel) = parcel else { return Default::default() };
-    if !parcel.secrets.is_empty() {
-        return (None, Keys { named: parcel.open(key).unwrap_or_default(), ..Keys::default() });
+    let key_envelope = own_key_envelope(registers, key).and_then(KeyEnvelope::read);
+    let Some(key_envelope) = key_envelope else { return Default::default() };
+    if !key_envelope.secrets.is_empty() {
+        return (None, Keys { named: key_envelope.open(key).unwrap_or_default(), ..Keys::default() });
     }
-    let ring: Option<Ring> = parcel.open(key);
+    let ring: Option<Ring> = key_envelope.open(key);
     let keys = |ring: &Ring| Keys { whole: ring.seals.clone(), current: ring.current.clone(), ..Keys::default() };
     let keys = ring.as_ref().map(keys).unwrap_or_default();
     (ring, keys)
 }
 
-fn own_parcel<'a>(registers: &'a Registers, key: &SigningKey) -> Option<&'a [u8]> {
-    Some(&registers.get(&Parcel::register(&NodeId(key.verifying_key().to_bytes())))?.value)
+fn own_key_envelope<'a>(registers: &'a Registers, key: &SigningKey) -> Option<&'a [u8]> {
+    Some(&registers.get(&KeyEnvelope::register(&NodeId(key.verifying_key().to_bytes())))?.value)
 }
 
 /// Lists the registers whose name starts with `prefix`, skipping deleted ones.
@@ -139,7 +139,7 @@ impl Node {
             keys.named.clone_from(granted);
         }
         let given = ring.clone().filter(|ring| ring.summary() == summary);
-        let given = given.zip(own_parcel(registers, &guard.key).map(<[u8]>::to_vec));
+        let given = given.zip(own_key_envelope(registers, &guard.key).map(<[u8]>::to_vec));
         let entries = beginning(registers, credential::REGISTERS);
         let entries = entries.filter_map(|(name, value)| Some((name.clone(), serde_json::from_slice(value).ok()?)));
         let roll = Roll {

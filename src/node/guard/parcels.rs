@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_auth::trust::ring::{self, Parcel, digest, json};
+use skein_auth::trust::ring::{self, KeyEnvelope, digest, json};
 use skein_auth::trust::{Member, Ring, Role};
 use skein_base::crypto::Seal;
 use skein_base::ids::NodeId;
@@ -21,7 +21,7 @@ impl Node {
     /// Returns the writes that distribute a changed ring to all trusted members except `without`.
     pub(super) fn hand_out(&mut self, mut ring: Ring, without: Option<NodeId>) -> Writes {
         ring.serial += 1;
-        let writes = self.parcels(&ring, without);
+        let writes = self.envelope_writes(&ring, without);
         self.guard.ring = Some(ring);
         self.guard.turning.changed();
         writes
@@ -41,7 +41,7 @@ impl Node {
     }
 
     /// Returns the writes that bring the trusted members' envelopes in line with `ring`. The summary comes last.
-    pub(super) fn parcels(&self, ring: &Ring, without: Option<NodeId>) -> Writes {
+    pub(super) fn envelope_writes(&self, ring: &Ring, without: Option<NodeId>) -> Writes {
         if ring.serial == 0 {
             return Writes::new();
         }
@@ -50,11 +50,11 @@ impl Node {
         let mut given: BTreeMap<_, _> = beginning(registers, ring::REGISTERS).collect();
         let (summary, whole, mut writes) = (ring.summary(), digest(ring), Writes::new());
         for member in members.iter().filter(|member| Some(member.id) != without) {
-            let name = Parcel::register(&member.id);
+            let name = KeyEnvelope::register(&member.id);
             let had = given.remove(&name);
-            if member.role != Role::Worker && had.and_then(Parcel::read).is_none_or(|had| had.digest != whole) {
-                let parcel = Parcel::close(ring, whole.clone(), key, &member.id);
-                writes.push((name, parcel.map(|parcel| json(&parcel)).unwrap_or_default()));
+            if member.role != Role::Worker && had.and_then(KeyEnvelope::read).is_none_or(|had| had.digest != whole) {
+                let key_envelope = KeyEnvelope::close(ring, whole.clone(), key, &member.id);
+                writes.push((name, key_envelope.map(|key_envelope| json(&key_envelope)).unwrap_or_default()));
             }
         }
         writes.extend(given.into_keys().map(|name| (name.clone(), Vec::new())));
@@ -71,10 +71,10 @@ impl Node {
     /// Proposes the key envelope for a new member, ahead of its membership record.
     pub(crate) fn give_keys_ahead(&mut self, now: Now, record: &[u8]) {
         let (Ok(member), Some(ring)) = (Member::read(record), &self.guard.ring) else { return };
-        let parcel = Parcel::close(ring, digest(ring), &self.guard.key, &member.id);
-        if let Some(parcel) = parcel.filter(|_| member.role != Role::Worker) {
-            let (id, key) = (self.cluster.leading.number(), Parcel::register(&member.id));
-            self.elect(now, election::Input::Propose { id, key, value: json(&parcel) });
+        let key_envelope = KeyEnvelope::close(ring, digest(ring), &self.guard.key, &member.id);
+        if let Some(key_envelope) = key_envelope.filter(|_| member.role != Role::Worker) {
+            let (id, key) = (self.cluster.leading.number(), KeyEnvelope::register(&member.id));
+            self.elect(now, election::Input::Propose { id, key, value: json(&key_envelope) });
         }
     }
 }

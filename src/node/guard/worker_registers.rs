@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_auth::trust::ring::{Parcel, json};
+use skein_auth::trust::ring::{KeyEnvelope, json};
 use skein_auth::trust::{Member, Ring, grant};
 use skein_base::features::Feature;
 use skein_base::time::Now;
@@ -31,7 +31,7 @@ impl Node {
         let (seals, mut used) = (ring.summary().seals, used(registers));
         let (mut writes, mut too_large) = (Writes::new(), Vec::new());
         for worker in roll.members.workers() {
-            let name = Parcel::register(&worker.id);
+            let name = KeyEnvelope::register(&worker.id);
             let old = registers.get(&name).map_or(&[][..], |register| register.value.as_slice());
             let wanted = if self.may_use(Feature::KeyGrants) {
                 granting.has_migrated(&worker.id).then_some(const { &BTreeSet::new() })
@@ -45,11 +45,11 @@ impl Node {
             }
             // Leaders of older builds compute the same digest, and read the oldest key from its start.
             let digest = format!("{}{}", seals.first().map_or("", String::as_str), grant::digest_of(&seals, secrets));
-            if Parcel::read(old).is_some_and(|old| old.digest == digest) {
+            if KeyEnvelope::read(old).is_some_and(|old| old.digest == digest) {
                 continue;
             }
             let value = (secrets.len() * MIN_BYTES_PER_SECRET <= MAX_VALUE)
-                .then(|| Parcel::close(&ring.grant(secrets), digest.clone(), &self.guard.key, &worker.id))
+                .then(|| KeyEnvelope::close(&ring.grant(secrets), digest.clone(), &self.guard.key, &worker.id))
                 .flatten()
                 .map(|envelope| json(&envelope.naming(secrets.clone())));
             let fits = |value: &Vec<u8>| {
@@ -81,7 +81,7 @@ impl Node {
         }
         let roll = self.roll();
         let workers: BTreeMap<String, &Member> =
-            roll.members.workers().map(|worker| (Parcel::register(&worker.id), worker)).collect();
+            roll.members.workers().map(|worker| (KeyEnvelope::register(&worker.id), worker)).collect();
         let evicted = evictions(self.cluster.leading.registers(), workers.keys(), &writes);
         for worker in evicted.iter().filter_map(|name| workers.get(name)) {
             self.log_register(now, worker);

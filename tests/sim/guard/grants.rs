@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_auth::trust::grant;
-use skein_auth::trust::ring::{Grant, Parcel};
+use skein_auth::trust::ring::{Grant, KeyEnvelope};
 use skein_base::features::LEVEL;
 use skein_node::keys_in;
 use skein_state::store::{Change, Precondition};
@@ -83,7 +83,7 @@ fn grants_on_disk(world: &World) -> Vec<Grant> {
 }
 
 fn has_register(world: &World) -> bool {
-    let name = Parcel::register(&world.hosts[WORKER].id());
+    let name = KeyEnvelope::register(&world.hosts[WORKER].id());
     world.hosts[leader(world)].disk.registers.get(&name).is_some_and(|register| !register.value.is_empty())
 }
 

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
-use skein_auth::trust::ring::{Parcel, digest};
+use skein_auth::trust::ring::{KeyEnvelope, digest};
 use skein_auth::trust::{Members, Ring};
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
@@ -197,8 +197,8 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     if restored.term > header.term {
         genesis::found_after(&mut files, &config, restored.term, now.wall)?;
     }
-    if let Some(parcel) = ring.and_then(|ring| Parcel::close(&ring, digest(&ring), &genesis.key, &genesis.node_id())) {
-        genesis::endow(&mut files, &genesis, &parcel)?;
+    if let Some(key_envelope) = ring.and_then(|ring| KeyEnvelope::close(&ring, digest(&ring), &genesis.key, &genesis.node_id())) {
+        genesis::endow(&mut files, &genesis, &key_envelope)?;
     }
     let (mut log, _) = Log::open(dir.log_files()?)?;
     for records in restored.records.chunks(AT_ONCE) {

@@ -36,7 +36,7 @@ use admin::{backup, farewell, upgrade};
 use bootstrap::genesis::{self, BootState};
 pub use bootstrap::join::Ticket;
 use bootstrap::{checks, join, settings, waiting};
-use driver::{Parting, damage, stopping};
+use driver::{ShutdownSignals, damage, stopping};
 use host::{clock, machine, routes};
 use parts::Site;
 
@@ -71,20 +71,20 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     checks::role(&config, genesis::role_of(&genesis.identity))?;
     routes::keep_in_main(&config, &genesis, true).await;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
-    let parting = Parting { grace: config.shutdown_grace, ..Parting::default() };
+    let stop_signals = ShutdownSignals { grace: config.shutdown_grace, ..ShutdownSignals::default() };
     let site = Site {
         config: &config,
         boot: &genesis,
         dir: &dir,
         tasks: &tasks,
-        parting: &parting,
+        stop_signals: &stop_signals,
         shutdown: &shutdown,
     };
     let handle = parts::start(&site, listener).await?;
-    stopping::wait(&parting).await?;
-    parting.asked.cancel();
+    stopping::wait(&stop_signals).await?;
+    stop_signals.asked.cancel();
     // If the handover times out, the other voters elect a new leader as they would after a crash.
-    tokio::time::timeout(HAND_OVER, parting.done.cancelled()).await.ok();
+    tokio::time::timeout(HAND_OVER, stop_signals.done.cancelled()).await.ok();
     shutdown.cancel();
     tasks.close();
     if tokio::time::timeout(DRAIN, tasks.wait()).await.is_err() {
@@ -96,7 +96,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
         routes::keep_in_main(&config, &genesis, false).await;
         bail!(Removed(sentence));
     }
-    if parting.trying.is_cancelled() {
+    if stop_signals.trying.is_cancelled() {
         bail!("failed to start the trial of the new build: {}", upgrade::trial::begin(dir.path()));
     }
     Ok(())

@@ -43,7 +43,7 @@ use super::driver::damage::Damage;
 use super::driver::frames::{self, Inlets};
 use super::driver::keepsakes::DisplacedFiles;
 use super::driver::pulse::Pulse;
-use super::driver::{Driver, Parting, Verdict};
+use super::driver::{Driver, ShutdownSignals, Verdict};
 use super::host::open_files::Shares;
 use super::host::warden::Board;
 use super::host::{address, clock, machine, static_pods};
@@ -77,7 +77,7 @@ pub struct Site<'a> {
     /// Tracks all spawned tasks.
     pub tasks: &'a TaskTracker,
     /// The signals that coordinate the steps before shutdown.
-    pub parting: &'a Parting,
+    pub stop_signals: &'a ShutdownSignals,
     /// Stops the tasks when cancelled.
     pub shutdown: &'a CancellationToken,
 }
@@ -133,7 +133,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let at = SocketAddrV4::new(site.config.listen, site.config.api_port);
     let at = site.is_trusted().then(|| relay::RelayServer::new(at, relays));
     let (dir, name) = (site.dir.path().to_owned(), site.config.node_name.clone());
-    let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), site.parting.trying.clone());
+    let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), site.stop_signals.trying.clone());
     let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(site.config)?));
     let local =
         Local { exit, containers: local, volume_manager, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
@@ -184,7 +184,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         unsigned: site.start_filler(&handle, keyholder),
         pulse: Pulse::default(),
     };
-    site.tasks.spawn(driver.run(site.parting.clone(), site.shutdown.clone()));
+    site.tasks.spawn(driver.run(site.stop_signals.clone(), site.shutdown.clone()));
     let (name, dir) = (site.config.node_name.clone(), site.config.static_pods.clone());
     site.tasks.spawn(static_pods::keep(handle.clone(), name, dir, site.shutdown.clone()));
     tell_systemd(&handle, site.config.node_name.clone(), site.tasks, site.shutdown);

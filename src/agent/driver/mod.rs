@@ -104,7 +104,7 @@ pub struct Driver {
 
 /// How an agent that stops leaves its office first, and before that has its pods stop if the machine does.
 #[derive(Clone, Debug, Default)]
-pub struct Parting {
+pub struct ShutdownSignals {
     /// Says that the machine is being shut down.
     pub halting: CancellationToken,
     /// How long its pods may take to stop then.
@@ -125,7 +125,7 @@ pub struct Parting {
 
 impl Driver {
     /// Runs until `shutdown`, then writes what waits.
-    pub async fn run(mut self, parting: Parting, shutdown: CancellationToken) {
+    pub async fn run(mut self, signals: ShutdownSignals, shutdown: CancellationToken) {
         let (mut halting, mut leaving) = (false, false);
         let mut callers = Callers::default();
         let mut tick = tokio::time::interval(TICK);
@@ -149,11 +149,11 @@ impl Driver {
                            biased;
                            Some(letter) = std::future::ready(asked) => callers.admit(letter),
                            () = shutdown.cancelled() => break,
-                           () = parting.halting.cancelled(), if !halting => {
+                           () = signals.halting.cancelled(), if !halting => {
                                halting = true;
-                               Input::Shutdown(parting.grace)
+                               Input::Shutdown(signals.grace)
                            }
-                           () = parting.asked.cancelled(), if !leaving => {
+                           () = signals.asked.cancelled(), if !leaving => {
                                leaving = true;
                                Input::Leave
                            }
@@ -203,16 +203,16 @@ impl Driver {
             self.node.took(took);
             self.execute(outputs, &mut callers);
             if self.node.has_shut_down() {
-                parting.halted.cancel();
+                signals.halted.cancel();
             }
             if self.node.is_removed() {
-                parting.removed.cancel();
+                signals.removed.cancel();
                 if self.node.has_retired() {
-                    parting.retired.cancel();
+                    signals.retired.cancel();
                 }
             }
             if leaving && !self.node.can_transfer_leadership() {
-                parting.done.cancel();
+                signals.done.cancel();
             }
             self.check_damage(now);
             if self.node.has_work() || self.node.is_busy() {

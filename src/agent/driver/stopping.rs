@@ -8,7 +8,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use super::Parting;
+use super::ShutdownSignals;
 
 /// Timeout for querying systemd's state, and the extra time Docker gets to kill pods after the grace period.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -22,31 +22,31 @@ const RETIRING: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// Fails if the signal handlers cannot be installed.
-pub async fn wait(parting: &Parting) -> std::io::Result<()> {
+pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
     let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut power = signal(SignalKind::from_raw(nix::libc::SIGPWR))?;
     let machine_too = tokio::select! {
         _ = term.recv() => is_system_stopping().await,
         _ = int.recv() => false,
         _ = power.recv() => true,
-        () = parting.trying.cancelled() => {
+        () = stop_signals.trying.cancelled() => {
             tracing::info!("starting the trial of another build; pods keep running");
             return Ok(());
         }
-        () = parting.removed.cancelled() => {
+        () = stop_signals.removed.cancelled() => {
             tracing::warn!("this machine was removed from the cluster; stopping its pods");
-            timeout(RETIRING, parting.retired.cancelled()).await.ok();
+            timeout(RETIRING, stop_signals.retired.cancelled()).await.ok();
             return Ok(());
         }
     };
     let _ = sd_notify::notify(&[NotifyState::Stopping]);
-    if !machine_too || parting.grace.is_zero() {
+    if !machine_too || stop_signals.grace.is_zero() {
         tracing::info!("stopping; pods keep running");
         return Ok(());
     }
-    tracing::info!("the machine is shutting down; its pods have {:?} to stop", parting.grace);
-    parting.halting.cancel();
-    if timeout(parting.grace + PATIENCE, parting.halted.cancelled()).await.is_err() {
+    tracing::info!("the machine is shutting down; its pods have {:?} to stop", stop_signals.grace);
+    stop_signals.halting.cancel();
+    if timeout(stop_signals.grace + PATIENCE, stop_signals.halted.cancelled()).await.is_err() {
         tracing::warn!("some pods did not stop in time");
     }
     tokio::time::sleep(TELLING).await;

@@ -184,7 +184,7 @@ impl Cluster {
                 return Outcome::Accepted;
             }
         }
-        let act = self.partings.read(record.record());
+        let act = self.partitions.read(record.record());
         let lasts = waits_for_the_disk(&record);
         match ledger.store.merge(now, record) {
             Ok(merged) => {
@@ -193,7 +193,7 @@ impl Cluster {
                     self.returns.sign(now.mono);
                 }
                 if let (Some(act), true) = (act, merged != Merged::Known) {
-                    self.partings.note_act(&ledger.store, act);
+                    self.partitions.note_act(&ledger.store, act);
                 }
                 match merged {
                     Merged::Waiting { .. } => Outcome::Waiting,

@@ -199,7 +199,7 @@ impl Cluster {
         if name != self.caretaking.shown {
             let spec = name.as_ref().map(|name| json!({"holderIdentity": name, "acquireTime": now.wall.micro_time()}));
             project_role_lease(now, &mut ledger.store, CARETAKER, spec);
-            self.partings.cared_for(name.as_deref());
+            self.partitions.cared_for(name.as_deref());
             self.caretaking.shown = name;
         }
     }

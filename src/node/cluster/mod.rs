@@ -50,7 +50,7 @@ use horizon::Watermarks;
 use joining::Joining;
 use leases::Leases;
 use levels::Levels;
-use partings::Partings;
+use partings::PartitionHistory;
 use peers::Peers;
 use removals::Review;
 use returns::Returns;
@@ -74,7 +74,7 @@ pub(super) struct Cluster {
     pub watermarks: Watermarks,
     pub returns: Returns,
     caretaking: Caretaking,
-    partings: Partings,
+    partitions: PartitionHistory,
     telling: Telling,
     joining: Joining,
     arrivals: Arrivals,
@@ -93,7 +93,7 @@ impl Cluster {
             peers: Peers::new(me, seed, config.cluster, config.seeds.clone()),
             watermarks: Watermarks::new(),
             caretaking: Caretaking::new(now),
-            partings: Partings::default(),
+            partitions: PartitionHistory::default(),
             returns: Returns::new(now),
             telling: Telling::new(Origin { node: me, incarnation: run }, seed),
             joining: Joining::new(config.store.key.clone(), config.settings.clone()),
@@ -113,7 +113,7 @@ impl Cluster {
     /// Updates the partition history and the set of unscheduled pods from a watch event.
     pub fn notice(&mut self, now: Now, store: &Store, event: &WatchEvent) {
         self.caretaking.notice(event, now.mono);
-        self.partings.notice(event);
+        self.partitions.notice(event);
         self.returns.notice(store, &self.peers, event);
     }
 
@@ -130,7 +130,7 @@ impl Cluster {
 
     /// Publishes changes to the partition history, and reports a partition that has healed.
     pub fn poll_partitions(&mut self, now: Now, ledger: &mut Ledger) {
-        self.partings.poll(now, ledger, &self.peers);
+        self.partitions.poll(now, ledger, &self.peers);
     }
 
     /// Returns whether no join request is queued on this node.

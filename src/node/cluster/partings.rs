@@ -41,7 +41,7 @@ const MESSAGE: usize = 1_024;
 
 /// The current partition and the recent ones.
 #[derive(Debug, Default)]
-pub(super) struct Partings {
+pub(super) struct PartitionHistory {
     open: Option<Open>,
     past: VecDeque<Partition>,
     /// Whether there are unpublished changes.
@@ -117,7 +117,7 @@ impl Act {
     }
 }
 
-impl Partings {
+impl PartitionHistory {
     /// Records that a member has become unreachable.
     pub fn silent(&mut self, now: Now, id: NodeId, name: String) {
         let open = self.open.get_or_insert_with(|| Open { since: now, ..Open::default() });
@@ -352,7 +352,7 @@ impl Open {
     }
 }
 
-impl Partings {
+impl PartitionHistory {
     /// Counts records that this node wrote.
     pub(super) fn note_own_records(&mut self, store: &Store, records: &[Verified]) {
         for record in records {

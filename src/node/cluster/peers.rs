@@ -247,7 +247,7 @@ impl Cluster {
         let others: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).filter(|id| *id != me).collect();
         self.peers.contacts.retain(|id, _| others.contains(id));
         self.peers.membership.set_workers(self.peers.members.workers().map(|worker| worker.id).collect());
-        self.partings.retain(&others);
+        self.partitions.retain(&others);
         for id in &others {
             self.peers.contacts.entry(*id).or_insert_with(|| Contact { answers_since: now.mono, ..Contact::default() });
         }
@@ -295,9 +295,9 @@ impl Cluster {
             contact.connected = None;
         }
         match state {
-            State::Alive => self.partings.back(now, &peer),
-            State::Unreachable => self.partings.silent(now, peer, self.peers.name_of(&peer)),
-            State::Lost => self.partings.note_lost(now, ledger.store.node_id(), &self.peers, peer),
+            State::Alive => self.partitions.back(now, &peer),
+            State::Unreachable => self.partitions.silent(now, peer, self.peers.name_of(&peer)),
+            State::Lost => self.partitions.note_lost(now, ledger.store.node_id(), &self.peers, peer),
         }
     }
 

@@ -129,7 +129,7 @@ impl Cluster {
     pub fn tell_news(&mut self, now: Now, ledger: &mut Ledger) {
         let mut at_once = Vec::new();
         for news in ledger.store.take_news() {
-            self.partings.note_own_records(&ledger.store, &news.records);
+            self.partitions.note_own_records(&ledger.store, &news.records);
             match news.after {
                 Some(batch) if batch > ledger.durable => self.telling.held.push_back((batch, news.records)),
                 _ => at_once.extend(news.records),

@@ -30,13 +30,13 @@ use super::status::Status;
 use super::{answer, outbound};
 
 /// Timeout for all queries of one collection together. The next collection starts after 10 s.
-const PATIENCE: Duration = Duration::from_secs(8);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 const AT_ONCE: usize = 8;
 const TOKEN_LIFE: Duration = Duration::from_secs(600);
 
 /// Runs all metric queries of the autoscalers.
 pub async fn ask_all(api: &Api, questions: BTreeSet<Question>) -> BTreeMap<Question, Answer> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + QUERY_TIMEOUT;
     let asked = stream::iter(questions).map(|question| async move {
         let answer = timeout_at(until, ask(api, &question)).await;
         (question, answer.unwrap_or_else(|_| Err("the adapter did not answer in time".into())))

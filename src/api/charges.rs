@@ -26,7 +26,7 @@ use super::clock::now;
 use super::status::Status;
 
 /// Maximum time that a request waits for the ledger. A side without a leader gets a caretaker sooner than this.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum wait for a new snapshot before retrying.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which an object visible here is assumed visible on all nodes, so that its charge can be dropped. The
@@ -201,7 +201,7 @@ impl NamespaceQueue {
         waiting.retain(|(_, sender)| !sender.is_closed());
         // A write that is retried after a conflict requests the same charge again, so do not count it twice.
         let asked: BTreeSet<Uid> = waiting.iter().map(|(wish, _)| wish.uid).collect();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + RESERVE_TIMEOUT;
         let mut snapshots = handle.snapshots();
         loop {
             let view = snapshots.borrow_and_update().clone();

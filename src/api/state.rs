@@ -86,17 +86,17 @@ impl Api {
     /// # Panics
     /// Outside a tokio runtime, because it spawns the task that wakes watches.
     pub fn new(handle: Handle, containers: Arc<dyn Containers>, shutdown: CancellationToken) -> Self {
-        Self::with_patience(handle, containers, shutdown, watch::PATIENCE)
+        Self::with_stall_timeout(handle, containers, shutdown, watch::STALL_TIMEOUT)
     }
 
     /// Like [`Self::new`], but closes a watch that is not read for `stall_timeout`.
-    pub(super) fn with_patience(
+    pub(super) fn with_stall_timeout(
         handle: Handle,
         containers: Arc<dyn Containers>,
         shutdown: CancellationToken,
-        patience: Duration,
+        stall_timeout: Duration,
     ) -> Self {
-        let hub = Arc::new(Hub::new(handle.snapshots(), patience));
+        let hub = Arc::new(Hub::new(handle.snapshots(), stall_timeout));
         tokio::spawn(Arc::clone(&hub).run(shutdown.clone()));
         let sessions = Arc::new(Semaphore::new(MAX_SESSIONS));
         Self {

@@ -20,7 +20,7 @@ use skein_base::time::Wall;
 use skein_net::proxy::system_roots;
 use skein_routing::certificates::Failure;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 const LONGEST: usize = 256 * 1024;
 /// Maximum `Retry-After` that is honored. The value is stored, so one absurd value would otherwise stop all renewals.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 86_400);
@@ -79,7 +79,7 @@ impl HttpClient for Client {
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
-        let answer = tokio::time::timeout(PATIENCE, self.clone().send(request));
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.clone().send(request));
         answer.map(|answer| answer.unwrap_or_else(|late| Err(late.into())).map_err(instant_acme::Error::Other)).boxed()
     }
 }

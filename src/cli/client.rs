@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// Timeout for API requests.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An API client that authenticates as the kubeconfig's user.
 pub struct Client {
@@ -116,8 +116,8 @@ fn reason(body: &[u8]) -> String {
 /// Returns the request's error, or a timeout error.
 pub fn wait<T>(asked: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let asked = async { tokio::time::timeout(PATIENCE, asked).await };
-    runtime.block_on(asked).map_err(|_| anyhow!("the agent did not answer within {PATIENCE:?}"))?
+    let asked = async { tokio::time::timeout(REQUEST_TIMEOUT, asked).await };
+    runtime.block_on(asked).map_err(|_| anyhow!("the agent did not answer within {REQUEST_TIMEOUT:?}"))?
 }
 
 fn text(value: &Value) -> String {

@@ -183,8 +183,8 @@ impl Node<'_> {
     }
 
     /// Waits until `condition` has held for `MIN_HEALTHY_DURATION`, for at most `limit`.
-    async fn until(&self, patience: Duration, is_so: impl Fn(&Standing) -> bool) -> anyhow::Result<Standing> {
-        let (end, mut since) = (Instant::now() + patience, None);
+    async fn until(&self, limit: Duration, is_so: impl Fn(&Standing) -> bool) -> anyhow::Result<Standing> {
+        let (end, mut since) = (Instant::now() + limit, None);
         while Instant::now() < end {
             match self.ask(&Step::Tell).await.map(|(standing, _)| standing) {
                 Ok(Standing { failed: Some(why), .. }) => {
@@ -199,7 +199,7 @@ impl Node<'_> {
             }
             sleep(Duration::from_millis(200)).await;
         }
-        bail!("it is not healthy after {} s: check its log", patience.as_secs())
+        bail!("it is not healthy after {} s: check its log", limit.as_secs())
     }
 
     async fn ask(&self, step: &Step) -> anyhow::Result<(Standing, UnixStream)> {

@@ -399,7 +399,7 @@ impl Worker {
 
     /// Sends a step to the runtime.
     pub fn begin(&mut self, cx: &mut Context<'_>, doing: Doing, step: Step) {
-        let patience = match &step {
+        let timeout = match &step {
             Step::StopContainer { grace, .. } | Step::RemovePod { grace } => *grace + LOST,
             // A pull can take arbitrarily long.
             Step::PullImage { .. } => LOST * 36,
@@ -408,7 +408,7 @@ impl Worker {
         if matches!(step, Step::CreateSandbox(_)) {
             (self.touched, self.sandboxed) = (true, true);
         }
-        self.under_way = Some(UnderWay { doing, until: cx.now.mono + patience });
+        self.under_way = Some(UnderWay { doing, until: cx.now.mono + timeout });
         self.send(cx, step);
     }
 

@@ -17,7 +17,7 @@ use skein_kubelet::lasting::Share;
 /// the helper.
 const VERSIONS: [&str; 3] = ["vers=4.1", "vers=4.0", "vers=3,tcp,nolock"];
 /// Timeout of one mount attempt, in seconds.
-const PATIENCE: &str = "20";
+const MOUNT_TIMEOUT_SECS: &str = "20";
 
 /// Mounts a share at `target`, which is created. Does nothing if something is already mounted there.
 pub fn mount(share: &Share, place: &Path) -> io::Result<()> {
@@ -36,7 +36,7 @@ pub fn mount(share: &Share, place: &Path) -> io::Result<()> {
     let mut first = None;
     for options in tries(share, host)? {
         let mut command = Command::new("timeout");
-        let done = command.args([PATIENCE, "mount", "-t", "nfs", "-o", &options, "--", &source]).arg(place).output()?;
+        let done = command.args([MOUNT_TIMEOUT_SECS, "mount", "-t", "nfs", "-o", &options, "--", &source]).arg(place).output()?;
         match String::from_utf8_lossy(&done.stderr).lines().next() {
             _ if done.status.success() => return Ok(()),
             Some(why) => first = first.or(Some(why.to_owned())),

@@ -265,9 +265,9 @@ impl VolumeManager {
     }
 }
 
-async fn hand_over(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), patience: Duration) -> io::Result<()> {
-    timeout(patience, to.write_all(piece)).await??;
-    timeout(patience, to.flush()).await?
+async fn hand_over(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), limit: Duration) -> io::Result<()> {
+    timeout(limit, to.write_all(piece)).await??;
+    timeout(limit, to.flush()).await?
 }
 
 /// Returns whether a volume still has the same generation and claim, and no failover is pending.
@@ -294,8 +294,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_end_that_takes_nothing_is_given_up() {
-        let ((mut near, _far), patience) = (tokio::io::duplex(8), Duration::from_millis(50));
-        hand_over(&[0; 8], &mut near, patience).await.unwrap();
-        assert_eq!(hand_over(&[0], &mut near, patience).await.unwrap_err().kind(), ErrorKind::TimedOut);
+        let ((mut near, _far), limit) = (tokio::io::duplex(8), Duration::from_millis(50));
+        hand_over(&[0; 8], &mut near, limit).await.unwrap();
+        assert_eq!(hand_over(&[0], &mut near, limit).await.unwrap_err().kind(), ErrorKind::TimedOut);
     }
 }

@@ -28,7 +28,7 @@ pub use crate::watchers::{NoLogs, admin, version};
 /// Virtual time that passes per real millisecond.
 const PACE: Duration = Duration::from_millis(50);
 /// Timeout for a test's wait on a condition.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster of one node and its API.
 pub struct Cluster {
@@ -64,7 +64,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, taken).await.expect("the cluster's level rises");
+        tokio::time::timeout(WAIT_TIMEOUT, taken).await.expect("the cluster's level rises");
         cluster
     }
 
@@ -147,7 +147,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let found = tokio::time::timeout(PATIENCE, found).await;
+        let found = tokio::time::timeout(WAIT_TIMEOUT, found).await;
         assert!(found.is_ok(), "{path} never met the condition: {last}");
         last
     }

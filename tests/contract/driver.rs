@@ -149,9 +149,9 @@ impl Driver for DockerDriver {
         self.docker.act(action);
     }
 
-    fn next(&mut self, patience: Duration) -> Option<Observation> {
+    fn next(&mut self, timeout: Duration) -> Option<Observation> {
         let runtime = self.runtime.as_ref().expect("the tokio runtime exists outside restarts");
-        let next = async { tokio::time::timeout(patience, self.observations.recv()).await };
+        let next = async { tokio::time::timeout(timeout, self.observations.recv()).await };
         runtime.block_on(next).ok().flatten()
     }
 

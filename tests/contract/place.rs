@@ -103,8 +103,8 @@ pub fn start_daemon(dir: &Path, through: &[&str]) -> Child {
 }
 
 fn await_daemon(dir: &Path) -> bool {
-    let patience = Instant::now() + Duration::from_secs(60);
-    while Instant::now() < patience {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while Instant::now() < deadline {
         if answers(&socket(dir)) {
             return true;
         }
@@ -154,8 +154,8 @@ pub fn stop_daemon(dir: &Path, signal: nix::sys::signal::Signal) {
     }
     // The next daemon would otherwise try to reuse a containerd that is still exiting.
     for pid in [daemon, containerd].into_iter().flatten() {
-        let patience = Instant::now() + Duration::from_secs(20);
-        while is_alive(pid) && Instant::now() < patience {
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while is_alive(pid) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -201,8 +201,8 @@ fn ip(words: &str) {
 }
 
 fn wait(child: &mut Child, limit: Duration) -> Option<std::process::ExitStatus> {
-    let patience = Instant::now() + limit;
-    while Instant::now() < patience {
+    let deadline = Instant::now() + limit;
+    while Instant::now() < deadline {
         if let Ok(Some(status)) = child.try_wait() {
             return Some(status);
         }

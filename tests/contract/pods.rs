@@ -317,9 +317,9 @@ fn text(pieces: Result<Vec<bytes::Bytes>, String>) -> Result<String, String> {
 }
 
 fn await_log(driver: &DockerDriver, id: &str, expected: &str) {
-    let patience = Instant::now() + SOON;
+    let deadline = Instant::now() + SOON;
     while log(driver, id, LogOptions::default()).as_deref() != Ok(expected) {
-        assert!(Instant::now() < patience, "{:?}", log(driver, id, LogOptions::default()));
+        assert!(Instant::now() < deadline, "{:?}", log(driver, id, LogOptions::default()));
         std::thread::sleep(Duration::from_millis(20));
     }
 }

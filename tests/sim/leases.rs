@@ -28,7 +28,7 @@ const RETRY: Duration = Duration::from_secs(2);
 /// Interval at which the candidates are stepped.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of seeds in a default run.
 const SEEDS: u64 = 24;
 
@@ -118,7 +118,7 @@ impl Contest {
     fn act(&mut self, n: usize) -> Result<(), String> {
         let now = self.world.now;
         let candidate = &mut self.candidates[n];
-        if candidate.asked.is_some_and(|(_, sent, _)| now >= sent + PATIENCE) {
+        if candidate.asked.is_some_and(|(_, sent, _)| now >= sent + REQUEST_TIMEOUT) {
             candidate.asked = None;
         }
         if candidate.asked.is_some() || now < candidate.next {

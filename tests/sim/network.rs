@@ -168,9 +168,9 @@ impl Network {
                     }
                 }
                 up => {
-                    let patience = Duration::from_millis(random.random_range(2_000..2_500));
-                    let (since, patience) = *link.dark.get_or_insert((now, patience));
-                    if now >= since + patience {
+                    let timeout = Duration::from_millis(random.random_range(2_000..2_500));
+                    let (since, timeout) = *link.dark.get_or_insert((now, timeout));
+                    if now >= since + timeout {
                         *link = Link::default();
                         let ends = [way, back].into_iter().zip(up).filter(|(_, up)| *up);
                         changes.extend(ends.map(|(way, _)| Change::Gone(way, false)));

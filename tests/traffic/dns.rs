@@ -41,8 +41,8 @@ async fn serve(traffic: &Traffic, upstreams: Vec<SocketAddr>) {
     let at = SocketAddrV4::new(DNS, 53);
     let udp = traffic.namespace.udp(at).await.expect("a UDP socket");
     let tcp = traffic.namespace.tcp(at).await.expect("a TCP socket");
-    let patience = Duration::from_millis(500);
-    let config = Config { upstreams: Upstreams::Fixed(upstreams), patience, ..Config::default() };
+    let upstream_timeout = Duration::from_millis(500);
+    let config = Config { upstreams: Upstreams::Fixed(upstreams), upstream_timeout, ..Config::default() };
     tokio::spawn(Server::new(config, traffic.routes()).run(udp, tcp, CancellationToken::new()));
 }
 
@@ -182,8 +182,8 @@ fn names_outside_fail_in_time_when_nobody_knows_them() {
         for (way, upstreams) in (0..).zip(ways) {
             let udp = traffic.namespace.udp(own(way)).await.expect("a UDP socket");
             let tcp = traffic.namespace.tcp(own(way)).await.expect("a TCP socket");
-            let patience = Duration::from_millis(900);
-            let config = Config { upstreams: Upstreams::Fixed(upstreams), patience, ..Config::default() };
+            let upstream_timeout = Duration::from_millis(900);
+            let config = Config { upstreams: Upstreams::Fixed(upstreams), upstream_timeout, ..Config::default() };
             let shutdown = CancellationToken::new();
             let server = tokio::spawn(Server::new(config, traffic.routes()).run(udp, tcp, shutdown.clone()));
             let start = Instant::now();
@@ -203,7 +203,7 @@ fn one_pod_cannot_take_all_room() {
         let (traffic, flooder, at) = (Traffic::start().await, Pod::new(5), SocketAddrV4::new(DNS, 53));
         let upstream = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         let upstreams = Upstreams::Fixed(vec![upstream.local_addr().expect("an address")]);
-        let config = Config { upstreams, patience: LONG, idle: LONG, forwards: 8, connections: 8, ..Config::default() };
+        let config = Config { upstreams, upstream_timeout: LONG, idle: LONG, forwards: 8, connections: 8, ..Config::default() };
         let (udp, tcp) = (
             traffic.namespace.udp(at).await.expect("a UDP socket"),
             traffic.namespace.tcp(at).await.expect("a TCP socket"),

@@ -234,9 +234,9 @@ pub fn ask(address: SocketAddrV4, text: &str) -> std::io::Result<String> {
     ask_within(LONG, address, text)
 }
 
-fn ask_within(patience: Duration, address: SocketAddrV4, text: &str) -> std::io::Result<String> {
+fn ask_within(timeout: Duration, address: SocketAddrV4, text: &str) -> std::io::Result<String> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.set_read_timeout(Some(patience))?;
+    socket.set_read_timeout(Some(timeout))?;
     socket.connect(address)?;
     socket.send(text.as_bytes())?;
     let mut buffer = [0; 65_536];

@@ -76,11 +76,11 @@ fn a_node_that_is_silent_gets_a_rival_and_one_that_is_gone_is_passed_over_at_onc
             (tcp(vip(4, 80)), vec![endpoint(far(4, 8080), "gone"), endpoint(far(5, 8081), "n2")]),
         ]);
         open(vip(4, 80));
-        for (last, patience) in [(1, 1_500), (2, 240), (3, 240)] {
+        for (last, limit_ms) in [(1, 1_500), (2, 240), (3, 240)] {
             for _ in 0..20 {
                 let start = Instant::now();
                 assert_eq!(blocking(|| hear(vip(last, 80))).expect("the client notices nothing"), "10.240.0.5");
-                assert!(start.elapsed() < Duration::from_millis(patience), "{last}: {:?}", start.elapsed());
+                assert!(start.elapsed() < Duration::from_millis(limit_ms), "{last}: {:?}", start.elapsed());
             }
         }
         let error = blocking(|| hear(vip(4, 80))).expect_err("nobody answers");

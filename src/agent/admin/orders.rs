@@ -29,7 +29,7 @@ use crate::agent::traffic::Feed;
 use super::upgrade::{self, Upgrader};
 
 /// Time to keep retrying a request that the leader declines temporarily. Five times as long with `agent pace slow`.
-const PATIENCE: Duration = Duration::from_secs(6);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(6);
 const AGAIN: Duration = Duration::from_millis(200);
 
 /// A request from a CLI command.
@@ -179,7 +179,7 @@ impl AdminServer {
     /// Submits an order until it succeeds or is declined permanently. Each attempt rebuilds it, because the CA may have
     /// changed.
     async fn give(&self, make: &(dyn Fn() -> Result<Order, String> + Sync)) -> Result<String, String> {
-        let end = Instant::now() + if self.handle.roll().slow { 5 * PATIENCE } else { PATIENCE };
+        let end = Instant::now() + if self.handle.roll().slow { 5 * RETRY_TIMEOUT } else { RETRY_TIMEOUT };
         loop {
             let order = make()?;
             let leaves = matches!(&order, Order::Remove { node, .. } if *node == self.node);

@@ -23,7 +23,7 @@ const FILES: [&str; 5] = [farewell::FILE, "joining", "audit.log", "audit.log.1",
 const DIRS: [&str; 2] = ["pods", "pulled"];
 const WIPED: &str = "this machine is being uninstalled";
 /// Maximum time for the data path to notice that its node is gone.
-const PATIENCE: Duration = Duration::from_secs(15);
+const DATA_PATH_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Checks that this machine has no other members in its cluster.
 ///
@@ -98,7 +98,7 @@ async fn of_a_member(config: &Config, dir: &DataDir, anyway: bool) -> anyhow::Re
 /// after.
 async fn data_path_has_ended() {
     let is_tunnel = |link: nix::ifaddrs::InterfaceAddress| link.interface_name.starts_with("skt");
-    let (end, mut is_there) = (Instant::now() + PATIENCE, true);
+    let (end, mut is_there) = (Instant::now() + DATA_PATH_EXIT_TIMEOUT, true);
     while is_there && Instant::now() < end {
         is_there = nix::ifaddrs::getifaddrs().is_ok_and(|mut links| links.any(is_tunnel));
         tokio::time::sleep(Duration::from_millis(300)).await;

@@ -22,7 +22,7 @@ use super::genesis::{self, Joined};
 use super::welcome::{Admitted, Applicant, Failure, sentence};
 
 /// Total time to keep retrying members before giving up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for dialing one member.
 const DIAL: Duration = Duration::from_secs(3);
 /// Timeout for one member to answer the join request.
@@ -111,7 +111,7 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
         let theirs = Config { pods: settings.pods, services: settings.services, ..config.clone() };
         checks::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
     };
-    let (end, mut failures) = (Instant::now() + PATIENCE, BTreeMap::new());
+    let (end, mut failures) = (Instant::now() + JOIN_TIMEOUT, BTreeMap::new());
     let addresses = &applicant.invitation.token.addresses;
     if addresses.is_empty() {
         bail!("the join token contains no address to dial: create another with `agent token create`");
@@ -129,7 +129,7 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
             }
         }
         if Instant::now() >= end {
-            bail!("no member admitted this machine within {} s: {}", PATIENCE.as_secs(), sentence(&failures));
+            bail!("no member admitted this machine within {} s: {}", JOIN_TIMEOUT.as_secs(), sentence(&failures));
         }
         // Machines behind one address share two connections to a member, so jitter lets each get a chance.
         tokio::time::sleep(PAUSE.mul_f64(rand::random_range(0.5..1.5))).await;

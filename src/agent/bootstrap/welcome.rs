@@ -40,7 +40,7 @@ pub const PROTOCOL: u32 = 1;
 /// last survivor.
 const KEY_HOLDERS: usize = 3;
 /// Timeout for the joiner to send its application.
-const PATIENCE: Duration = Duration::from_secs(10);
+const APPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The member's opening message.
 #[derive(Debug, Serialize, Deserialize)]
@@ -131,7 +131,7 @@ impl Welcome {
             time: Some(clock::now().wall),
         };
         wire::write(&mut stream, &hello).await?;
-        let application: Application = timeout(PATIENCE, wire::read(&mut stream)).await??;
+        let application: Application = timeout(APPLICATION_TIMEOUT, wire::read(&mut stream)).await??;
         let answer = self.judge(from, application, addresses).await;
         wire::write(&mut stream, &answer).await
     }

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks without progress that counts as a stall. A slow disk or a long merge can take ten.
 /// Counts checks instead of time, which also passes during suspend.
-const PATIENCE: u32 = 45;
+const MAX_STALLED_CHECKS: u32 = 45;
 /// systemd's watchdog timeout if the unit sets none. Longer than this module's limit, so that the agent can log the
 /// reason first.
 const WATCHDOG: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ fn tell(state: NotifyState<'_>) {
 
 /// Re-executes the agent with the same arguments. The process id stays the same, so the parent notices nothing.
 fn restart() {
-    let seconds = PATIENCE * u32::try_from(CHECK_INTERVAL.as_secs()).unwrap_or(1);
+    let seconds = MAX_STALLED_CHECKS * u32::try_from(CHECK_INTERVAL.as_secs()).unwrap_or(1);
     tracing::error!("the event loop has stalled for {seconds} s; restarting the agent; pods keep running");
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "agent".into());
@@ -106,7 +106,7 @@ impl Count {
         self.untold += 1;
         if turns == self.turns {
             self.still += 1;
-            return if self.still >= PATIENCE { Finding::Stuck } else { Finding::Nothing };
+            return if self.still >= MAX_STALLED_CHECKS { Finding::Stuck } else { Finding::Nothing };
         }
         (self.turns, self.still) = (turns, 0);
         if self.untold < self.every {
@@ -129,7 +129,7 @@ mod tests {
         assert!((0..10).all(|_| count.check(60) == Finding::Nothing), "no ping while the loop is stalled");
         assert_eq!(told(&mut count, 61), 4);
         let stuck = (1..=60).find(|_| count.check(120) == Finding::Stuck);
-        assert_eq!(stuck, Some(PATIENCE));
+        assert_eq!(stuck, Some(MAX_STALLED_CHECKS));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::ShutdownSignals;
 
 /// Timeout for querying systemd's state, and the extra time Docker gets to kill pods after the grace period.
-const PATIENCE: Duration = Duration::from_secs(2);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the pods' final status to reach the other members.
 const TELLING: Duration = Duration::from_millis(500);
 
@@ -46,7 +46,7 @@ pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
     }
     tracing::info!("the machine is shutting down; its pods have {:?} to stop", stop_signals.grace);
     stop_signals.halting.cancel();
-    if timeout(stop_signals.grace + PATIENCE, stop_signals.halted.cancelled()).await.is_err() {
+    if timeout(stop_signals.grace + COMMAND_TIMEOUT, stop_signals.halted.cancelled()).await.is_err() {
         tracing::warn!("some pods did not stop in time");
     }
     tokio::time::sleep(TELLING).await;
@@ -57,5 +57,5 @@ pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
 async fn is_system_stopping() -> bool {
     let asked =
         Command::new("systemctl").arg("is-system-running").env_remove("NOTIFY_SOCKET").kill_on_drop(true).output();
-    matches!(timeout(PATIENCE, asked).await, Ok(Ok(said)) if said.stdout.trim_ascii() == b"stopping")
+    matches!(timeout(COMMAND_TIMEOUT, asked).await, Ok(Ok(said)) if said.stdout.trim_ascii() == b"stopping")
 }

@@ -23,7 +23,7 @@ const OUTSIDE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 9);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of consecutive failed checks after which the address counts as lost. It can vanish briefly during a DHCP
 /// renewal.
-const PATIENCE: u32 = 3;
+const MAX_MISSES: u32 = 3;
 
 /// Returns the address at which peers reach this host.
 ///
@@ -100,7 +100,7 @@ pub async fn follow(
         let last = *address.borrow();
         let found = find(given, &places.borrow().others, Some(last));
         lacking = if found.is_some() { 0 } else { lacking + 1 };
-        let now = found.unwrap_or(if lacking < PATIENCE { last } else { NOWHERE });
+        let now = found.unwrap_or(if lacking < MAX_MISSES { last } else { NOWHERE });
         if now != last {
             if now == NOWHERE {
                 complain(port);

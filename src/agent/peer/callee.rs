@@ -37,7 +37,7 @@ const ROUNDS: usize = 16;
 /// Maximum number of concurrent calls of other kinds. Joins have a separate limit of the same size.
 const MAX_OTHER_CALLS: usize = 16;
 /// Timeout for usage, signing and join calls. An unknown peer's connection lives no longer than this either.
-const PATIENCE: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Dispatches incoming mesh calls to local services. Cheap to clone.
 #[derive(Clone)]
@@ -145,10 +145,10 @@ impl Callee {
                 volume_manager.serve(&volume, (&primary, tenure), volume_op, stream).await
             }),
             Call::Usage => self.spawn(&self.0.other_permits, async move {
-                timeout(PATIENCE, meters::serve(&*inner.containers, stream)).await?
+                timeout(CALL_TIMEOUT, meters::serve(&*inner.containers, stream)).await?
             }),
             Call::Sign => self.spawn(&self.0.other_permits, async move {
-                timeout(PATIENCE, certificates::serve(inner.keyholder.signer().as_deref(), &from, stream)).await?
+                timeout(CALL_TIMEOUT, certificates::serve(inner.keyholder.signer().as_deref(), &from, stream)).await?
             }),
             Call::Api => self.spawn(&self.0.relay_room, async move {
                 let worker = inner.handle.roll().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
@@ -158,7 +158,7 @@ impl Callee {
             Call::Join => self.spawn(&self.0.join_room, async move {
                 let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
                 let addresses = inner.places.borrow().all();
-                timeout(PATIENCE, inner.welcome.serve(from, addresses, stream)).await?
+                timeout(CALL_TIMEOUT, inner.welcome.serve(from, addresses, stream)).await?
             }),
         }
     }

@@ -23,7 +23,7 @@ const MAX_FRAME: usize = 1 << 20;
 /// Maximum log data sent in one frame.
 const MAX_PIECE: usize = 64 * 1024;
 /// Timeout for another node to open a log.
-const PATIENCE: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Logs for Reach {
     fn open(&self, node: &str, container: &str, options: LogOptions) -> BoxFuture<'static, Result<LogStream, String>> {
@@ -33,7 +33,7 @@ impl Logs for Reach {
         let call = self.calls.call(node, Call::Log { container: container.to_owned(), options });
         let node = node.to_owned();
         Box::pin(async move {
-            let opened = timeout(PATIENCE, async { receive(call.await?).await }).await;
+            let opened = timeout(OPEN_TIMEOUT, async { receive(call.await?).await }).await;
             let silent = || format!("node {node} does not answer");
             opened.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
         })

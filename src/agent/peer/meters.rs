@@ -14,7 +14,7 @@ use skein_io::{Call, Containers, Meters, Stream, Usage};
 use super::reach::Reach;
 
 /// Timeout for a remote measurement. Allows for the one-second sampling window and a slow runtime.
-const PATIENCE: Duration = Duration::from_secs(8);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum size of a response, enough for thousands of containers.
 const MOST: u64 = 1 << 20;
 
@@ -26,7 +26,7 @@ impl Meters for Reach {
         let call = self.calls.call(node, Call::Usage);
         let node = node.to_owned();
         Box::pin(async move {
-            let heard = timeout(PATIENCE, async { receive(call.await?).await }).await;
+            let heard = timeout(MEASURE_TIMEOUT, async { receive(call.await?).await }).await;
             let silent = || format!("node {node} does not answer");
             heard.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
         })

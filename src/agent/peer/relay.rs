@@ -26,7 +26,7 @@ pub(crate) const MAX_RELAYED: usize = 1_024;
 const RESERVED: usize = 256;
 const SMALL_SHARE: usize = 8;
 /// Timeout for a member to accept a relayed client.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepts and relays clients until the future is dropped.
 pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>) {
@@ -36,7 +36,7 @@ pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Ca
     while let Ok(place) = Arc::clone(&room).acquire_owned().await {
         while clients.try_join_next().is_some() {}
         let Ok((mut client, _)) = listener.accept().await else {
-            sleep(PATIENCE / 10).await;
+            sleep(ACCEPT_TIMEOUT / 10).await;
             continue;
         };
         let mut names: Vec<String> = handle.roll().members.trusted().map(|member| member.name.clone()).collect();
@@ -49,7 +49,7 @@ pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Ca
                     let mut stream = calls.call(&name, Call::Api).await?;
                     stream.read_u8().await.map(|_| stream)
                 };
-                if let Ok(Ok(mut stream)) = timeout(PATIENCE, taken).await {
+                if let Ok(Ok(mut stream)) = timeout(ACCEPT_TIMEOUT, taken).await {
                     copy_bidirectional(&mut client, &mut stream).await.ok();
                     break;
                 }

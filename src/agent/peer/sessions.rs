@@ -27,7 +27,7 @@ const INPUT_END: u8 = 5;
 /// Maximum size of a frame.
 const MAX_FRAME: usize = 64 * 1024;
 /// Timeout for another node to start a session.
-const PATIENCE: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Sessions for Reach {
     fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
@@ -37,7 +37,7 @@ impl Sessions for Reach {
         let call = self.calls.call(node, Call::Session(session));
         let node = node.to_owned();
         Box::pin(async move {
-            let begun = timeout(PATIENCE, async { begin(call.await?).await }).await;
+            let begun = timeout(START_TIMEOUT, async { begin(call.await?).await }).await;
             let silent = || format!("node {node} does not answer");
             begun.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
         })

@@ -38,7 +38,7 @@ use super::authority::Keyholder;
 pub const FILE: &str = "certificates";
 
 /// Timeout for a signing request to another member.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before retrying a failed renewal.
 const RETRY: Duration = Duration::from_secs(1);
 /// Interval between checks for certificates that need renewal.
@@ -304,7 +304,7 @@ impl Certificates {
         };
         let mut refusals = BTreeMap::new();
         for name in names {
-            match timeout(PATIENCE, ask(&*self.calls, &name, request)).await {
+            match timeout(SIGN_TIMEOUT, ask(&*self.calls, &name, request)).await {
                 Ok(Ok(Ok(signed))) => return Ok(signed),
                 Ok(Ok(Err(refusal))) => refusals.insert(name, refusal),
                 Ok(Err(error)) => refusals.insert(name, error.to_string()),

@@ -31,7 +31,7 @@ use crate::config::{Config, DOMAIN};
 use super::{Followed, Steward, follow};
 
 /// Maximum time a starting container waits for the data path to apply its configuration.
-const PATIENCE: Duration = Duration::from_secs(2);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Initial delay before restarting the data path.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for a node to confirm a fence. A node that any member can reach needs a fraction of it.
@@ -203,6 +203,6 @@ impl Traffic for Feed {
             let round = *self.asked.borrow();
             self.answered.subscribe().wait_for(|answered| *answered >= round).await.ok();
         };
-        timeout(PATIENCE, settled).map(drop).boxed()
+        timeout(SETTLE_TIMEOUT, settled).map(drop).boxed()
     }
 }

@@ -81,15 +81,15 @@ fn admin() -> User {
 impl Cluster {
     /// Creates a cluster with the namespace `default`.
     async fn new() -> Self {
-        Self::with_patience(super::watch::PATIENCE).await
+        Self::with_stall_timeout(super::watch::STALL_TIMEOUT).await
     }
 
     /// Creates a cluster that closes watches that are not read for `stall_timeout`.
-    async fn with_patience(patience: Duration) -> Self {
+    async fn with_stall_timeout(stall_timeout: Duration) -> Self {
         let (handle, door) = channel(fake::empty());
         tokio::spawn(fake::run(door));
         let shutdown = CancellationToken::new();
-        let api = Api::with_patience(handle.clone(), Arc::new(FakeLogs), shutdown.clone(), patience);
+        let api = Api::with_stall_timeout(handle.clone(), Arc::new(FakeLogs), shutdown.clone(), stall_timeout);
         let api =
             Arc::new(api.with_tokens(Tokens { issuer: issuer(), roll: tokio::sync::watch::channel(Arc::default()).1 }));
         let cluster = Self { api, handle, shutdown };

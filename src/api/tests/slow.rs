@@ -60,7 +60,7 @@ async fn bookmarks_tell_a_quiet_watch_how_far_it_is_and_can_be_gone_on_from() {
 
 #[tokio::test]
 async fn a_socket_that_does_not_read_is_cut_off_and_holds_nothing() {
-    let served = serving(Cluster::with_patience(Duration::from_millis(300)).await).await;
+    let served = serving(Cluster::with_stall_timeout(Duration::from_millis(300)).await).await;
     let cluster = &served.cluster;
     cluster.config_map("a", "x").await;
     let mut slow = served.ask(&format!("{MAPS}?watch=true")).await;
@@ -105,7 +105,7 @@ fn resident() -> usize {
 #[ignore = "long: waits for more than a minute; measures memory, so alone in its process"]
 async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() {
     const SLOW: usize = 200;
-    let served = serving(Cluster::with_patience(Duration::from_secs(5)).await).await;
+    let served = serving(Cluster::with_stall_timeout(Duration::from_secs(5)).await).await;
     let cluster = &served.cluster;
     for at in 0..500 {
         cluster.config_map(&format!("m{at}"), "x").await;

@@ -24,13 +24,13 @@ type Watchers = BTreeMap<&'static Kind, Vec<Weak<Watcher>>>;
 pub struct Hub {
     snapshots: Receiver<Snapshot>,
     watchers: Mutex<Watchers>,
-    patience: Duration,
+    stall_timeout: Duration,
 }
 
 impl Hub {
     /// Creates a hub that closes watches that are not read for `stall_timeout`.
-    pub fn new(snapshots: Receiver<Snapshot>, patience: Duration) -> Self {
-        Self { snapshots, watchers: Mutex::default(), patience }
+    pub fn new(snapshots: Receiver<Snapshot>, stall_timeout: Duration) -> Self {
+        Self { snapshots, watchers: Mutex::default(), stall_timeout }
     }
 
     /// Registers a new watch.
@@ -51,7 +51,7 @@ impl Hub {
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
         let mut snapshots = self.snapshots.clone();
         let mut seen = snapshots.borrow_and_update().revision();
-        let mut rounds = tokio::time::interval(self.patience / 4);
+        let mut rounds = tokio::time::interval(self.stall_timeout / 4);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -86,7 +86,7 @@ impl Hub {
 
     fn cut_off(&self) {
         self.each(|watcher| {
-            if watcher.cut_off(self.patience) {
+            if watcher.cut_off(self.stall_timeout) {
                 tracing::info!(kind = %watcher.scope.kind, "closed a watch that the client stopped reading");
             }
         });

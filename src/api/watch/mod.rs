@@ -40,7 +40,7 @@ pub use options::{Options, Scope};
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Time for which a client may leave events unread before its watch is closed.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Approximate maximum size of a batch of events, in bytes.
 const FRAME: usize = 64 * 1024;

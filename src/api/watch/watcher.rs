@@ -140,9 +140,9 @@ impl Watcher {
 
     /// Ends the watch and drops its pending lines if the client has read nothing for `stall_timeout`. Returns whether
     /// it did.
-    pub fn cut_off(&self, patience: Duration) -> bool {
+    pub fn cut_off(&self, stall_timeout: Duration) -> bool {
         let mut state = self.state();
-        if state.ended || state.waits_since.is_none_or(|since| since.elapsed() < patience) {
+        if state.ended || state.waits_since.is_none_or(|since| since.elapsed() < stall_timeout) {
             return false;
         }
         let why = "the watch was not read for too long; list again";

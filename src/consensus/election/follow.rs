@@ -151,7 +151,7 @@ impl Election {
         match &self.part {
             Part::Leader(_) => true,
             Part::Follower(Follower { heard: Some(heard), gone: false, .. }) => {
-                self.now.since(*heard) < self.patience() * 3 / 4
+                self.now.since(*heard) < self.election_timeout() * 3 / 4
             }
             _ => false,
         }

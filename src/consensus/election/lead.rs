@@ -330,10 +330,10 @@ impl Election {
     /// than the followers' election timeout: they detect a dead leader first anyway, and a busy machine should not cost
     /// the leadership.
     pub(super) fn leader_waits(&mut self) {
-        let patience = self.patience() + self.timing.patience;
+        let timeout = self.election_timeout() + self.timing.election_timeout;
         let Part::Leader(leader) = &self.part else { return };
         let heard = |voter: &NodeId| {
-            *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.heard) <= patience)
+            *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.heard) <= timeout)
         };
         if !self.ballot.voters.most(heard) {
             return self.step_down();

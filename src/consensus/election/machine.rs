@@ -394,17 +394,17 @@ impl Election {
         if self.is_sole() {
             return Duration::ZERO;
         }
-        self.patience() + self.unable() + RANK * self.rank(leader) + self.chance()
+        self.election_timeout() + self.unable() + RANK * self.rank(leader) + self.chance()
     }
 
     /// Returns the current adaptive election timeout.
-    pub(super) fn patience(&self) -> Duration {
-        self.pace.patience(self.timing.patience)
+    pub(super) fn election_timeout(&self) -> Duration {
+        self.pace.get(self.timing.election_timeout)
     }
 
     /// Returns the extra delay of an ineligible node, which lets others campaign first.
     fn unable(&self) -> Duration {
-        if self.able { Duration::ZERO } else { self.timing.patience }
+        if self.able { Duration::ZERO } else { self.timing.election_timeout }
     }
 
     /// Returns the delay before campaigning when `leader` is known to be dead.
@@ -415,7 +415,7 @@ impl Election {
     /// Returns the time to wait for votes when there is a rival candidate. It is long enough for slow disks to respond,
     /// and differs enough between candidates that one tick does not end two waits.
     pub(super) fn wait_for_rival(&self) -> Duration {
-        self.patience() / 2 + RANK * self.rank(None)
+        self.election_timeout() / 2 + RANK * self.rank(None)
     }
 
     pub(super) fn chance(&mut self) -> Duration {

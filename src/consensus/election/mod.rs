@@ -208,7 +208,7 @@ pub struct Timing {
     pub heartbeat: std::time::Duration,
     /// The minimum election timeout. Each follower adds a delay for its rank among the voters and random jitter. The
     /// timeout grows where live leaders have been silent for longer.
-    pub patience: std::time::Duration,
+    pub election_timeout: std::time::Duration,
 }
 
 /// A heartbeat on every 100 ms tick and an election timeout of 330 ms, so a dead leader is replaced in 0.3 to 0.6 s.
@@ -216,6 +216,6 @@ pub struct Timing {
 /// timeout adapts (see the `timeout` module).
 impl Default for Timing {
     fn default() -> Self {
-        Self { heartbeat: std::time::Duration::from_millis(90), patience: std::time::Duration::from_millis(330) }
+        Self { heartbeat: std::time::Duration::from_millis(90), election_timeout: std::time::Duration::from_millis(330) }
     }
 }

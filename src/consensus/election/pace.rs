@@ -85,7 +85,7 @@ impl Pace {
     }
 
     /// Returns the election timeout, which is at least `least`.
-    pub fn patience(&self, least: Duration) -> Duration {
+    pub fn get(&self, least: Duration) -> Duration {
         let [this, before] = self.longest;
         least.max(this.max(before) * 3 / 2)
     }
@@ -108,7 +108,7 @@ mod tests {
             assert_eq!(pace.turn(at(tick * 110)), Duration::ZERO);
             pace.silence(at(tick * 110), Duration::from_millis(220));
         }
-        assert_eq!(pace.patience(LEAST), LEAST);
+        assert_eq!(pace.get(LEAST), LEAST);
     }
 
     #[test]
@@ -116,14 +116,14 @@ mod tests {
         let mut pace = Pace::default();
         pace.turn(at(0));
         assert_eq!(pace.turn(at(2_000)), Duration::from_millis(1_900));
-        assert_eq!(pace.patience(LEAST), Duration::from_secs(3));
+        assert_eq!(pace.get(LEAST), Duration::from_secs(3));
         let hour = 3_600_000;
         for millis in (2_100..2 * hour + 3_000).step_by(100) {
             pace.turn(at(millis));
             pace.silence(at(millis), Duration::ZERO);
-            assert!(pace.patience(LEAST) > LEAST || millis >= hour, "{millis}");
+            assert!(pace.get(LEAST) > LEAST || millis >= hour, "{millis}");
         }
-        assert_eq!(pace.patience(LEAST), LEAST);
+        assert_eq!(pace.get(LEAST), LEAST);
     }
 
     #[test]
@@ -132,7 +132,7 @@ mod tests {
         pace.turn(at(0));
         assert_eq!(pace.turn(at(60_000)), Duration::from_millis(59_900));
         pace.silence(at(60_000), Duration::from_secs(9));
-        assert_eq!(pace.patience(LEAST), LEAST);
+        assert_eq!(pace.get(LEAST), LEAST);
     }
 
     #[test]
@@ -141,9 +141,9 @@ mod tests {
         let mut pace = Pace::default();
         pace.gives_up(at(330), slow, at(0));
         pace.lives(at(400), other);
-        assert_eq!(pace.patience(LEAST), LEAST);
+        assert_eq!(pace.get(LEAST), LEAST);
         pace.lives(at(500), slow);
-        assert_eq!(pace.patience(LEAST), Duration::from_secs(3));
+        assert_eq!(pace.get(LEAST), Duration::from_secs(3));
     }
 
     #[test]
@@ -157,6 +157,6 @@ mod tests {
         pace.lives(at(20_000), leader);
         pace.gives_up(at(30_050), leader, at(30_000));
         pace.lives(at(30_100), leader);
-        assert_eq!(pace.patience(LEAST), LEAST);
+        assert_eq!(pace.get(LEAST), LEAST);
     }
 }

@@ -68,7 +68,7 @@ impl Election {
         // The deadline starts once there is a voter to ask. For a sole voter it starts at once.
         let others = self.reachable.iter().any(|node| *node != self.me && self.ballot.voters.members.contains(node));
         if others || self.is_sole() {
-            self.recall.until.get_or_insert(self.now + self.timing.patience);
+            self.recall.until.get_or_insert(self.now + self.timing.election_timeout);
         }
         if self.now < self.recall.again {
             return;

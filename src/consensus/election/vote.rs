@@ -58,7 +58,7 @@ impl Election {
         self.ballot.term = self.ballot.term.next();
         self.ballot.voted_for = Some(self.me);
         self.saver.ballot_changed();
-        let deadline = self.now + self.wait(None).max(self.patience());
+        let deadline = self.now + self.wait(None).max(self.election_timeout());
         self.part = Part::Candidate { granted: BTreeMap::new(), again: self.now, deadline };
         self.ask_for_votes();
     }

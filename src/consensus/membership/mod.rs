@@ -366,9 +366,9 @@ fn changed(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Option<Ou
     let silence = peer.silence(now);
     let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSED);
     // A refused connection does not bring back a member that is already lost.
-    let patience = if refuses && peer.state != State::Lost { config.grace } else { config.unreachable + config.lost };
+    let lost_timeout = if refuses && peer.state != State::Lost { config.grace } else { config.unreachable + config.lost };
     let is_degraded = peer.is_degraded(now, silence >= config.unreachable);
-    let state = if silence >= patience && !peer.is_vouched_for(now) {
+    let state = if silence >= lost_timeout && !peer.is_vouched_for(now) {
         State::Lost
     } else if silence >= config.unreachable || is_degraded || refuses && silence >= config.probe {
         State::Unreachable

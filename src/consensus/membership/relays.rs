@@ -10,7 +10,7 @@ use super::Output;
 use super::message::Message;
 
 /// Timeout for the ack to a relayed probe.
-const PATIENCE: Duration = Duration::from_millis(300);
+const ACK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of relayed probes in flight.
 const MOST: usize = 256;
 
@@ -52,7 +52,7 @@ impl Relays {
         let late: BTreeSet<u64> = self
             .waiting
             .iter()
-            .filter(|(_, relay)| now.since(relay.since) >= PATIENCE)
+            .filter(|(_, relay)| now.since(relay.since) >= ACK_TIMEOUT)
             .map(|(probe, _)| *probe)
             .collect();
         late.iter().filter_map(|probe| self.waiting.remove(probe)).map(|relay| relay.told(false)).collect()

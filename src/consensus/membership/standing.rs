@@ -137,12 +137,12 @@ impl Standing {
         if late {
             self.unreachable.get_or_insert(now);
         }
-        let patience = match self.state {
+        let lost_timeout = match self.state {
             State::Alive | State::Unreachable if refuses => config.grace.saturating_sub(config.unreachable),
             _ => config.lost,
         };
         let state = match self.unreachable {
-            Some(since) if now.since(since) >= patience => State::Lost,
+            Some(since) if now.since(since) >= lost_timeout => State::Lost,
             Some(_) => State::Unreachable,
             None => State::Alive,
         };

@@ -154,17 +154,17 @@ impl Swim {
     }
 
     fn judge_trials(&mut self, now: Mono, out: &mut Vec<Output>) {
-        let patience = 1 + self.illness;
+        let multiplier = 1 + self.illness;
         let (mut failed, mut lone) = (Vec::new(), false);
         for mut trial in std::mem::take(&mut self.trials) {
             match trial.asked {
-                None if now.since(trial.sent) >= ACK * patience => {
+                None if now.since(trial.sent) >= ACK * multiplier => {
                     trial.helpers = self.some_well(&[trial.peer], HELPERS).into_iter().collect();
                     trial.asked = Some(now);
                     let message = Message::Ask { number: trial.number, about: trial.peer };
                     out.extend(trial.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
                 }
-                Some(asked) if now.since(asked) >= HELP * patience => {
+                Some(asked) if now.since(asked) >= HELP * multiplier => {
                     // If the helpers are silent too, this node may be the one at fault.
                     lone |= !trial.helpers.is_empty();
                     failed.push(trial.peer);

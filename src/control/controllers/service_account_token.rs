@@ -23,7 +23,7 @@ const TYPE: &str = "kubernetes.io/service-account-token";
 const NAME: &str = "kubernetes.io/service-account.name";
 const UID: &str = "kubernetes.io/service-account.uid";
 /// Retry interval for a token that has not arrived. The signer's write can fail on disk, which produces no watch event.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A Secret that needs a token.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,7 +57,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
         let account = view.get(&account_of(secret)?)?;
         Some(Unsigned { secret: Arc::clone(secret), account: Arc::clone(account) })
     });
-    Plan { again: unsigned.as_ref().map(|_| PATIENCE), unsigned, ..Plan::default() }
+    Plan { again: unsigned.as_ref().map(|_| RETRY_INTERVAL), unsigned, ..Plan::default() }
 }
 
 /// Returns whether `entry` is a token Secret. Avoids parsing, since `type` is the last field in the JSON and most

@@ -16,7 +16,7 @@ mod pod;
 pub use pod::{Plan, Pod};
 
 /// Timeout for each observation. Generous, because real containers start slowly on busy machines.
-const PATIENCE: Duration = Duration::from_secs(60);
+const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A runtime under test, with fault injection.
 pub trait Driver {
@@ -24,7 +24,7 @@ pub trait Driver {
     fn act(&mut self, action: Action);
 
     /// Returns the next observation, or `None` after `timeout`, which may be virtual time.
-    fn next(&mut self, patience: Duration) -> Option<Observation>;
+    fn next(&mut self, timeout: Duration) -> Option<Observation>;
 
     /// Returns a program with the given behaviour. Its image is present without a pull.
     fn program(&mut self, behaviour: &Behaviour) -> Program;

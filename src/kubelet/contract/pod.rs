@@ -11,7 +11,7 @@ use crate::action::{
     ProbeId, ProbeKind, ProbeSpec, SandboxSpec, Step, VolumeSpec,
 };
 
-use super::{Behaviour, Driver, PATIENCE};
+use super::{Behaviour, Driver, OBSERVATION_TIMEOUT};
 
 /// The description of a scenario's pod.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
     /// Panics on timeout.
     pub fn observe<T>(&mut self, what: &str, mut pick: impl FnMut(&Observation) -> Option<T>) -> T {
         let mut passed = Vec::new();
-        while let Some(observation) = self.driver.next(PATIENCE) {
+        while let Some(observation) = self.driver.next(OBSERVATION_TIMEOUT) {
             if let Some(found) = pick(&observation) {
                 return found;
             }

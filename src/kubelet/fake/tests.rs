@@ -36,8 +36,8 @@ impl Driver for FakeDriver {
         self.fake.act(self.now, action);
     }
 
-    fn next(&mut self, patience: Duration) -> Option<Observation> {
-        let end = self.now.mono + patience;
+    fn next(&mut self, timeout: Duration) -> Option<Observation> {
+        let end = self.now.mono + timeout;
         loop {
             self.told.extend(self.fake.poll(self.now));
             if let Some(observation) = self.told.pop_front() {

@@ -20,7 +20,7 @@ use super::{estate, ways};
 /// The hidden subcommand that runs the data path.
 pub const COMMAND: &str = "traffic";
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a node's data path. Cheap to clone.
 #[derive(Clone)]
@@ -41,7 +41,7 @@ impl DataPathClient {
     /// # Errors
     /// Fails if the data path cannot be started.
     pub async fn attach(&self) -> io::Result<UnixStream> {
-        if let Ok(Ok(stream)) = timeout(PATIENCE, self.greet()).await {
+        if let Ok(Ok(stream)) = timeout(ATTACH_TIMEOUT, self.greet()).await {
             return Ok(stream);
         }
         let mut command = Command::new("/proc/self/exe");

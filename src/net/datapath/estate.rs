@@ -25,7 +25,7 @@ use super::fencer::Fencer;
 use super::wire::{Hello, Setup, receive, receive_file, send, send_file};
 
 /// Timeout for a predecessor's reply.
-const PATIENCE: Duration = Duration::from_secs(5);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct HostResources {
     pub control: UnixListener,
@@ -57,7 +57,7 @@ impl HostResources {
     pub async fn acquire(setup: &Setup) -> io::Result<(Self, Option<UnixStream>)> {
         if let Ok(mut other) = UnixStream::connect(&setup.socket).await {
             send(&mut other, &Hello::Succeed(setup.namespace.clone())).await.ok();
-            match timeout(PATIENCE, receive(&mut other)).await {
+            match timeout(HANDOVER_TIMEOUT, receive(&mut other)).await {
                 Ok(Ok(Will::Refused)) => {
                     return Err(io::Error::other(NamespaceError::RangeTaken(setup.namespace.service_range)));
                 }

@@ -32,7 +32,7 @@ pub struct Config {
     /// The servers that resolve all other names.
     pub upstreams: Upstreams,
     /// Timeout for each upstream server.
-    pub patience: Duration,
+    pub upstream_timeout: Duration,
     /// Maximum concurrent upstream queries. Further clients get SERVFAIL.
     pub forwards: usize,
     /// Maximum concurrent TCP clients. Further clients wait.
@@ -46,7 +46,7 @@ impl Default for Config {
         Self {
             domain: "cluster.local".into(),
             upstreams: Upstreams::File("/etc/resolv.conf".into()),
-            patience: Duration::from_millis(1_500),
+            upstream_timeout: Duration::from_millis(1_500),
             forwards: 512,
             connections: 128,
             idle: Duration::from_secs(10),
@@ -70,8 +70,8 @@ impl Server {
     /// Serves both sockets until `shutdown`, and returns once they are closed.
     pub async fn run(self, udp: UdpSocket, tcp: TcpListener, shutdown: CancellationToken) {
         let own = udp.local_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
-        let Config { upstreams, patience, forwards, .. } = self.config.clone();
-        let forwarder = Forwarder::new(upstreams, own, patience, forwards);
+        let Config { upstreams, upstream_timeout, forwards, .. } = self.config.clone();
+        let forwarder = Forwarder::new(upstreams, own, upstream_timeout, forwards);
         let worker = Arc::new(Worker { config: self.config, routes: self.routes, forwarder });
         tokio::join!(serve_udp(&worker, udp, &shutdown), serve_tcp(&worker, tcp, &shutdown));
     }

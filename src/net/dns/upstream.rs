@@ -53,7 +53,7 @@ pub(super) struct Forwarder {
     upstreams: Upstreams,
     /// This server's own address, which is never used as an upstream.
     own: IpAddr,
-    patience: Duration,
+    timeout: Duration,
     room: Semaphore,
     known: tokio::sync::Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
     /// Index of the server that answered last.
@@ -63,11 +63,11 @@ pub(super) struct Forwarder {
 
 impl Forwarder {
     /// Creates a forwarder that waits `server_timeout` for each server and has at most `capacity` queries in flight.
-    pub(super) fn new(upstreams: Upstreams, own: IpAddr, patience: Duration, room: usize) -> Self {
+    pub(super) fn new(upstreams: Upstreams, own: IpAddr, server_timeout: Duration, room: usize) -> Self {
         Self {
             upstreams,
             own,
-            patience,
+            timeout: server_timeout,
             room: Semaphore::new(room),
             known: tokio::sync::Mutex::new(None),
             preferred: AtomicUsize::new(0),
@@ -157,7 +157,7 @@ impl Forwarder {
         let exchange = async {
             if stream { over_tcp(server, &query, question).await } else { over_udp(server, &query, question).await }
         };
-        timeout(self.patience, exchange).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+        timeout(self.timeout, exchange).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
 }
 

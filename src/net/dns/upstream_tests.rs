@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_millis(300);
+const UPSTREAM_TIMEOUT: Duration = Duration::from_millis(300);
 
 fn question() -> Query {
     Query::query(Name::from_ascii("Example.com.").expect("a name"), RecordType::A)
@@ -20,7 +20,7 @@ fn packet() -> Vec<u8> {
 }
 
 fn forwarder(servers: Vec<SocketAddr>) -> Forwarder {
-    Forwarder::new(Upstreams::Fixed(servers), Ipv4Addr::new(10, 96, 0, 10).into(), PATIENCE, 200)
+    Forwarder::new(Upstreams::Fixed(servers), Ipv4Addr::new(10, 96, 0, 10).into(), UPSTREAM_TIMEOUT, 200)
 }
 
 fn answer(query: &[u8], last: u8) -> Message {
@@ -91,7 +91,7 @@ async fn a_server_that_answered_is_asked_first_next_time() {
     forwarder.forward(&packet(), &question(), false).await.expect("an answer");
     let start = Instant::now();
     forwarder.forward(&packet(), &question(), false).await.expect("an answer");
-    assert!(start.elapsed() < PATIENCE, "the silent one was waited for again");
+    assert!(start.elapsed() < UPSTREAM_TIMEOUT, "the silent one was waited for again");
 }
 
 #[tokio::test]
@@ -166,9 +166,9 @@ async fn the_file_is_read_and_ourselves_left_out() {
         nameserver fe80::1%eth0\nnameserver\noptions ndots:5\nnameserver 192.0.2.54\nnameserver 192.0.2.55\n";
     std::fs::write(&file, text).expect("write succeeds");
     let own = Ipv4Addr::new(10, 96, 0, 10).into();
-    let forwarder = Forwarder::new(Upstreams::File(file), own, PATIENCE, 1);
+    let forwarder = Forwarder::new(Upstreams::File(file), own, UPSTREAM_TIMEOUT, 1);
     let servers: Vec<_> = forwarder.servers().await.iter().map(ToString::to_string).collect();
     assert_eq!(servers, ["192.0.2.53:53", "[2001:db8::53]:53", "192.0.2.54:53"]);
-    let missing = Forwarder::new(Upstreams::File("/nowhere/resolv.conf".into()), own, PATIENCE, 1);
+    let missing = Forwarder::new(Upstreams::File("/nowhere/resolv.conf".into()), own, UPSTREAM_TIMEOUT, 1);
     assert!(missing.servers().await.is_empty());
 }

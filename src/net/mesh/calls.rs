@@ -44,7 +44,7 @@ fn head_of(call: &Call) -> io::Result<Vec<u8>> {
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
     let (from, address) = (link.node, link.address);
     let mut stream = Carried { stream: stream.compat(), link, _slot: slot, broken: None };
-    let head = tokio::time::timeout(limits::CALL_HEAD_PATIENCE, read_head(&mut stream)).await;
+    let head = tokio::time::timeout(limits::CALL_HEADER_TIMEOUT, read_head(&mut stream)).await;
     match head.unwrap_or_else(|late| Err(late.into())) {
         Ok(call) if stream.link.member.load().is_some() || matches!(call, Call::Join) => {
             let stream = Box::new(stream);

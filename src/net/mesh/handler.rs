@@ -86,7 +86,7 @@ impl ConnectionHandler for Handler {
     type OutboundOpenInfo = oneshot::Sender<io::Result<Stream>>;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Accepts, ()> {
-        SubstreamProtocol::new(Accepts, ()).with_timeout(limits::OPEN_PATIENCE)
+        SubstreamProtocol::new(Accepts, ()).with_timeout(limits::OPEN_TIMEOUT)
     }
 
     fn connection_keep_alive(&self) -> bool {
@@ -102,7 +102,7 @@ impl ConnectionHandler for Handler {
                 continue;
             }
             let protocol = SubstreamProtocol::new(ReadyUpgrade::new(open.purpose.protocol()), open.answer)
-                .with_timeout(limits::OPEN_PATIENCE);
+                .with_timeout(limits::OPEN_TIMEOUT);
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
         Poll::Pending

@@ -38,7 +38,7 @@ async fn keep(member: &Member, link: &Link, lane: Lane) {
 
 async fn write(member: &Member, link: &Link, lane: Lane) -> io::Result<()> {
     let mut stream = link.open(Purpose::Lane(lane)).await?.compat();
-    let accepted = tokio::time::timeout(limits::OPEN_PATIENCE, stream.read_u8()).await??;
+    let accepted = tokio::time::timeout(limits::OPEN_TIMEOUT, stream.read_u8()).await??;
     if accepted != ACCEPTED {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer did not accept the lane"));
     }

@@ -22,7 +22,7 @@ pub const KEPT: usize = 2 * 1024 * 1024;
 /// Maximum size of a call's JSON header.
 pub const CALL_HEAD: usize = 4 * 1024;
 /// Timeout for a caller to send its call's header.
-pub const CALL_HEAD_PATIENCE: Duration = Duration::from_secs(5);
+pub const CALL_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of open calls per connection and direction. Both directions plus streams in flight must stay below
 /// [`MAX_STREAMS`], beyond which the muxer closes the whole connection.
 pub const CALLS: usize = 1_800;
@@ -36,7 +36,7 @@ pub const NEGOTIATING: usize = 256;
 /// Capacity of a connection's queue of requests to open a stream. Callers wait when it is full.
 pub const OPENS: usize = 64;
 /// Timeout for opening a stream.
-pub const OPEN_PATIENCE: Duration = Duration::from_secs(5);
+pub const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of inbound connections in their handshake.
 pub const PENDING: usize = 32;
@@ -54,7 +54,7 @@ pub const STRANGER_STAY: Duration = Duration::from_secs(15);
 pub const STRANGER_IDLE: Duration = Duration::from_secs(3);
 
 /// Timeout for a dial, including its handshake.
-pub const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between dials of a disconnected member.
 pub const REDIAL: Duration = Duration::from_secs(1);
 /// Maximum number of addresses dialed per member.

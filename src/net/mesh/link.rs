@@ -110,7 +110,7 @@ impl Link {
             stream.await.map_err(|_| gone())?
         };
         tokio::select! {
-            opened = tokio::time::timeout(limits::OPEN_PATIENCE, opened) => opened.map_err(io::Error::from)?,
+            opened = tokio::time::timeout(limits::OPEN_TIMEOUT, opened) => opened.map_err(io::Error::from)?,
             () = self.ended.cancelled() => Err(gone()),
         }
     }

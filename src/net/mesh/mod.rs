@@ -217,9 +217,9 @@ impl Mesh {
         addresses: &[SocketAddrV4],
         expected: Option<NodeId>,
         call: Call,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(NodeId, Stream), String> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + time_limit;
         if let Some((node, link)) = expected.and_then(|node| Some((node, self.link(node)?)))
             && let Ok(Ok(stream)) = timeout_at(deadline, calls::open(&link, &call)).await
         {

@@ -32,7 +32,7 @@ pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Bo
         .upgrade(Version::V1Lazy)
         .authenticate(Secure::new(key)?)
         .multiplex(Gathering(streams))
-        .timeout(limits::DIAL_PATIENCE)
+        .timeout(limits::DIAL_TIMEOUT)
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
         .boxed();
     Ok(transport)

@@ -120,7 +120,7 @@ async fn race(
 ) -> io::Result<(Pick, Server)> {
     let give_up = Instant::now() + shared.config.give_up;
     // With session affinity, it is worth waiting for a retransmission.
-    let patience = target.backends().affinity_seconds.map_or(shared.config.patience, |_| shared.config.give_up / 2);
+    let hedge_delay = target.backends().affinity_seconds.map_or(shared.config.hedge_delay, |_| shared.config.give_up / 2);
     let mut tried: Vec<SocketAddrV4> = Vec::new();
     let (mut attempts, mut last) = (FuturesUnordered::new(), io::Error::from(io::ErrorKind::NotFound));
     loop {
@@ -129,7 +129,7 @@ async fn race(
         if let Some(pick) = next {
             tried.push(pick.address);
             attempts.push(attempt(pick, client.who, shared));
-            until = until.min(Instant::now() + patience);
+            until = until.min(Instant::now() + hedge_delay);
         }
         tokio::select! {
             biased;

@@ -92,7 +92,7 @@ impl Far {
         let pick = &self.answers.pick;
         let node = pick.node.as_deref().unwrap_or_default();
         let dialled = call(&self.shared, node, Protocol::Udp, self.answers.client.who, pick.address);
-        let dialled = timeout(self.shared.config.patience, dialled).await.unwrap_or_else(|late| Err(late.into()));
+        let dialled = timeout(self.shared.config.hedge_delay, dialled).await.unwrap_or_else(|late| Err(late.into()));
         let Ok(stream) = dialled.inspect_err(|error| refused(pick, error)) else {
             return self.undelivered();
         };

@@ -42,7 +42,8 @@ pub struct Config {
     /// refused.
     pub exits: usize,
     /// Time to wait for an endpoint before dialling another in parallel.
-    pub patience: Duration,
+    #[serde(rename = "patience")]
+pub hedge_delay: Duration,
     /// Total time allowed for connecting a client to any endpoint.
     pub give_up: Duration,
     /// Idle timeout of a UDP flow.
@@ -68,7 +69,7 @@ impl Default for Config {
             connections: 16_384,
             flows: 2_048,
             exits: 16_384,
-            patience: Duration::from_millis(250),
+            hedge_delay: Duration::from_millis(250),
             give_up: Duration::from_secs(5),
             udp_idle: Duration::from_secs(60),
             retry: Duration::from_secs(5),

@@ -44,7 +44,7 @@ const SILENCE: Duration = Duration::from_secs(8);
 /// A longer gap between two checks means that this node itself was stalled: it checks on every tick.
 const STANDSTILL: Duration = Duration::from_secs(1);
 /// Time for which a member must be unreachable before a minority side declares it lost.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MINORITY_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// A pod that appeared within this time after the last heartbeat may still have reached the leader.
 const MARGIN: Duration = Duration::from_secs(2);
 
@@ -230,7 +230,7 @@ impl Cluster {
         }
         let trusts_itself = many && self.peers.was_heard(peer);
         let silence = self.peers.silent_since(peer).map_or(Duration::ZERO, |since| now.mono.since(since));
-        !trusts_itself && silence < PATIENCE
+        !trusts_itself && silence < MINORITY_GRACE_PERIOD
     }
 }
 

@@ -19,7 +19,7 @@ use crate::message::{Ask, Message};
 use super::{Cluster, former_names};
 
 /// Timeout for the leader's response to a forwarded join request.
-const PATIENCE: Duration = Duration::from_secs(8);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum number of queued join requests.
 const QUEUE: usize = 64;
 
@@ -116,7 +116,7 @@ impl Cluster {
             (Asker::Here(id), Some(leader)) => {
                 self.joining.asks += 1;
                 let ask = self.joining.asks;
-                self.joining.asked.insert(ask, (id, now.mono + PATIENCE));
+                self.joining.asked.insert(ask, (id, now.mono + JOIN_TIMEOUT));
                 ledger.out.say(leader, Message::Ask { id: ask, ask: Ask::Join(request) });
             }
             _ => answer(&mut ledger.out, asker, Err(no_leader())),

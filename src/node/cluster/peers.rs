@@ -151,12 +151,12 @@ impl Peers {
 
     /// Returns the reachability of `peer`. `acting_since` is set if this node is the leader or the caretaker. With
     /// `in_grace_period`, a lost member is reported as only unreachable.
-    fn reach(&self, peer: &NodeId, acting_since: Option<Mono>, patience: bool) -> Reach {
+    fn reach(&self, peer: &NodeId, acting_since: Option<Mono>, in_grace_period: bool) -> Reach {
         match self.membership.state(peer) {
             State::Unreachable | State::Lost if self.contacts.get(peer).is_some_and(|s| s.connected.is_some()) => {
                 Reach::Returning
             }
-            State::Lost if patience => Reach::Unreachable,
+            State::Lost if in_grace_period => Reach::Unreachable,
             State::Lost => Reach::Lost,
             State::Unreachable => Reach::Unreachable,
             State::Alive => {

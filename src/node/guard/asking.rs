@@ -15,7 +15,7 @@ use crate::{Effect, Node};
 use super::{Done, Order, rights};
 
 /// Timeout for the leader's response.
-const PATIENCE: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The origin of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Node {
             Some(leader) if leader == me => self.take_order(now, Asker::Here(request), order),
             Some(leader) => {
                 let id = self.guard.asking.number();
-                self.guard.asking.open.insert(id, (request, now.mono + PATIENCE));
+                self.guard.asking.open.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
                 self.ledger.out.say(leader, Message::Order { id, order: Box::new(order) });
             }
             None => self.answer_order(Asker::Here(request), Err(no_leader())),

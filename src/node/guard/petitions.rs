@@ -26,7 +26,7 @@ use super::{Done, Order, rights};
 /// Interval at which an unanswered write is sent again.
 const AGAIN: Duration = Duration::from_secs(2);
 /// Timeout for a write that has a waiter. The kubelet's writes are resent until they are answered.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for an accepted change to replicate back to this node.
 const ARRIVAL: Duration = Duration::from_secs(1);
 
@@ -118,7 +118,7 @@ impl Node {
         let Some(Petitions(open)) = &mut self.ledger.petitions else { return };
         let is_over = |key: &Key, open: &mut Open| match open.granted {
             Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= ARRIVAL,
-            None => now.mono.since(open.since) >= PATIENCE && !matches!(open.waiter, Waiter::Nobody),
+            None => now.mono.since(open.since) >= RESPONSE_TIMEOUT && !matches!(open.waiter, Waiter::Nobody),
         };
         let over: Vec<_> =
             open.extract_if(.., is_over).map(|(key, open)| (view.get(&key).cloned(), key, open)).collect();

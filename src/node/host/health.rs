@@ -22,7 +22,7 @@ use crate::ledger::Ledger;
 use super::Host;
 
 /// Time for which a leader that has lost records waits for its peers' before it decides on what it has.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of records that may wait for a failing disk.
 const MOST_RECORDS: usize = 10_000;
@@ -91,7 +91,7 @@ impl Health {
             return false;
         }
         let since = *self.since.get_or_insert(now);
-        now.since(since) < PATIENCE
+        now.since(since) < CATCH_UP_TIMEOUT
     }
 
     fn show(&self, kubelet: &mut Kubelet) {

@@ -20,7 +20,7 @@ const SOON: Duration = Duration::from_secs(5);
 /// compacted.
 const AT_ONCE: Duration = Duration::from_secs(1);
 /// Timeout for anti-entropy with the members, after which the scan starts over.
-const PATIENCE: Duration = Duration::from_secs(600);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of histories per scan. Each is compacted in its own iteration, because that may take 10 ms.
 const MOST: usize = 64;
 
@@ -96,7 +96,7 @@ impl Epochs {
             return;
         }
         self.next = now.mono + AT_ONCE;
-        if now.mono.since(found.since) >= PATIENCE {
+        if now.mono.since(found.since) >= SYNC_TIMEOUT {
             return;
         }
         if found.asked.is_none_or(|asked| now.mono.since(asked) >= SOON) {

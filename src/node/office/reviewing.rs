@@ -32,7 +32,7 @@ use super::LeaderTasks;
 use super::work::Work;
 
 /// Timeout for all webhooks together. The API layer times out earlier.
-const PATIENCE: Duration = Duration::from_secs(65);
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// The kinds that configure admission.
 const SOURCES: [&Kind; 3] =
@@ -119,7 +119,7 @@ impl Reviews {
         let id = self.asks;
         let by = skein_control::controllers::account(work.0);
         ledger.out.push(Effect::Review(Box::new(Review { id, by, change: change.clone() })));
-        self.asked.insert(id, Asked { work: work.clone(), change, acting_as, until: now.mono + PATIENCE });
+        self.asked.insert(id, Asked { work: work.clone(), change, acting_as, until: now.mono + REVIEW_TIMEOUT });
         let held = Held { changes: 0, refused: false, notes: Vec::new() };
         self.plans.entry(work.clone()).or_insert(held).changes += 1;
         None

@@ -16,7 +16,7 @@ const WINDOW: u64 = 1_024;
 /// The time to wait for a missing batch, which may still be in transit, before pulling it.
 const GRACE: Duration = Duration::from_millis(200);
 /// The time to wait for the answer to a pull before sending the next one.
-const PATIENCE: Duration = Duration::from_millis(300);
+const PULL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The encoded records of a batch.
 pub(super) type Raws = Arc<[Arc<[u8]>]>;
@@ -176,7 +176,7 @@ impl Log {
             return None;
         }
         let since = *self.missing_since.get_or_insert(now);
-        let waits = self.pulled.is_some_and(|(at, _)| now.since(at) < PATIENCE);
+        let waits = self.pulled.is_some_and(|(at, _)| now.since(at) < PULL_TIMEOUT);
         // If nothing has arrived yet, the running session will bring most of it.
         let soon = self.upto == 0 && holders.keys().any(|peer| busy(*peer));
         if now.since(since) < GRACE || waits || soon {

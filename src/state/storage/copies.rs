@@ -23,7 +23,7 @@ pub const BEHIND: &str = "Behind";
 const COPY_ON: &str = "CopyOn-";
 const MISSING: &str = "Missing";
 /// Time to wait for a lost node before its replica is recreated elsewhere.
-const PATIENCE: Duration = Duration::from_secs(600);
+const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The reported status of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
     // The previous primary has a replica too, even if it has not reported it yet.
     have.extend(binding.given_by.clone().filter(|former| !have.contains(former)));
     let have = have.iter().filter_map(|node| Disk::of(view, node));
-    let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + PATIENCE));
+    let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
     let mut have: Vec<Disk> = have.collect();
     have.sort_by_key(|disk| !disk.answers());
     if have.len() < wish.replicas {

@@ -13,7 +13,7 @@ use skein_io::safe_fs;
 use skein_kubelet::lasting::Texts;
 
 /// Timeout for a driver call, the same as the kubelet's.
-const PATIENCE: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Calls a method on a Unix socket. Each call opens a new connection, since calls are rare and drivers restart.
 pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
@@ -43,7 +43,7 @@ pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
             }
         }
     };
-    tokio::time::timeout(PATIENCE, asked).await?
+    tokio::time::timeout(CALL_TIMEOUT, asked).await?
 }
 
 /// A registrar's description of its driver.

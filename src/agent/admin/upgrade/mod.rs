@@ -40,7 +40,7 @@ pub const LEVEL_COMMAND: &str = "feature-level";
 /// Maximum size of a build.
 const LARGEST: u64 = 1 << 30;
 /// Maximum time to wait for the peer to send data, or for a build to print its feature level.
-const PATIENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum duration of one step, including the transfer of a build over a slow link.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -152,7 +152,7 @@ impl Upgrader {
     /// # Errors
     /// Returns any I/O error on the stream.
     pub async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-        let step = timeout(PATIENCE, wire::read(&mut stream)).await??;
+        let step = timeout(IDLE_TIMEOUT, wire::read(&mut stream)).await??;
         let done = match &step {
             Step::Tell | Step::Keep => Ok(None),
             Step::Take(offer) => self.take(offer, &mut stream).await.map(Some),
@@ -163,7 +163,7 @@ impl Upgrader {
         };
         wire::write(&mut stream, &answer).await?;
         // Wait for the caller to receive the response before the mesh shuts down.
-        timeout(PATIENCE, stream.read_u8()).await.ok();
+        timeout(IDLE_TIMEOUT, stream.read_u8()).await.ok();
         match (step, done) {
             (Step::Keep, _) => trial::keep(),
             (_, Ok(Some(_taking))) => self.trying.cancel(),
@@ -228,7 +228,7 @@ pub(crate) async fn forward(command: impl AsyncRead + AsyncWrite, node: impl Asy
         _ = tokio::io::copy(&mut from_node, &mut to_command) => {}
         () = sleep(STEP_TIMEOUT) => {}
     }
-    timeout(PATIENCE, to_node.shutdown()).await.ok();
+    timeout(IDLE_TIMEOUT, to_node.shutdown()).await.ok();
 }
 
 /// Receives a build into `file`. Reads all bytes even after a write error, because the sender only reads the response
@@ -240,7 +240,7 @@ async fn receive(
 ) -> anyhow::Result<()> {
     let (mut bytes, mut piece) = (stream.take(build.size), vec![0; 64 << 10]);
     let (mut hasher, mut written) = (blake3::Hasher::new(), Ok(()));
-    while let length @ 1.. = timeout(PATIENCE, bytes.read(&mut piece)).await?? {
+    while let length @ 1.. = timeout(IDLE_TIMEOUT, bytes.read(&mut piece)).await?? {
         hasher.update(&piece[..length]);
         if written.is_ok() {
             written = file.write_all(&piece[..length]).await;
@@ -255,7 +255,7 @@ async fn level_of(program: &Path) -> anyhow::Result<u32> {
     let mut command = tokio::process::Command::new(program);
     command.arg(LEVEL_COMMAND).stdin(Stdio::null()).env_remove("NOTIFY_SOCKET").kill_on_drop(true);
     for _ in 0..20 {
-        match timeout(PATIENCE, command.output()).await.context("timed out querying the build's feature level")? {
+        match timeout(IDLE_TIMEOUT, command.output()).await.context("timed out querying the build's feature level")? {
             // A process forked while the file was open for writing holds it open briefly.
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => sleep(Duration::from_millis(100)).await,
             Err(error) => bail!("failed to run the build: {error}"),

@@ -145,11 +145,11 @@ async fn watch(staged: &Path) -> io::Result<bool> {
     outcome
 }
 
-async fn stop(child: &mut Child, by: Signal, patience: Duration) {
+async fn stop(child: &mut Child, by: Signal, limit: Duration) {
     if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()) {
         kill(Pid::from_raw(id), by).ok();
     }
-    if timeout(patience, child.wait()).await.is_err() {
+    if timeout(limit, child.wait()).await.is_err() {
         child.kill().await.ok();
     }
 }

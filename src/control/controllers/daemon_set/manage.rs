@@ -81,10 +81,10 @@ fn failures(daemon: &Daemon, now: Wall) -> u32 {
 /// Returns the remaining backoff, counted from the pod's creation, or `None` if the pod may be deleted.
 fn wait(daemon: &Daemon, before: u32, now: Wall) -> Option<Duration> {
     let doublings = before.checked_sub(1)?.min(16);
-    let patience = FIRST.saturating_mul(1 << doublings).min(MOST);
-    let left = (created(daemon) + patience).0.saturating_sub(now.0);
+    let backoff = FIRST.saturating_mul(1 << doublings).min(MOST);
+    let left = (created(daemon) + backoff).0.saturating_sub(now.0);
     // Cap the wait so that a wrong clock cannot extend it to days.
-    u64::try_from(left).ok().filter(|left| *left > 0).map(|left| Duration::from_micros(left).min(patience))
+    u64::try_from(left).ok().filter(|left| *left > 0).map(|left| Duration::from_micros(left).min(backoff))
 }
 
 /// Deletes all but the best pod of a node. During a surge, the old and the new pod both stay while the old one is ready

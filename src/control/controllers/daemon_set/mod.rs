@@ -44,7 +44,7 @@ pub use places::{sets_of_binding, sets_of_node};
 const COMPONENT: &str = "daemonset-controller";
 
 /// Retry interval while pod deletions are on hold.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DELETE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A pod of the set.
 #[derive(Debug)]
@@ -236,7 +236,7 @@ impl Step<'_> {
     fn end(&mut self, daemon: &Daemon) -> bool {
         let (view, wall) = (self.view, self.now.wall);
         if !*self.may_end.get_or_insert_with(|| !Nodes::new(view, wall).is_any_returning()) {
-            self.plan.requeue_after(PATIENCE);
+            self.plan.requeue_after(DELETE_RETRY_INTERVAL);
             return false;
         }
         if self.ended.len() >= BURST {

@@ -29,7 +29,7 @@ use super::node::{Nodes, Standing};
 use super::{BURST, Plan, open, owner, pod};
 
 /// Retry interval while the deletion of surplus pods is on hold.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DELETE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A pod that counts as a replica.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     } else if replicas.len() + lost.len() <= wanted {
         // No surplus.
     } else if !surplus::may_go(&mut nodes, &replicas, wanted) {
-        plan.requeue_after(PATIENCE);
+        plan.requeue_after(DELETE_RETRY_INTERVAL);
     } else {
         let doomed = surplus::choose(view, entry, &replicas, &lost, wanted, leaderless);
         surplus::delete(&mut plan, entry, doomed.into_iter().take(BURST));

@@ -15,7 +15,7 @@ use super::wanted::Wanted;
 use super::{COMPONENT, create};
 
 /// Poll interval while waiting for rejoining nodes to sync.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REJOIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State of one StatefulSet reconcile: the inputs and the plan so far.
 pub struct Step<'a, 'p> {
@@ -38,7 +38,7 @@ impl Step<'_, '_> {
     pub fn run(mut self) {
         if self.nodes.is_any_returning() {
             // The node may hold a pod or a replica count that the snapshot does not show yet.
-            return self.plan.requeue_after(PATIENCE);
+            return self.plan.requeue_after(REJOIN_POLL_INTERVAL);
         }
         // Set the owners of the claims before any pod is deleted.
         let pods = self.members.numbered();

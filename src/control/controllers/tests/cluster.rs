@@ -23,7 +23,7 @@ use crate::controllers::{Controller, Plan, affected, always, concerned, pod, rec
 use super::objects::{BROKEN, ready};
 
 /// Maximum number of steps that a cluster may take to converge.
-const PATIENCE: usize = 20_000;
+const MAX_STEPS: usize = 20_000;
 
 pub struct Cluster {
     /// The snapshot that controllers see.
@@ -169,13 +169,13 @@ impl Cluster {
     /// Runs random steps until none are left, calling `check` on every intermediate state. Then asserts that no
     /// controller has work left, triggered or not.
     pub fn settle_and(&mut self, check: impl Fn(&Self)) {
-        for _ in 0..PATIENCE {
+        for _ in 0..MAX_STEPS {
             check(self);
             if !self.step() {
                 return self.assert_rest();
             }
         }
-        panic!("not converged after {PATIENCE} moves: {:#?}", self.trace.iter().rev().take(6).collect::<Vec<_>>());
+        panic!("not converged after {MAX_STEPS} moves: {:#?}", self.trace.iter().rev().take(6).collect::<Vec<_>>());
     }
 
     /// Runs one random step. Returns `false` if there is none.

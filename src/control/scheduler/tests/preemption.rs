@@ -118,14 +118,14 @@ fn the_room_of_who_goes_anyway_is_waited_for() {
     cluster.bound("b", "n1", going("EvictionByEvictionAPI", 3_600));
     assert_eq!(chosen(&cluster, ranked(9, "2")), on("n1", &["a"]), "an hour is too long");
     cluster.bound("b", "n1", going("EvictionByEvictionAPI", 30));
-    let patience = "not eligible due to terminating pods that leave enough room.";
-    assert_eq!(chosen(&cluster, ranked(9, "2")), Err(patience.into()));
+    let message = "not eligible due to terminating pods that leave enough room.";
+    assert_eq!(chosen(&cluster, ranked(9, "2")), Err(message.into()));
     assert_eq!(chosen(&cluster, ranked(9, "3")), on("n1", &["a"]));
     let waiting = with(ranked(9, "3"), ["status", "nominatedNodeName"], json!("n1"));
     assert_eq!(chosen(&cluster, waiting.clone()), on("n1", &["a"]), "nothing has been preempted for it yet");
     cluster.bound("b", "n1", going("PreemptionByScheduler", 30));
-    let patience = "not eligible due to a terminating pod on the nominated node.";
-    assert_eq!(chosen(&cluster, waiting), Err(patience.into()));
+    let message = "not eligible due to a terminating pod on the nominated node.";
+    assert_eq!(chosen(&cluster, waiting), Err(message.into()));
 }
 
 #[test]

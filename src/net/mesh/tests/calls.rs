@@ -10,7 +10,7 @@ use skein_io::{Call, Calls};
 
 use crate::mesh::Event;
 
-use super::world::{Node, PATIENCE, pair};
+use super::world::{Node, TEST_TIMEOUT, pair};
 
 fn target() -> Call {
     Call::Tcp("10.240.0.2:80".parse().unwrap())
@@ -61,7 +61,7 @@ async fn a_thousand_calls_at_a_time_each_hear_their_own_echo() {
             stream
         });
     }
-    let open = timeout(PATIENCE, calls.join_all()).await.expect("all are answered in time");
+    let open = timeout(TEST_TIMEOUT, calls.join_all()).await.expect("all are answered in time");
     assert_eq!(open.len(), 1_000);
 }
 
@@ -73,7 +73,7 @@ async fn calls_close_by_halves() {
     stream.write_all(b"all of it").await.unwrap();
     stream.shutdown().await.unwrap();
     let mut back = String::new();
-    timeout(PATIENCE, stream.read_to_string(&mut back)).await.unwrap().unwrap();
+    timeout(TEST_TIMEOUT, stream.read_to_string(&mut back)).await.unwrap().unwrap();
     assert_eq!(back, "all of it");
 }
 
@@ -92,13 +92,13 @@ async fn too_many_calls_are_refused_and_the_connection_lives() {
     assert_eq!(open.len(), crate::mesh::limits::CALLS);
     open.clear();
     // The peer must first notice that the calls have closed.
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TEST_TIMEOUT;
     let mut heard = None;
     while heard != Some(b'x') && Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
         let Ok(mut stream) = one.mesh.call("n2", target()).await else { continue };
         stream.write_all(b"x").await.unwrap();
-        heard = timeout(PATIENCE, stream.read_u8()).await.unwrap().ok();
+        heard = timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap().ok();
     }
     assert_eq!(heard, Some(b'x'));
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::mesh::{identity, transport};
 
-use super::world::{PATIENCE, key};
+use super::world::{TEST_TIMEOUT, key};
 
 type Built = Boxed<(PeerId, StreamMuxerBox)>;
 
@@ -53,7 +53,7 @@ async fn members_of_older_builds_are_met_by_noise() {
     let keys = [1, 2].map(|n| identity::keypair(&key(n)));
     let [one, two] = [0, 1].map(|n: usize| keys[n].public().to_peer_id());
     let ours = || transport::build(&keys[0], tokio::sync::mpsc::channel(1).0).unwrap();
-    let met = [meet(ours(), older(&keys[1])), meet(older(&keys[1]), ours())].map(|met| timeout(PATIENCE, met));
+    let met = [meet(ours(), older(&keys[1])), meet(older(&keys[1]), ours())].map(|met| timeout(TEST_TIMEOUT, met));
     let [dialled, dialling] = met;
     assert_eq!(dialled.await.unwrap(), [two, one]);
     assert_eq!(dialling.await.unwrap(), [one, two]);

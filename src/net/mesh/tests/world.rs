@@ -16,7 +16,7 @@ use skein_base::transport::Lane;
 use crate::mesh::{Config, Directory, Event, Mesh, Peer};
 
 /// Timeout for events that a test expects.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node of a test.
 pub struct Node {
@@ -74,7 +74,7 @@ impl Node {
     /// Waits for the next event that is not a heartbeat.
     pub async fn next(&mut self) -> Event {
         loop {
-            match timeout(PATIENCE, self.events.recv()).await.expect("an event comes in time").expect("the mesh runs") {
+            match timeout(TEST_TIMEOUT, self.events.recv()).await.expect("an event comes in time").expect("the mesh runs") {
                 Event::Frame { frame, .. } if frame == HEARTBEAT => {}
                 // Dials are refused whenever a node has not started yet.
                 Event::Refused { .. } => {}

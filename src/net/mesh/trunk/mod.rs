@@ -165,7 +165,7 @@ impl Trunks {
             let (tls, removed, open) = (self.client.clone(), self.removed(id), self.open.clone());
             async move { start_client(dial(tls, address, id).await?, id, removed, open).await }.boxed()
         });
-        let sender = timeout(limits::DIAL_PATIENCE, select_ok(dials))
+        let sender = timeout(limits::DIAL_TIMEOUT, select_ok(dials))
             .map(|dialled| Some(dialled.ok()?.ok()?.0))
             .boxed()
             .shared();
@@ -203,7 +203,7 @@ impl Trunks {
             }
             io::Result::Ok(Some((from, start_server(stream).await?)))
         };
-        let Some((from, connection)) = timeout(limits::DIAL_PATIENCE, shaken).await?? else { return Ok(()) };
+        let Some((from, connection)) = timeout(limits::DIAL_TIMEOUT, shaken).await?? else { return Ok(()) };
         self.accept(from, connection, leaving, &CancellationToken::new(), callee).await
     }
 
@@ -225,7 +225,7 @@ impl Trunks {
             let (stream, _) = select_ok(dials).await?;
             start_server(stream).await
         };
-        let connection = timeout(limits::DIAL_PATIENCE, shaken).await??;
+        let connection = timeout(limits::DIAL_TIMEOUT, shaken).await??;
         self.accept(id, connection, leaving, released, callee).await
     }
 

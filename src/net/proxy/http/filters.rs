@@ -21,7 +21,7 @@ use super::log::Visit;
 use super::{headers, upstream};
 
 /// Timeout for mirror and auth subrequests.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SUBREQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limits mirror requests in flight, so a slow mirror receives fewer.
 static MIRRORS: Semaphore = Semaphore::const_new(256);
 
@@ -167,7 +167,7 @@ impl Passage<'_> {
     }
 
     async fn authorize(&mut self, auth: &Auth) -> Outcome {
-        let (rule, head) = (Rule { whole: Some(PATIENCE), ..Rule::default() }, self.question(auth).ok_or(500_u16)?);
+        let (rule, head) = (Rule { whole: Some(SUBREQUEST_TIMEOUT), ..Rule::default() }, self.question(auth).ok_or(500_u16)?);
         // Many servers treat underscores in header names as dashes.
         let is_vouched = |name: &HeaderName| {
             auth.headers
@@ -227,7 +227,7 @@ impl Passage<'_> {
             Question::Coming(coming) => coming.mirrors.push(whole),
         }
         let (connection, head) = (Arc::clone(&self.visit.connection), self.head.clone());
-        tokio::spawn(tokio::time::timeout(PATIENCE, async move {
+        tokio::spawn(tokio::time::timeout(SUBREQUEST_TIMEOUT, async move {
             let mut answer = upstream::ask(&connection, &to, &Rule::default(), head, Question::Whole(body.await.ok()?))
                 .await
                 .ok()?;

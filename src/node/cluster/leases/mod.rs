@@ -40,7 +40,7 @@ use decide::Asker;
 use record::{LeaseWrite, MAX_LEASE, Record, Refusal, Version, register_of};
 
 /// Timeout for a write to be committed and visible on this node.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after startup in which a node stores no Lease as a document. A cluster of new builds reaches its feature level
 /// within it.
 const YOUNG: Duration = Duration::from_secs(5);
@@ -146,7 +146,7 @@ impl Node {
                 }
                 self.cluster.leases.asks += 1;
                 let id = self.cluster.leases.asks;
-                let until = now.mono + PATIENCE;
+                let until = now.mono + WRITE_TIMEOUT;
                 let asked = Asked { key, creates, leader, until, waiter, outcome, makes, decided: None };
                 self.cluster.leases.asked.insert(id, asked);
                 if leader == self.ledger.store.node_id() {

@@ -11,7 +11,7 @@ use skein_base::transport::Lane;
 use skein_state::store::{Author, Change, Committed, Receipt, Rejected, Store, Ticket};
 
 use super::Effect;
-use super::guard::Petitions;
+use super::guard::ForwardedWrites;
 use super::message::Message;
 use super::notes::Recorder;
 use super::office::Work;
@@ -28,7 +28,7 @@ pub(super) struct Ledger {
     pub round: u64,
     pub recorder: Recorder,
     /// On a worker: the writes forwarded to the leader.
-    pub petitions: Option<Petitions>,
+    pub forwarded_writes: Option<ForwardedWrites>,
     /// The callers that wait for a change to become visible.
     waiting: BTreeMap<Ticket, Waiter>,
     /// The last revision published in a snapshot.
@@ -56,7 +56,7 @@ impl Ledger {
             term,
             round: 0,
             recorder: Recorder::default(),
-            petitions: is_worker.then(Petitions::default),
+            forwarded_writes: is_worker.then(ForwardedWrites::default),
             waiting: BTreeMap::new(),
             published: Revision(0),
             taken: PersistId::default(),
@@ -85,8 +85,8 @@ impl Ledger {
         change: Change,
         waiter: Waiter,
     ) -> Result<Option<(Waiter, Committed)>, Rejected> {
-        if let Some(petitions) = self.petitions.as_mut().filter(|_| !Petitions::is_own(author, &change)) {
-            return petitions.add(now.mono, self.store.snapshot(), change, waiter).map(|()| None);
+        if let Some(forwarded_writes) = self.forwarded_writes.as_mut().filter(|_| !ForwardedWrites::is_own(author, &change)) {
+            return forwarded_writes.add(now.mono, self.store.snapshot(), change, waiter).map(|()| None);
         }
         let term = if author == Author::Caretaker { Term(self.round) } else { self.term };
         match self.store.commit_for(now, author, user, term, change)? {

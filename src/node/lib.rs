@@ -68,7 +68,7 @@ use office::LeaderTasks;
 use slice::Slice;
 
 pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
-pub use guard::{Done, Order, Petition, Succession, granted_report, keys_in};
+pub use guard::{Done, Order, ForwardedWrite, Succession, granted_report, keys_in};
 pub use io::{Effect, Input, Request, Review};
 pub use office::classify;
 

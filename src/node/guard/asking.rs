@@ -65,8 +65,8 @@ impl Node {
         let asker = Asker::There(from, id);
         match order {
             _ if !self.cluster.leading.is_leader() => self.answer_order(asker, Err(no_leader())),
-            Order::Petition(petition) => {
-                let done = self.petitioned(now, &member, petition);
+            Order::ForwardedWrite(forwarded_write) => {
+                let done = self.petitioned(now, &member, forwarded_write);
                 self.answer_order(asker, done);
             }
             Order::Remove { ref node, lost: None } if *node == member.name => self.take_order(now, asker, order),
@@ -125,7 +125,7 @@ impl Node {
     pub(crate) fn order_answered(&mut self, now: Now, id: u64, done: Done) {
         match self.guard.asking.open.remove(&id) {
             Some((request, _)) => self.answer_order(Asker::Here(request), done),
-            None => self.petition_answered(now, id, done),
+            None => self.on_forwarded_response(now, id, done),
         }
     }
 

@@ -145,7 +145,7 @@ impl Node {
             Order::Revoke(serial) => return self.revoke(now, &serial),
             Order::Bar(user) => return self.bar(now, user),
             Order::Seen(credential) => return Ok((self.seen(now, credential), String::new())),
-            Order::Petition(_) => return Err(Declined::for_good("only workers forward writes")),
+            Order::ForwardedWrite(_) => return Err(Declined::for_good("only workers forward writes")),
             Order::Pace { slow } => {
                 let (value, text) = if slow { ("slow", "slow") } else { ("", "quick") };
                 return Ok((vec![(PACE.into(), value.into())], format!("the cluster's pace is {text}")));

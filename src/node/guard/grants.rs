@@ -58,7 +58,7 @@ impl Node {
             }
             // A grant from a former leader may be stale, and the new leader sends its own.
             GrantMessage::Grant(envelope) => {
-                if self.ledger.petitions.is_some() && self.cluster.leading.leader(me) == Some(from) {
+                if self.ledger.forwarded_writes.is_some() && self.cluster.leading.leader(me) == Some(from) {
                     self.take_grant(now, envelope);
                 }
             }
@@ -96,7 +96,7 @@ impl Node {
 
     /// On a worker: saves a new grant, and reports the stored one to the leader.
     pub(super) fn keep_own_grant(&mut self, now: Now) {
-        if self.ledger.petitions.is_none() {
+        if self.ledger.forwarded_writes.is_none() {
             return;
         }
         let (own, store) = (&mut self.guard.own, &self.ledger.store);

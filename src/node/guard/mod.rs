@@ -59,8 +59,8 @@ use turning::Turning;
 
 pub use grant_log::granted_report;
 pub use order::{Done, Order, Succession};
-pub use petitions::Petition;
-pub(super) use petitions::Petitions;
+pub use petitions::ForwardedWrite;
+pub(super) use petitions::ForwardedWrites;
 
 /// The register that holds `slow` while the slow probe rate (`agent pace slow`) is on.
 const PACE: &str = "pace";
@@ -133,7 +133,7 @@ impl Node {
         let summary = registers.get(ring::SUMMARY).and_then(|register| serde_json::from_slice(&register.value).ok());
         let summary: Summary = summary.unwrap_or_default();
         let (ring, mut keys) = keys_in(registers, &guard.key);
-        keys.is_partial = self.ledger.petitions.is_some();
+        keys.is_partial = self.ledger.forwarded_writes.is_some();
         keys.pads = self.cluster.leading.may_use(Feature::PaddedSecrets);
         if let Some(granted) = &guard.own.keys {
             keys.named.clone_from(granted);
@@ -200,7 +200,7 @@ impl Node {
     /// Runs the periodic work on orders and keys.
     pub(super) fn keep_guard(&mut self, now: Now) {
         self.give_up_on_orders(now);
-        self.send_petitions(now);
+        self.send_forwarded_writes(now);
         self.keep_own_grant(now);
         self.decide_next(now);
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use skein_auth::trust::ring::Private;
 use skein_auth::trust::{Credential, Declined};
 
-use super::Petition;
+use super::ForwardedWrite;
 
 /// The result of an order: a message for the requester, or the reason it was declined.
 pub type Done = Result<String, Declined>;
@@ -51,7 +51,8 @@ pub enum Order {
         slow: bool,
     },
     /// Applies a change on behalf of a worker.
-    Petition(Petition),
+    #[serde(rename = "petition")]
+ForwardedWrite(ForwardedWrite),
 }
 
 /// A replacement CA, in PEM. It is generated where the order is issued, because that needs a source of randomness.

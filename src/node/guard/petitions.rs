@@ -34,7 +34,7 @@ const ARRIVAL: Duration = Duration::from_secs(1);
 /// difference and not a base version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Petition {
+pub enum ForwardedWrite {
     /// Creates the object.
     Create(Value),
     /// Applies a merge patch.
@@ -47,10 +47,10 @@ pub enum Petition {
 
 /// The forwarded writes in flight, by object.
 #[derive(Default)]
-pub(crate) struct Petitions(BTreeMap<Key, Open>);
+pub(crate) struct ForwardedWrites(BTreeMap<Key, Open>);
 
 struct Open {
-    petition: Petition,
+    forwarded_write: ForwardedWrite,
     waiter: Waiter,
     before: Option<Arc<Entry>>,
     since: Mono,
@@ -59,7 +59,7 @@ struct Open {
     granted: Option<Mono>,
 }
 
-impl Petitions {
+impl ForwardedWrites {
     /// Returns whether a worker signs `change` itself.
     pub fn is_own(author: Author, change: &Change) -> bool {
         *change.key().kind == kinds::EVENT || author == Author::Kubelet && matches!(change, Change::Status { .. })
@@ -72,25 +72,25 @@ impl Petitions {
     pub fn add(&mut self, now: Mono, view: &Snapshot, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         let key = change.key().clone();
         let before = view.get(&key).cloned();
-        let petition = match (change, &before) {
+        let forwarded_write = match (change, &before) {
             (_, _) if self.0.contains_key(&key) && matches!(waiter, Waiter::Nobody) => return Ok(()),
             (_, _) if self.0.contains_key(&key) => return Err(Rejected::Stale { key }),
             (Change::Create { .. }, Some(_)) => return Err(Rejected::AlreadyExists { key }),
-            (Change::Create { object, .. }, None) => Petition::Create(object),
+            (Change::Create { object, .. }, None) => ForwardedWrite::Create(object),
             (_, None) => return Err(Rejected::NotFound { key }),
             (Change::Update { when, .. } | Change::Status { when, .. }, Some(is))
                 if when.revision.is_some_and(|seen| seen != is.revision) =>
             {
                 return Err(Rejected::Stale { key });
             }
-            (Change::Update { object, .. }, Some(is)) => Petition::Edit(is.uid, difference(&is.value(), object)),
+            (Change::Update { object, .. }, Some(is)) => ForwardedWrite::Edit(is.uid, difference(&is.value(), object)),
             (Change::Status { status, .. }, Some(is)) => {
-                Petition::Report(is.uid, digest(&is.value()["status"]), status)
+                ForwardedWrite::Report(is.uid, digest(&is.value()["status"]), status)
             }
-            (Change::Delete { options, .. }, Some(is)) => Petition::Delete(options.when.uid.unwrap_or(is.uid)),
+            (Change::Delete { options, .. }, Some(is)) => ForwardedWrite::Delete(options.when.uid.unwrap_or(is.uid)),
             _ => return Err(Rejected::Forbidden { key, message: "a worker may not do that".into() }),
         };
-        self.0.insert(key, Open { petition, waiter, before, since: now, sent: None, granted: None });
+        self.0.insert(key, Open { forwarded_write, waiter, before, since: now, sent: None, granted: None });
         Ok(())
     }
 }
@@ -113,9 +113,9 @@ fn difference(from: &Value, to: Value) -> Value {
 
 impl Node {
     /// Sends the writes that are due, and notifies the waiters of those that have finished.
-    pub(super) fn send_petitions(&mut self, now: Now) {
+    pub(super) fn send_forwarded_writes(&mut self, now: Now) {
         let (leader, view) = (self.cluster.leading.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
-        let Some(Petitions(open)) = &mut self.ledger.petitions else { return };
+        let Some(ForwardedWrites(open)) = &mut self.ledger.forwarded_writes else { return };
         let is_over = |key: &Key, open: &mut Open| match open.granted {
             Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= ARRIVAL,
             None => now.mono.since(open.since) >= RESPONSE_TIMEOUT && !matches!(open.waiter, Waiter::Nobody),
@@ -127,7 +127,7 @@ impl Node {
         for (open, leader) in open.values_mut().filter(is_due).filter_map(|open| Some((open, leader?))) {
             let id = open.sent.map_or_else(|| self.guard.asking.number(), |(id, _)| id);
             open.sent = Some((id, now.mono));
-            self.ledger.out.say(leader, Message::Order { id, order: Box::new(Order::Petition(open.petition.clone())) });
+            self.ledger.out.say(leader, Message::Order { id, order: Box::new(Order::ForwardedWrite(open.forwarded_write.clone())) });
         }
         for (is, key, Open { waiter, before, granted, .. }) in over {
             let removed = is.is_none();
@@ -142,8 +142,8 @@ impl Node {
         }
     }
 
-    pub(super) fn petition_answered(&mut self, now: Now, id: u64, done: Done) {
-        let Some(Petitions(all)) = &mut self.ledger.petitions else { return };
+    pub(super) fn on_forwarded_response(&mut self, now: Now, id: u64, done: Done) {
+        let Some(ForwardedWrites(all)) = &mut self.ledger.forwarded_writes else { return };
         let Some((key, open)) = all.iter_mut().find(|(_, open)| open.sent.is_some_and(|(sent, _)| sent == id)) else {
             return;
         };
@@ -160,8 +160,8 @@ impl Node {
     }
 
     /// Leader only: authorizes and applies a write forwarded by a worker.
-    pub(super) fn petitioned(&mut self, now: Now, worker: &Member, petition: Petition) -> Done {
-        let (author, change) = match rights::judge(self.ledger.store.snapshot(), worker, petition, now.wall) {
+    pub(super) fn petitioned(&mut self, now: Now, worker: &Member, forwarded_write: ForwardedWrite) -> Done {
+        let (author, change) = match rights::judge(self.ledger.store.snapshot(), worker, forwarded_write, now.wall) {
             Ok(Some(granted)) => granted,
             Ok(None) => return Ok(String::new()),
             Err(declined) => {

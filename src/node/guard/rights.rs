@@ -17,7 +17,7 @@ use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Sna
 use crate::cluster::{MESH_ADDRESS, check_types};
 use crate::host::Machine;
 
-use super::Petition;
+use super::ForwardedWrite;
 
 /// The annotations that a worker may set on its Node. It may only remove those in [`CLUSTER_ANNOTATIONS`], which
 /// configure the whole cluster.
@@ -34,40 +34,40 @@ const LARGEST: usize = 32 << 10;
 pub(super) fn judge(
     view: &Snapshot,
     worker: &Member,
-    petition: Petition,
+    forwarded_write: ForwardedWrite,
     now: Wall,
 ) -> Result<Option<(Author, Change)>, Declined> {
-    if serde_json::to_vec(&petition).is_ok_and(|bytes| bytes.len() > LARGEST) {
+    if serde_json::to_vec(&forwarded_write).is_ok_and(|bytes| bytes.len() > LARGEST) {
         return Err(Declined::for_good(format!("a worker may not write more than {LARGEST} bytes at once")));
     }
-    let uid = match &petition {
-        Petition::Create(object) => return Ok(create(view, worker, object)?.map(|change| (Author::Client, change))),
-        Petition::Edit(uid, _) | Petition::Report(uid, ..) | Petition::Delete(uid) => *uid,
+    let uid = match &forwarded_write {
+        ForwardedWrite::Create(object) => return Ok(create(view, worker, object)?.map(|change| (Author::Client, change))),
+        ForwardedWrite::Edit(uid, _) | ForwardedWrite::Report(uid, ..) | ForwardedWrite::Delete(uid) => *uid,
     };
     let Some(entry) = view.by_uid(uid) else {
         return if view.is_gone(uid) { Ok(None) } else { Err(Declined::for_now("the leader does not know the object yet")) };
     };
     let (name, kind) = (worker.name.as_str(), entry.key.kind);
-    let (verb, change) = match petition {
-        Petition::Delete(_) if *kind == kinds::POD && entry.terminating && entry.node.as_deref() == Some(name) => {
+    let (verb, change) = match forwarded_write {
+        ForwardedWrite::Delete(_) if *kind == kinds::POD && entry.terminating && entry.node.as_deref() == Some(name) => {
             let options = DeleteOptions { when: Precondition::same(entry), grace_seconds: Some(0), propagation: None };
             return Ok(Some((Author::Kubelet, Change::Delete { key: entry.key.clone(), options })));
         }
-        Petition::Edit(..) | Petition::Delete(_) if is_doomed_volume(view, name, entry) => {
+        ForwardedWrite::Edit(..) | ForwardedWrite::Delete(_) if is_doomed_volume(view, name, entry) => {
             return Ok(chores::erased(&Volume::read(entry)).map(|change| (Author::Client, change)));
         }
-        Petition::Edit(..) if sleepers(view, entry).next().is_some() => {
+        ForwardedWrite::Edit(..) if sleepers(view, entry).next().is_some() => {
             let woken = |service: String| {
                 Reader::track(view, |reader| sleep::used(reader, &entry.key.namespace, &service, now)).0
             };
             let change = sleepers(view, entry).flat_map(woken).find(|change| *change.key() == entry.key);
             return Ok(change.map(|change| (Author::Client, change)));
         }
-        Petition::Edit(_, patch) => ("change", edit(view, name, entry, &patch)),
-        Petition::Report(_, seen, _) if may_report(view, name, entry) && seen != digest(&entry.value()["status"]) => {
+        ForwardedWrite::Edit(_, patch) => ("change", edit(view, name, entry, &patch)),
+        ForwardedWrite::Report(_, seen, _) if may_report(view, name, entry) && seen != digest(&entry.value()["status"]) => {
             return Err(Declined::for_now("the object's status has changed in the meantime"));
         }
-        Petition::Report(_, _, status) => (
+        ForwardedWrite::Report(_, _, status) => (
             "report on",
             (may_report(view, name, entry) && has_types(kind, &json!({"status": status})))
                 .then(|| storage::report(entry, status)),

@@ -50,8 +50,8 @@ fn a_worker_reports_no_field_of_a_wrong_type_on_its_claim() {
     let claim = json!({"metadata": {"name": "data", "namespace": "shop", "uid": uid}});
     view.show(&key, Some(Entry::of(key.clone(), Revision(2), &claim).into()), Revision(2));
     let report = |phase: Value| {
-        let petition = Petition::Report(uid, digest(&Value::Null), json!({"phase": phase}));
-        judge(&view, &skein_auth::trust::fixtures::member(4, 1), petition, Wall(0)).is_ok()
+        let forwarded_write = ForwardedWrite::Report(uid, digest(&Value::Null), json!({"phase": phase}));
+        judge(&view, &skein_auth::trust::fixtures::member(4, 1), forwarded_write, Wall(0)).is_ok()
     };
     assert!(report(json!("Bound")));
     assert!(!report(json!(5)));

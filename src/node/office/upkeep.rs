@@ -64,7 +64,7 @@ impl Upkeep {
             self.next = now.mono + SOON;
             return;
         }
-        let is_trusted = ledger.petitions.is_none();
+        let is_trusted = ledger.forwarded_writes.is_none();
         for name in NAMESPACES.into_iter().filter(|_| is_trusted) {
             ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), securing.first_labels(name));
         }

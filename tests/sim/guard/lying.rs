@@ -6,7 +6,7 @@ use skein_auth::trust::{JoinRequest, Member, Removal};
 use skein_base::ids::Term;
 use skein_consensus::election::{self, Register, Stamp};
 use skein_node::message::{Ask, LeaseWrite, Message};
-use skein_node::{Petition, keys_in};
+use skein_node::{ForwardedWrite, keys_in};
 use skein_object::write;
 use skein_state::gossip::{self, Batch, Origin, Records};
 use skein_state::store::{Author, Change, DeleteOptions, Precondition, Store};
@@ -59,7 +59,7 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
         "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "default"}]});
     let spy = json!({"spec": {"nodeName": "n4", "containers": [{"name": "c", "image": "app:1", "envFrom": [{"secretRef": {"name": "other"}}]}]}});
     let label = json!({"metadata": {"labels": {"kubernetes.io/hostname": "n1"}}});
-    let (petition, signs) = (|petition| ordered(Order::Petition(petition)), "a worker signs nothing but");
+    let (forwarded_write, signs) = (|forwarded_write| ordered(Order::ForwardedWrite(forwarded_write)), "a worker signs nothing but");
     let (by_client, failed) = (|change| signed(world, Author::Client, change), json!({"phase": "Failed"}));
     let (term, voters) = (Term(99), world.hosts[0].disk.ballot.voters.clone());
     let request = JoinRequest {
@@ -93,22 +93,22 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
             signs,
         ),
         (
-            petition(Petition::Create(json!({"kind": "Pod", "metadata": {"name": "spy"}, "spec": spy["spec"]}))),
+            forwarded_write(ForwardedWrite::Create(json!({"kind": "Pod", "metadata": {"name": "spy"}, "spec": spy["spec"]}))),
             "may not make the \"Pod\"",
         ),
-        (petition(Petition::Create(json!({"kind": "Node", "metadata": {"name": "n9"}}))), "may not make the \"Node\""),
+        (forwarded_write(ForwardedWrite::Create(json!({"kind": "Node", "metadata": {"name": "n9"}}))), "may not make the \"Node\""),
         (
-            petition(Petition::Create(json!({"kind": "PersistentVolume", "metadata": {"name": "root"}}))),
+            forwarded_write(ForwardedWrite::Create(json!({"kind": "PersistentVolume", "metadata": {"name": "root"}}))),
             "may not make the \"Pers",
         ),
-        (petition(Petition::Edit(uid(&own), label)), "may not change"),
-        (petition(Petition::Edit(uid(&another), json!({"spec": {"unschedulable": true}}))), "may not change"),
+        (forwarded_write(ForwardedWrite::Edit(uid(&own), label)), "may not change"),
+        (forwarded_write(ForwardedWrite::Edit(uid(&another), json!({"spec": {"unschedulable": true}}))), "may not change"),
         (
-            petition(Petition::Edit(uid(&pod("mine")), json!({"spec": {"serviceAccountName": "admin"}}))),
+            forwarded_write(ForwardedWrite::Edit(uid(&pod("mine")), json!({"spec": {"serviceAccountName": "admin"}}))),
             "may not change",
         ),
-        (petition(Petition::Delete(uid(&pod("other")))), "may not delete"),
-        (petition(Petition::Report(uid(&another), String::new(), json!({}))), "may not report on"),
+        (forwarded_write(ForwardedWrite::Delete(uid(&pod("other")))), "may not delete"),
+        (forwarded_write(ForwardedWrite::Report(uid(&another), String::new(), json!({}))), "may not report on"),
         (ordered(Order::Remove { node: "n2".into(), lost: None }), "may not change members"),
         (ordered(Order::Bar("skein-admin".into())), "may not change members"),
         (Message::Ask { id: 1, ask: Ask::Join(request) }, "may not forward join requests"),

@@ -12,7 +12,7 @@ use skein_consensus::election::{self, Register, Registers, Stamp, Told, Voters};
 use skein_consensus::membership::{self, Rumour};
 use skein_node::leases::record;
 use skein_node::message::{Ask, Heartbeat, Held, LeaseWrite, Leased, Message, Refusal, Said};
-use skein_node::{Petition, Succession};
+use skein_node::{ForwardedWrite, Succession};
 use skein_object::hold::Slot;
 use skein_state::gossip::{self, Numbers, Origin, Part, Records, SessionId, Step};
 use skein_state::store::{WatermarkProgress, Range};
@@ -30,8 +30,8 @@ kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Heart
     Recalled);
 kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, Ask, Told, News);
 kinds_of!(GossipMessage as GossipKind: Batches, Pull, Lacking, Exchange);
-kinds_of!(Order as OrderKind: Remove, Revoke, Bar, Seen, Entrust, Succeed, Turn, Pace, Petition);
-kinds_of!(Petition as PetitionKind: Create, Edit, Report, Delete);
+kinds_of!(Order as OrderKind: Remove, Revoke, Bar, Seen, Entrust, Succeed, Turn, Pace, ForwardedWrite);
+kinds_of!(ForwardedWrite as ForwardedWriteKind: Create, Edit, Report, Delete);
 
 impl Attacker {
     /// Returns one frame with a message of this kind.
@@ -205,7 +205,7 @@ impl Attacker {
         let key = Private("key".into());
         let succession =
             Succession { after: "first".into(), certificate: "own".into(), key: key.clone(), bridge: String::new() };
-        let kind = if self.chance(0.5) { OrderKind::Petition } else { self.pick(OrderKind::ALL) };
+        let kind = if self.chance(0.5) { OrderKind::ForwardedWrite } else { self.pick(OrderKind::ALL) };
         let order = match kind {
             // The worker may remove itself, which the scenario does separately.
             OrderKind::Remove => Order::Remove {
@@ -222,39 +222,39 @@ impl Attacker {
             OrderKind::Succeed => Order::Succeed { succession, overlap: Duration::ZERO },
             OrderKind::Turn => Order::Turn,
             OrderKind::Pace => Order::Pace { slow: true },
-            OrderKind::Petition => Order::Petition(self.petition(world)),
+            OrderKind::ForwardedWrite => Order::ForwardedWrite(self.forwarded_write(world)),
         };
         assert_eq!(OrderKind::of(&order), kind);
         order
     }
 
-    fn petition(&mut self, world: &World) -> Petition {
+    fn forwarded_write(&mut self, world: &World) -> ForwardedWrite {
         let own = world.hosts[0].view.get(&Key::cluster(&kinds::NODE, "n4")).filter(|_| self.chance(0.3));
         let victim = own.cloned().unwrap_or_else(|| self.victim(world));
-        let kind = self.pick(PetitionKind::ALL);
-        let petition = match kind {
-            PetitionKind::Create => {
+        let kind = self.pick(ForwardedWriteKind::ALL);
+        let forwarded_write = match kind {
+            ForwardedWriteKind::Create => {
                 let mut object = self.impostor(world, &victim);
                 if object["metadata"].is_object() {
                     object["metadata"]["name"] = self.pick(&["n4", "n99", "data"]).into();
                     object["kind"] = self.pick(&[victim.key.kind.kind, "CSINode", "PersistentVolume"]).into();
                 }
-                Petition::Create(object)
+                ForwardedWrite::Create(object)
             }
-            PetitionKind::Edit => {
+            ForwardedWriteKind::Edit => {
                 let label = json!({"metadata": {"labels": {"kubernetes.io/hostname": "none"}}});
                 let patches =
                     [label, json!({"spec": {"replicas": 0}}), self.impostor(world, &victim), self.json(world, 3)];
-                Petition::Edit(victim.uid, self.pick(&patches))
+                ForwardedWrite::Edit(victim.uid, self.pick(&patches))
             }
-            PetitionKind::Report => {
+            ForwardedWriteKind::Report => {
                 let seen = skein_auth::trust::ring::digest(&victim.value()["status"]);
-                Petition::Report(victim.uid, seen, json!({"phase": "Lost"}))
+                ForwardedWrite::Report(victim.uid, seen, json!({"phase": "Lost"}))
             }
-            PetitionKind::Delete => Petition::Delete(victim.uid),
+            ForwardedWriteKind::Delete => ForwardedWrite::Delete(victim.uid),
         };
-        assert_eq!(PetitionKind::of(&petition), kind);
-        petition
+        assert_eq!(ForwardedWriteKind::of(&forwarded_write), kind);
+        forwarded_write
     }
 
     /// Writes or deletes a Lease that exists, or creates one with the uid of another object.

@@ -42,7 +42,7 @@ use super::bootstrap::welcome::Welcome;
 use super::driver::damage::Damage;
 use super::driver::frames::{self, Inlets};
 use super::driver::keepsakes::DisplacedFiles;
-use super::driver::pulse::Pulse;
+use super::driver::pulse::Watchdog;
 use super::driver::{Driver, ShutdownSignals, Verdict};
 use super::host::open_files::Shares;
 use super::host::warden::Board;
@@ -182,7 +182,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         api,
         reviews: JoinSet::new(),
         unsigned: site.start_filler(&handle, keyholder),
-        pulse: Pulse::default(),
+        watchdog: Watchdog::default(),
     };
     site.tasks.spawn(driver.run(site.stop_signals.clone(), site.shutdown.clone()));
     let (name, dir) = (site.config.node_name.clone(), site.config.static_pods.clone());

@@ -40,7 +40,7 @@ use super::host::{address, clock};
 
 use damage::Damage;
 use keepsakes::DisplacedFiles;
-use pulse::Pulse;
+use pulse::Watchdog;
 
 /// A turn of the loop longer than this is worth a word in the log.
 const SLOW: Duration = Duration::from_millis(100);
@@ -99,7 +99,7 @@ pub struct Driver {
     /// Who signs the tokens of Secrets.
     pub unsigned: mpsc::Sender<Unsigned>,
     /// Who is told that the loop turns.
-    pub pulse: Pulse,
+    pub watchdog: Watchdog,
 }
 
 /// How an agent that stops leaves its office first, and before that has its pods stop if the machine does.
@@ -137,11 +137,11 @@ impl Driver {
         // Whether the disk has just had a turn. Each turn of a leader with much to do writes something, and the disk has it before the
         // next: if its reports always came first, no beat would go out until all is done.
         let mut reported = false;
-        if let Err(error) = self.pulse.watch(shutdown.clone()) {
+        if let Err(error) = self.watchdog.watch(shutdown.clone()) {
             tracing::warn!(%error, "nobody watches whether the node's loop turns");
         }
         loop {
-            self.pulse.tick();
+            self.watchdog.tick();
             // Durability first, since others wait for it; then what members say of being alive and of leading; then
             // what happened here; then what is asked.
             let asked = if std::mem::take(&mut bulky) { self.inbox.requests.try_recv().ok() } else { None };

@@ -24,9 +24,9 @@ const WATCHDOG: Duration = Duration::from_secs(60);
 
 /// Counts the iterations of the event loop.
 #[derive(Debug, Default)]
-pub struct Pulse(Arc<AtomicU64>);
+pub struct Watchdog(Arc<AtomicU64>);
 
-impl Pulse {
+impl Watchdog {
     /// Records one iteration.
     pub fn tick(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);

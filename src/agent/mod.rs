@@ -90,7 +90,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     if tokio::time::timeout(DRAIN, tasks.wait()).await.is_err() {
         tracing::warn!("some tasks did not stop within {DRAIN:?}");
     }
-    if let Some(sentence) = farewell::sentence(&handle.roll(), &genesis.node_id()) {
+    if let Some(sentence) = farewell::sentence(&handle.trust_state(), &genesis.node_id()) {
         skein_runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
         farewell::wipe(dir.path(), &sentence)?;
         routes::keep_in_main(&config, &genesis, false).await;

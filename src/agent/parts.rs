@@ -101,9 +101,9 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     announce(site.config, site.boot, address);
     let (node, log, damage) = site.open_node(address, seeds)?;
     let (handle, inbox) = handle::channel(node.snapshot().clone());
-    inbox.roll.send_replace(node.roll());
+    inbox.trust_state.send_replace(node.trust_state());
     let (identity, ca_key) = (&site.boot.identity, site.boot.authority_key());
-    let keyholder = Keyholder::new(site.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.rolls())?;
+    let keyholder = Keyholder::new(site.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
     let (observer, observations) = mpsc::channel(OBSERVATIONS);
 
     let own = address::to_dial(address, site.config.mesh_port, site.config.address);
@@ -328,7 +328,7 @@ impl Site<'_> {
     }
 
     fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
-        let tokens = api::Tokens { issuer: Issuer::new(self.boot.key.clone()), roll: handle.rolls() };
+        let tokens = api::Tokens { issuer: Issuer::new(self.boot.key.clone()), trust_state: handle.trust_states() };
         let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
         api = api.with_tokens(tokens).with_dir(self.dir.path());
         if self.config.audit_log > 0 {
@@ -381,7 +381,7 @@ impl Site<'_> {
         let admin = certificates.admin.subscribe();
         let watch = || watched.address.subscribe();
         self.tasks.spawn(access.run(admin, watch(), handle.snapshots(), self.shutdown.clone()));
-        self.tasks.spawn(certificates.run(watch(), handle.rolls(), self.shutdown.clone()));
+        self.tasks.spawn(certificates.run(watch(), handle.trust_states(), self.shutdown.clone()));
         Ok(())
     }
 
@@ -400,7 +400,7 @@ impl Site<'_> {
             settings: self.boot.settings.clone(),
             authority: identity.authority.clone(),
             authority_key: self.boot.authority_key(),
-            roll: local.handle.rolls(),
+            trust_state: local.handle.trust_states(),
             joins,
         };
         let places = watched.places.subscribe();

@@ -12,7 +12,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 
-use skein_auth::trust::{Credential, Roll, User};
+use skein_auth::trust::{Credential, TrustState, User};
 use skein_base::time::Wall;
 
 use super::authenticate::Shown;
@@ -36,11 +36,11 @@ impl Verifier {
     }
 
     /// Verifies the chain of a completed handshake. Returns the result and, if it is valid, the credential.
-    pub fn shown(&self, chain: &[CertificateDer<'_>], roll: &Roll, now: Wall) -> (Shown, Option<Credential>) {
+    pub fn shown(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> (Shown, Option<Credential>) {
         if chain.is_empty() {
             return (Shown::Nothing, None);
         }
-        match self.check(chain, roll, now) {
+        match self.check(chain, trust_state, now) {
             Ok((user, credential)) => (Shown::Proven(user), Some(credential)),
             Err(why) => {
                 tracing::debug!(why, "client certificate rejected");
@@ -49,12 +49,12 @@ impl Verifier {
         }
     }
 
-    fn check(&self, chain: &[CertificateDer<'_>], roll: &Roll, now: Wall) -> Result<(User, Credential), String> {
+    fn check(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> Result<(User, Credential), String> {
         let credential = Credential::of_der(&chain[0]).ok_or("the certificate names no user")?;
-        if !roll.holds(&credential, now) {
+        if !trust_state.holds(&credential, now) {
             return Err("the certificate has expired or is revoked".into());
         }
-        let believed = roll.authorities().map(|all| believing(&all.believed(now), &self.provider));
+        let believed = trust_state.authorities().map(|all| believing(&all.believed(now), &self.provider));
         let verifier = believed.transpose().map_err(|e| e.to_string())?.unwrap_or_else(|| Arc::clone(&self.first));
         // The trust state has already checked validity, which may extend past the certificate's expiry.
         let at = UnixTime::since_unix_epoch(now.min(credential.expires).since(Wall(0)));
@@ -137,21 +137,21 @@ mod tests {
         (ca, admin)
     }
 
-    fn holds((ca, certificate): &(Ca, String), roll: &Roll, on: u64) -> bool {
+    fn holds((ca, certificate): &(Ca, String), trust_state: &TrustState, on: u64) -> bool {
         let verifier = Verifier::new(ca.pem(), Arc::new(rustls::crypto::ring::default_provider())).unwrap();
-        matches!(verifier.shown(&certificates(certificate).unwrap(), roll, day(on)).0, Shown::Proven(_))
+        matches!(verifier.shown(&certificates(certificate).unwrap(), trust_state, day(on)).0, Shown::Proven(_))
     }
 
-    fn noting(entry: Entry) -> Roll {
-        let mut roll = Roll::default();
-        roll.credentials.0.insert(entry.register(), entry);
-        roll
+    fn noting(entry: Entry) -> TrustState {
+        let mut trust_state = TrustState::default();
+        trust_state.credentials.0.insert(entry.register(), entry);
+        trust_state
     }
 
     #[test]
     fn an_administrators_certificate_holds_for_thirty_days_from_its_last_use() {
         let admin = issued();
-        assert_eq!([29, 31].map(|on| holds(&admin, &Roll::default(), on)), [true, false]);
+        assert_eq!([29, 31].map(|on| holds(&admin, &TrustState::default(), on)), [true, false]);
         let seen = |revoked| Entry::Seen { credential: Credential::of_pem(&admin.1).unwrap(), used: day(100), revoked };
         assert_eq!([129, 131].map(|on| holds(&admin, &noting(seen(false)), on)), [true, false]);
         assert!(!holds(&admin, &noting(seen(true)), 1));
@@ -165,15 +165,15 @@ mod tests {
         assert!(holds(&admin, &noting(Entry::Barred { user: user.into(), at: Wall(0) }), 1));
         let removal = Removal { at: day(0), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));
         let members = Members::of(cluster(), [&signed_member(1, 1)[..], &removal]);
-        assert!(!holds(&admin, &Roll { members, ..Roll::default() }, 1));
+        assert!(!holds(&admin, &TrustState { members, ..TrustState::default() }, 1));
     }
 
     #[test]
     fn a_former_authority_is_believed_during_the_overlap() {
-        let (admin, mut roll) = (issued(), Roll::default());
+        let (admin, mut trust_state) = (issued(), TrustState::default());
         let (next, bridge) = admin.0.successor(KeyPair::generate().unwrap(), day(1)).unwrap();
         let first = CaBundle::first(admin.0.pem().into());
-        roll.summary.authorities = Some(first.followed_by(next.pem().into(), bridge, day(5), day(1)));
-        assert_eq!([4, 6].map(|on| holds(&admin, &roll, on)), [true, false]);
+        trust_state.summary.authorities = Some(first.followed_by(next.pem().into(), bridge, day(5), day(1)));
+        assert_eq!([4, 6].map(|on| holds(&admin, &trust_state, on)), [true, false]);
     }
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
 use skein_auth::trust::service_account::{self, Bound, Claims, ISSUER};
-use skein_auth::trust::{Issuer, Role, Roll, User};
+use skein_auth::trust::{Issuer, Role, TrustState, User};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 use skein_object::Key;
@@ -34,7 +34,7 @@ pub struct Tokens {
     /// This member's token issuer.
     pub issuer: Issuer,
     /// The trust state, which lists the other members.
-    pub roll: watch::Receiver<Arc<Roll>>,
+    pub trust_state: watch::Receiver<Arc<TrustState>>,
 }
 
 impl Tokens {
@@ -43,11 +43,11 @@ impl Tokens {
     /// # Errors
     /// A message for the log and for `TokenReview`.
     pub fn check(&self, token: &str, view: &Snapshot, now: Wall) -> Result<Claims, String> {
-        let roll = Arc::clone(&self.roll.borrow());
-        let is_member = |id: &NodeId| *id == self.issuer.id() || roll.members.get(id).is_some();
+        let trust_state = Arc::clone(&self.trust_state.borrow());
+        let is_member = |id: &NodeId| *id == self.issuer.id() || trust_state.members.get(id).is_some();
         let claims = service_account::read(token, is_member, now).map_err(|bad| bad.to_string())?;
         lives(view, &claims)?;
-        let signer = service_account::signer_of(token).and_then(|id| roll.members.get(&id));
+        let signer = service_account::signer_of(token).and_then(|id| trust_state.members.get(&id));
         if signer.is_some_and(|signer| signer.role == Role::Worker && !is_of_pod_on(view, &claims, &signer.name, now)) {
             return Err("the token is signed by a worker, but no pod on that worker mounts such a token".into());
         }
@@ -57,7 +57,7 @@ impl Tokens {
     /// Returns the IDs of all trusted members, including this one. Workers are excluded, because an external verifier
     /// would accept any claim that they sign.
     pub fn signers(&self) -> BTreeSet<NodeId> {
-        self.roll.borrow().members.trusted().map(|member| member.id).chain([self.issuer.id()]).collect()
+        self.trust_state.borrow().members.trusted().map(|member| member.id).chain([self.issuer.id()]).collect()
     }
 }
 

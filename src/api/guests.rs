@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 
-use skein_auth::trust::Roll;
+use skein_auth::trust::TrustState;
 use skein_handle::Handle;
 use skein_node::Order;
 
@@ -36,7 +36,7 @@ impl Guests {
     pub fn greet(&self, place: &Arc<Place>, chain: Chain) -> Shown {
         // Hold the lock while verifying, so that a concurrent revocation is seen either here or by `watch`.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        let shown = self.judge(&chain, &self.handle.roll());
+        let shown = self.judge(&chain, &self.handle.trust_state());
         if all.len() == all.capacity() {
             all.retain(|(place, _)| place.strong_count() > 0);
         }
@@ -44,9 +44,9 @@ impl Guests {
         shown
     }
 
-    fn judge(&self, chain: &Chain, roll: &Roll) -> Shown {
-        let (shown, credential) = self.verifier.shown(chain, roll, now());
-        if let Some(credential) = credential.filter(|credential| roll.credentials.is_news(credential, now())) {
+    fn judge(&self, chain: &Chain, trust_state: &TrustState) -> Shown {
+        let (shown, credential) = self.verifier.shown(chain, trust_state, now());
+        if let Some(credential) = credential.filter(|credential| trust_state.credentials.is_news(credential, now())) {
             self.handle.suggest(Order::Seen(credential));
         }
         shown
@@ -54,15 +54,15 @@ impl Guests {
 
     /// Rechecks all connections whenever the trust state changes, until the node's event loop exits.
     pub async fn watch(&self) {
-        let (mut rolls, mut removed) = (self.handle.rolls(), self.handle.roll().members.removed().count());
-        while !matches!(tokio::time::timeout(RECHECK_INTERVAL, rolls.changed()).await, Ok(Err(_))) {
-            let roll = self.handle.roll();
+        let (mut trust_states, mut removed) = (self.handle.trust_states(), self.handle.trust_state().members.removed().count());
+        while !matches!(tokio::time::timeout(RECHECK_INTERVAL, trust_states.changed()).await, Ok(Err(_))) {
+            let trust_state = self.handle.trust_state();
             // It is unknown which connections use tokens signed by a removed member, so close all without a
             // certificate. Clients reconnect.
-            let tokens_end = std::mem::replace(&mut removed, roll.members.removed().count()) != removed;
+            let tokens_end = std::mem::replace(&mut removed, trust_state.members.removed().count()) != removed;
             let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
             for (place, chain) in all.iter().filter_map(|(place, chain)| Some((place.upgrade()?, chain))) {
-                if if chain.is_empty() { tokens_end } else { self.judge(chain, &roll) == Shown::Worthless } {
+                if if chain.is_empty() { tokens_end } else { self.judge(chain, &trust_state) == Shown::Worthless } {
                     place.ended.cancel();
                 }
             }

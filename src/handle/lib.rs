@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use skein_auth::trust::{Declined, Roll};
+use skein_auth::trust::{Declined, TrustState};
 use skein_base::ids::NodeId;
 use skein_node::partition::Partition;
 use skein_node::{Done, Input, Order, Request};
@@ -39,7 +39,7 @@ pub struct Handle {
     recoveries: mpsc::Sender<Recovery>,
     notes: mpsc::Sender<Input>,
     orders: mpsc::Sender<(Order, oneshot::Sender<Done>)>,
-    roll: watch::Receiver<Arc<Roll>>,
+    trust_state: watch::Receiver<Arc<TrustState>>,
     snapshot: watch::Receiver<Snapshot>,
     routes: watch::Receiver<Arc<Routes>>,
     partitions: watch::Receiver<Arc<Vec<Partition>>>,
@@ -57,7 +57,7 @@ pub struct Inbox {
     /// What the leader is to be asked for.
     pub orders: mpsc::Receiver<(Order, oneshot::Sender<Done>)>,
     /// Who is who goes in here.
-    pub roll: watch::Sender<Arc<Roll>>,
+    pub trust_state: watch::Sender<Arc<TrustState>>,
     /// Snapshots go in here.
     pub snapshot: watch::Sender<Snapshot>,
     /// Routes go in here.
@@ -75,13 +75,13 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
     let (routes_in, routes) = watch::channel(Arc::default());
     let (partitions_in, partitions) = watch::channel(Arc::default());
     let (orders_in, orders) = mpsc::channel(ORDERS);
-    let (roll_in, roll) = watch::channel(Arc::default());
+    let (roll_in, trust_state) = watch::channel(Arc::default());
     let handle = Handle {
         requests: requests_in,
         recoveries: recoveries_in,
         notes: notes_in,
         orders: orders_in,
-        roll,
+        trust_state,
         snapshot,
         routes,
         partitions,
@@ -93,7 +93,7 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
             recoveries,
             notes,
             orders,
-            roll: roll_in,
+            trust_state: roll_in,
             snapshot: snapshot_in,
             routes: routes_in,
             partitions: partitions_in,
@@ -133,15 +133,15 @@ impl Handle {
     }
 
     /// Returns who is who.
-    pub fn roll(&self) -> Arc<Roll> {
-        Arc::clone(&self.roll.borrow())
+    pub fn trust_state(&self) -> Arc<TrustState> {
+        Arc::clone(&self.trust_state.borrow())
     }
 
     /// Returns a receiver that wakes when that changes.
-    pub fn rolls(&self) -> watch::Receiver<Arc<Roll>> {
-        let mut rolls = self.roll.clone();
-        rolls.mark_unchanged();
-        rolls
+    pub fn trust_states(&self) -> watch::Receiver<Arc<TrustState>> {
+        let mut trust_states = self.trust_state.clone();
+        trust_states.mark_unchanged();
+        trust_states
     }
 
     /// Asks the leader for something.

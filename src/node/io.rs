@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use skein_auth::trust::ring::KeyEnvelope;
-use skein_auth::trust::{Admission, Declined, JoinRequest, Roll};
+use skein_auth::trust::{Admission, Declined, JoinRequest, TrustState};
 use skein_base::ids::{NodeId, PersistId, RequestId, Uid};
 use skein_base::time::Mono;
 use skein_base::transport::Lane;
@@ -177,7 +177,7 @@ pub enum Effect {
     /// Publishes the recent partitions, newest last. One of them may be ongoing.
     Partitions(Arc<Vec<Partition>>),
     /// Publishes the trust state to use for authentication from now on.
-    Roll(Arc<Roll>),
+    TrustState(Arc<TrustState>),
     /// Replaces this worker's stored key grant, for [`super::Node::load_grant`]. Answered by one [`Input::GrantSaved`].
     SaveGrant(KeyEnvelope),
     /// Rewrites the write-ahead log, which may contain deleted Secrets.

@@ -157,7 +157,7 @@ impl Node {
         let seen = store.snapshot().revision();
         let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);
         let mut node = Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), left: false, seen };
-        node.read_roll(now);
+        node.reload_trust_state(now);
         node.cluster.reload_watermark(now, &mut node.ledger);
         node.cluster.show_all_leases(now, &mut node.ledger);
         (node, report)
@@ -175,7 +175,7 @@ impl Node {
 
     /// Starts the node: wakes every module with the contents of the store.
     pub fn start(&mut self, now: Now) -> Vec<Effect> {
-        self.show_roll(now);
+        self.publish_trust_state(now);
         self.say_whether_able(now);
         self.members_changed(now);
         self.elect(now, election::Input::Tick);

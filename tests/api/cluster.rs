@@ -263,7 +263,7 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
         for (_, effect) in machine.take_told() {
             match effect {
                 Effect::Publish(snapshot) => drop(door.snapshot.send_replace(snapshot)),
-                Effect::Roll(roll) => drop(door.roll.send_replace(roll)),
+                Effect::TrustState(trust_state) => drop(door.trust_state.send_replace(trust_state)),
                 Effect::Route(routes) => drop(door.routes.send_replace(routes)),
                 Effect::Answer { id, result } => drop(waiting.remove(&id).map(|answer| answer.send(result))),
                 Effect::Persist { .. } | Effect::Save { .. } | Effect::Act(_) => {

@@ -218,7 +218,7 @@ fn a_flood_of_certificates_delays_no_order_and_leaves_room_for_other_users() {
     pass(&mut world, 5);
     give(&mut world, seen("other", 200));
     pass(&mut world, 2);
-    let listed = world.hosts[host].node.as_ref().expect("it runs").roll().credentials.0.clone();
+    let listed = world.hosts[host].node.as_ref().expect("it runs").trust_state().credentials.0.clone();
     assert!((40..70).contains(&listed.len()), "{}", listed.len());
     assert!(listed.keys().any(|name| name.ends_with(&format!("{:032x}", 200))));
 }
@@ -284,7 +284,7 @@ fn workers_come_and_go(count: u16) {
     for n in count..2 * count {
         admit_worker(&mut world, n);
     }
-    let members = world.hosts[0].node.as_ref().expect("it runs").roll().members.clone();
+    let members = world.hosts[0].node.as_ref().expect("it runs").trust_state().members.clone();
     assert_eq!([members.workers().count(), members.removed().count()], [usize::from(count); 2]);
     let own = world.hosts[0].disk.registers.iter().filter(|(name, _)| !name.contains("lease/"));
     let bytes: usize = own.map(|(name, register)| OVERHEAD + name.len() + register.value.len()).sum();

@@ -99,7 +99,7 @@ impl World {
                 Effect::VolumeAction(_) | Effect::Sign(_) => {}
                 Effect::Done { done, .. } => self.hosts[index].done = Some(done),
                 // The simulator has no mesh or API authentication, and nothing reads obsolete log records.
-                Effect::Roll(_) | Effect::Scrub => {}
+                Effect::TrustState(_) | Effect::Scrub => {}
                 Effect::Admit { id, result } => self.admitted(id, result)?,
                 Effect::Recovered { result, .. } => self.line(format!("n{} recovers: {result:?}", index + 1)),
             }

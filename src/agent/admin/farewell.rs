@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use skein_auth::trust::Roll;
+use skein_auth::trust::TrustState;
 use skein_base::ids::NodeId;
 use skein_io::Call;
 use skein_io::safe_fs::unless_gone;
@@ -57,9 +57,9 @@ pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, 
 }
 
 /// Returns the removal message if node `me` has been removed.
-pub(crate) fn sentence(roll: &Roll, me: &NodeId) -> Option<String> {
-    let (member, removal) = roll.members.removal(me)?;
-    let by = roll.members.ever(&removal.by).map_or("its leader", |leader| &leader.name);
+pub(crate) fn sentence(trust_state: &TrustState, me: &NodeId) -> Option<String> {
+    let (member, removal) = trust_state.members.removal(me)?;
+    let by = trust_state.members.ever(&removal.by).map_or("its leader", |leader| &leader.name);
     Some(format!(
         "node {} was removed from its cluster at {} by {by}: to rejoin, run `agent join` with a new token",
         member.name, removal.at

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 
 use skein_auth::trust::credential::Entry;
-use skein_auth::trust::{Credential, Declined, Roll};
+use skein_auth::trust::{Credential, Declined, TrustState};
 use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_io::{Call, Calls};
@@ -131,7 +131,7 @@ impl AdminServer {
     }
 
     async fn attend(&self, mut stream: UnixStream) -> io::Result<()> {
-        let (wish, roll) = (wire::read(&mut stream).await?, self.handle.roll());
+        let (wish, trust_state) = (wire::read(&mut stream).await?, self.handle.trust_state());
         let succession = || self.keyholder.succession().map_err(|error| error.to_string());
         let answer = match wish {
             Wish::Upgrade(member) => return self.lead_to(&member, stream).await,
@@ -139,14 +139,14 @@ impl AdminServer {
                 let unconfirmed = || format!("node {node} has not confirmed that its pod is fenced");
                 self.feed.await_fence(&node, &volume).await.then(String::new).ok_or_else(unconfirmed)
             }
-            Wish::Level => Ok(roll.level.to_string()),
-            Wish::List => Ok(list(&roll, clock::now().wall)),
-            Wish::Members => Ok(members(&roll, &self.node)),
+            Wish::Level => Ok(trust_state.level.to_string()),
+            Wish::List => Ok(list(&trust_state, clock::now().wall)),
+            Wish::Members => Ok(members(&trust_state, &self.node)),
             Wish::HeldSecrets => {
-                let own = roll.members.workers().find(|worker| worker.name == self.node);
+                let own = trust_state.members.workers().find(|worker| worker.name == self.node);
                 Ok(own.map(|own| skein_node::granted_report(&self.handle.snapshot(), &own.id)).unwrap_or_default())
             }
-            Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if roll.slow { "slow" } else { "quick" })),
+            Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if trust_state.slow { "slow" } else { "quick" })),
             Wish::Pace(Some(slow)) => self.give(&|| Ok(Order::Pace { slow })).await,
             Wish::Remove { node: Some(node), lost: true } if node == self.node => {
                 Err(format!("node {node} is this machine: to remove it as lost, run the command on another node"))
@@ -179,7 +179,7 @@ impl AdminServer {
     /// Submits an order until it succeeds or is declined permanently. Each attempt rebuilds it, because the CA may have
     /// changed.
     async fn give(&self, make: &(dyn Fn() -> Result<Order, String> + Sync)) -> Result<String, String> {
-        let end = Instant::now() + if self.handle.roll().slow { 5 * RETRY_TIMEOUT } else { RETRY_TIMEOUT };
+        let end = Instant::now() + if self.handle.trust_state().slow { 5 * RETRY_TIMEOUT } else { RETRY_TIMEOUT };
         loop {
             let order = make()?;
             let leaves = matches!(&order, Order::Remove { node, .. } if *node == self.node);
@@ -193,22 +193,22 @@ impl AdminServer {
     }
 }
 
-fn members(roll: &Roll, own: &str) -> String {
-    let mut names: Vec<_> = roll.members.iter().map(|member| (member.name == own, &member.name)).collect();
+fn members(trust_state: &TrustState, own: &str) -> String {
+    let mut names: Vec<_> = trust_state.members.iter().map(|member| (member.name == own, &member.name)).collect();
     names.sort();
     names.into_iter().map(|(_, name)| format!("{name}\n")).collect()
 }
 
 /// Formats the table for `agent access ls`. User names are escaped, because users choose them.
-fn list(roll: &Roll, now: Wall) -> String {
+fn list(trust_state: &TrustState, now: Wall) -> String {
     let mut rows = vec![["SERIAL", "USER", "FROM", "USED", "HOLDS UNTIL"].map(String::from)];
-    let made = roll.authorities().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
-    for entry in roll.credentials.0.values() {
+    let made = trust_state.authorities().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
+    for entry in trust_state.credentials.0.values() {
         let Entry::Seen { credential, used, .. } = entry else { continue };
-        let from = credential.node.and_then(|node| roll.members.ever(&node)).map_or("-", |member| &member.name);
+        let from = credential.node.and_then(|node| trust_state.members.ever(&node)).map_or("-", |member| &member.name);
         let former = made.filter(|made| credential.issued < *made);
-        let overlap = || roll.authorities().and_then(|all| all.former.first()).map_or(Wall(0), |(_, until)| *until);
-        let until = match roll.until(credential).map(|until| former.map_or(until, |_| until.min(overlap()))) {
+        let overlap = || trust_state.authorities().and_then(|all| all.former.first()).map_or(Wall(0), |(_, until)| *until);
+        let until = match trust_state.until(credential).map(|until| former.map_or(until, |_| until.min(overlap()))) {
             Some(until) if now <= until => until.to_string(),
             Some(_) => "ended".into(),
             None => "revoked".into(),
@@ -226,10 +226,10 @@ fn list(roll: &Roll, now: Wall) -> String {
             .trim_end()
             .to_owned()
     };
-    let keys = match &roll.summary.seals[..] {
+    let keys = match &trust_state.summary.seals[..] {
         [] => "Secrets are not encrypted yet: that requires feature level 7".into(),
-        [one] if roll.summary.current.is_some() => {
-            format!("Secrets are encrypted with key {one} of {}", roll.summary.since)
+        [one] if trust_state.summary.current.is_some() => {
+            format!("Secrets are encrypted with key {one} of {}", trust_state.summary.since)
         }
         _ => "The Secret encryption key is being rotated: waiting for all members that are not workers".into(),
     };

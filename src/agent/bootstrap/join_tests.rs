@@ -102,14 +102,14 @@ impl Cluster {
         let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
         let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
-        let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.rolls()).unwrap();
+        let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.trust_states()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
         let welcome = Welcome {
             chain: genesis.identity.chain.clone(),
             settings: genesis.settings.clone(),
             authority: genesis.identity.authority.clone(),
             authority_key: genesis.identity.authority_key.clone(),
-            roll: handle.rolls(),
+            trust_state: handle.trust_states(),
             joins,
         };
         let quiet = Config { access_log: Some("off".into()), ..config(dir.path(), "n1") };

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use skein_auth::trust::{
-    Admission, ClusterSettings, Declined, Invitation, JoinRequest, Member, Members, Role, Roll, SignedMember,
+    Admission, ClusterSettings, Declined, Invitation, JoinRequest, Member, Members, Role, TrustState, SignedMember,
 };
 use skein_base::features;
 use skein_base::ids::{ClusterId, NodeId};
@@ -104,7 +104,7 @@ pub struct Welcome {
     /// The CA key in PEM, if it is in this member's identity file.
     pub authority_key: Option<String>,
     /// The current trust state.
-    pub roll: watch::Receiver<Arc<Roll>>,
+    pub trust_state: watch::Receiver<Arc<TrustState>>,
     /// Forwards join requests to the node.
     pub joins: mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>,
 }
@@ -120,9 +120,9 @@ impl Welcome {
         addresses: Vec<SocketAddrV4>,
         mut stream: Stream,
     ) -> io::Result<()> {
-        let roll = Arc::clone(&self.roll.borrow());
+        let trust_state = Arc::clone(&self.trust_state.borrow());
         let removal =
-            roll.records.iter().filter(|_| roll.members.removal(&from.0).is_some()).map(hex::encode).collect();
+            trust_state.records.iter().filter(|_| trust_state.members.removal(&from.0).is_some()).map(hex::encode).collect();
         let hello = Hello {
             protocol: PROTOCOL,
             chain: self.chain.clone(),
@@ -157,7 +157,7 @@ impl Welcome {
             Ok(Err(declined)) => Answer::Refused(declined),
             Ok(Ok(admission)) => {
                 // Once the CA key is in the key ring, it is delivered in a key envelope instead.
-                let authorities = self.roll.borrow().authorities().cloned();
+                let authorities = self.trust_state.borrow().authorities().cloned();
                 let is_trusted = Member::read(&admission.member).is_ok_and(|member| member.role != Role::Worker);
                 let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= KEY_HOLDERS;
                 let authority_key = self.authority_key.clone().filter(|_| is_holder);

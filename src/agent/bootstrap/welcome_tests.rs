@@ -64,7 +64,7 @@ async fn apply(
         settings: settings(),
         authority,
         authority_key,
-        roll: watch::channel(Arc::default()).1,
+        trust_state: watch::channel(Arc::default()).1,
         joins,
     };
     let (here, there) = tokio::io::duplex(1024);

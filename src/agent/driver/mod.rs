@@ -227,7 +227,7 @@ impl Driver {
     fn learn_the_time(&self, input: &Input) {
         if let Input::Received { from, messages } = input
             && clock::is_guessed()
-            && self.node.roll().members.is_trusted(from)
+            && self.node.trust_state().members.is_trusted(from)
         {
             for message in messages {
                 if let Message::Clock(told) = message {
@@ -297,9 +297,9 @@ impl Driver {
                 Effect::Publish(snapshot) => drop(self.inbox.snapshot.send_replace(snapshot)),
                 Effect::Answer { id, result } => callers.answer(id, result),
                 Effect::Partitions(partitions) => drop(self.inbox.partitions.send_replace(partitions)),
-                Effect::Roll(roll) => {
+                Effect::TrustState(roll) => {
                     self.mesh.set_slow(roll.slow);
-                    self.inbox.roll.send_replace(roll);
+                    self.inbox.trust_state.send_replace(roll);
                 }
                 Effect::SaveGrant(envelope) => {
                     let data = self.data.clone();

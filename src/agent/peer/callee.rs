@@ -151,7 +151,7 @@ impl Callee {
                 timeout(CALL_TIMEOUT, certificates::serve(inner.keyholder.signer().as_deref(), &from, stream)).await?
             }),
             Call::Api => self.spawn(&self.0.relay_room, async move {
-                let worker = inner.handle.roll().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
+                let worker = inner.handle.trust_state().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
                 inner.api.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(Relay { worker, address }, stream).await
             }),
             Call::Upgrade => self.spawn(&self.0.other_permits, async move { inner.upgrader.serve(stream).await }),
@@ -165,11 +165,11 @@ impl Callee {
 
     /// Returns whether `from` may make `call`. A worker's forbidden call is reported on its Node.
     fn allows(&self, from: &NodeId, call: &Call) -> bool {
-        let roll = self.0.handle.roll();
-        if roll.members.is_trusted(from) || *call == Call::Join {
+        let trust_state = self.0.handle.trust_state();
+        if trust_state.members.is_trusted(from) || *call == Call::Join {
             return true;
         }
-        let Some(worker) = roll.members.get(from) else { return false };
+        let Some(worker) = trust_state.members.get(from) else { return false };
         let Some(what) = forbidden(&self.0.handle.snapshot(), &worker.name, call) else { return true };
         self.0.handle.note_overstep(*from, what);
         false

@@ -39,7 +39,7 @@ pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Ca
             sleep(ACCEPT_TIMEOUT / 10).await;
             continue;
         };
-        let mut names: Vec<String> = handle.roll().members.trusted().map(|member| member.name.clone()).collect();
+        let mut names: Vec<String> = handle.trust_state().members.trusted().map(|member| member.name.clone()).collect();
         let (calls, by) = (Arc::clone(&calls), first % names.len().max(1));
         names.rotate_left(by);
         clients.spawn(async move {

@@ -74,7 +74,7 @@ impl Access {
     pub fn contexts(&self, view: &Snapshot, address: Ipv4Addr) -> Vec<Context> {
         let own = context(&self.node.0, SocketAddr::from((address, self.node.1)));
         let nodes = view.list(&kinds::NODE, None).map(|node| (node.key.name.clone(), node.value()));
-        let roll = self.handle.roll();
+        let roll = self.handle.trust_state();
         let others =
             nodes.filter(|(name, _)| *name != self.node.0 && roll.members.workers().all(|worker| worker.name != *name));
         let others = others.filter_map(|(name, node)| Some(context(&name, server(&node)?)));

@@ -8,7 +8,7 @@ use rcgen::KeyPair;
 use tokio::sync::watch;
 
 use skein_auth::trust::ring::Private;
-use skein_auth::trust::{CaBundle, Ca, Roll, TrustError};
+use skein_auth::trust::{CaBundle, Ca, TrustState, TrustError};
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_node::{Order, Succession};
@@ -29,7 +29,7 @@ pub struct Keyholder(Arc<Inner>);
 
 struct Inner {
     me: NodeId,
-    rolls: watch::Receiver<Arc<Roll>>,
+    trust_states: watch::Receiver<Arc<TrustState>>,
     /// The CA certificate from the identity file, in PEM.
     first: String,
     /// The cached signing CA, with the serial number of the key ring it came from.
@@ -45,45 +45,45 @@ impl Keyholder {
         me: NodeId,
         authority: &str,
         key: Option<&str>,
-        rolls: watch::Receiver<Arc<Roll>>,
+        trust_states: watch::Receiver<Arc<TrustState>>,
     ) -> Result<Self, TrustError> {
         let own = key.map(|key| Ca::of_pem(authority, key)).transpose()?;
-        Ok(Self(Arc::new(Inner { me, rolls, first: authority.into(), ready: Mutex::new((0, own.map(Arc::new))) })))
+        Ok(Self(Arc::new(Inner { me, trust_states, first: authority.into(), ready: Mutex::new((0, own.map(Arc::new))) })))
     }
 
     /// Returns the current trust state.
-    pub fn roll(&self) -> Arc<Roll> {
-        Arc::clone(&self.0.rolls.borrow())
+    pub fn trust_state(&self) -> Arc<TrustState> {
+        Arc::clone(&self.0.trust_states.borrow())
     }
 
     /// Returns whether this node has been removed from the cluster.
     pub fn is_removed(&self) -> bool {
-        self.roll().members.removal(&self.0.me).is_some()
+        self.trust_state().members.removal(&self.0.me).is_some()
     }
 
     /// Returns the certificates of the current CA and its predecessors.
     pub fn authorities(&self) -> CaBundle {
-        self.roll().authorities().cloned().unwrap_or_else(|| CaBundle::first(self.0.first.clone()))
+        self.trust_state().authorities().cloned().unwrap_or_else(|| CaBundle::first(self.0.first.clone()))
     }
 
     /// Returns the signing CA, if this node has its key.
     pub fn signer(&self) -> Option<Arc<Ca>> {
-        let (roll, mut ready) = (self.roll(), self.0.ready.lock().unwrap_or_else(PoisonError::into_inner));
+        let (trust_state, mut ready) = (self.trust_state(), self.0.ready.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some((ring, _)) =
-            roll.ring.as_ref().filter(|(ring, _)| ring.authority.is_some() && ring.serial != ready.0)
+            trust_state.ring.as_ref().filter(|(ring, _)| ring.authority.is_some() && ring.serial != ready.0)
         {
             *ready = (ring.serial, ring.signer().map(Arc::new));
         }
-        ready.1.clone().filter(|signer| roll.authorities().is_none_or(|all| all.current == signer.pem()))
+        ready.1.clone().filter(|signer| trust_state.authorities().is_none_or(|all| all.current == signer.pem()))
     }
 
     /// Returns the signing CA if this node is one of the `MAX_SIGNERS` oldest trusted members, which sign for users and
     /// gateways.
     pub fn public_signer(&self) -> Option<Arc<Ca>> {
-        let roll = self.roll();
-        let own = roll.members.get(&self.0.me)?;
-        let elders = roll.members.trusted().filter(|member| (member.joined, member.id) < (own.joined, own.id));
-        (elders.count() < SIGNERS || roll.authorities().is_none()).then(|| self.signer()).flatten()
+        let trust_state = self.trust_state();
+        let own = trust_state.members.get(&self.0.me)?;
+        let elders = trust_state.members.trusted().filter(|member| (member.joined, member.id) < (own.joined, own.id));
+        (elders.count() < SIGNERS || trust_state.authorities().is_none()).then(|| self.signer()).flatten()
     }
 
     /// Generates the next CA for a rotation.
@@ -108,14 +108,14 @@ impl Keyholder {
 /// Hands the CA key from the identity file to the leader, then stores a copy of this node's key envelope in its place.
 /// Returns when the event loop stops.
 pub(crate) async fn keep(handle: Handle, mut files: DirFiles, mut identity: Identity, ca_key: Option<String>) {
-    let mut rolls = handle.rolls();
+    let mut trust_states = handle.trust_states();
     loop {
-        let (roll, mut again) = (handle.roll(), false);
-        if let (Some(key), Some(_), None) = (&ca_key, &roll.ring, roll.authorities()) {
+        let (trust_state, mut again) = (handle.trust_state(), false);
+        if let (Some(key), Some(_), None) = (&ca_key, &trust_state.ring, trust_state.authorities()) {
             let order = Order::Entrust { certificate: identity.authority.clone(), key: Private(key.clone()) };
             again = handle.order(order).await.is_err();
         }
-        if let Some((ring, key_envelope)) = &roll.ring {
+        if let Some((ring, key_envelope)) = &trust_state.ring {
             let mut wanted = Identity { key_envelope: String::from_utf8(key_envelope.clone()).ok(), ..identity.clone() };
             if let Some((authorities, _)) = &ring.authority {
                 (wanted.authority, wanted.authority_key) = (authorities.current.clone(), None);
@@ -129,7 +129,7 @@ pub(crate) async fn keep(handle: Handle, mut files: DirFiles, mut identity: Iden
         }
         if again {
             tokio::time::sleep(RETRY).await;
-        } else if rolls.changed().await.is_err() {
+        } else if trust_states.changed().await.is_err() {
             return;
         }
     }

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api as api;
 use skein_auth::trust::authority::ADMIN_LIFETIME;
-use skein_auth::trust::{Ca, Credential, Roll, TrustError};
+use skein_auth::trust::{Ca, Credential, TrustState, TrustError};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 use skein_io::{Call, Calls, Stream};
@@ -94,10 +94,10 @@ impl Kept {
 
     /// Returns whether the certificates are revoked, were signed by a former CA, or predate admin certificates that
     /// name their member.
-    fn is_void(&self, roll: &Roll, now: Wall) -> bool {
-        let Some(authorities) = roll.authorities() else { return false };
+    fn is_void(&self, trust_state: &TrustState, now: Wall) -> bool {
+        let Some(authorities) = trust_state.authorities() else { return false };
         let admin = Credential::of_pem(&self.admin.certificate).filter(|admin| admin.node.is_some());
-        self.authority.as_ref() != Some(&authorities.current) || !admin.is_some_and(|admin| roll.holds(&admin, now))
+        self.authority.as_ref() != Some(&authorities.current) || !admin.is_some_and(|admin| trust_state.holds(&admin, now))
     }
 }
 
@@ -232,7 +232,7 @@ impl Certificates {
         let (now, authority) = (clock::now().wall, Some(self.keyholder.authorities().current));
         if let Some(kept) = &self.kept {
             self.show(kept)?;
-            if kept.serves(&names, &addresses) && !kept.is_old(now) && !kept.is_void(&self.keyholder.roll(), now) {
+            if kept.serves(&names, &addresses) && !kept.is_old(now) && !kept.is_void(&self.keyholder.trust_state(), now) {
                 return Ok(());
             }
         }
@@ -248,7 +248,7 @@ impl Certificates {
         let pair = |certificate, key: &KeyPair| Pair { certificate, key: key.serialize_pem() };
         let (server, admin) = (pair(signed.server, &server), pair(signed.admin, &admin));
         let kept = Kept { names, addresses, issued: now, authority, server, admin };
-        if kept.is_void(&self.keyholder.roll(), now) {
+        if kept.is_void(&self.keyholder.trust_state(), now) {
             return Err("the newly signed certificates are not valid".into());
         }
         self.show(&kept)?;
@@ -299,8 +299,8 @@ impl Certificates {
             return sign(Some(&authority), &self.node.0, request, now);
         }
         let names: Vec<String> = {
-            let (roll, directory) = (self.keyholder.roll(), self.directory.borrow());
-            directory.iter().filter(|(id, _)| roll.members.is_trusted(id)).map(|(_, peer)| peer.name.clone()).collect()
+            let (trust_state, directory) = (self.keyholder.trust_state(), self.directory.borrow());
+            directory.iter().filter(|(id, _)| trust_state.members.is_trusted(id)).map(|(_, peer)| peer.name.clone()).collect()
         };
         let mut refusals = BTreeMap::new();
         for name in names {
@@ -318,7 +318,7 @@ impl Certificates {
     pub async fn run(
         mut self,
         mut address: watch::Receiver<Ipv4Addr>,
-        mut rolls: watch::Receiver<Arc<Roll>>,
+        mut trust_states: watch::Receiver<Arc<TrustState>>,
         shutdown: CancellationToken,
     ) {
         let mut complained = false;
@@ -340,7 +340,7 @@ impl Certificates {
                 tokio::select! {
                     () = sleep(pause) => {}
                     () = self.outgrown(here) => {}
-                    changed = rolls.changed() => if changed.is_err() { return },
+                    changed = trust_states.changed() => if changed.is_err() { return },
                     changed = address.changed() => if changed.is_err() { return },
                 }
             }
@@ -420,9 +420,9 @@ mod tests {
     ) -> Certificates {
         let peer = Peer { name: "n1".into(), addresses: Vec::new() };
         let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
-        let roll = Roll { members: Members::of(cluster(), [&signed_member(1, 1)[..]]), ..Roll::default() };
+        let trust_state = TrustState { members: Members::of(cluster(), [&signed_member(1, 1)[..]]), ..TrustState::default() };
         let (pem, key) = (own.map_or("", Ca::pem), own.map(Ca::key_pem));
-        let own = Keyholder::new(ME, pem, key.as_deref(), watch::channel(Arc::new(roll)).1).unwrap();
+        let own = Keyholder::new(ME, pem, key.as_deref(), watch::channel(Arc::new(trust_state)).1).unwrap();
         let node = (ME, "n2".to_owned(), Ipv4Addr::new(10, 96, 0, 1));
         Certificates::open(node, own, Arc::new(Wire(far)), directory.subscribe(), Box::new(files.clone()), at_rest)
     }

@@ -51,7 +51,7 @@ pub fn check_ranges(dir: &Path, setting: Setting, value: &str) -> anyhow::Result
 
 /// Stores the nodes' flags in the cluster whenever this node is the leader. Returns when the event loop stops.
 pub(super) async fn store(handle: &Handle, node: &str) -> Option<()> {
-    handle.rolls().wait_for(|roll| Feature::ClusterSettings.is_in(roll.level)).await.ok()?;
+    handle.trust_states().wait_for(|trust_state| Feature::ClusterSettings.is_in(trust_state.level)).await.ok()?;
     loop {
         let view = handle.until(|view| leads(view, node)).await?;
         let (change, mut read) = spawn_blocking(move || Reader::track(&view, store_flags)).await.ok()?;

@@ -114,7 +114,7 @@ impl Feed {
         let (mut web, mut policy, mut machine) =
             (self.web.value.clone(), self.policy.value.clone(), self.machine.value.clone());
         let (mut writers, mut generations) = (self.writers.value.clone(), self.generations.value.clone());
-        let (mut rolls, mut connected) = (self.handle.rolls(), self.connected.subscribe());
+        let (mut trust_states, mut connected) = (self.handle.trust_states(), self.connected.subscribe());
         let (mut told, mut known, mut trusted) = (None, Arc::default(), BTreeSet::new());
         let mut standby = Standby::new(self.routing.clone());
         // Until the node has computed routes, keep those that the data path already has.
@@ -125,7 +125,7 @@ impl Feed {
                 send(&mut writer, &Order::Members(Arc::clone(&directory))).await?;
                 known = directory;
             }
-            let voters: BTreeSet<_> = latest(&mut rolls).members.trusted().map(|member| member.id).collect();
+            let voters: BTreeSet<_> = latest(&mut trust_states).members.trusted().map(|member| member.id).collect();
             if voters != trusted {
                 send(&mut writer, &Order::Trusted(voters.clone())).await?;
                 trusted = voters;
@@ -157,7 +157,7 @@ impl Feed {
                 tokio::select! {
                     Ok(()) = services.changed() => break,
                     Ok(()) = members.changed() => break,
-                    Ok(()) = rolls.changed() => break,
+                    Ok(()) = trust_states.changed() => break,
                     Ok(()) = web.changed() => break,
                     Ok(()) = policy.changed() => break,
                     Ok(()) = machine.changed() => break,

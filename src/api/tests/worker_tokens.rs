@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use skein_auth::trust::fixtures::{cluster, id, key, member, signed_member};
 use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
-use skein_auth::trust::{Issuer, Member, Members, Role, Roll};
+use skein_auth::trust::{Issuer, Member, Members, Role, TrustState};
 use skein_base::ids::{Revision, Uid};
 use skein_base::time::Wall;
 use skein_object::{Key, kinds};
@@ -35,10 +35,10 @@ fn is_accepted(sources: &Value, audiences: &[&str], issued: Wall, life: Option<D
     });
     let records = [signed_member(1, 1), Member { role: Role::Worker, ..member(2, 1) }.sign(&key(1))];
     let members = Members::of(cluster(), records.iter().map(Vec::as_slice));
-    let roll = watch::channel(Arc::new(Roll { members, ..Roll::default() })).1;
+    let trust_state = watch::channel(Arc::new(TrustState { members, ..TrustState::default() })).1;
     let kubernetes = Kubernetes { namespace: "shop".into(), node: None, pod: Some(pod), secret: None, serviceaccount };
     let claims = Claims::new(id(2), kubernetes, audiences.iter().map(|&it| it.into()).collect(), issued, life);
-    Tokens { issuer: Issuer::new(key(1)), roll }.check(&Issuer::new(key(2)).sign(&claims), &view, NOW).is_ok()
+    Tokens { issuer: Issuer::new(key(1)), trust_state }.check(&Issuer::new(key(2)).sign(&claims), &view, NOW).is_ok()
 }
 
 #[test]

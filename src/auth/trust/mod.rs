@@ -33,7 +33,7 @@ pub use member::{BadMember, ClusterSettings, Member, Members, Role, SignedMember
 pub use recovery::Recovery;
 pub use removal::Removal;
 pub use ring::Ring;
-pub use roll::Roll;
+pub use roll::TrustState;
 pub use service_account::Issuer;
 pub use token::{BadToken, Token, TokenId};
 pub use user::User;

@@ -10,7 +10,7 @@ use super::{CaBundle, Credential, Members, Ring, SignedMember};
 
 /// The committed decisions about members, keys and certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roll {
+pub struct TrustState {
     /// The current and removed members.
     pub members: Members,
     /// The signed records that `members` was built from.
@@ -29,7 +29,7 @@ pub struct Roll {
     pub level: u32,
 }
 
-impl Roll {
+impl TrustState {
     /// Returns the CA certificates, or `None` while they exist only in each member's identity file.
     pub fn authorities(&self) -> Option<&CaBundle> {
         self.summary.authorities.as_ref()

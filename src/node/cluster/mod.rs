@@ -278,7 +278,7 @@ impl Node {
         self.cluster.leading.election.set_workers(workers);
         self.tell_election(now);
         self.cluster.refresh_reaches(now, &mut self.ledger);
-        self.roll_changed(now);
+        self.update_trust_state(now);
     }
 
     /// Sends the peers' addresses to the mesh if they have changed.
@@ -333,7 +333,7 @@ impl Node {
         } else if new.contains_key(features::REGISTER) {
             self.tell_election(now);
         }
-        self.roll_changed(now);
+        self.update_trust_state(now);
         self.cluster.watermarks.unlearned = true;
     }
 

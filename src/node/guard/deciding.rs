@@ -81,7 +81,7 @@ impl Node {
             return;
         }
         let ring = self.guard.ring.clone().unwrap_or_default();
-        if ring.serial < self.guard.roll.summary.serial {
+        if ring.serial < self.guard.trust_state.summary.serial {
             // Distributing a replacement for a ring that this node cannot decrypt would make all Secrets unreadable.
             if let Some((asker, _)) = self.guard.deciding.queue.pop_front() {
                 self.answer_order(asker, Err(Declined::for_now("the leader lacks the cluster's keys")));
@@ -189,7 +189,7 @@ impl Node {
             tracing::error!("failed to store keys: the quorum registers are full");
             deciding.rest = now.mono + REST;
         }
-        self.roll_changed(now);
+        self.update_trust_state(now);
         if let Some((asker, text)) = answer {
             let done = failed.map_or(Ok(text), |why| Err(Declined::for_now(format!("failed to commit: {why}"))));
             self.answer_order(asker, done);

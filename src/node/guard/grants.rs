@@ -46,7 +46,7 @@ impl Node {
         };
         let (newest, stored) = (envelope.digest.clone(), Some(envelope.digest.clone()));
         self.guard.own = OwnGrant { keys: Some(keys), newest, stored, ..OwnGrant::default() };
-        self.read_roll(now);
+        self.reload_trust_state(now);
     }
 
     /// Handles a [`GrantMessage`] of a member.
@@ -81,7 +81,7 @@ impl Node {
         } else {
             own.unsaved = Some((envelope, own.unsaved.as_ref().map_or(now.mono, |(_, since)| *since)));
         }
-        self.roll_changed(now);
+        self.update_trust_state(now);
         self.keep_own_grant(now);
     }
 
@@ -124,8 +124,8 @@ impl Node {
     /// On the leader: logs and sends grants. Call it only while no proposal is open: a worker whose removal is not yet
     /// committed must not get the key that locks it out.
     pub(super) fn grant_keys(&mut self, now: Now) {
-        let (roll, sends) = (self.roll(), self.may_use(Feature::KeyGrants));
-        let Some((ring, _)) = &roll.ring else { return };
+        let (trust_state, sends) = (self.trust_state(), self.may_use(Feature::KeyGrants));
+        let Some((ring, _)) = &trust_state.ring else { return };
         let peers = &self.cluster.peers;
         // A leader that does not know all of a worker's pods yet would revoke keys that they need.
         let unheard = peers.unheard_since(self.cluster.leading.since().unwrap_or(now.mono));

@@ -41,7 +41,7 @@ use ed25519_dalek::SigningKey;
 
 use skein_auth::trust::credential::{self, Credentials};
 use skein_auth::trust::ring::{self, KeyEnvelope, Summary};
-use skein_auth::trust::{Ring, Roll};
+use skein_auth::trust::{Ring, TrustState};
 use skein_base::crypto::Seal;
 use skein_base::features::Feature;
 use skein_base::ids::NodeId;
@@ -73,7 +73,7 @@ pub(super) struct Guard {
     key: SigningKey,
     /// Secret seed from which new keys are derived.
     chance: Seal,
-    roll: Arc<Roll>,
+    trust_state: Arc<TrustState>,
     /// The key ring as this node received it, or as it has just proposed it.
     ring: Option<Ring>,
     /// Number of lost members whose records the store has been searched for.
@@ -91,9 +91,9 @@ impl Guard {
     /// Creates the state. `seed` must be secret and different in every run.
     pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
         let chance = Seal(seed).of(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
-        let (roll, deciding, turning, granting, too_large, own) = Default::default();
+        let (trust_state, deciding, turning, granting, too_large, own) = Default::default();
         let asking = Asking::new(run);
-        Self { key, chance, roll, ring: None, searched: 0, asking, deciding, turning, granting, too_large, own }
+        Self { key, chance, trust_state, ring: None, searched: 0, asking, deciding, turning, granting, too_large, own }
     }
 }
 
@@ -123,12 +123,12 @@ fn beginning<'a>(registers: &'a Registers, prefix: &'a str) -> impl Iterator<Ite
 
 impl Node {
     /// Returns the current trust state.
-    pub fn roll(&self) -> Arc<Roll> {
-        Arc::clone(&self.guard.roll)
+    pub fn trust_state(&self) -> Arc<TrustState> {
+        Arc::clone(&self.guard.trust_state)
     }
 
     /// Rebuilds the trust state from the members and the registers. Returns whether it has changed.
-    pub(super) fn read_roll(&mut self, now: Now) -> bool {
+    pub(super) fn reload_trust_state(&mut self, now: Now) -> bool {
         let (registers, guard) = (self.cluster.leading.registers(), &mut self.guard);
         let summary = registers.get(ring::SUMMARY).and_then(|register| serde_json::from_slice(&register.value).ok());
         let summary: Summary = summary.unwrap_or_default();
@@ -142,11 +142,11 @@ impl Node {
         let given = given.zip(own_key_envelope(registers, &guard.key).map(<[u8]>::to_vec));
         let entries = beginning(registers, credential::REGISTERS);
         let entries = entries.filter_map(|(name, value)| Some((name.clone(), serde_json::from_slice(value).ok()?)));
-        let roll = Roll {
+        let trust_state = TrustState {
             members: self.cluster.peers.members.clone(),
             records: self.cluster.leading.member_records().cloned().collect(),
             summary,
-            ring: given.or_else(|| guard.roll.ring.clone()),
+            ring: given.or_else(|| guard.trust_state.ring.clone()),
             credentials: Credentials(entries.collect()),
             slow: registers.get(PACE).is_some_and(|register| !register.value.is_empty()),
             level: self.cluster.leading.level(),
@@ -156,45 +156,45 @@ impl Node {
         }
         guard.deciding.request_reconcile();
         self.ledger.store.set_keys(now, keys);
-        self.cluster.set_pace(roll.slow);
-        let is_new = roll != *guard.roll;
-        guard.roll = Arc::new(roll);
+        self.cluster.set_pace(trust_state.slow);
+        let is_new = trust_state != *guard.trust_state;
+        guard.trust_state = Arc::new(trust_state);
         is_new
     }
 
     /// Reloads the trust state after a change of members or registers, and applies the result.
-    pub(super) fn roll_changed(&mut self, now: Now) {
-        let before = self.roll();
-        if !self.read_roll(now) {
+    pub(super) fn update_trust_state(&mut self, now: Now) {
+        let before = self.trust_state();
+        if !self.reload_trust_state(now) {
             return;
         }
-        let (was, is) = (&before.summary.seals, &self.guard.roll.summary.seals);
+        let (was, is) = (&before.summary.seals, &self.guard.trust_state.summary.seals);
         // Secrets deleted before the first key existed are still in the write-ahead log in plaintext.
         let is_first = was.is_empty() && !is.is_empty() && self.ledger.store.tombstones() > 0;
         if is_first || was.iter().any(|seal| !is.contains(seal)) {
             self.ledger.out.push(Effect::Scrub);
         }
-        self.show_roll(now);
+        self.publish_trust_state(now);
     }
 
     /// Publishes the trust state to all modules.
-    pub(super) fn show_roll(&mut self, now: Now) {
-        let roll = self.roll();
-        if let Some(authorities) = roll.authorities() {
+    pub(super) fn publish_trust_state(&mut self, now: Now) {
+        let trust_state = self.trust_state();
+        if let Some(authorities) = trust_state.authorities() {
             self.host.set_ca_certificate(now, &mut self.ledger, authorities.believed(now.wall));
         }
-        let lost = roll.members.removed().filter(|(_, removal)| removal.lost.is_some()).count();
+        let lost = trust_state.members.removed().filter(|(_, removal)| removal.lost.is_some()).count();
         if self.is_removed() {
             self.host.retire(now, &mut self.ledger);
         } else if lost != std::mem::replace(&mut self.guard.searched, lost) {
             self.cluster.disown_the_lost(now, &mut self.ledger);
         }
-        self.ledger.out.push(Effect::Roll(roll));
+        self.ledger.out.push(Effect::TrustState(trust_state));
     }
 
     /// Returns whether this node has been removed from the cluster.
     pub fn is_removed(&self) -> bool {
-        self.guard.roll.members.removal(&self.ledger.store.node_id()).is_some()
+        self.guard.trust_state.members.removal(&self.ledger.store.node_id()).is_some()
     }
 
     /// Runs the periodic work on orders and keys.

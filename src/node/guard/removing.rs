@@ -171,8 +171,8 @@ impl Node {
     /// Deletes the Nodes of former members, and clears the tokens that they signed into Secrets so that they are
     /// reissued.
     pub(super) fn sweep_up_after_the_removed(&mut self, now: Now) {
-        let (roll, view) = (self.roll(), self.ledger.store.snapshot().clone());
-        for (member, _) in roll.members.removed() {
+        let (trust_state, view) = (self.trust_state(), self.ledger.store.snapshot().clone());
+        for (member, _) in trust_state.members.removed() {
             let is_its =
                 |node: &&_| Entry::value(node)["metadata"]["annotations"]["skein.dev/node-id"] == member.id.to_string();
             let node = view.get(&Key::cluster(&kinds::NODE, &member.name)).map(|node| &**node);
@@ -182,7 +182,7 @@ impl Node {
                 self.guard.deciding.request_reconcile();
             }
         }
-        let any_removed = roll.members.removed().next().is_some();
+        let any_removed = trust_state.members.removed().next().is_some();
         let secrets = view
             .list(&kinds::SECRET, None)
             .filter(|secret| any_removed && skein_control::controllers::holds_token(secret));
@@ -192,7 +192,7 @@ impl Node {
                 object["data"]["token"].as_str().and_then(|token| String::from_utf8(STANDARD.decode(token).ok()?).ok());
             if token
                 .and_then(|token| service_account::signer_of(&token))
-                .is_some_and(|by| roll.members.removal(&by).is_some())
+                .is_some_and(|by| trust_state.members.removal(&by).is_some())
             {
                 object["data"]["token"] = "".into();
                 self.ledger.write(now, Author::Leader, storage::update(secret, object)).ok();

@@ -23,10 +23,10 @@ const LONGEST: usize = 256;
 
 impl Node {
     pub(super) fn seen(&mut self, now: Now, credential: Credential) -> Writes {
-        let roll = &self.guard.roll;
+        let trust_state = &self.guard.trust_state;
         let has_room =
-            credential.node.is_some() || roll.credentials.0.len() < NOTED && credential.user.len() <= LONGEST;
-        let is_news = has_room && roll.holds(&credential, now.wall) && roll.credentials.is_news(&credential, now.wall);
+            credential.node.is_some() || trust_state.credentials.0.len() < NOTED && credential.user.len() <= LONGEST;
+        let is_news = has_room && trust_state.holds(&credential, now.wall) && trust_state.credentials.is_news(&credential, now.wall);
         if !is_news {
             return Writes::new();
         }
@@ -52,7 +52,7 @@ impl Node {
                      --user");
             return Err(Declined::for_good(why));
         }
-        let found = self.guard.roll.credentials.0.values().filter_map(|entry| match entry {
+        let found = self.guard.trust_state.credentials.0.values().filter_map(|entry| match entry {
             Entry::Seen { credential, used, .. } if credential.serial.starts_with(&serial) => {
                 Some((credential.clone(), *used))
             }
@@ -81,7 +81,7 @@ impl Node {
         }
         let text = format!("all certificates that user {user:?} was issued so far are revoked");
         // The issuer's clock may be ahead.
-        let made = self.guard.roll.credentials.0.values().filter_map(|entry| match entry {
+        let made = self.guard.trust_state.credentials.0.values().filter_map(|entry| match entry {
             Entry::Seen { credential, .. } if credential.user == user => Some(credential.issued),
             _ => None,
         });
@@ -91,7 +91,7 @@ impl Node {
 
     /// Returns the writes that delete the entries of expired certificates.
     pub(super) fn spent_credentials(&self, now: Now) -> Writes {
-        let spent = self.guard.roll.credentials.0.iter().filter(|(_, entry)| entry.ends() < now.wall);
+        let spent = self.guard.trust_state.credentials.0.iter().filter(|(_, entry)| entry.ends() < now.wall);
         spent.map(|(name, _)| (name.clone(), Vec::new())).collect()
     }
 }

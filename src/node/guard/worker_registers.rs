@@ -27,10 +27,10 @@ const MIN_BYTES_PER_SECRET: usize = 64;
 impl Node {
     /// Returns the writes that bring workers' registers up to date. Each may fail without affecting the others.
     pub(super) fn worker_registers(&mut self, now: Now, ring: &Ring) -> Writes {
-        let (roll, registers, granting) = (self.roll(), self.cluster.leading.registers(), &self.guard.granting);
+        let (trust_state, registers, granting) = (self.trust_state(), self.cluster.leading.registers(), &self.guard.granting);
         let (seals, mut used) = (ring.summary().seals, used(registers));
         let (mut writes, mut too_large) = (Writes::new(), Vec::new());
-        for worker in roll.members.workers() {
+        for worker in trust_state.members.workers() {
             let name = KeyEnvelope::register(&worker.id);
             let old = registers.get(&name).map_or(&[][..], |register| register.value.as_slice());
             let wanted = if self.may_use(Feature::KeyGrants) {
@@ -79,9 +79,9 @@ impl Node {
         if writes.is_empty() {
             return writes;
         }
-        let roll = self.roll();
+        let trust_state = self.trust_state();
         let workers: BTreeMap<String, &Member> =
-            roll.members.workers().map(|worker| (KeyEnvelope::register(&worker.id), worker)).collect();
+            trust_state.members.workers().map(|worker| (KeyEnvelope::register(&worker.id), worker)).collect();
         let evicted = evictions(self.cluster.leading.registers(), workers.keys(), &writes);
         for worker in evicted.iter().filter_map(|name| workers.get(name)) {
             self.log_register(now, worker);

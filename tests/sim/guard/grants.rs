@@ -61,7 +61,7 @@ fn set_word(world: &mut World, host: usize, name: &str) {
 /// Rotates the key and waits until the old one is dropped. Returns every grant that was on the worker's disk in the
 /// meantime.
 fn rotate(world: &mut World) -> Vec<Grant> {
-    let seals = |world: &World| node(world, leader(world)).roll().summary.seals.clone();
+    let seals = |world: &World| node(world, leader(world)).trust_state().summary.seals.clone();
     let (before, mut grants) = (seals(world), Vec::new());
     world.give(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::Turn) }).expect("no violation");
     for _ in 0..1_200 {
@@ -162,7 +162,7 @@ fn a_rotation_shuts_a_worker_out_of_secrets_that_it_needs_no_more_and_its_remova
         run_on_worker(&mut world, "present", 1);
         delete_pod(&mut world, "past");
         let grants = rotate(&mut world);
-        let current = node(&world, 0).roll().summary.current.clone().unwrap();
+        let current = node(&world, 0).trust_state().summary.current.clone().unwrap();
         let is_granted =
             |name| grants.iter().filter_map(|grant| grant.get(&current)).any(|keys| keys.contains_key(name));
         assert_eq!(["default/past-0", "default/present-0"].map(is_granted), [false, true], "level {level}");
@@ -187,7 +187,7 @@ fn the_secrets_of_a_worker_that_left_by_itself_are_listed() {
     let leave = Input::Order { id: RequestId(1), order: Box::new(remove(WORKER, false)) };
     world.give(WORKER, leave).expect("no violation");
     pass(&mut world, 10);
-    assert!(node(&world, 0).roll().members.named("n4").is_none());
+    assert!(node(&world, 0).trust_state().members.named("n4").is_none());
     for is_lost in [false, true] {
         assert_eq!(listed(&order(&mut world, 0, &remove(WORKER, is_lost)).unwrap()), ["default/past-0"]);
     }
@@ -224,7 +224,7 @@ fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_vote
         world.bring_back(off).expect("no violation");
         pass(&mut world, 30);
         assert_eq!(word(&world, off, "changed").as_deref(), Some(NEW_WORD));
-        assert_eq!(node(&world, 0).roll().summary.seals.len(), 1);
+        assert_eq!(node(&world, 0).trust_state().summary.seals.len(), 1);
     }
 }
 
@@ -248,8 +248,8 @@ fn annotations_that_stood_in_clear_are_encrypted_at_level_8() {
     pass(&mut world, 40);
     for host in 0..4 {
         let shown = world.hosts[host].view.get(&secret("shop-0")).unwrap().value();
-        assert!(!is_in_clear(&world, host), "host {host}: {:?}", node(&world, host).roll().summary);
+        assert!(!is_in_clear(&world, host), "host {host}: {:?}", node(&world, host).trust_state().summary);
         assert_eq!(shown["metadata"]["annotations"]["kapp.k14s.io/original"], WORD);
     }
-    assert_eq!(node(&world, 0).roll().summary.seals.len(), 1);
+    assert_eq!(node(&world, 0).trust_state().summary.seals.len(), 1);
 }

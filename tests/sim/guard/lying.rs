@@ -162,7 +162,7 @@ fn each_attempt_is_refused_and_named_in_an_event() {
 #[test]
 fn it_makes_no_member_and_removes_none_by_records() {
     let mut world = world(2);
-    let (worker, before) = (&world.hosts[WORKER], node(&world, 0).roll());
+    let (worker, before) = (&world.hosts[WORKER], node(&world, 0).trust_state());
     let own = worker.member.clone().expect("a member");
     let voter = Member { role: Role::Voter, by: worker.id(), joined: skein_base::time::Wall(0), ..own };
     let friend = Member { id: skein_base::ids::NodeId([9; 32]), name: "n9".into(), ..voter.clone() };
@@ -171,7 +171,7 @@ fn it_makes_no_member_and_removes_none_by_records() {
     let records = vec![voter.sign(&worker.key), friend.sign(&worker.key), removal];
     say(&mut world, 0, Message::Members(records));
     pass(&mut world, 10);
-    assert_eq!(node(&world, 0).roll().members, before.members);
+    assert_eq!(node(&world, 0).trust_state().members, before.members);
 }
 
 #[test]

@@ -30,7 +30,7 @@ fn a_voter_that_is_gone_gives_its_seat_back_and_hears_no_more() {
                 && !host.disk.ballot.voters.members.contains(&world.hosts[0].id())
         );
     }
-    assert_eq!(node(&world, 1).roll().summary.seals.len(), 1, "no key is kept for the removed node");
+    assert_eq!(node(&world, 1).trust_state().summary.seals.len(), 1, "no key is kept for the removed node");
     let last = 3 - leader(&world);
     order(&mut world, last, &remove(3 - last, false)).unwrap();
     assert!(order(&mut world, last, &remove(last, false)).unwrap_err().contains("the last that can vote"));
@@ -62,7 +62,7 @@ fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
         assert!(view.get(&planted).is_none() && view.get(&honest).is_some(), "host {host}");
     }
     let (_, stolen) = skein_node::keys_in(&world.hosts[lost].disk.registers, &world.hosts[lost].key);
-    let current = node(&world, 0).roll().summary.current.clone();
+    let current = node(&world, 0).trust_state().summary.current.clone();
     assert!(!stolen.whole.is_empty() && stolen.whole.iter().all(|seal| Some(seal.id()) != current));
     assert_eq!(word(&world, WORKER, "mine").as_deref(), Some(WORD));
 }
@@ -76,6 +76,6 @@ fn of_two_that_remove_each_other_across_a_cut_the_side_with_the_majority_wins() 
     order(&mut world, 2, &remove(1, true)).unwrap();
     world.heal();
     pass(&mut world, 30);
-    let roll = node(&world, 0).roll();
-    assert_eq!([1, 2].map(|host| roll.members.get(&world.hosts[host].id()).is_some()), [false, true]);
+    let trust_state = node(&world, 0).trust_state();
+    assert_eq!([1, 2].map(|host| trust_state.members.get(&world.hosts[host].id()).is_some()), [false, true]);
 }

@@ -85,9 +85,9 @@ impl State {
                 }
             }
             let node = node(world, index);
-            let roll = node.roll();
-            let members: Vec<_> = roll.members.iter().map(|member| (&member.name, member.role)).collect();
-            note("members".into(), format!("{members:?} {:?} slow: {}", roll.credentials, roll.slow));
+            let trust_state = node.trust_state();
+            let members: Vec<_> = trust_state.members.iter().map(|member| (&member.name, member.role)).collect();
+            note("members".into(), format!("{members:?} {:?} slow: {}", trust_state.credentials, trust_state.slow));
             note("level and generation".into(), format!("{} {}", node.level(), node.generation()));
             note("election".into(), format!("{:?} {:?}", host.disk.ballot.term, host.disk.ballot.voters.members));
             let registers = host.disk.registers.iter().filter(|(_, register)| !register.value.is_empty());

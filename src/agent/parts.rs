@@ -352,7 +352,7 @@ impl Site<'_> {
         let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
         certificates.more = Box::new(move || more_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
-        let server = api::Server::with(api, certificates.api.clone(), ca)?.with_room(Shares::now().api);
+        let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(Shares::now().api);
         self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
 
         let address = *watched.address.borrow();

@@ -311,7 +311,7 @@ async fn write(
             | Rejected::Unknown { .. }
             | Rejected::NotYet { .. },
         ) => Err(Undecided::Before),
-        Err(Rejected::NoRoom { message, .. }) => Err(Undecided::OverBudget(message)),
+        Err(Rejected::NoSpace { message, .. }) => Err(Undecided::OverBudget(message)),
         Err(other) => Err(Undecided::Not(other.into())),
     }
 }

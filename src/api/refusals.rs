@@ -43,7 +43,7 @@ impl From<Rejected> for Status {
                 later(Self::unavailable(message), &key)
             }
             Rejected::Unknown { key, message } => later(Self::timeout(&message), &key),
-            Rejected::NoRoom { key, message } => {
+            Rejected::NoSpace { key, message } => {
                 Self::new(507, "InsufficientStorage", message).about(Details::of(&key))
             }
             Rejected::Unavailable { message } => Self::unavailable(message),
@@ -167,7 +167,7 @@ mod tests {
                 "Timeout",
                 "Timeout: no answer".into(),
             ),
-            (Rejected::NoRoom { key: pod.clone(), message: "full".into() }, 507, "InsufficientStorage", "full".into()),
+            (Rejected::NoSpace { key: pod.clone(), message: "full".into() }, 507, "InsufficientStorage", "full".into()),
             (Rejected::Unavailable { message: "stopping".into() }, 503, "ServiceUnavailable", "stopping".into()),
             (
                 Rejected::Projection { key: pod },

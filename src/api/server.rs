@@ -57,7 +57,7 @@ pub const HELD: usize = 128 * 1024;
 pub const DRAIN: Duration = Duration::from_secs(10);
 
 /// Delay before the next accept when connections or file descriptors are exhausted.
-const NO_ROOM: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The API server's connection handler.
 pub struct Server {
@@ -107,7 +107,7 @@ impl Server {
 
     /// Limits the number of concurrent connections. Each uses one file descriptor.
     #[must_use]
-    pub fn with_room(mut self, connections: usize) -> Self {
+    pub fn with_max_connections(mut self, connections: usize) -> Self {
         self.places = Places::new(connections.min(MAX_CONNECTIONS));
         self
     }
@@ -137,12 +137,12 @@ impl Server {
                     let place = server.places.enter(from.ip());
                     tasks.spawn(Arc::clone(&server).connection(stream, from, relay, place, shutdown.clone()));
                     // Evicted connections still hold file descriptors, so let them close before accepting many more.
-                    let _ = tokio::time::timeout(NO_ROOM, server.places.settled()).await;
+                    let _ = tokio::time::timeout(ACCEPT_BACKOFF, server.places.settled()).await;
                 }
                 Err(error) => {
                     // Usually out of file descriptors. Retrying immediately would spin.
                     tracing::warn!(%error, "failed to accept a connection");
-                    tokio::time::sleep(NO_ROOM).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }

@@ -20,7 +20,7 @@ use super::containers::{container, running};
 use super::params::Params;
 use super::state::Api;
 use super::status::Status;
-use super::websocket::{close, message, room, upgrade};
+use super::websocket::{close, message, session_permit, upgrade};
 
 /// Supported subprotocols in order of preference. Only v5 lets the client close stdin.
 const PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
@@ -78,7 +78,7 @@ async fn open(
     // If the upgrade is rejected, kubectl retries with a protocol that is not supported here and shows that second
     // error. So check the pod before the upgrade, and report later errors within the session.
     let (node, container) = place(api, key, params.text("container"))?;
-    let permit = room(api)?;
+    let permit = session_permit(api)?;
     let socket = upgrade(head, &PROTOCOLS).await?;
     let (shutdown, containers, session) = (api.shutdown.clone(), Arc::clone(&api.containers), session(container));
     Ok(socket.on_upgrade(async move |socket| {

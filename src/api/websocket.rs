@@ -23,7 +23,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// 503 if none is left.
-pub fn room(api: &Api) -> Result<OwnedSemaphorePermit, Status> {
+pub fn session_permit(api: &Api) -> Result<OwnedSemaphorePermit, Status> {
     let busy = |_| Status::unavailable(format!("this node has {MAX_SESSIONS} sessions already"));
     Arc::clone(&api.sessions).try_acquire_owned().map_err(busy)
 }

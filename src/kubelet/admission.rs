@@ -61,7 +61,7 @@ pub(super) fn resize_refusal(capacity: Capacity, workers: &BTreeMap<Uid, Worker>
 
 fn usage_of<'a>(workers: impl Iterator<Item = &'a Worker>) -> Usage {
     let mut usage = Usage::default();
-    for spec in workers.filter(|worker| worker.takes_room()).filter_map(Worker::allocated) {
+    for spec in workers.filter(|worker| worker.holds_resources()).filter_map(Worker::allocated) {
         usage.add(&fit::requests(&spec), &fit::host_ports(&spec));
     }
     usage

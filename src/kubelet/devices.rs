@@ -73,7 +73,7 @@ pub(super) fn counted(devices: &[Device]) -> BTreeMap<&str, usize> {
 /// few are free.
 pub(super) fn hand_out(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: Uid) -> Option<Refusal> {
     let mut free = all.to_vec();
-    for worker in workers.values().filter(|worker| worker.pod.uid != pod && !worker.has_left_room()) {
+    for worker in workers.values().filter(|worker| worker.pod.uid != pod && !worker.is_inactive()) {
         free = without(free, &held(&worker.slots));
     }
     let slots = &mut workers.get_mut(&pod)?.slots;

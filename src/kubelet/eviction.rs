@@ -57,7 +57,7 @@ pub(super) fn victim(
         return None;
     }
     let candidates = used.iter().filter(|(_, used)| **used >= WORTH).filter_map(|(uid, used)| {
-        let spec = workers.get(uid).filter(|worker| worker.takes_room() && !worker.is_critical())?.allocated()?;
+        let spec = workers.get(uid).filter(|worker| worker.holds_resources() && !worker.is_critical())?.allocated()?;
         let requested = fit::requests(&spec).get(resource).copied().unwrap_or_default();
         let mut over = bytes(*used);
         over -= requested;
@@ -79,7 +79,7 @@ pub(super) fn limits_files(spec: &PodSpec) -> bool {
 
 /// Returns upstream's eviction message if the pod exceeds one of its storage limits.
 pub(super) fn over_limit(worker: &Worker, files: &Files) -> Option<String> {
-    let spec = worker.spec().filter(|_| worker.takes_room() && !worker.is_critical())?;
+    let spec = worker.spec().filter(|_| worker.holds_resources() && !worker.is_critical())?;
     let exceeds = |used: Option<&u64>, most: Quantity| !most.is_zero() && used.is_some_and(|used| bytes(*used) > most);
     if let Some((name, most)) = volume_limits(spec).find(|(name, most)| exceeds(files.volumes.get(*name), *most)) {
         return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{most}\"."));

@@ -382,7 +382,7 @@ impl Kubelet {
 
     /// Runs resize admission on each pod whose requested resources differ from its allocation.
     fn resize(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
-        let asking = |w: &&Worker| w.resize.asked && w.under_way.is_none() && w.takes_room();
+        let asking = |w: &&Worker| w.resize.asked && w.under_way.is_none() && w.holds_resources();
         for uid in self.workers.values().filter(asking).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let refusal = admission::resize_refusal(self.capacity, &self.workers, uid);
             let Some(worker) = self.workers.get_mut(&uid) else { continue };

@@ -229,7 +229,7 @@ impl Worker {
         if first {
             self.seed(status.clone());
         }
-        if status.phase.as_deref() == Some("Failed") && self.takes_room() {
+        if status.phase.as_deref() == Some("Failed") && self.holds_resources() {
             self.verdict = Some(("Failed", "A client has set the pod's phase to Failed".into()));
             self.dirty = true;
         }
@@ -302,12 +302,12 @@ impl Worker {
 
     /// Returns whether the pod's requests count against the node's capacity. The scheduler reuses them as soon as the
     /// pod's phase is terminal, even if its sandbox still exists.
-    pub fn takes_room(&self) -> bool {
-        self.admitted && !self.has_left_room()
+    pub fn holds_resources(&self) -> bool {
+        self.admitted && !self.is_inactive()
     }
 
     /// Returns whether the pod is deleted, failed or finished and so needs no capacity, whether or not it was admitted.
-    pub fn has_left_room(&self) -> bool {
+    pub fn is_inactive(&self) -> bool {
         let phase = self.shown.as_ref().and_then(|status| status.phase.as_deref());
         self.object.is_none() || self.over || self.verdict.is_some() || matches!(phase, Some("Succeeded" | "Failed"))
     }

@@ -74,7 +74,7 @@ impl Pressure {
             let (least, available) = space.map_or((0, 0), |space| (least_of(options, space), space.available));
             signal.read(now.mono, least, available);
         }
-        let running = || workers.values().filter(|worker| worker.is_alive() && worker.takes_room());
+        let running = || workers.values().filter(|worker| worker.is_alive() && worker.holds_resources());
         let mut actions = Vec::new();
         if self.memory.lack.is_some() && now.mono >= self.next[0] {
             self.next[0] = now.mono + LOST;

@@ -31,7 +31,7 @@ impl Shutdown {
     /// Stops the ordinary pods, then the critical ones once the ordinary pods have exited or run out of time.
     pub fn advance(self, cx: &mut Context<'_>, workers: &mut BTreeMap<Uid, Worker>) {
         let others_run = workers.values().any(|w| !w.is_critical() && w.runs()) && cx.now.mono < self.ordinary;
-        let begun = |w: &Worker| w.halted || w.has_left_room() || w.teardown.is_some();
+        let begun = |w: &Worker| w.halted || w.is_inactive() || w.teardown.is_some();
         for worker in workers.values_mut().filter(|w| !(begun(w) || others_run && w.is_critical())) {
             let deadline = if worker.is_critical() { self.critical } else { self.ordinary };
             let deadline = deadline.min(cx.now.mono + worker.grace());

@@ -39,7 +39,7 @@ impl Slice {
     }
 
     /// Returns the budget left in this iteration.
-    pub fn room(&self) -> usize {
+    pub fn remaining(&self) -> usize {
         self.left
     }
 
@@ -78,7 +78,7 @@ mod tests {
         for turn in 0..200 {
             slice.begin();
             let mut time = Duration::ZERO;
-            while slice.room() > 0 {
+            while slice.remaining() > 0 {
                 slice.spend(RECONCILE_COST);
                 time += piece;
             }

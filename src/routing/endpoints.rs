@@ -53,13 +53,13 @@ pub fn endpoints(view: &Snapshot, service: &Key, slices: &[Value]) -> Option<Val
 /// Groups endpoints with equal ports into subsets. The flag is `false` if they were truncated.
 fn subsets(slices: &[Value]) -> (Vec<Value>, bool) {
     let mut by_ports: BTreeMap<String, (Value, Vec<Value>, Vec<Value>)> = BTreeMap::new();
-    let mut room = MAX_ADDRESSES;
+    let mut remaining = MAX_ADDRESSES;
     for slice in slices {
         let ports: Vec<Value> = slice["ports"].as_array().into_iter().flatten().map(port).collect();
         let subset = by_ports.entry(json!(ports).to_string()).or_insert_with(|| (json!(ports), Vec::new(), Vec::new()));
         for endpoint in slice["endpoints"].as_array().into_iter().flatten() {
-            let Some(left) = room.checked_sub(1) else { break };
-            room = left;
+            let Some(left) = remaining.checked_sub(1) else { break };
+            remaining = left;
             let ready = endpoint["conditions"]["ready"] != false;
             let terminating = endpoint["conditions"]["terminating"] == true;
             // Terminating endpoints appear in neither list.

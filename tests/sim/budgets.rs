@@ -63,7 +63,7 @@ fn fill_with_leases(world: &mut World, host: usize, namespace: &str) -> String {
         let attempt = |n| submit(world, host, [lease(namespace, &format!("l{padding}-{n}"), padding)]).pop();
         refusal = (0..50).find_map(attempt);
     }
-    let Some(Rejected::NoRoom { message, .. }) = refusal else { panic!("{refusal:?}") };
+    let Some(Rejected::NoSpace { message, .. }) = refusal else { panic!("{refusal:?}") };
     message
 }
 
@@ -149,7 +149,7 @@ fn deleted_leases_block_only_their_namespace_and_only_for_minutes() {
         refusal.or_else(|| submit(&mut world, 0, [Change::Delete { key, options: DeleteOptions::default() }]).pop())
     };
     let refusal = (0..2_000).find_map(&mut cycle).expect("tombstones are bounded");
-    assert!(matches!(refusal, Rejected::NoRoom { .. }), "{refusal}");
+    assert!(matches!(refusal, Rejected::NoSpace { .. }), "{refusal}");
     assert_eq!(submit(&mut world, 0, [lease("default", &name(0), 1)]), []);
     pass(&mut world, 300);
     assert_eq!(submit(&mut world, 0, [lease("churn", &name(9_999), 1)]), []);
@@ -229,7 +229,7 @@ fn below_level_8_the_registers_stay_within_what_an_old_build_takes() {
     (world.storm, world.hosts[0].level) = (false, 7);
     pass(&mut world, 20);
     let refused = submit(&mut world, 0, (0..1_100).map(|n| binding(n, None)));
-    assert!(refused.iter().all(|refusal| matches!(refusal, Rejected::NoRoom { .. })));
+    assert!(refused.iter().all(|refusal| matches!(refusal, Rejected::NoSpace { .. })));
     let registers = &world.hosts[0].disk.registers;
     let bytes: usize = registers.iter().map(|(name, register)| OVERHEAD + name.len() + register.value.len()).sum();
     assert!(bytes < MAX_ALL / 2 && refused.len() < 450, "{bytes} bytes, {} refused", refused.len());

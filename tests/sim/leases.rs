@@ -502,7 +502,7 @@ fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
     let outcomes: Vec<_> = outcomes.collect();
     let made = outcomes.iter().take_while(|outcome| outcome.is_ok()).count();
     assert_eq!(made, 8, "eight Leases of 15 kB fit into a namespace's 128 KiB");
-    assert!(outcomes[made..].iter().all(|outcome| matches!(outcome, Err(Rejected::NoRoom { .. }))));
+    assert!(outcomes[made..].iter().all(|outcome| matches!(outcome, Err(Rejected::NoSpace { .. }))));
     calm.hold(1, "l0", "b").expect("what is there can be renewed");
     calm.delete(1, "l1").expect("delete succeeds");
     calm.create(2, "l1", &json!({"annotations": {"x": "y".repeat(15_000)}})).expect("there is room again");

@@ -68,12 +68,12 @@ struct Inner {
     handle: Handle,
     api: Option<RelayServer>,
     upgrader: Arc<Upgrader>,
-    relay_room: Arc<Semaphore>,
-    join_room: Arc<Semaphore>,
+    relay_permits: Arc<Semaphore>,
+    join_permits: Arc<Semaphore>,
     welcome: Welcome,
     places: watch::Receiver<Places>,
-    log_room: Arc<Semaphore>,
-    session_room: Arc<Semaphore>,
+    log_permits: Arc<Semaphore>,
+    session_permits: Arc<Semaphore>,
     other_permits: Arc<Semaphore>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -90,23 +90,23 @@ impl Callee {
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Self {
-        let room = |count| Arc::new(Semaphore::new(count));
-        let (log_room, session_room, other_permits) = (room(LOGS), room(SESSIONS), room(MAX_OTHER_CALLS));
+        let permits = |count| Arc::new(Semaphore::new(count));
+        let (log_permits, session_permits, other_permits) = (permits(LOGS), permits(SESSIONS), permits(MAX_OTHER_CALLS));
         Self(Arc::new(Inner {
             exit,
             containers,
             volume_manager,
-            round_room: room(ROUNDS),
+            round_room: permits(ROUNDS),
             keyholder,
             handle,
             api,
             upgrader,
-            relay_room: room(MAX_RELAYED),
-            join_room: room(MAX_OTHER_CALLS),
+            relay_permits: permits(MAX_RELAYED),
+            join_permits: permits(MAX_OTHER_CALLS),
             welcome,
             places,
-            log_room,
-            session_room,
+            log_permits,
+            session_permits,
             other_permits,
             tasks,
             shutdown,
@@ -130,13 +130,13 @@ impl Callee {
                 inner.exit.call(from, call, stream);
             }
             Call::Log { container, options } => {
-                self.spawn(&self.0.log_room, async move {
+                self.spawn(&self.0.log_permits, async move {
                     logs::serve(&*inner.containers, &container, options, stream).await
                 });
             }
             Call::Session(session) => {
                 self.spawn(
-                    &self.0.session_room,
+                    &self.0.session_permits,
                     async move { sessions::serve(&*inner.containers, session, stream).await },
                 );
             }
@@ -150,12 +150,12 @@ impl Callee {
             Call::Sign => self.spawn(&self.0.other_permits, async move {
                 timeout(CALL_TIMEOUT, certificates::serve(inner.keyholder.signer().as_deref(), &from, stream)).await?
             }),
-            Call::Api => self.spawn(&self.0.relay_room, async move {
+            Call::Api => self.spawn(&self.0.relay_permits, async move {
                 let worker = inner.handle.trust_state().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
                 inner.api.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(Relay { worker, address }, stream).await
             }),
             Call::Upgrade => self.spawn(&self.0.other_permits, async move { inner.upgrader.serve(stream).await }),
-            Call::Join => self.spawn(&self.0.join_room, async move {
+            Call::Join => self.spawn(&self.0.join_permits, async move {
                 let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
                 let addresses = inner.places.borrow().all();
                 timeout(CALL_TIMEOUT, inner.welcome.serve(from, addresses, stream)).await?
@@ -175,8 +175,8 @@ impl Callee {
         false
     }
 
-    fn spawn(&self, room: &Arc<Semaphore>, work: impl Future<Output = io::Result<()>> + Send + 'static) {
-        let Ok(permit) = Arc::clone(room).try_acquire_owned() else {
+    fn spawn(&self, permits: &Arc<Semaphore>, work: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
             return tracing::warn!("too many concurrent calls from other nodes; dropping one");
         };
         let shutdown = self.0.shutdown.clone();

@@ -30,10 +30,10 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepts and relays clients until the future is dropped.
 pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>) {
-    let (room, mut clients) = (Arc::new(Semaphore::new(CLIENTS)), JoinSet::new());
+    let (permits, mut clients) = (Arc::new(Semaphore::new(CLIENTS)), JoinSet::new());
     // Always try the same member first, so that a client reads its own writes. Each worker picks one at random.
     let first = rand::random::<u32>() as usize;
-    while let Ok(place) = Arc::clone(&room).acquire_owned().await {
+    while let Ok(place) = Arc::clone(&permits).acquire_owned().await {
         while clients.try_join_next().is_some() {}
         let Ok((mut client, _)) = listener.accept().await else {
             sleep(ACCEPT_TIMEOUT / 10).await;

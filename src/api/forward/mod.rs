@@ -16,7 +16,7 @@ use skein_object::Key;
 use super::params::Params;
 use super::state::Api;
 use super::status::Status;
-use super::websocket::{room, upgrade};
+use super::websocket::{session_permit, upgrade};
 
 use target::Target;
 
@@ -30,7 +30,7 @@ const CHANNELS: &str = "v4.channel.k8s.io";
 /// many sessions.
 pub async fn forward(api: &Api, key: &Key, params: &Params, head: Parts) -> Result<Response<Body>, Status> {
     let target = Target::of(api, key)?;
-    let permit = room(api)?;
+    let permit = session_permit(api)?;
     let socket = upgrade(head, &[SPDY, CHANNELS]).await?;
     let spdy = socket.selected_protocol().is_some_and(|protocol| protocol == SPDY);
     let ports = if spdy { Vec::new() } else { channels::ports(params)? };

@@ -59,14 +59,14 @@ pub(super) async fn serving(cluster: Cluster) -> Served {
 }
 
 /// Starts a server with a limit of `max_connections`.
-async fn serving_many(cluster: Cluster, room: usize) -> Served {
+async fn serving_many(cluster: Cluster, max_connections: usize) -> Served {
     let authority = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
     let key = KeyPair::generate().unwrap();
     let chain = authority.server(&key, &[NAME.into()], &["127.0.0.1".parse().unwrap()], now()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let tls = Tls { chain, key: key.serialize_pem(), client_ca: authority.pem().to_owned() };
-    let server = Server::new(Arc::clone(&cluster.api), &tls).unwrap().with_room(room);
+    let server = Server::new(Arc::clone(&cluster.api), &tls).unwrap().with_max_connections(max_connections);
     let shutdown = cluster.shutdown.clone();
     let server = tokio::spawn(async move { server.run(listener, shutdown).await });
     Served { server, cluster, address, authority }

@@ -90,13 +90,13 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, Refusal> {
     }
     let all = view.nodes().len();
     let (nodes, mut reasons) = candidates(view, pod);
-    let (mut best, mut found): (Option<Room>, usize) = (None, 0);
+    let (mut best, mut found): (Option<Candidate>, usize) = (None, 0);
     for node in &nodes {
-        match make_room(view, pod, node) {
-            Ok(room) => {
+        match select_victims(view, pod, node) {
+            Ok(candidate) => {
                 found += 1;
-                if best.as_ref().is_none_or(|best| room.cost < best.cost) {
-                    best = Some(room);
+                if best.as_ref().is_none_or(|best| candidate.cost < best.cost) {
+                    best = Some(candidate);
                 }
             }
             Err(why) => why.into_iter().for_each(|reason| *reasons.entry(reason).or_default() += 1),
@@ -106,7 +106,7 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, Refusal> {
         }
     }
     let none = || Refusal::Useless(Unschedulable { nodes: all, reasons, preemption: None });
-    let Room { node, victims, .. } = best.ok_or_else(none)?;
+    let Candidate { node, victims, .. } = best.ok_or_else(none)?;
     if victims.is_empty() { Err(Refusal::Leaving) } else { Ok(Preemption { node, victims }) }
 }
 
@@ -138,12 +138,12 @@ fn is_awaited(view: &View, pod: &Pod) -> bool {
     else {
         return false;
     };
-    view.makes_room(&node.name, priority(pod))
+    view.preemptible(&node.name, priority(pod))
         .any(|other| other.terminating && disruption::is_preempted(&other.value()))
 }
 
 /// A candidate node and its victims.
-struct Room {
+struct Candidate {
     node: String,
     victims: Vec<Arc<Entry>>,
     cost: Cost,
@@ -180,8 +180,8 @@ impl Absent {
 }
 
 /// Selects a minimal set of victims on `node`. Returns the filter reasons if preemption would not help.
-fn make_room(view: &mut View, pod: &Pod, node: &str) -> Result<Room, Vec<String>> {
-    let others: Vec<Arc<Entry>> = view.makes_room(node, priority(pod)).cloned().collect();
+fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, Vec<String>> {
+    let others: Vec<Arc<Entry>> = view.preemptible(node, priority(pod)).cloned().collect();
     let absent = others.into_iter().filter_map(|entry| {
         let lifted = view.lift(entry.uid)?;
         Some(Absent { entry, lifted, breaks_budget: false })
@@ -208,7 +208,7 @@ fn make_room(view: &mut View, pod: &Pod, node: &str) -> Result<Room, Vec<String>
     gone.retain(|absent| !absent.leaves());
     gone.sort_by_cached_key(Absent::importance);
     let cost = cost(&gone);
-    Ok(Room { node: node.to_owned(), victims: gone.into_iter().map(|absent| absent.entry).collect(), cost })
+    Ok(Candidate { node: node.to_owned(), victims: gone.into_iter().map(|absent| absent.entry).collect(), cost })
 }
 
 fn misfits(view: &View, pod: &Pod, node: &str) -> Vec<String> {

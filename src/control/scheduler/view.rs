@@ -298,7 +298,7 @@ impl View {
 
     /// Returns the pods on `node` that a pod of this `priority` could displace: those of lower priority and those
     /// already terminating.
-    pub(super) fn makes_room<'a>(&'a self, node: &'a str, priority: i32) -> impl Iterator<Item = &'a Arc<Entry>> {
+    pub(super) fn preemptible<'a>(&'a self, node: &'a str, priority: i32) -> impl Iterator<Item = &'a Arc<Entry>> {
         let goes = move |(_, taken): &Lifted| taken.priority < priority || taken.leaves;
         self.cluster.on_node(node).filter(move |pod| self.taken.get(&pod.uid).is_some_and(goes))
     }

@@ -16,7 +16,7 @@ use super::view::{NodeView, View};
 
 const ELSEWHERE: &str = "node(s) had volume node affinity conflict";
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
-const NO_ROOM: &str = "node(s) did not have enough free storage";
+const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 const IN_USE: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
 const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 
@@ -151,13 +151,13 @@ impl Volumes {
                 }
                 match class.makes().filter(|_| class.allows(&labels)) {
                     None => return Some(NO_VOLUME),
-                    Some(Sort::Local) if free < claim.size() => return Some(NO_ROOM),
+                    Some(Sort::Local) if free < claim.size() => return Some(NOT_ENOUGH_SPACE),
                     Some(Sort::Local) => free -= claim.size(),
                     Some(_) => {}
                 }
                 None
             });
         }
-        self.unbound.iter().find_map(|own| lacks[&own.claim.entry.uid]).or((free < 0).then_some(NO_ROOM))
+        self.unbound.iter().find_map(|own| lacks[&own.claim.entry.uid]).or((free < 0).then_some(NOT_ENOUGH_SPACE))
     }
 }

@@ -27,13 +27,13 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct DataPathClient {
     setup: Arc<Setup>,
     /// Limits streams relayed through the agent, each of which uses a file descriptor.
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl DataPathClient {
     /// Creates the client without starting a process.
     pub fn new(setup: Setup) -> Self {
-        Self { room: Arc::new(Semaphore::new(setup.proxy.connections + setup.proxy.exits)), setup: Arc::new(setup) }
+        Self { permits: Arc::new(Semaphore::new(setup.proxy.connections + setup.proxy.exits)), setup: Arc::new(setup) }
     }
 
     /// Attaches to the data path, starting it if necessary, and returns the control connection.
@@ -101,10 +101,10 @@ impl DataPathClient {
 
     /// Spawns `work` if a permit is free. Otherwise drops it, which closes the caller's stream.
     fn spawn(&self, work: impl Future<Output = io::Result<()>> + Send + 'static) {
-        let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else { return };
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else { return };
         tokio::spawn(async move {
             work.await.unwrap_or_else(|error| tracing::debug!(%error, "traffic through the agent ended early"));
-            drop(room);
+            drop(permit);
         });
     }
 }

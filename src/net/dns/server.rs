@@ -128,13 +128,13 @@ async fn send(socket: &UdpSocket, client: SocketAddr, packet: Option<Vec<u8>>) {
 }
 
 async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &CancellationToken) {
-    let room = Arc::new(Semaphore::new(worker.config.connections));
+    let permits = Arc::new(Semaphore::new(worker.config.connections));
     let (mut clients, mut shares) = (JoinSet::new(), Shares::default());
     loop {
         while clients.try_join_next().is_some() {}
         let accepted = async {
             // The semaphore is never closed.
-            let permit = Arc::clone(&room).acquire_owned().await.ok();
+            let permit = Arc::clone(&permits).acquire_owned().await.ok();
             listener.accept().await.map(|(stream, client)| (stream, client, permit))
         };
         let accepted = tokio::select! {

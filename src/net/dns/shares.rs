@@ -16,12 +16,12 @@ pub(super) type Share = [Arc<()>; 2];
 
 impl Shares {
     /// Gives `client` one of `capacity` slots, unless it already holds seven times as many as are free.
-    pub fn take(&mut self, client: IpAddr, room: usize) -> Option<Share> {
+    pub fn take(&mut self, client: IpAddr, capacity: usize) -> Option<Share> {
         let count = |counter: &Arc<()>| Arc::strong_count(counter) - 1;
-        if self.clients.len() > 2 * room {
+        if self.clients.len() > 2 * capacity {
             self.clients.retain(|_, own| count(own) > 0);
         }
-        let (free, own) = (room.saturating_sub(count(&self.all)), self.clients.entry(client).or_default());
+        let (free, own) = (capacity.saturating_sub(count(&self.all)), self.clients.entry(client).or_default());
         (count(own) < 7 * free).then(|| [Arc::clone(own), Arc::clone(&self.all)])
     }
 }

@@ -54,7 +54,7 @@ pub(super) struct Forwarder {
     /// This server's own address, which is never used as an upstream.
     own: IpAddr,
     timeout: Duration,
-    room: Semaphore,
+    permits: Semaphore,
     known: tokio::sync::Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
     /// Index of the server that answered last.
     preferred: AtomicUsize,
@@ -63,12 +63,12 @@ pub(super) struct Forwarder {
 
 impl Forwarder {
     /// Creates a forwarder that waits `server_timeout` for each server and has at most `capacity` queries in flight.
-    pub(super) fn new(upstreams: Upstreams, own: IpAddr, server_timeout: Duration, room: usize) -> Self {
+    pub(super) fn new(upstreams: Upstreams, own: IpAddr, server_timeout: Duration, capacity: usize) -> Self {
         Self {
             upstreams,
             own,
             timeout: server_timeout,
-            room: Semaphore::new(room),
+            permits: Semaphore::new(capacity),
             known: tokio::sync::Mutex::new(None),
             preferred: AtomicUsize::new(0),
             open: Mutex::default(),
@@ -77,7 +77,7 @@ impl Forwarder {
 
     /// Forwards a query unchanged and returns the response unchanged, apart from the id.
     pub(super) async fn forward(&self, packet: &[u8], question: &Query, stream: bool) -> Result<Vec<u8>, ForwardError> {
-        let _room = self.room.try_acquire().map_err(|_| ForwardError::Busy)?;
+        let _permit = self.permits.try_acquire().map_err(|_| ForwardError::Busy)?;
         let _open = self.enter(question)?;
         let servers = self.servers().await;
         let first = self.preferred.load(Ordering::Relaxed);

@@ -24,7 +24,7 @@ use super::{Event, limits};
 pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
     let busy = || io::Error::new(io::ErrorKind::QuotaExceeded, "too many calls to this node are open");
     let head = head_of(call)?;
-    let slot = link.room_out().ok_or_else(busy)?;
+    let slot = link.reserve_outbound().ok_or_else(busy)?;
     let mut stream = link.open(Purpose::Call).await?.compat();
     stream.write_all(&head).await?;
     stream.flush().await?;

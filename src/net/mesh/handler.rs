@@ -65,7 +65,7 @@ impl Handler {
     }
 
     fn take_call(&mut self, stream: Stream) {
-        let Some(slot) = self.link.room_in() else {
+        let Some(slot) = self.link.reserve_inbound() else {
             debug!(peer = ?self.link.node, "a peer has too many open calls; dropping one");
             return;
         };

@@ -136,13 +136,13 @@ impl Link {
     }
 
     /// Reserves a slot for an incoming call.
-    pub(super) fn room_in(&self) -> Option<Slot> {
+    pub(super) fn reserve_inbound(&self) -> Option<Slot> {
         let bound = if self.member.load().is_some() { limits::CALLS } else { limits::STRANGER_CALLS };
         Slot::take(&self.calls_in, bound)
     }
 
     /// Reserves a slot for an outgoing call.
-    pub(super) fn room_out(&self) -> Option<Slot> {
+    pub(super) fn reserve_outbound(&self) -> Option<Slot> {
         Slot::take(&self.calls_out, limits::CALLS)
     }
 }

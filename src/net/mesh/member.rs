@@ -134,9 +134,9 @@ impl Member {
         if *self.connected.borrow() {
             return;
         }
-        let Ok(room) = self.events.reserve().await else { return };
+        let Ok(permit) = self.events.reserve().await else { return };
         self.outbox.set_open(true);
-        room.send(Event::Connected { peer: self.id });
+        permit.send(Event::Connected { peer: self.id });
         self.connected.send_replace(true);
     }
 

@@ -32,7 +32,7 @@ pub struct Exit(Arc<Inner>);
 struct Inner {
     config: Config,
     access: Arc<Access>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     tasks: TaskTracker,
     /// Cancelled to abort all open connections.
     cut: CancellationToken,
@@ -47,11 +47,11 @@ impl Exit {
     }
 
     pub(super) fn by(config: Config, access: Arc<Access>) -> Self {
-        let (room, tasks) = (Arc::new(Semaphore::new(config.exits)), TaskTracker::new());
+        let (permits, tasks) = (Arc::new(Semaphore::new(config.exits)), TaskTracker::new());
         Self(Arc::new(Inner {
             config,
             access,
-            room,
+            permits,
             tasks,
             cut: CancellationToken::new(),
             complaints: Complaints::default(),
@@ -81,7 +81,7 @@ impl Exit {
         if inner.tasks.is_closed() {
             return;
         }
-        let Ok(permit) = Arc::clone(&inner.room).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&inner.permits).try_acquire_owned() else {
             let limit = inner.config.exits;
             inner.complaints.say("exits", || tracing::warn!(limit, "too many connections from other nodes"));
             return;

@@ -100,8 +100,8 @@ impl Tunnel {
                 tokio::spawn(pass_on(Arc::clone(&calls), node.to_owned(), packets));
                 queues.insert(node.to_owned(), queue);
             }
-            if let Ok(room) = queues[node].try_reserve() {
-                room.send([&(length as u32).to_be_bytes(), packet].concat());
+            if let Ok(permit) = queues[node].try_reserve() {
+                permit.send([&(length as u32).to_be_bytes(), packet].concat());
             }
         }
     }

@@ -106,13 +106,13 @@ pub(super) struct Shared {
 }
 
 /// A slot in the connection limit, released on drop.
-pub(super) struct Room {
+pub(super) struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
     clients: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
     from: IpAddr,
 }
 
-impl Drop for Room {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut clients = lock(&self.clients);
         if let Entry::Occupied(mut count) = clients.entry(self.from) {
@@ -195,7 +195,7 @@ impl Shared {
     }
 
     /// Waits for a connection slot. Returns `None` if the proxy has stopped.
-    pub(super) async fn connection(&self, from: IpAddr, service: impl FnOnce() -> String) -> Option<Room> {
+    pub(super) async fn connection(&self, from: IpAddr, service: impl FnOnce() -> String) -> Option<ConnectionPermit> {
         if self.connections.available_permits() == 0 {
             let (service, limit) = (service(), self.config.connections);
             self.complaints
@@ -203,7 +203,7 @@ impl Shared {
         }
         let permit = Arc::clone(&self.connections).acquire_owned().await.ok()?;
         *self.clients().entry(from).or_default() += 1;
-        Some(Room { _permit: permit, clients: Arc::clone(&self.clients), from })
+        Some(ConnectionPermit { _permit: permit, clients: Arc::clone(&self.clients), from })
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {

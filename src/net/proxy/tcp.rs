@@ -50,13 +50,13 @@ pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, sh
             continue;
         }
         // At the limit, further clients wait in the kernel's backlog.
-        let Some(room) = shared.connection(from.ip(), name).await else { return };
+        let Some(permit) = shared.connection(from.ip(), name).await else { return };
         let inner = Arc::clone(&shared);
         shared.tasks.spawn(async move {
             if let Err(error) = connection(stream, v4(from), listen, &inner).await {
                 tracing::debug!(%from, %error, "connection ended early");
             }
-            drop(room);
+            drop(permit);
         });
     }
 }

@@ -109,7 +109,7 @@ impl Listener {
         let Some(Want::Service(target, Client { who, .. })) = want(&self.shared, self.listen, client) else { return };
         while let Some(pick) = target.pick(*client.from.ip(), &tried) {
             tried.push(pick.address);
-            let Some(permit) = self.room(client) else { return };
+            let Some(permit) = self.acquire_slot(client) else { return };
             if self.shared.far(&pick).is_some() {
                 return self.begin_far((client, who), datagram, pick, tried, permit);
             }
@@ -125,7 +125,7 @@ impl Listener {
 
     /// Acquires a flow slot, evicting this listener's longest-idle flow if necessary. An address that holds most of the
     /// flows loses one of its own.
-    fn room(&mut self, new: Client) -> Option<OwnedSemaphorePermit> {
+    fn acquire_slot(&mut self, new: Client) -> Option<OwnedSemaphorePermit> {
         if let Some(permit) = self.shared.flow(self.flows.len()) {
             return Some(permit);
         }

@@ -235,8 +235,8 @@ impl Cluster {
     pub(super) fn hear_of_members(&mut self, records: Vec<SignedMember>) -> bool {
         let known: BTreeSet<&SignedMember> = self.leading.member_records().collect();
         let new: Vec<SignedMember> = records.into_iter().filter(|raw| !known.contains(raw)).collect();
-        let room = MOST_HEARD.saturating_sub(self.peers.heard.len());
-        self.peers.heard.extend(new.into_iter().filter(|raw| raw.len() <= MAX_MEMBER_BYTES).take(room));
+        let capacity = MOST_HEARD.saturating_sub(self.peers.heard.len());
+        self.peers.heard.extend(new.into_iter().filter(|raw| raw.len() <= MAX_MEMBER_BYTES).take(capacity));
         !self.peers.heard.is_empty() && self.read_members()
     }
 

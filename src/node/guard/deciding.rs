@@ -100,7 +100,7 @@ impl Node {
             None if now.mono < self.guard.deciding.rest => return,
             None => (self.unasked(now, ring.clone()), self.due_worker_registers(now, &ring)),
         };
-        let required = self.with_room(now, writes);
+        let required = self.with_evictions(now, writes);
         let (first_optional, writes) = (required.len(), required.into_iter().chain(optional));
         let numbered: Vec<_> = writes.map(|write| (self.cluster.leading.number(), write)).collect();
         self.guard.deciding.open.extend(numbered.iter().map(|(id, _)| *id));

@@ -67,7 +67,7 @@ impl Node {
         let warned = std::mem::take(&mut self.guard.too_large);
         for (worker, digest, count) in too_large {
             if warned.get(&worker.id) != Some(&digest) {
-                self.warn_of_no_room(now, worker, &format!("the keys of the {count} Secrets"));
+                self.warn_registers_full(now, worker, &format!("the keys of the {count} Secrets"));
             }
             self.guard.too_large.insert(worker.id, digest);
         }
@@ -75,7 +75,7 @@ impl Node {
     }
 
     /// Prepends as many deletions of workers' envelopes to `writes` as these need to fit.
-    pub(super) fn with_room(&mut self, now: Now, writes: Writes) -> Writes {
+    pub(super) fn with_evictions(&mut self, now: Now, writes: Writes) -> Writes {
         if writes.is_empty() {
             return writes;
         }
@@ -85,12 +85,12 @@ impl Node {
         let evicted = evictions(self.cluster.leading.registers(), workers.keys(), &writes);
         for worker in evicted.iter().filter_map(|name| workers.get(name)) {
             self.log_register(now, worker);
-            self.warn_of_no_room(now, worker, "the keys of the Secrets");
+            self.warn_registers_full(now, worker, "the keys of the Secrets");
         }
         evicted.into_iter().map(|name| (name, Vec::new())).chain(writes).collect()
     }
 
-    fn warn_of_no_room(&mut self, now: Now, worker: &Member, keys: &str) {
+    fn warn_registers_full(&mut self, now: Now, worker: &Member, keys: &str) {
         let (name, level) = (&worker.name, Feature::KeyGrants.level());
         let message = format!(
             "{keys} that worker {name} needs do not fit into the quorum registers, so its pods may wait for them: \

@@ -160,7 +160,7 @@ impl Placement {
                 Some(_) => {}
             }
         }
-        self.again |= frees_room(event);
+        self.again |= may_free_capacity(event);
     }
 
     /// Queues a pod for an immediate attempt.
@@ -203,10 +203,10 @@ impl Placement {
             self.round = Some(Bound::Unbounded);
         }
         if let Some(from) = self.round.take() {
-            let room = most - due.len();
-            let stuck = self.stuck.range((from.clone(), Bound::Unbounded)).take(room);
+            let capacity = most - due.len();
+            let stuck = self.stuck.range((from.clone(), Bound::Unbounded)).take(capacity);
             let more: Vec<Place> = stuck.map(|(place, _)| place.clone()).collect();
-            if more.len() == room {
+            if more.len() == capacity {
                 self.round = Some(more.last().map_or(from, |last| Bound::Excluded(last.clone())));
             }
             due.extend(more);
@@ -249,7 +249,7 @@ fn finished(pod: &Entry) -> bool {
 
 /// Returns whether `event` may make a pod schedulable: a node was added or changed, a pod went away, or a claim was
 /// bound.
-fn frees_room(event: &WatchEvent) -> bool {
+fn may_free_capacity(event: &WatchEvent) -> bool {
     match (event.key().kind, &event.old, &event.new) {
         (kind, None, Some(_)) if kind == &kinds::NODE => true,
         (kind, Some(old), Some(new)) if kind == &kinds::NODE => offer(old) != offer(new),
@@ -281,7 +281,7 @@ impl LeaderTasks {
         if self.placement.bindings > 0 || !self.placement.find_more(ledger.store.snapshot()) {
             return;
         }
-        let due = self.placement.take_due(now.mono, slice.room());
+        let due = self.placement.take_due(now.mono, slice.remaining());
         slice.spend(due.len());
         if due.is_empty() {
             return;
@@ -336,7 +336,7 @@ impl LeaderTasks {
                 }
             }
             Err(mut why) => {
-                let node = self.make_room(now, ledger, turn, &pod, &mut why);
+                let node = self.try_preemption(now, ledger, turn, &pod, &mut why);
                 let reason = why.to_string();
                 // Do not cache the result: each pod with the same requirements needs its own preemption.
                 let needs = if node.is_none() { scheduler::needs(&turn.view, &pod) } else { None };

@@ -26,7 +26,7 @@ pub(super) fn nominated(pod: &Pod) -> Option<String> {
 
 impl LeaderTasks {
     /// Tries preemption for `pod`. Returns the nominated node; if preemption fails, adds the reason to `why`.
-    pub(super) fn make_room(
+    pub(super) fn try_preemption(
         &mut self,
         now: Now,
         ledger: &mut Ledger,

@@ -119,8 +119,8 @@ impl WorkQueue {
     }
 
     /// Requeues parked keys: one more than fits into an iteration, so that the next iteration follows at once.
-    fn go_on(&mut self, room: usize) {
-        for _ in 0..=room {
+    fn go_on(&mut self, capacity: usize) {
+        for _ in 0..=capacity {
             let Some((work, at)) = self.parked.pop_first() else { return };
             self.add(work, at);
         }
@@ -148,12 +148,12 @@ impl Node {
             ActingAs::Caretaker => controllers::reconcile_as_caretaker,
         };
         if !self.cluster.returns.waits_for_others() {
-            self.leader_tasks.work.go_on(self.slice.room());
+            self.leader_tasks.work.go_on(self.slice.remaining());
         }
-        if self.slice.room() > 0 {
+        if self.slice.remaining() > 0 {
             self.leader_tasks.work.sweep(now, &self.ledger.store);
         }
-        while self.slice.room() > 0 {
+        while self.slice.remaining() > 0 {
             let Some(work) = self.leader_tasks.work.due.next(now.mono) else { break };
             self.slice.spend(slice::RECONCILE_COST);
             if !self.cluster.returns.may_decide_about(self.ledger.store.snapshot(), &work.1) {

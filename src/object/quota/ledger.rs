@@ -27,7 +27,7 @@ pub const HELD_FOR: Duration = Duration::from_secs(10);
 /// Maximum age in seconds of a charge that counts when a node first sees it. Clock skew must be less than this.
 const OLDEST: i64 = 300;
 /// Maximum size of the annotation in bytes. A Lease can hold 16 KiB.
-const ROOM: usize = 12 << 10;
+const MAX_LEDGER_BYTES: usize = 12 << 10;
 /// Lease annotation that holds the charges.
 const CHARGES: &str = "skein.dev/charges";
 /// Length of a base64-encoded uid.
@@ -114,7 +114,7 @@ impl Ledger {
             });
             all[place].of += &BASE64.encode(charge.uid.0);
         }
-        serde_json::to_string(&all).ok().filter(|text| text.len() <= ROOM)
+        serde_json::to_string(&all).ok().filter(|text| text.len() <= MAX_LEDGER_BYTES)
     }
 
     /// Returns the Lease that stores the charges, or `None` if they do not fit. `lease` is the current Lease, if there

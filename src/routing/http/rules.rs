@@ -27,14 +27,14 @@ pub(super) fn compile(
     copies: usize,
 ) -> (Result<Vec<Choice>, String>, Result<(), Refusal>) {
     let mut reading = Reading { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
-    let (mut choices, mut room) = (Vec::new(), OBJECT_SIZE / copies.max(1));
+    let (mut choices, mut budget) = (Vec::new(), OBJECT_SIZE / copies.max(1));
     let read = items(&route.spec()["rules"]).try_for_each(|spec| {
         let rule = builder.web.rules.len();
         builder.web.rules.push(reading.rule(spec)?);
         let any = spec["matches"][0].is_null().then_some(&Value::Null);
         for wanted in items(&spec["matches"]).chain(any) {
             let choice = choice(route.entry.key.kind.kind, rule, wanted)?;
-            room = room
+            budget = budget
                 .checked_sub(choice.size())
                 .ok_or("the route has too many matches for its hostnames and listeners; split it")?;
             choices.push(choice);
@@ -65,14 +65,14 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
         let rank = if value.is_empty() { usize::MAX } else { value.len() };
         Choice::of(rule, Test::Begins(literal_prefix(value), rank))
     };
-    let (mut choices, mut room) = (Vec::new(), OBJECT_SIZE / copies);
+    let (mut choices, mut budget) = (Vec::new(), OBJECT_SIZE / copies);
     for wanted in matches {
         let choice = choice(kind, rule, wanted).unwrap_or_else(|_| widest(wanted));
-        let Some(left) = room.checked_sub(choice.size()) else {
+        let Some(left) = budget.checked_sub(choice.size()) else {
             choices = vec![widest(&Value::Null)];
             break;
         };
-        room = left;
+        budget = left;
         choices.push(choice);
     }
     if !choices.is_empty() {

@@ -223,8 +223,8 @@ impl Client {
         if let StartExecResults::Attached { mut output, .. } = started {
             while let Some(piece) = output.next().await {
                 let piece = piece.map_err(|e| Error::sort(&self.socket, e))?.into_bytes();
-                let room = most.saturating_sub(written.len());
-                written.extend_from_slice(&piece[..piece.len().min(room)]);
+                let remaining = most.saturating_sub(written.len());
+                written.extend_from_slice(&piece[..piece.len().min(remaining)]);
             }
         }
         let ended = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(&exec.id)).await?;

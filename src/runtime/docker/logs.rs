@@ -74,8 +74,8 @@ where
             Ok(piece) => piece,
             Err(error) => return Some((Err(error), (pieces, Some(0)))),
         };
-        let room = limit.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX));
-        let piece = piece.slice(..piece.len().min(room));
+        let remaining = limit.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX));
+        let piece = piece.slice(..piece.len().min(remaining));
         let left = limit.map(|left| left.saturating_sub(piece.len() as u64));
         Some((Ok(piece), (pieces, left)))
     })

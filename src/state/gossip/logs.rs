@@ -215,7 +215,7 @@ impl Logs {
             return None;
         }
         if known.is_none() && self.logs.len() > (2 * connected.len()).clamp(*ORIGINS.start(), *ORIGINS.end()) {
-            self.make_room(connected)?;
+            self.evict_idle(connected)?;
         }
         if known != Some(origin.incarnation) {
             let former = self.logs.insert(origin.node, Log::new(origin.incarnation, now));
@@ -228,7 +228,7 @@ impl Logs {
     }
 
     /// Evicts the log of the longest-idle origin that is not connected.
-    fn make_room(&mut self, connected: &BTreeSet<NodeId>) -> Option<()> {
+    fn evict_idle(&mut self, connected: &BTreeSet<NodeId>) -> Option<()> {
         let others = self.logs.iter().filter(|(node, _)| **node != self.me.node && !connected.contains(*node));
         let oldest = *others.min_by_key(|(_, log)| log.heard)?.0;
         let former = self.logs.remove(&oldest);

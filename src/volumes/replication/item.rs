@@ -63,13 +63,13 @@ pub struct Attributes {
 
 impl Attributes {
     pub fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
-        let (mut extended, mut room) = (BTreeMap::new(), MOST_ATTRIBUTES);
+        let (mut extended, mut remaining) = (BTreeMap::new(), MOST_ATTRIBUTES);
         for name in names(path)? {
-            let mut value = vec![0; room.max(1)];
+            let mut value = vec![0; remaining.max(1)];
             match lgetxattr(path, &name[..], &mut value[..]) {
                 Err(Errno::NODATA) => {}
                 length => {
-                    room = room.saturating_sub(length?);
+                    remaining = remaining.saturating_sub(length?);
                     extended.insert(name, value[..length?].to_vec().into());
                 }
             }

@@ -163,7 +163,7 @@ impl Replica {
             match Message::read(input)? {
                 (Message::Describe, _) => self.describe(BufWriter::new(out))?,
                 (Message::Step(path, step), frame) => {
-                    self.mind_room(&mut coming, &step, state.is_some())?;
+                    self.check_space(&mut coming, &step, state.is_some())?;
                     if state.is_some() {
                         self.rehearse(&step).map_err(at(&path))?;
                         self.journal(&mut coming)?.write_all(&frame)?;
@@ -199,7 +199,7 @@ impl Replica {
     }
 
     /// Rejects a sync early if space is short. Running out while the journal is applied would leave no usable replica.
-    fn mind_room(&self, coming: &mut Coming, step: &Step, is_deferred: bool) -> io::Result<()> {
+    fn check_space(&self, coming: &mut Coming, step: &Step, is_deferred: bool) -> io::Result<()> {
         coming.bytes += match step {
             Step::Write(_, bytes) => bytes.len() as u64,
             Step::Make(_) => PAGE,

@@ -39,8 +39,8 @@ pub fn roll(step: &mut Step<'_>, sites: &BTreeMap<String, Site>) {
             Stage::Sound(old) => sound.push((name, site, old)),
         }
     }
-    let room = most.saturating_sub(busy);
-    for (name, site, old) in broken.into_iter().chain(sound.into_iter().take(room)) {
+    let remaining = most.saturating_sub(busy);
+    for (name, site, old) in broken.into_iter().chain(sound.into_iter().take(remaining)) {
         if step.surges && site.place.runs {
             step.make(name, 0);
         } else {

@@ -194,7 +194,7 @@ impl Trunks {
     ) -> io::Result<()> {
         let is_member = |node: &NodeId| self.directory.borrow().contains_key(node);
         let shaken = async {
-            let _room = self.handshakes.try_acquire().map_err(io::Error::other)?;
+            let _permit = self.handshakes.try_acquire().map_err(io::Error::other)?;
             let mut stream = self.server.accept(tuned(socket)?).await?;
             let from = proven(stream.get_mut().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
             if stream.get_ref().1.alpn_protocol() == Some(REVERSE_PROTOCOL) {

@@ -220,7 +220,7 @@ impl Passage<'_> {
     }
 
     fn mirror(&mut self, to: Upstream) {
-        let Ok(room) = MIRRORS.try_acquire() else { return };
+        let Ok(permit) = MIRRORS.try_acquire() else { return };
         let (whole, body) = oneshot::channel();
         match &mut self.body {
             Question::Whole(bytes) => drop(whole.send(bytes.clone())),
@@ -232,7 +232,7 @@ impl Passage<'_> {
                 .await
                 .ok()?;
             while let Some(Ok(_)) = answer.frame().await {}
-            Some(room)
+            Some(permit)
         }));
     }
 }

@@ -142,7 +142,7 @@ impl Node {
                 if let Some(value) = write.record.as_deref().filter(|_| creates && self.cluster.leading.is_leader())
                     && let Err(message) = self.charge_lease(now, &write.register, value, true)
                 {
-                    return Err(Rejected::NoRoom { key, message });
+                    return Err(Rejected::NoSpace { key, message });
                 }
                 self.cluster.leases.asks += 1;
                 let id = self.cluster.leases.asks;
@@ -177,11 +177,11 @@ impl Node {
             Refusal::Stale => Rejected::Stale { key },
             Refusal::NotLeader => no_leader(&key, NOBODY_LEADS),
             Refusal::QueueFull(message) => Rejected::NoLeader { key, message },
-            Refusal::OverBudget(message) => Rejected::NoRoom { key, message },
+            Refusal::OverBudget(message) => Rejected::NoSpace { key, message },
             Refusal::NoRoom => {
                 let most = record::MAX_LEASES;
                 let message = format!("all Leases together may have {most} bytes, and there is no room for more");
-                Rejected::NoRoom { key, message }
+                Rejected::NoSpace { key, message }
             }
             Refusal::Unknown => {
                 let message = "the leader was lost before it confirmed the write: read the Lease again".into();

@@ -254,7 +254,7 @@ pub enum Rejected {
     },
     /// The quorum registers have no space left for the object.
     #[error("{key}: {message}")]
-    NoRoom {
+    NoSpace {
         /// The object.
         key: Key,
         /// The reason.

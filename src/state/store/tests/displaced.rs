@@ -264,8 +264,8 @@ fn what_is_too_large_for_a_copy_stays_hidden_and_its_user_is_told() {
     b.wait(Duration::from_secs(1));
     a.create(config_map("x", json!({"k": "a"})));
     // Each quote takes two bytes in JSON. The copy's annotations then push it over the limit.
-    let room = MAX_OBJECT_BYTES - config_map("x", json!({"k": ""})).to_string().len();
-    let younger = b.create(config_map("x", json!({"k": "\"".repeat(room / 2)})));
+    let space = MAX_OBJECT_BYTES - config_map("x", json!({"k": ""})).to_string().len();
+    let younger = b.create(config_map("x", json!({"k": "\"".repeat(space / 2)})));
     exchange(&mut a, &mut b);
     assert_eq!(reasons(&settle(&mut a)), ["NameTaken"]);
     assert!(a.store.objects.contains_key(&uid(&younger)), "kept intact but hidden");

@@ -140,7 +140,7 @@ pub struct Node {
 }
 
 /// Maximum number of passes in which modules wake each other in one iteration. The rest waits for the next input.
-const ROUNDS: usize = 16;
+const MAX_SETTLE_PASSES: usize = 16;
 
 impl Node {
     /// Creates a node from the records on its disk.
@@ -261,7 +261,7 @@ impl Node {
 
     /// Lets the modules react to visible changes, and to each other, until nothing changes any more.
     fn settle(&mut self, now: Now) {
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_SETTLE_PASSES {
             self.cluster.update_rejoin_barrier(now);
             let events = self.fresh_events();
             self.dispatch(now, &events);

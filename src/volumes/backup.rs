@@ -18,7 +18,7 @@ use skein_io::safe_fs::unless_gone;
 use skein_kubelet::lasting::Share;
 use skein_state::storage::VolumeBinding;
 
-use crate::replication::{Index, Replica, Round, nobody_writes};
+use crate::replication::{Index, Replica, SyncJob, nobody_writes};
 
 use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::nfs::Visit;
@@ -116,7 +116,7 @@ impl Vault {
             return Ok(false);
         }
         let (to, index) = (shelf.prepare_replica(None)?, Index::passing(&shelf.0)?);
-        Round { dir: &from.data(), spool: &shelf.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
+        SyncJob { dir: &from.data(), spool: &shelf.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
         shelf.mark_restored().map(|()| true)
     }
 }
@@ -172,7 +172,7 @@ mod tests {
         let (source, index) = (dir.path().join("source"), Index::passing(dir.path()).unwrap());
         fs::create_dir(&source).unwrap();
         fs::write(source.join("note"), text).unwrap();
-        Round { dir: &source, spool: dir.path(), index: &index, freeze: &nobody_writes }.copy(replica).unwrap();
+        SyncJob { dir: &source, spool: dir.path(), index: &index, freeze: &nobody_writes }.copy(replica).unwrap();
     }
 
     fn note(replica: &Replica) -> String {

@@ -28,7 +28,7 @@ const RESPITE: u32 = 20;
 
 /// Sync state of all replicas of one volume.
 #[derive(Default)]
-pub struct Rounds {
+pub struct Replicator {
     replicas: BTreeMap<String, Course>,
     /// The time of the last `TooFewCopies` warning.
     warned: Option<Instant>,
@@ -51,7 +51,7 @@ impl Course {
     }
 }
 
-impl Rounds {
+impl Replicator {
     /// Runs the syncs that are due and deletes surplus replicas. Returns the time until the next sync.
     pub async fn keep(&mut self, volume_manager: &VolumeManager, shelf: &Shelf, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
         let view = volume_manager.handle.snapshot();

@@ -18,7 +18,7 @@ use skein_state::store::{Change, Entry};
 
 use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::nfs::Visit;
-use super::rounds::Rounds;
+use super::rounds::Replicator;
 use super::shelf::Shelf;
 use super::{apart, quota};
 
@@ -34,7 +34,7 @@ pub struct Tender {
     volume_manager: Arc<VolumeManager>,
     name: String,
     shelf: Shelf,
-    rounds: Rounds,
+    replicator: Replicator,
     /// The generation and size for which the quota was set.
     limited: Option<(u32, i64)>,
     /// The earliest time to retry snapshots after a failure.
@@ -49,7 +49,7 @@ impl Tender {
             volume_manager,
             name,
             shelf,
-            rounds: Rounds::default(),
+            replicator: Replicator::default(),
             limited: None,
             snapshots_at: Instant::now(),
             runtime_down_since: None,
@@ -133,7 +133,7 @@ impl Tender {
             return Ok(SOON);
         }
         if !matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..)) {
-            self.rounds = Rounds::default();
+            self.replicator = Replicator::default();
         }
         match volume_action {
             VolumeAction::Tend(binding, volume) => return self.tend(&binding, &volume).await,
@@ -199,7 +199,7 @@ impl Tender {
                 }
             }
         }
-        Ok(POLL_INTERVAL.min(self.rounds.keep(&self.volume_manager, &self.shelf, binding, &claim).await?))
+        Ok(POLL_INTERVAL.min(self.replicator.keep(&self.volume_manager, &self.shelf, binding, &claim).await?))
     }
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
@@ -246,7 +246,7 @@ impl Tender {
     }
 
     async fn give(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
-        self.rounds.make(&self.volume_manager, &self.shelf, binding, to).await?;
+        self.replicator.make(&self.volume_manager, &self.shelf, binding, to).await?;
         if self.volume_manager.commit(binding.give(to)).await? {
             self.tell(
                 Normal,

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use skein_kubelet::lasting::Share;
 
-use crate::replication::{Index, Replica, Round, nobody_writes};
+use crate::replication::{Index, Replica, SyncJob, nobody_writes};
 
 use super::backup::Vault;
 use super::nfs::{self, Visit};
@@ -57,13 +57,13 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
     let (vault, run) = (Vault::open(Path::new("nfs://127.0.0.1/")).unwrap(), Path::new("/run"));
     for word in ["six", "ten"] {
         fs::write(writer.join("note"), word).unwrap();
-        let round = Round {
+        let job = SyncJob {
             dir: Path::new("/mnt/xfs/pvc-2"),
             spool: run,
             index: &Index::passing(run).unwrap(),
             freeze: &nobody_writes,
         };
-        round.copy(&Replica(vault.dir.join("pvc-3"))).unwrap();
+        job.copy(&Replica(vault.dir.join("pvc-3"))).unwrap();
     }
     assert!(vault.restore("pvc-3", Path::new("/mnt/ext4")).unwrap());
     assert_eq!(fs::read("/mnt/ext4/pvc-3/copy/data/note").unwrap(), b"ten");

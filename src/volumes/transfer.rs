@@ -17,7 +17,7 @@ use skein_object::NoteType::Warning;
 use skein_state::storage::copies::FREEZE_FAILED;
 use skein_state::storage::{self, Claim, VolumeBinding, Volume, chores};
 
-use crate::replication::{self, Index, Replica, Report, Round, Thaw};
+use crate::replication::{self, Index, Replica, Report, SyncJob, Thaw};
 
 use super::apart;
 use super::keeper::{VolumeManager, POLL_INTERVAL};
@@ -30,7 +30,7 @@ pub(super) const FROZEN_IN_VAIN: ErrorKind = ErrorKind::ResourceBusy;
 const LOW: i32 = 19;
 /// Maximum concurrent syncs per destination node. The limit is per node, so that one slow disk does not delay other
 /// replicas.
-const ROUNDS: usize = 2;
+const MAX_SYNCS_PER_NODE: usize = 2;
 /// Burst allowance of the bandwidth limiter.
 const BURST: Duration = Duration::from_millis(50);
 /// A sync is aborted if the peer accepts no data for this long, since it holds the volume's lock and blocks its other
@@ -40,7 +40,7 @@ const STALL: Duration = Duration::from_secs(120);
 impl VolumeManager {
     /// Syncs a directory to a replica on this machine.
     pub(super) async fn sync_local(&self, dir: PathBuf, to: Replica) -> io::Result<Report> {
-        apart(self.round(dir, None, None, move |round| round.copy(&to))).await
+        apart(self.sync_task(dir, None, None, move |job| job.copy(&to))).await
     }
 
     /// Syncs a volume to its replica on another node.
@@ -57,7 +57,7 @@ impl VolumeManager {
 
     /// Waits for a sync permit. Stops waiting once the volume is to move, because a pod is then waiting for it.
     async fn turn(&self, binding: &VolumeBinding, node: &str) -> Option<OwnedSemaphorePermit> {
-        let new = || Arc::new(Semaphore::new(ROUNDS));
+        let new = || Arc::new(Semaphore::new(MAX_SYNCS_PER_NODE));
         let turns = Arc::clone(self.turns.lock().await.entry(node.to_owned()).or_insert_with(new));
         tokio::select! {
             turn = turns.acquire_owned() => turn.ok(),
@@ -169,13 +169,13 @@ impl VolumeManager {
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
         let spool = self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && shelf.is_full());
         let work =
-            self.round(shelf.data(binding.tenure), spool.map(PathBuf::from), index, move |round| round.send(&there));
+            self.sync_task(shelf.data(binding.tenure), spool.map(PathBuf::from), index, move |job| job.send(&there));
         self.carry(self.as_long_as(binding, holds), here, stream, apart(work)).await
     }
 
     /// Returns a closure that runs one sync of a directory on a thread. Temporary files go into `spool`, or else beside
     /// the directory.
-    fn round<F: FnOnce(&Round<'_>) -> io::Result<Report>>(
+    fn sync_task<F: FnOnce(&SyncJob<'_>) -> io::Result<Report>>(
         &self,
         dir: PathBuf,
         spool: Option<PathBuf>,
@@ -200,7 +200,7 @@ impl VolumeManager {
             be_nice(LOW);
             let spool = spool.as_deref().or(dir.parent()).unwrap_or(&dir);
             let index = index.map_or_else(|| Index::passing(spool).map(Arc::new), Ok)?;
-            make(&Round { dir: &dir, spool, index: &index, freeze: &freeze })
+            make(&SyncJob { dir: &dir, spool, index: &index, freeze: &freeze })
         }
     }
 

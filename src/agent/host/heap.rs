@@ -37,7 +37,7 @@ pub fn give_back() {
         nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, SPARE);
     }
     let rounds = || {
-        let (mut rounds, mut wait) = (Rounds::default(), CHECK_INTERVAL);
+        let (mut rounds, mut wait) = (TrimSchedule::default(), CHECK_INTERVAL);
         loop {
             std::thread::sleep(wait);
             if rounds.is_due(resident()) {
@@ -55,7 +55,7 @@ pub fn give_back() {
 
 /// Decides when to trim.
 #[derive(Default)]
-struct Rounds {
+struct TrimSchedule {
     /// Resident pages after the last trim.
     least: usize,
     /// Number of follow-up trims remaining.
@@ -64,7 +64,7 @@ struct Rounds {
     rested: u32,
 }
 
-impl Rounds {
+impl TrimSchedule {
     fn is_due(&mut self, resident: usize) -> bool {
         let grown = resident > self.least + GROWN;
         let due = grown || self.more > 0 || self.rested == RESTS;
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn there_are_rounds_while_it_grows_and_for_a_while_and_seldom_at_rest() {
-        let mut rounds = Rounds { least: 5_000, ..Rounds::default() };
+        let mut rounds = TrimSchedule { least: 5_000, ..TrimSchedule::default() };
         assert!(!rounds.is_due(5_100));
         assert!(rounds.is_due(9_000));
         rounds.least = 6_000;

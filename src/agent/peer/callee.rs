@@ -33,7 +33,7 @@ const LOGS: usize = 256;
 /// Maximum number of open sessions from other nodes.
 const SESSIONS: usize = 256;
 /// Maximum number of concurrent volume syncs from other nodes. Each uses a thread.
-const ROUNDS: usize = 16;
+const MAX_VOLUME_SYNCS: usize = 16;
 /// Maximum number of concurrent calls of other kinds. Joins have a separate limit of the same size.
 const MAX_OTHER_CALLS: usize = 16;
 /// Timeout for usage, signing and join calls. An unknown peer's connection lives no longer than this either.
@@ -63,7 +63,7 @@ struct Inner {
     exit: DataPathClient,
     containers: Arc<dyn Containers>,
     volume_manager: Option<Arc<VolumeManager>>,
-    round_room: Arc<Semaphore>,
+    sync_permits: Arc<Semaphore>,
     keyholder: Keyholder,
     handle: Handle,
     api: Option<RelayServer>,
@@ -96,7 +96,7 @@ impl Callee {
             exit,
             containers,
             volume_manager,
-            round_room: permits(ROUNDS),
+            sync_permits: permits(MAX_VOLUME_SYNCS),
             keyholder,
             handle,
             api,
@@ -140,7 +140,7 @@ impl Callee {
                     async move { sessions::serve(&*inner.containers, session, stream).await },
                 );
             }
-            Call::Volume { volume, primary, tenure, volume_op } => self.spawn(&self.0.round_room, async move {
+            Call::Volume { volume, primary, tenure, volume_op } => self.spawn(&self.0.sync_permits, async move {
                 let volume_manager = inner.volume_manager.as_ref().ok_or(io::ErrorKind::Unsupported)?;
                 volume_manager.serve(&volume, (&primary, tenure), volume_op, stream).await
             }),

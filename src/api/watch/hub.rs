@@ -51,12 +51,12 @@ impl Hub {
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
         let mut snapshots = self.snapshots.clone();
         let mut seen = snapshots.borrow_and_update().revision();
-        let mut rounds = tokio::time::interval(self.stall_timeout / 4);
-        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval(self.stall_timeout / 4);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                _ = rounds.tick() => self.cut_off(),
+                _ = ticks.tick() => self.cut_off(),
                 changed = snapshots.changed() => {
                     if changed.is_err() {
                         return self.each(|watcher| watcher.end());

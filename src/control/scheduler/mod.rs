@@ -67,8 +67,8 @@ fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'
         return Err(Unschedulable { nodes: all, reasons: [(why.clone(), 0)].into(), preemption: None });
     }
     let first = first_of(all, pod);
-    let round = view.nodes().skip(first).chain(view.nodes().take(first));
-    let nodes: Vec<_> = round.filter(|node| filter.fits(node)).take(ENOUGH).collect();
+    let rotated = view.nodes().skip(first).chain(view.nodes().take(first));
+    let nodes: Vec<_> = rotated.filter(|node| filter.fits(node)).take(ENOUGH).collect();
     if !nodes.is_empty() {
         return Ok(nodes);
     }

@@ -19,12 +19,12 @@ const IMAGES_EVERY: u64 = 12;
 /// Reports gauges forever, skipping polls while the daemon is down.
 pub async fn run(engine: &Engine) {
     let mut images = Vec::new();
-    for round in 0_u64.. {
+    for poll in 0_u64.. {
         let changed = tokio::time::timeout(EVERY, engine.images_changed.notified()).await.is_ok();
         if engine.client().is_err() {
             continue;
         }
-        if changed || round.is_multiple_of(IMAGES_EVERY) {
+        if changed || poll.is_multiple_of(IMAGES_EVERY) {
             images = list_images(engine).await.unwrap_or(images);
         }
         let (own, daemons, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());

@@ -40,5 +40,5 @@ mod tests;
 
 pub use index::Index;
 pub use replica::{Replica, State};
-pub use round::{Freeze, Report, Round, Thaw, nobody_writes};
+pub use round::{Freeze, Report, SyncJob, Thaw, nobody_writes};
 pub use wire::{fuzz, refusal};

@@ -43,7 +43,8 @@ const HUGE: u64 = 1 << 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// The ID of the last sync; `None` for a demoted primary.
-    pub round: Option<u64>,
+    #[serde(rename = "round")]
+pub sync_id: Option<u64>,
     /// The format version of the replica and its journal.
     version: Option<u32>,
 }
@@ -157,9 +158,9 @@ impl Replica {
         self.prepare()?;
         self.settle()?;
         let (state, mut coming, mut tree) = (self.state(), Coming::default(), Tree::open(&self.data())?);
-        let had = state.and_then(|state| state.round);
+        let had = state.and_then(|state| state.sync_id);
         out.write_all(&Message::Has(had, Some(VERSION)).frame())?;
-        let round = loop {
+        let sync_id = loop {
             match Message::read(input)? {
                 (Message::Describe, _) => self.describe(BufWriter::new(out))?,
                 (Message::Step(path, step), frame) => {
@@ -172,17 +173,17 @@ impl Replica {
                     }
                 }
                 (Message::Pass, _) => coming.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())?,
-                (Message::Commit(round), _) if coming.pass.is_none() => break Some(round),
+                (Message::Commit(sync_id), _) if coming.pass.is_none() => break Some(sync_id),
                 _ => return Err(nonsense()),
             }
         };
-        if round != had {
+        if sync_id != had {
             if state.is_none() {
                 tree.sync_all()?;
             }
             let journal = self.0.join("journal");
             fs::create_dir_all(&journal)?;
-            write_state(&journal, round)?;
+            write_state(&journal, sync_id)?;
             safe_fs::rename(&journal, &self.0.join("committed"))?;
             self.settle()?;
         }
@@ -273,9 +274,9 @@ fn read_state(dir: &Path) -> Option<State> {
     serde_json::from_slice(&fs::read(dir.join("state")).ok()?).ok()
 }
 
-fn write_state(dir: &Path, round: Option<u64>) -> io::Result<()> {
+fn write_state(dir: &Path, sync_id: Option<u64>) -> io::Result<()> {
     let mut file = File::create(dir.join("state"))?;
-    file.write_all(&serde_json::to_vec(&State { round, version: Some(VERSION) })?)?;
+    file.write_all(&serde_json::to_vec(&State { sync_id, version: Some(VERSION) })?)?;
     file.sync_all()?;
     File::open(dir)?.sync_all()
 }

@@ -47,7 +47,7 @@ pub struct Report {
 }
 
 /// The parameters of one sync.
-pub struct Round<'a> {
+pub struct SyncJob<'a> {
     /// The source directory.
     pub dir: &'a Path,
     /// The directory for temporary files, ideally on the same file system.
@@ -58,7 +58,7 @@ pub struct Round<'a> {
     pub freeze: Freeze<'a>,
 }
 
-impl Round<'_> {
+impl SyncJob<'_> {
     /// Runs the sync against a [`Replica::receive`] at the other end of `stream`.
     ///
     /// # Errors
@@ -102,12 +102,12 @@ impl Round<'_> {
         }
         // Fail if the source directory was deleted manually, rather than emptying the replica too.
         std::fs::metadata(self.dir)?;
-        let round = had.filter(|_| !report.changed).unwrap_or_else(rand::random);
-        out.write_all(&Message::Commit(round).frame())?;
+        let sync_id = had.filter(|_| !report.changed).unwrap_or_else(rand::random);
+        out.write_all(&Message::Commit(sync_id).frame())?;
         out.flush()?;
         let (Message::Done, _) = Message::read(&mut BufReader::new(stream))? else { return Err(nonsense()) };
-        if rows.get(&[])? != round.to_be_bytes() {
-            rows.set(&[], &round.to_be_bytes())?;
+        if rows.get(&[])? != sync_id.to_be_bytes() {
+            rows.set(&[], &sync_id.to_be_bytes())?;
         }
         Ok(Report { sent: out.get_ref().bytes, ..report })
     }
@@ -138,7 +138,7 @@ fn learn(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>
     let mut input = BufReader::new(stream);
     let (Message::Has(had, version), _) = Message::read(&mut input)? else { return Err(nonsense()) };
     check_version(version)?;
-    if had.map(|round| round.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
+    if had.map(|sync_id| sync_id.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
         return Ok(had);
     }
     rows.empty(b".")?;

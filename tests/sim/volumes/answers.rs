@@ -123,7 +123,7 @@ pub struct Answers {
     plans: [BTreeMap<Sight, Vec<Write>>; 2],
     tasks: BTreeMap<(Sight, usize, Holding, bool), Task<Write>>,
     starts: BTreeMap<(Sight, usize), Option<u32>>,
-    rounds: BTreeMap<(Sight, Holding, usize, u32), bool>,
+    syncs: BTreeMap<(Sight, Holding, usize, u32), bool>,
     words: BTreeMap<Text, Text>,
     bindings: BTreeMap<Text, VolumeBinding>,
 }
@@ -155,13 +155,13 @@ impl Answers {
             texts
                 .made(CLAIM, json!({"metadata": {"annotations": {"skein.dev/copies": "2"}}, "spec": {}, "status": {}})),
         );
-        let (plans, tasks, starts, rounds, words, bindings) = Default::default();
-        Self { texts, is_narrow, first, nodes, pods, plans, tasks, starts, rounds, words, bindings }
+        let (plans, tasks, starts, syncs, words, bindings) = Default::default();
+        Self { texts, is_narrow, first, nodes, pods, plans, tasks, starts, syncs, words, bindings }
     }
 
     /// Returns the number of cached results of each kind.
     pub fn count(&self) -> [usize; 5] {
-        [self.plans[0].len(), self.plans[1].len(), self.tasks.len(), self.starts.len(), self.rounds.len()]
+        [self.plans[0].len(), self.plans[1].len(), self.tasks.len(), self.starts.len(), self.syncs.len()]
     }
 
     /// Hides objects from a view. A test checks that this changes no schedule.
@@ -202,7 +202,7 @@ impl Answers {
     pub fn accepts(&mut self, sight: Sight, held: &Held, from: usize, tenure: u32) -> bool {
         let sight = self.without(sight, &[0, 1, 2, CLASS, POD, VOLUME]);
         let accepts = || shelves::accepts(&self.texts.view(&sight), held, from, tenure);
-        *self.rounds.entry((sight, holding(held), from, tenure)).or_insert_with(accepts)
+        *self.syncs.entry((sight, holding(held), from, tenure)).or_insert_with(accepts)
     }
 
     /// Returns the generation on which a host's kubelet would start the pod, if it would.

@@ -176,7 +176,7 @@ impl Shelves {
         runs: bool,
         mut accepts: impl FnMut(usize, &Held, u32) -> bool,
     ) -> Result<Option<C>, String> {
-        let mut round = |shelves: &mut Self, to: usize, tenure: u32| {
+        let mut sync = |shelves: &mut Self, to: usize, tenure: u32| {
             let is_taken = accepts(to, &shelves.held(to), tenure);
             if is_taken {
                 shelves.replicas[to] = Some(shelves.volumes[host][&tenure]);
@@ -206,11 +206,11 @@ impl Shelves {
                 return Ok(made);
             }
             Task::Tend { tenure, dropped, mut copied, .. } => {
-                let sent = other.filter(|other| !refuses(other) && round(self, *other, tenure));
+                let sent = other.filter(|other| !refuses(other) && sync(self, *other, tenure));
                 return Ok(dropped.or_else(|| copied[sent?].take()));
             }
             Task::Give { tenure, to, given, .. } if !runs => {
-                return Ok((other == Some(to) && round(self, to, tenure)).then_some(given));
+                return Ok((other == Some(to) && sync(self, to, tenure)).then_some(given));
             }
             Task::Ask(change) => return Ok(Some(change)),
             Task::Promote(tenure) => {

@@ -377,8 +377,8 @@ fn a_round_that_only_renews_a_copy_is_no_news_for_other_nodes() {
         c.settle();
         storage::concerns(&WatchEvent { revision: c.view.revision(), old, new: c.view.get(&key).cloned() })
     };
-    let rounds = ["n2", "n3", "n2"].map(|node| is_news(&mut c, &|c| tell_of_round(c, node)));
-    assert_eq!(rounds, [true, true, false]);
+    let syncs = ["n2", "n3", "n2"].map(|node| is_news(&mut c, &|c| tell_of_round(c, node)));
+    assert_eq!(syncs, [true, true, false]);
     assert!(
         is_news(&mut c, &|c| c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into()))
     );

@@ -160,7 +160,7 @@ fn pods_that_are_no_less_important_are_not_gone_through() {
 /// The pod fits once all victims are gone, and would not if any one stayed. No pod is a victim twice.
 #[test]
 fn nobody_goes_in_vain() {
-    let mut rounds = 0;
+    let mut preemptions = 0;
     for seed in 0..150 {
         let mut random = StdRng::seed_from_u64(seed);
         let nodes = random.random_range(1..4);
@@ -187,7 +187,7 @@ fn nobody_goes_in_vain() {
             let before = schedule(&view, &new);
             let Ok(found) = preempt(&mut view, &new) else { continue };
             assert_eq!(schedule(&view, &new), before, "seed {seed}: the view is as it was");
-            rounds += 1;
+            preemptions += 1;
             let mut lifted: Vec<_> = gone.iter().filter_map(|uid| Some((*uid, view.lift(*uid)?))).collect();
             for victim in &found.victims {
                 assert!(gone.insert(victim.uid), "seed {seed}: {} is already a victim", victim.key);
@@ -208,5 +208,5 @@ fn nobody_goes_in_vain() {
             view.nominate(&new, &found.node);
         }
     }
-    assert!(rounds > 50, "{rounds}");
+    assert!(preemptions > 50, "{preemptions}");
 }

@@ -20,7 +20,7 @@ use crate::store::parts::intent_of;
 use crate::store::secrets::MARK;
 
 /// Maximum number of repair rounds before falling back to a single branch.
-const ROUNDS: usize = 32;
+const MAX_ROUNDS: usize = 32;
 
 /// An object's intent after merge and repair.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub fn settle(shape: Shape, key: &Key, document: &Document) -> Settled {
 /// Removes invalid fields until the object passes validation. Returns `None` if it never does.
 fn repaired(key: &Key, intent: Value) -> Option<Value> {
     let mut intent = intent;
-    for _ in 0..ROUNDS {
+    for _ in 0..MAX_ROUNDS {
         let mut object = dressed(key, intent);
         defaults::apply(key.kind, &mut object);
         let causes = validation::on_create(key.kind, &object);

@@ -45,7 +45,7 @@ fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
         changes.iter().enumerate().try_for_each(|(n, change)| change(&pair.from.join(n.to_string())))?;
         nobody_writes()
     };
-    pair.round(&freeze).unwrap();
+    pair.run(&freeze).unwrap();
     assert_eq!(listing(&pair.to.data()), listing(&pair.from));
     assert_eq!(fs::read(pair.to.data().join("0/file")).unwrap(), b"two");
     assert_eq!(calm.unchanged(&root)[&b"./quiet"[..]], [b"./quiet/below"]);
@@ -63,7 +63,7 @@ fn a_large_file_that_several_threads_read_is_as_it_was_frozen() {
             }
             file.set_len(megabytes << 20).and_then(|()| nobody_writes())
         };
-        pair.round(&freeze).unwrap();
+        pair.run(&freeze).unwrap();
         assert_eq!(listing(&pair.to.data()), listing(&pair.from));
     }
 }
@@ -92,10 +92,10 @@ fn long_of_a_dense_file_of_ten_gigabytes_one_block_travels() {
         file.write_all_at(&piece, number << 20).unwrap();
     }
     std::thread::sleep(SETTLE);
-    assert!(pair.round(&nobody_writes).unwrap().sent > 10 << 30);
+    assert!(pair.run(&nobody_writes).unwrap().sent > 10 << 30);
     file.write_all_at(b"new", (7 << 30) + 5_000_000).unwrap();
     std::thread::sleep(SETTLE);
-    let report = pair.round(&stopwatch).unwrap();
+    let report = pair.run(&stopwatch).unwrap();
     println!("{report:?}");
     assert!(report.sent < 9_000 && report.frozen < Duration::from_millis(200));
     let (copy, mut read) = (File::open(pair.to.data().join("file")).unwrap(), piece.clone());

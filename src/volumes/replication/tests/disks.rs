@@ -14,8 +14,8 @@ fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
     for odd in [Step::Finish(Attributes { extended, ..Attributes::default() }), Step::Resize(u64::MAX)] {
         let steps =
             [Step::Write(0, b"two".to_vec().into()), odd].map(|step| Message::Step(b"./file".to_vec().into(), step));
-        let round: Vec<_> = steps.iter().chain(&[Message::Pass, Message::Commit(1)]).flat_map(Message::frame).collect();
-        let said = receive(&pair.to, &round).0.unwrap_err().to_string();
+        let frames: Vec<_> = steps.iter().chain(&[Message::Pass, Message::Commit(1)]).flat_map(Message::frame).collect();
+        let said = receive(&pair.to, &frames).0.unwrap_err().to_string();
         assert!(said.starts_with("\"./file\": the replica's disk cannot hold"), "{said}");
         pair.to.settle().unwrap();
         assert!(pair.to.state().is_some());
@@ -28,8 +28,8 @@ fn a_journal_that_can_never_be_applied_does_not_keep_out_later_rounds() {
     let pair = Pair::new();
     pair.sync();
     let too_long = Message::Step([&b"./"[..], &[b'a'; 300]].concat().into(), Step::Make(Shape::Dir));
-    let round: Vec<_> = [too_long, Message::Pass, Message::Commit(1)].iter().flat_map(Message::frame).collect();
-    receive(&pair.to, &round).0.unwrap_err();
+    let frames: Vec<_> = [too_long, Message::Pass, Message::Commit(1)].iter().flat_map(Message::frame).collect();
+    receive(&pair.to, &frames).0.unwrap_err();
     assert_eq!(pair.to.state(), None);
     pair.sync();
 }
@@ -44,13 +44,13 @@ fn long_a_copys_disk_that_stalls_holds_up_the_round_and_not_the_pod() {
     };
     fs::write(pair.from.join("file"), "one").unwrap();
     shell("truncate -s 200M disk; mkfs.ext4 -q disk; mount --mkdir disk to").unwrap();
-    let first = pair.round(&nobody_writes);
+    let first = pair.run(&nobody_writes);
     let freeze = || {
         shell("head -c 20000000 /dev/urandom > from/file")?;
         shell(&format!("fsfreeze -f to; (sleep {}; fsfreeze -u to) &", stall.as_secs()))?;
         stopwatch()
     };
-    let second = first.and_then(|_| fs::write(pair.from.join("file"), "two")).and_then(|()| pair.round(&freeze));
+    let second = first.and_then(|_| fs::write(pair.from.join("file"), "two")).and_then(|()| pair.run(&freeze));
     let copied = second.is_ok().then(|| listing(&pair.to.data()));
     shell("umount -l to").unwrap();
     let report = second.unwrap();

@@ -34,7 +34,7 @@ fn journal() -> Vec<Message> {
 fn talk() -> Vec<Message> {
     let item = Item { shape: Shape::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
-    let has = [None, Some(7)].map(|round| Message::Has(round, None));
+    let has = [None, Some(7)].map(|job| Message::Has(job, None));
     has.into_iter()
         .chain([
             Message::Describe,
@@ -91,7 +91,7 @@ fn a_journal_that_an_earlier_build_has_left_is_applied() {
     let pair = interrupted(r#"{"round":8}"#);
     pair.to.settle().unwrap();
     let (data, file) = (pair.to.data(), pair.to.data().join("second").metadata().unwrap());
-    assert_eq!(pair.to.state().unwrap().round, Some(8));
+    assert_eq!(pair.to.state().unwrap().sync_id, Some(8));
     assert_eq!(fs::read(data.join("link/file")).unwrap(), [&b"\0aa"[..], &[0; 96], b"a"].concat());
     assert_eq!((file.nlink(), file.uid(), file.gid(), file.mode(), file.mtime()), (2, 1, 2, 0o100_640, 1_700_000_000));
     assert_eq!([data.join("gone").exists(), data.join("pipe").exists()], [false, true]);
@@ -102,7 +102,7 @@ fn a_later_format_is_refused_and_left_as_it_is() {
     let (pair, refusal) =
         (interrupted(r#"{"round":8,"version":2}"#), "the replica has format 2, but this build supports only 1; upgrade this node");
     let before = listing(&pair.to.0);
-    assert_eq!(pair.round(&nobody_writes).unwrap_err().to_string(), refusal);
+    assert_eq!(pair.run(&nobody_writes).unwrap_err().to_string(), refusal);
     assert_eq!(listing(&pair.to.0), before);
 
     let (here, mut there) = UnixStream::pair().unwrap();
@@ -110,8 +110,8 @@ fn a_later_format_is_refused_and_left_as_it_is() {
         .write_all(&Message::Has(None, Some(2)).frame())
         .and_then(|()| there.shutdown(std::net::Shutdown::Write))
         .unwrap();
-    let round = Round { dir: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &nobody_writes };
-    assert_eq!(round.send(&here).unwrap_err().to_string(), refusal);
+    let job = SyncJob { dir: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &nobody_writes };
+    assert_eq!(job.send(&here).unwrap_err().to_string(), refusal);
 }
 
 #[test]

@@ -38,12 +38,12 @@ impl Pair {
         Self { from, to, index: Index::passing(top.path()).unwrap(), top }
     }
 
-    fn round(&self, freeze: Freeze<'_>) -> io::Result<Report> {
-        Round { dir: &self.from, spool: self.top.path(), index: &self.index, freeze }.copy(&self.to)
+    fn run(&self, freeze: Freeze<'_>) -> io::Result<Report> {
+        SyncJob { dir: &self.from, spool: self.top.path(), index: &self.index, freeze }.copy(&self.to)
     }
 
     fn sync(&self) -> Report {
-        let report = self.round(&nobody_writes).unwrap();
+        let report = self.run(&nobody_writes).unwrap();
         assert_eq!(listing(&self.to.data()), listing(&self.from));
         report
     }
@@ -134,7 +134,7 @@ fn a_copy_is_as_the_folder_was_while_it_was_frozen() {
                     Ok(Duration::ZERO)
                 }))
             };
-            pair.round(&freeze).unwrap();
+            pair.run(&freeze).unwrap();
             assert_eq!(listing(&pair.to.data()), then.take(), "seed {seed}, round {round}");
         }
     }
@@ -167,12 +167,12 @@ fn a_round_that_fails_changes_no_whole_copy_and_a_first_one_goes_on() {
     let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(1));
     let fails = || -> io::Result<Thaw> { Ok(Box::new(|| Err(io::Error::other("thawed early")))) };
     fs::write(pair.from.join("file"), noise(&mut random, 3 << 20)).unwrap();
-    assert_eq!(pair.round(&fails).unwrap_err().to_string(), "thawed early");
+    assert_eq!(pair.run(&fails).unwrap_err().to_string(), "thawed early");
     assert_eq!(pair.to.state(), None);
     assert!(pair.sync().sent < 100_000);
     let before = listing(&pair.from);
     fs::write(pair.from.join("file"), noise(&mut random, 1 << 20)).unwrap();
-    pair.round(&fails).unwrap_err();
+    pair.run(&fails).unwrap_err();
     pair.to.settle().unwrap();
     assert_eq!(listing(&pair.to.data()), before);
     pair.sync();
@@ -184,9 +184,9 @@ fn of_a_huge_file_only_what_has_changed_travels_and_holes_stay() {
     let file = File::create(pair.from.join("disk")).unwrap();
     file.set_len(1 << 40).unwrap();
     file.write_all_at(&noise(&mut random, 8 << 20), 10 << 30).unwrap();
-    pair.round(&nobody_writes).unwrap();
+    pair.run(&nobody_writes).unwrap();
     file.write_all_at(b"new", (10 << 30) + 5_000_000).unwrap();
-    assert!(pair.round(&nobody_writes).unwrap().sent < 9_000);
+    assert!(pair.run(&nobody_writes).unwrap().sent < 9_000);
     let (copy, mut read) = (File::open(pair.to.data().join("disk")).unwrap(), [0; 3]);
     copy.read_exact_at(&mut read, (10 << 30) + 5_000_000).unwrap();
     assert_eq!((&read, copy.metadata().unwrap().len()), (b"new", 1 << 40));
@@ -201,7 +201,7 @@ fn a_quiet_folder_is_not_frozen_and_a_forged_time_hides_nothing() {
     std::thread::sleep(Duration::from_millis(1_200));
     pair.sync();
     let (state, time) = (pair.to.state(), file.metadata().unwrap().modified().unwrap());
-    let report = pair.round(&|| nobody_writes().inspect(|_| frozen.set(true))).unwrap();
+    let report = pair.run(&|| nobody_writes().inspect(|_| frozen.set(true))).unwrap();
     assert_eq!((report.changed, frozen.get(), pair.to.state()), (false, false, state));
     file.write_all_at(b"two", 0).and_then(|()| file.set_modified(time)).unwrap();
     assert!(pair.sync().changed);
@@ -214,7 +214,7 @@ fn a_copy_that_lacks_a_file_is_not_whole_until_it_is_mended() {
     pair.sync();
     fs::remove_file(pair.to.data().join("file")).unwrap();
     fs::write(pair.from.join("file"), "two").unwrap();
-    assert!(pair.round(&nobody_writes).unwrap_err().to_string().starts_with("\"./file\": "));
+    assert!(pair.run(&nobody_writes).unwrap_err().to_string().starts_with("\"./file\": "));
     assert_eq!(pair.to.state(), None);
     pair.sync();
 }

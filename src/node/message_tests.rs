@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use skein_auth::trust::ClusterSettings;
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
-use skein_state::store::record::{Draft, Scribe};
+use skein_state::store::record::{Draft, RecordWriter};
 use skein_state::store::{MAX_RECORD_BYTES, PARTS, Range, RecordId, Sum, Verified};
 
 use super::*;
@@ -46,10 +46,10 @@ impl gossip::Holdings for Nothing {
 fn published(count: usize, bytes: usize) -> Vec<Message> {
     let key = ed25519_dalek::SigningKey::from_bytes(&[1; 32]);
     let me = NodeId(key.verifying_key().to_bytes());
-    let mut scribe = Scribe::new(me, 1, key);
+    let mut record_writer = RecordWriter::new(me, 1, key);
     let value: Option<Arc<[u8]>> = Some(vec![7; bytes].into());
     let fields = [("field".to_owned(), value)];
-    let mut record = || Verified::read(scribe.write(Draft::Told(skein_base::ids::Uid([1; 16]), 1, &fields))).unwrap();
+    let mut record = || Verified::read(record_writer.write(Draft::Told(skein_base::ids::Uid([1; 16]), 1, &fields))).unwrap();
     let mut machine = gossip::Gossip::new(gossip::Origin { node: me, incarnation: 1 }, 1);
     let peer = NodeId([255; 32]);
     let now = Mono::default();

@@ -11,7 +11,7 @@ use skein_auth::trust::grant::{self, GrantMessage};
 use skein_auth::trust::{Invitation, Removal, Ring, Token};
 use skein_base::crypto::Seal;
 use skein_node::message::{Message, decode, encode};
-use skein_state::store::record::{Body, Draft, Scribe};
+use skein_state::store::record::{Body, Draft, RecordWriter};
 use skein_state::store::{RecordId, Verified};
 
 use super::{WALL, corpus};
@@ -29,7 +29,7 @@ pub fn write() {
     let token = Token { issuer: id(1), ..token };
     fs::write(to.join("invitation"), Invitation::issue(&token, Some("n3"), &[id(2)], &key(1))).unwrap();
 
-    let manifest = Scribe::new(id(1), 1, key(1)).write_as(1, Draft::Manifest(id(3), &[LISTED]));
+    let manifest = RecordWriter::new(id(1), 1, key(1)).write_as(1, Draft::Manifest(id(3), &[LISTED]));
     let removal = Removal { at: WALL, by: id(1), lost: Some((2, 9)), manifest: Some(RecordId::of(&manifest).0) };
     fs::write(to.join("records/Manifest"), manifest).unwrap();
     fs::write(to.join("removal-with-manifest"), removal.sign(&signed_member(3, 1), &key(1))).unwrap();

@@ -27,7 +27,7 @@ use skein_node::{Order, keys_in};
 use skein_object::hold::Slot;
 use skein_object::{Key, kinds};
 use skein_state::gossip::{self, Gossip, Holdings, Origin};
-use skein_state::store::record::{Draft, Record, Scribe};
+use skein_state::store::record::{Draft, Record, RecordWriter};
 use skein_state::store::{
     Author, Change, DeleteOptions, Watermark, WatermarkProgress, Index, Overgrown, PARTS, Precondition, Range, RecordId,
     Store, Sum, Verified,
@@ -206,13 +206,13 @@ fn write_records(to: &Path, genesis: &BootState, records: &[Vec<u8>]) {
         let name = super::read::record_name(&Record::read(raw.clone()).unwrap());
         files.entry(name).or_insert_with(|| raw.clone());
     }
-    let scribe = Scribe::new(genesis.node_id(), 1, genesis.key.clone());
+    let record_writer = RecordWriter::new(genesis.node_id(), 1, genesis.key.clone());
     let key = Key::new(&kinds::EVENT, "shop", "started");
-    let event = scribe.write_as(99, Draft::Event(Uid([9; 16]), &key, 5, Some(br#"{"reason":"Started"}"#)));
+    let event = record_writer.write_as(99, Draft::Event(Uid([9; 16]), &key, 5, Some(br#"{"reason":"Started"}"#)));
     files.insert("Event".into(), event.to_vec());
-    let acked = scribe.write_as(100, Draft::Acked(3, &Watermark::default()));
+    let acked = record_writer.write_as(100, Draft::Acked(3, &Watermark::default()));
     files.insert("Acked".into(), acked.to_vec());
-    let forgotten = scribe.write_as(101, Draft::Forgotten(&[Uid([8; 16])], &[]));
+    let forgotten = record_writer.write_as(101, Draft::Forgotten(&[Uid([8; 16])], &[]));
     files.insert("Forgotten".into(), forgotten.to_vec());
     for (name, raw) in files {
         fs::write(to.join(name), raw).unwrap();
@@ -341,10 +341,10 @@ fn gossiping() -> Vec<gossip::Message> {
     let count = 12;
     let key = |n: u8| ed25519_dalek::SigningKey::from_bytes(&[n + 1; 32]);
     let id = |n: usize| NodeId(key(u8::try_from(n).unwrap()).verifying_key().to_bytes());
-    let mut machines: Vec<(Gossip, Held, Scribe)> = (0..count)
+    let mut machines: Vec<(Gossip, Held, RecordWriter)> = (0..count)
         .map(|n| {
-            let scribe = Scribe::new(id(n), 1, key(u8::try_from(n).unwrap()));
-            (Gossip::new(Origin { node: id(n), incarnation: 1 }, n as u64), Held::default(), scribe)
+            let record_writer = RecordWriter::new(id(n), 1, key(u8::try_from(n).unwrap()));
+            (Gossip::new(Origin { node: id(n), incarnation: 1 }, n as u64), Held::default(), record_writer)
         })
         .collect();
     let mut said = Vec::new();
@@ -360,8 +360,8 @@ fn gossiping() -> Vec<gossip::Message> {
             .collect();
         if round == 0 {
             for n in 0..count {
-                for (machine, held, scribe) in &mut machines[n..=n] {
-                    let raw = scribe.write(Draft::Told(Uid([1; 16]), n as u64, &[]));
+                for (machine, held, record_writer) in &mut machines[n..=n] {
+                    let raw = record_writer.write(Draft::Told(Uid([1; 16]), n as u64, &[]));
                     held.0.insert(&raw);
                     machine.handle(at, gossip::Input::Publish(vec![Verified::read(raw).unwrap()]), held);
                 }

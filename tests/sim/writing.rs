@@ -8,7 +8,7 @@ use skein_base::ids::PersistId;
 use skein_consensus::election::SaveId;
 use skein_node::Input;
 use skein_state::store::Slot;
-use skein_state::store::record::{Draft, Scribe};
+use skein_state::store::record::{Draft, RecordWriter};
 
 use crate::ledger::Seen;
 use crate::world::{Bug, Due, World};
@@ -22,9 +22,9 @@ impl World {
                     self.trace.count("bindings");
                     if self.plan.bug == Some(Bug::SecondScheduler) {
                         let host = &mut self.hosts[index];
-                        let scribe = Scribe::new(me, host.incarnation, host.key.clone());
+                        let record_writer = RecordWriter::new(me, host.incarnation, host.key.clone());
                         let draft = Draft::Register(uid, Slot::Binding, (stamp.0, stamp.1 + 1), br#"{"node":"n0"}"#);
-                        host.disk.durable.push(scribe.write_as(u64::MAX / 2, draft).to_vec());
+                        host.disk.durable.push(record_writer.write_as(u64::MAX / 2, draft).to_vec());
                     }
                 }
                 Seen::CaretakerBinding => {

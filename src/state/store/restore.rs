@@ -18,7 +18,7 @@ use skein_object::{Key, kinds};
 use super::document::{Actor, Document, flatten};
 use super::epoch::{Clock, Decision, Epoch, Serial};
 use super::parts::{Object, Parts, observation, phase};
-use super::record::{Draft, Record, Scribe};
+use super::record::{Draft, Record, RecordWriter};
 use super::state::{Config, Store};
 
 /// The initial state of a restored cluster.
@@ -39,13 +39,13 @@ pub struct Restored {
 /// Builds a new cluster's initial records from the `records` of an old one. `config` describes the new cluster's first
 /// node, and `names` maps the old members to their names.
 pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, String>, now: Now) -> Restored {
-    let mut scribe = Scribe::new(config.node, config.incarnation, config.key.clone());
+    let mut record_writer = RecordWriter::new(config.node, config.incarnation, config.key.clone());
     let (store, report) = Store::open(config, records, now);
     let mut restored =
         Restored { refused: report.refused.into_iter().map(|refusal| refusal.reason).collect(), ..Restored::default() };
     if let Some(ceiling) = store.revisions.record().and_then(|raw| Record::read(raw.clone()).ok()) {
         // Continue above the revisions that clients have already seen.
-        restored.records.push(scribe.take_over(&ceiling, None).to_vec());
+        restored.records.push(record_writer.take_over(&ceiling, None).to_vec());
     }
     for (uid, object) in store.objects.iter().filter(|(_, object)| !object.working.gone) {
         let key = object.working.birth.key.clone();
@@ -54,21 +54,21 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
             continue;
         }
         match &object.epoch {
-            Some(epoch) => restored.records.push(afresh(&mut scribe, &store, *uid, object, epoch)),
-            None => object.changes.iter().for_each(|kept| restored.take(&mut scribe, &kept.record, names)),
+            Some(epoch) => restored.records.push(afresh(&mut record_writer, &store, *uid, object, epoch)),
+            None => object.changes.iter().for_each(|kept| restored.take(&mut record_writer, &kept.record, names)),
         }
         let pod = *key.kind == kinds::POD;
         for mark in &object.marks {
-            restored.take(&mut scribe, &mark.record, names);
+            restored.take(&mut record_writer, &mark.record, names);
         }
         for (slot, register) in object.working.registers.iter().filter(|_| !pod) {
             let stamp = (register.stamp.major, register.stamp.minor);
             restored.term = restored.term.max(Term(stamp.0));
-            restored.records.push(scribe.write(Draft::Register(*uid, *slot, stamp, register.value())).to_vec());
+            restored.records.push(record_writer.write(Draft::Register(*uid, *slot, stamp, register.value())).to_vec());
         }
         for (part, told) in object.working.told.iter().filter(|_| !pod) {
             let fields = [(part.clone(), told.value.clone())];
-            restored.records.push(scribe.write(Draft::Told(*uid, told.stamp.major, &fields)).to_vec());
+            restored.records.push(record_writer.write(Draft::Told(*uid, told.stamp.major, &fields)).to_vec());
         }
         restored.kept.push(key);
     }
@@ -76,26 +76,26 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
 }
 
 impl Restored {
-    fn take(&mut self, scribe: &mut Scribe, raw: &std::sync::Arc<[u8]>, names: &BTreeMap<NodeId, String>) {
+    fn take(&mut self, record_writer: &mut RecordWriter, raw: &std::sync::Arc<[u8]>, names: &BTreeMap<NodeId, String>) {
         let Ok(record) = Record::read(raw.clone()) else { return };
-        self.records.push(scribe.take_over(&record, names.get(&record.author).map(String::as_str)).to_vec());
+        self.records.push(record_writer.take_over(&record, names.get(&record.author).map(String::as_str)).to_vec());
     }
 }
 
 /// Starts a new epoch from an object's current intent. The old epoch can't be re-signed, because its clock refers to
 /// other nodes' records by serial.
-fn afresh(scribe: &mut Scribe, store: &Store, uid: Uid, object: &Object, epoch: &Epoch) -> Vec<u8> {
+fn afresh(record_writer: &mut RecordWriter, store: &Store, uid: Uid, object: &Object, epoch: &Epoch) -> Vec<u8> {
     let parts = &object.working;
     let leaves = flatten(store.shape(&parts.birth.key), &Value::Object(parts.intent()));
     let number = epoch.name.number + 1;
-    let this = Serial { author: scribe.node, incarnation: scribe.incarnation, seq: scribe.peek_seq() };
+    let this = Serial { author: record_writer.node, incarnation: record_writer.incarnation, seq: record_writer.peek_seq() };
     let delta = leaves.into_iter().map(|(path, leaf)| (path, Some(leaf))).collect();
     let written = Document::default().write_once(&Actor::of_birth(uid, number, &[this]), delta);
     let mut clock = Clock::default();
     clock.raise(this, 0);
     let decision =
         Decision { number, former: None, heads: vec![this], clock, generation: parts.spec_changes, chunk: 0..0 };
-    scribe.write(Draft::Epoch(uid, &parts.birth, &decision, &written.chunk)).to_vec()
+    record_writer.write(Draft::Epoch(uid, &parts.birth, &decision, &written.chunk)).to_vec()
 }
 
 /// Returns the reason an object is not restored, or `None` if it is.

@@ -23,7 +23,7 @@ use super::epoch::Pending;
 use super::intake::{Quarantine, Waiting};
 use super::parts::{HybridClock, Names, Object, Register, observation, render};
 use super::peers::{Index, Untold};
-use super::record::{Draft, Outbox, Scribe};
+use super::record::{Draft, Outbox, RecordWriter};
 use super::secrets::Keys;
 use super::tombstones::{Batches, Manifests, Tombstones};
 use super::view::{Entry, Ephemerals, Projections, Revisions, Sights, Snapshot, Steps};
@@ -106,7 +106,7 @@ pub struct Store {
     pub(super) documents: Cache,
 
     // Owned by `record`.
-    pub(super) scribe: Scribe,
+    pub(super) record_writer: RecordWriter,
     pub(super) outbox: Outbox,
 
     // Owned by `change`.
@@ -156,7 +156,7 @@ impl Store {
         Self {
             list_keys: config.list_keys,
             random: StdRng::from_seed(seed(&config)),
-            scribe: Scribe::new(config.node, config.incarnation, config.key),
+            record_writer: RecordWriter::new(config.node, config.incarnation, config.key),
             snapshot: Snapshot::starting_at(revisions.last()),
             revisions,
             now,
@@ -189,7 +189,7 @@ impl Store {
 
     /// Returns the id of the node that owns this store.
     pub fn node_id(&self) -> NodeId {
-        self.scribe.node
+        self.record_writer.node
     }
 
     /// Returns the currently published state of the cluster.
@@ -219,18 +219,18 @@ impl Store {
         let stamp = register.stamp;
         register.record.clone().unwrap_or_else(|| {
             let slot = super::parts::Slot::Observation;
-            self.scribe.write_as(stamp.minor, Draft::Register(uid, slot, (stamp.major, stamp.minor), register.value()))
+            self.record_writer.write_as(stamp.minor, Draft::Register(uid, slot, (stamp.major, stamp.minor), register.value()))
         })
     }
 
     /// Switches to a new run number for all further records and document changes.
     pub(super) fn begin_run(&mut self, incarnation: u64) {
-        self.scribe.incarnation = incarnation;
+        self.record_writer.incarnation = incarnation;
     }
 
     /// Returns this run's Automerge actor.
     pub(super) fn actor(&self) -> Actor {
-        Actor::new(self.scribe.node, self.scribe.incarnation)
+        Actor::new(self.record_writer.node, self.record_writer.incarnation)
     }
 
     /// Expires old Events, and evicts the cached state of objects that are no longer being written.

@@ -8,7 +8,7 @@ use skein_node::message::Message;
 use skein_node::{Succession, keys_in};
 use skein_object::write;
 use skein_state::gossip::{self, Batch, Origin, Records};
-use skein_state::store::record::{Body, Draft, Record, Scribe};
+use skein_state::store::record::{Body, Draft, Record, RecordWriter};
 use skein_state::store::{Author, Change, DeleteOptions, Slot, Store, Verified};
 
 use crate::config::config_of;
@@ -83,13 +83,13 @@ pub(super) fn admin_binding() -> (Author, Change) {
 
 /// Returns the admin binding, signed by a host with an incarnation older than any of its real ones.
 fn backdated_binding(world: &World, index: usize) -> Vec<Verified> {
-    let mut scribe = scribe_of(world, index, 0);
+    let mut record_writer = record_writer_of(world, index, 0);
     let records = forge(world, index, vec![admin_binding()]);
-    records.iter().map(|record| verified(scribe.take_over(record.record(), None))).collect()
+    records.iter().map(|record| verified(record_writer.take_over(record.record(), None))).collect()
 }
 
-pub(super) fn scribe_of(world: &World, index: usize, run: u64) -> Scribe {
-    Scribe::new(world.hosts[index].id(), run, world.hosts[index].key.clone())
+pub(super) fn record_writer_of(world: &World, index: usize, run: u64) -> RecordWriter {
+    RecordWriter::new(world.hosts[index].id(), run, world.hosts[index].key.clone())
 }
 
 pub(super) fn verified(raw: std::sync::Arc<[u8]>) -> Verified {
@@ -219,7 +219,7 @@ fn a_member_that_missed_a_lost_voters_records_gets_them_after_the_removal() {
 fn send_event(world: &mut World, key: &Key, uid: Uid, object: Option<&serde_json::Value>) {
     let time = world.hosts[WORKER].clock(world.now).wall.0.unsigned_abs();
     let json = object.map(|object| object.to_string().into_bytes());
-    let record = verified(scribe_of(world, WORKER, 1).write(Draft::Event(uid, key, time, json.as_deref())));
+    let record = verified(record_writer_of(world, WORKER, 1).write(Draft::Event(uid, key, time, json.as_deref())));
     (0..WORKER).for_each(|host| send_records(world, WORKER, host, vec![record.clone()]));
     pass(world, 3);
 }
@@ -288,12 +288,12 @@ pub(super) fn ciphertexts(world: &World, uid: Uid) -> Vec<serde_json::Value> {
 fn an_event_with_the_uid_of_a_secret_is_not_decrypted() {
     let mut world = five(11);
     let uid = world.hosts[0].view.get(&secret("other")).expect("object exists").uid;
-    let (time, mut scribe) = (world.hosts[WORKER].clock(world.now).wall.0.unsigned_abs(), scribe_of(&world, WORKER, 1));
+    let (time, mut record_writer) = (world.hosts[WORKER].clock(world.now).wall.0.unsigned_abs(), record_writer_of(&world, WORKER, 1));
     let guesses = ciphertexts(&world, uid);
     assert!(guesses.len() > 8);
     for (number, guess) in guesses.iter().enumerate() {
         let key = Key::new(&kinds::EVENT, "default", format!("guess-{number}"));
-        let record = verified(scribe.write(Draft::Event(uid, &key, time, Some(guess.to_string().as_bytes()))));
+        let record = verified(record_writer.write(Draft::Event(uid, &key, time, Some(guess.to_string().as_bytes()))));
         send_records(&mut world, WORKER, 0, vec![record]);
     }
     pass(&mut world, 1);
@@ -322,7 +322,7 @@ fn a_status_or_event_that_clients_could_not_decode_is_refused() {
     for (key, status) in [(pod("mine"), json!({"conditions": 7})), (node, json!({"capacity": {"cpu": "many"}}))] {
         let (uid, status) = (world.hosts[0].view.get(&key).expect("object exists").uid, status.to_string());
         let draft = Draft::Register(uid, Slot::Observation, (9, 9), status.as_bytes());
-        let record = verified(scribe_of(&world, WORKER, 9).write(draft));
+        let record = verified(record_writer_of(&world, WORKER, 9).write(draft));
         send_records(&mut world, WORKER, 0, vec![record]);
     }
     let event = Key::new(&kinds::EVENT, "default", "odd");

@@ -10,7 +10,7 @@ use skein_base::ids::Uid;
 
 use crate::gossip::message::Step;
 use crate::gossip::*;
-use crate::store::record::{Draft, Scribe};
+use crate::store::record::{Draft, RecordWriter};
 
 use super::world::{Held, TICK, ms};
 
@@ -195,11 +195,11 @@ impl Cluster {
     fn write(&mut self, at: usize, count: usize) {
         let key = ed25519_dalek::SigningKey::from_bytes(&[7; 32]);
         let author = NodeId(key.verifying_key().to_bytes());
-        let mut scribe = Scribe::new(author, 1, key);
+        let mut record_writer = RecordWriter::new(author, 1, key);
         let mut records = Vec::new();
         for _ in 0..count {
             let fields = [("field".to_owned(), Some(Arc::from(vec![7; 800])))];
-            let raw = scribe.write(Draft::Told(Uid(self.random.random()), 1, &fields));
+            let raw = record_writer.write(Draft::Told(Uid(self.random.random()), 1, &fields));
             let record = Verified::read(raw).unwrap();
             self.members[at].held.insert(self.now, &record.record().raw);
             self.writes.insert(record.id(), (self.now, record.clone()));

@@ -13,7 +13,7 @@ use skein_base::ids::Uid;
 
 use crate::gossip::message::Step;
 use crate::gossip::*;
-use crate::store::record::{Draft, Scribe};
+use crate::store::record::{Draft, RecordWriter};
 use crate::store::{Index, PARTS, Range, Sum};
 
 pub const TICK: Duration = Duration::from_millis(100);
@@ -78,7 +78,7 @@ pub struct Node {
     pub id: NodeId,
     pub gossip: Gossip,
     pub held: Held,
-    pub scribe: Scribe,
+    pub record_writer: RecordWriter,
     pub incarnation: u64,
     /// The start time and peer of each completed session.
     pub exchanged: Vec<(Mono, usize)>,
@@ -133,7 +133,7 @@ impl World {
                 id,
                 gossip: Gossip::new(Origin { node: id, incarnation: 1 }, seed),
                 held: Held::default(),
-                scribe: Scribe::new(id, 1, key.clone()),
+                record_writer: RecordWriter::new(id, 1, key.clone()),
                 incarnation: 1,
                 exchanged: Vec::new(),
                 key,
@@ -195,7 +195,7 @@ impl World {
         node.incarnation += 1;
         let me = Origin { node: node.id, incarnation: node.incarnation };
         node.gossip = Gossip::new(me, node.incarnation);
-        node.scribe = Scribe::new(node.id, node.incarnation, node.key.clone());
+        node.record_writer = RecordWriter::new(node.id, node.incarnation, node.key.clone());
     }
 
     /// Writes records on a node without broadcasting them.
@@ -205,7 +205,7 @@ impl World {
         let write = |_| {
             let value: Arc<[u8]> = vec![7; bytes].into();
             let fields = [("field".to_owned(), Some(value))];
-            let raw = node.scribe.write(Draft::Told(Uid::derived(&[b"object"]), 1, &fields));
+            let raw = node.record_writer.write(Draft::Told(Uid::derived(&[b"object"]), 1, &fields));
             node.held.insert(now, &raw);
             Verified::read(raw).unwrap()
         };

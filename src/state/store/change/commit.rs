@@ -42,7 +42,7 @@ impl Store {
         change: Change,
     ) -> Result<Receipt, Rejected> {
         self.advance(now);
-        self.scribe.set_credit(Credit { at: Some(now.wall), author: Some(author), user, node: None });
+        self.record_writer.set_credit(Credit { at: Some(now.wall), author: Some(author), user, node: None });
         if let Some((key, when)) = self.renewal(&change) {
             return self.renew(key, when).map(Receipt::Shown);
         }
@@ -83,7 +83,7 @@ impl Store {
         if let (true, Some(old)) = (plan.after.gone, old) {
             return Committed { entry: Arc::clone(old), removed: true };
         }
-        let node = self.scribe.node;
+        let node = self.record_writer.node;
         let drafted = plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
         let seen = self.objects.get(&plan.uid).and_then(observation);
         let value = render(plan.uid, &plan.after, drafted.as_ref().or(seen));
@@ -206,14 +206,14 @@ impl Store {
                 self.write_intent(uid, birth.as_deref(), &leaves, spec);
             }
             Write::Decide(slot, stamp, value) => {
-                let record = self.scribe.write(Draft::Register(uid, slot, (stamp.major, stamp.minor), &value));
+                let record = self.record_writer.write(Draft::Register(uid, slot, (stamp.major, stamp.minor), &value));
                 let at = value_range(&record);
                 Arc::make_mut(&mut after.registers).insert(slot, Register::signed(stamp, Arc::clone(&record), at));
                 self.tell(record);
             }
             Write::Tell(stamp, fields) => {
                 self.clock.said(stamp.major);
-                let record = self.scribe.write(Draft::Told(uid, stamp.major, &fields));
+                let record = self.record_writer.write(Draft::Told(uid, stamp.major, &fields));
                 let told = Arc::make_mut(&mut after.told);
                 for (part, _) in fields {
                     if let Some(told) = told.get_mut(&part) {
@@ -224,14 +224,14 @@ impl Store {
             }
             Write::Mark => {
                 let Some(mark) = &after.mark else { return };
-                let record = self.scribe.write(Draft::Mark(uid, mark));
+                let record = self.record_writer.write(Draft::Mark(uid, mark));
                 self.keep_mark(uid, Mark::clone(mark), &record);
                 self.tell(record);
             }
             Write::Tombstone { displaced } => {
                 let birth = Birth::clone(&after.birth);
                 let draft = if displaced { Draft::Displaced(uid, &birth) } else { Draft::Tombstone(uid, &birth) };
-                let record = self.scribe.write(draft);
+                let record = self.record_writer.write(draft);
                 self.unsettle_namespace(&birth.key, uid);
                 self.tombstones.insert(uid, Tombstone { birth, displaced, record: Arc::clone(&record) });
                 self.documents.take(uid);
@@ -290,7 +290,7 @@ impl Store {
         let parents = self.parents_of(uid, &chunk);
         let base = self.objects.get(&uid).and_then(|object| object.epoch.as_ref()).map(|epoch| epoch.name);
         let draft = Draft::Change { uid, birth, spec, chunk: &chunk, base, parents: Some(&parents) };
-        let record = self.scribe.write(draft);
+        let record = self.record_writer.write(draft);
         let kept = Kept { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
         self.objects.get_mut(&uid).expect("the document's object exists").keep_change(kept);
         self.tell(record);

@@ -41,7 +41,7 @@ impl Store {
         let changed = match class {
             StatusClass::Observation => {
                 let value = sized_json(&plan.key, &Value::Object(given))?;
-                let same = found.observed.get(&self.scribe.node).is_some_and(|old| old.value() == value);
+                let same = found.observed.get(&self.record_writer.node).is_some_and(|old| old.value() == value);
                 plan.observed = (!same).then_some(value);
                 !same
             }
@@ -128,7 +128,7 @@ impl Store {
 
     /// Returns whether this node is the only creator of an object.
     pub fn is_made_here(&self, uid: Uid) -> bool {
-        self.is_made_by(uid, |author| *author == self.scribe.node)
+        self.is_made_by(uid, |author| *author == self.record_writer.node)
     }
 
     /// Returns whether every creator of an object satisfies `accepts`. Returns `false` once the history has been
@@ -156,8 +156,8 @@ impl Store {
             return Err(Rejected::Stale { key: plan.key.clone() });
         }
         let after_old = old.filter(|old| old.major == term.0).map_or(0, |old| old.minor.saturating_add(1));
-        let minor = after_old.max(self.scribe.peek_seq());
-        let stamp = Stamp { major: term.0, minor, author: self.scribe.node };
+        let minor = after_old.max(self.record_writer.peek_seq());
+        let stamp = Stamp { major: term.0, minor, author: self.record_writer.node };
         Arc::make_mut(&mut plan.after.registers).insert(slot, Register::draft(stamp, value.clone()));
         plan.writes.push(Write::Decide(slot, stamp, value));
         Ok(())
@@ -185,7 +185,7 @@ impl Store {
         // Outrank the existing stamps, so that an acknowledged write is visible even if another node's clock is ahead.
         let known = fields.keys().filter_map(|part| old.get(part)).map(|told| told.stamp.major).max().unwrap_or(0);
         let major = self.clock.time(self.now.wall).max(known.saturating_add(1));
-        let stamp = Stamp { major, minor: 0, author: self.scribe.node };
+        let stamp = Stamp { major, minor: 0, author: self.record_writer.node };
         let told = Arc::make_mut(&mut plan.after.told);
         for (part, value) in &fields {
             told.insert(part.clone(), Told { stamp, value: value.clone(), record: None });

@@ -77,7 +77,7 @@ impl Store {
     fn own_actors(&self, uid: Uid) -> Vec<Actor> {
         let mut actors = vec![self.actor()];
         for kept in self.objects.get(&uid).map(|object| &*object.changes).unwrap_or_default() {
-            let ours = Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|r| r.author == self.scribe.node);
+            let ours = Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|r| r.author == self.record_writer.node);
             if let (true, Ok(chunk)) = (ours, Chunk::read(kept.in_document())) {
                 actors.push(chunk.actor());
             }
@@ -89,7 +89,7 @@ impl Store {
     fn lost_alone(&self, uid: Uid, settled: &Settled) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
         let last = object.changes.iter().rfind(|kept| {
-            Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|record| record.author == self.scribe.node)
+            Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|record| record.author == self.record_writer.node)
         });
         last.is_some_and(|kept| Some(kept.hash) != settled.alone)
     }

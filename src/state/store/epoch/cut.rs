@@ -90,7 +90,7 @@ impl Store {
         let former = former.map(|former| former.name.hash);
         let decision =
             Decision { number: next, former, heads: begun.heads, clock, generation: begun.generation, chunk: 0..0 };
-        let raw = self.scribe.write(Draft::Epoch(at.uid, &birth, &decision, &begun.chunk));
+        let raw = self.record_writer.write(Draft::Epoch(at.uid, &birth, &decision, &begun.chunk));
         let record = Record::read(raw.clone()).expect("a freshly written record parses");
         let Some((uid, Ok(epoch))) = Epoch::of(&record) else { return false };
         self.epochs.put_right(uid);

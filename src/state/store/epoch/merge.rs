@@ -141,7 +141,7 @@ impl Store {
     /// Returns whether a decision covers records that this node has not written yet. If it were adopted, this node's
     /// future changes would be ignored as already covered.
     fn is_misquoted(&self, epoch: &Epoch) -> bool {
-        let (node, run, next) = (self.scribe.node, self.scribe.incarnation, self.scribe.peek_seq());
+        let (node, run, next) = (self.record_writer.node, self.record_writer.incarnation, self.record_writer.peek_seq());
         let clock = &epoch.decision.clock;
         let mut runs = clock.runs.range((node, run)..=(node, u64::MAX));
         runs.any(|((_, of), (seq, _))| *of > run || *seq >= next) || clock.ended.get(&node).is_some_and(|at| *at >= run)
@@ -187,7 +187,7 @@ impl Store {
                     // Retain the record so that it keeps waiting after a restart.
                     made.former.push(Arc::clone(&records[at].raw));
                     self.waiting.push(uid, records[at].clone());
-                    if records[at].author == self.scribe.node {
+                    if records[at].author == self.record_writer.node {
                         // Later changes won't depend on this one, but a vector clock needs each run's changes to form a
                         // chain.
                         self.begin_another_run(records[at].incarnation);

@@ -104,10 +104,10 @@ impl Store {
         let record = record.into_record();
         let uid = record.body.uid();
         let merged = self.take_in_or_refuse(&record);
-        if record.author == self.scribe.node
+        if record.author == self.record_writer.node
             && matches!(record.body, Body::Change { .. })
             && merged != Ok(Merged::Known)
-            && record.incarnation >= self.scribe.incarnation
+            && record.incarnation >= self.record_writer.incarnation
         {
             tracing::warn!("received an unknown record from this node's current run; the machine may have been restored from \
                  a snapshot while running");
@@ -126,7 +126,7 @@ impl Store {
     /// from a snapshot. It is also needed when one of this node's own changes is waiting, because later changes will
     /// not depend on it.
     pub(in crate::store) fn begin_another_run(&mut self, found: u64) {
-        if found < self.scribe.incarnation {
+        if found < self.record_writer.incarnation {
             return;
         }
         let time = u64::try_from(self.now.wall.millis()).unwrap_or(0);
@@ -367,7 +367,7 @@ impl Store {
         record.iter().for_each(|record| self.hold_record(uid, record));
         let Some(object) = self.objects.get(&uid) else { return false };
         let shown = object.shown.as_ref().map(|shown| shown.birth.key.clone());
-        if author == self.scribe.node {
+        if author == self.record_writer.node {
             self.forget_observation(uid);
         }
         if let Some(key) = shown {

@@ -76,12 +76,12 @@ impl Store {
 
     fn fresh_events(&mut self) -> Vec<Verified> {
         let passed = std::mem::take(&mut self.news.passed);
-        let (node, scribe) = (self.scribe.node, &mut self.scribe);
+        let (node, record_writer) = (self.record_writer.node, &mut self.record_writer);
         let ours =
             passed.iter().filter_map(|key| Some((key, self.ephemerals.last(key).filter(|e| e.stamp.author == node)?)));
         ours.map(|(key, event)| {
             let draft = Draft::Event(event.uid, key, event.stamp.major, event.object.as_deref());
-            Verified::own(scribe.write(draft))
+            Verified::own(record_writer.write(draft))
         })
         .collect()
     }
@@ -89,8 +89,8 @@ impl Store {
     /// Records an observation by this node's kubelet. It is sent with the next broadcast and written with the next
     /// batch.
     pub(in crate::store) fn observe(&mut self, uid: Uid, value: Vec<u8>) {
-        let author = self.scribe.node;
-        let stamp = Stamp { major: self.scribe.incarnation, minor: self.scribe.next_seq(), author };
+        let author = self.record_writer.node;
+        let stamp = Stamp { major: self.record_writer.incarnation, minor: self.record_writer.next_seq(), author };
         let Some(object) = self.objects.get_mut(&uid) else { return };
         let before = object.observed.insert(author, Register::draft(stamp, value));
         self.held.remove_all(before.iter().filter_map(|register| register.record.as_ref()));
@@ -101,12 +101,12 @@ impl Store {
     /// Returns the signed record of this node's observation of an object. It is signed only once, so the disk and peers
     /// get the same bytes.
     pub(in crate::store) fn signed_observation(&mut self, uid: Uid) -> Option<Arc<[u8]>> {
-        let register = self.objects.get(&uid)?.observed.get(&self.scribe.node)?;
+        let register = self.objects.get(&uid)?.observed.get(&self.record_writer.node)?;
         if let Some(record) = &register.record {
             return Some(Arc::clone(record));
         }
         let record = self.observation_record(uid, register);
-        let register = self.objects.get_mut(&uid)?.observed.get_mut(&self.scribe.node)?;
+        let register = self.objects.get_mut(&uid)?.observed.get_mut(&self.record_writer.node)?;
         if let Ok(Body::Register { value, .. }) = Record::read(Arc::clone(&record)).map(|record| record.body) {
             *register = Register::signed(register.stamp, Arc::clone(&record), value);
         }

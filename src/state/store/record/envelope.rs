@@ -238,7 +238,7 @@ pub enum RecordError {
 
 /// Writes and signs the records of one run of a node.
 #[derive(Debug)]
-pub struct Scribe {
+pub struct RecordWriter {
     /// The node.
     pub node: NodeId,
     /// The run.
@@ -292,7 +292,7 @@ pub enum Draft<'a> {
     Event(Uid, &'a Key, u64, Option<&'a [u8]>),
 }
 
-impl Scribe {
+impl RecordWriter {
     /// Creates the writer for a run.
     pub fn new(node: NodeId, incarnation: u64, key: SigningKey) -> Self {
         Self { node, incarnation, key, seq: 0, credit: Credit::default() }

@@ -18,6 +18,6 @@ mod wire;
 
 pub(super) use bounds::{MAX_FIELDS, MAX_FINALIZERS};
 pub use credit::Credit;
-pub use envelope::{Body, Draft, MAX_RECORD_BYTES, Record, RecordError, RecordId, Scribe, Verified};
+pub use envelope::{Body, Draft, MAX_RECORD_BYTES, Record, RecordError, RecordId, RecordWriter, Verified};
 pub(super) use envelope::{CONTEXT, of_cbor, to_cbor};
 pub(super) use outbox::Outbox;

@@ -1,6 +1,6 @@
 //! Events: in-memory storage, replication and expiry.
 
-use super::super::record::{Draft, Scribe};
+use super::super::record::{Draft, RecordWriter};
 use super::*;
 
 fn event(name: &str, count: u64) -> Value {
@@ -120,21 +120,21 @@ fn what_peers_say_is_bounded_too() {
 fn a_peers_event_that_cannot_be_one_is_refused_or_made_readable() {
     let mut rig = Rig::new(1);
     let mad = config(2, 1);
-    let mut scribe = Scribe::new(mad.node, 1, mad.key);
+    let mut record_writer = RecordWriter::new(mad.node, 1, mad.key);
     let time = u64::try_from(rig.now.wall.0).unwrap();
     let (uid, key) = (skein_base::ids::Uid([3; 16]), key("e"));
     let deep = format!("{{\"a\":{}{}}}", "[".repeat(120), "]".repeat(120));
     for json in ["", "7", "[]", &deep] {
-        let raw = scribe.write(Draft::Event(uid, &key, time, Some(json.as_bytes())));
+        let raw = record_writer.write(Draft::Event(uid, &key, time, Some(json.as_bytes())));
         let refused = rig.store.merge(rig.now, Verified::read(raw).unwrap());
         assert!(matches!(refused, Err(MergeError::Event { .. })), "{json}");
     }
     let odd = json!({"metadata": 3, "count": "x"}).to_string();
-    let raw = scribe.write(Draft::Event(uid, &key, u64::MAX, Some(odd.as_bytes())));
+    let raw = record_writer.write(Draft::Event(uid, &key, u64::MAX, Some(odd.as_bytes())));
     rig.merge(&raw).unwrap();
     assert_eq!(rig.get(&key).unwrap()["metadata"]["name"], "e");
     assert!(rig.entry(&key).typed::<k8s_openapi::api::core::v1::Event>().is_none());
-    let raw = scribe.write(Draft::Event(uid, &map_key("x"), time, Some(b"{}")));
+    let raw = record_writer.write(Draft::Event(uid, &map_key("x"), time, Some(b"{}")));
     assert!(rig.merge(&raw).is_err(), "only ephemeral kinds are accepted");
     rig.try_as(Author::Client, update(event("e", 5))).unwrap();
     assert_eq!(rig.get(&key).unwrap()["count"], 5);

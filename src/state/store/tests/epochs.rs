@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::super::document::{Actor, Document, Leaf};
 use super::super::epoch::{Clock, Decision, MOST_EPOCHS, Serial};
-use super::super::record::{Body, Draft, Record, RecordId, Scribe};
+use super::super::record::{Body, Draft, Record, RecordId, RecordWriter};
 use super::merge::pair;
 use super::*;
 
@@ -314,8 +314,8 @@ fn lie(rig: &Rig, name: &str, number: u64, head: Serial, last: Serial) -> std::s
     let delta = vec![("/data/k".to_owned(), Some(Leaf::Text("lie".into())))];
     let chunk = Document::default().write_once(&Actor::of_birth(uid, number, &[head]), delta).chunk;
     let decision = Decision { number, former, heads: vec![head], clock, generation: 1, chunk: 0..0 };
-    let mut scribe = Scribe::new(config(9, 1).node, 1, config(9, 1).key);
-    scribe.write(Draft::Epoch(uid, &object.working.birth, &decision, &chunk))
+    let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
+    record_writer.write(Draft::Epoch(uid, &object.working.birth, &decision, &chunk))
 }
 
 #[test]
@@ -372,23 +372,23 @@ fn what_a_change_claims_to_build_on_must_be_so() {
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
     let uid = a.entry(&map_key("x")).uid;
-    let mut scribe = Scribe::new(config(9, 1).node, 1, config(9, 1).key);
+    let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
     let mut document = a.store.document(uid);
     let delta = vec![("/data/z".to_owned(), Some(Leaf::Text("z".into())))];
-    let written = document.write(&Actor::new(scribe.node, 1), delta).unwrap();
+    let written = document.write(&Actor::new(record_writer.node, 1), delta).unwrap();
     let first = a.store.objects[&uid].changes[0].serial();
-    let sign = |scribe: &mut Scribe, parents: &[Serial]| {
+    let sign = |record_writer: &mut RecordWriter, parents: &[Serial]| {
         let chunk = &written.chunk;
-        scribe.write(Draft::Change { uid, birth: None, spec: false, chunk, base: None, parents: Some(parents) })
+        record_writer.write(Draft::Change { uid, birth: None, spec: false, chunk, base: None, parents: Some(parents) })
     };
     let nobody = Serial { seq: first.seq + 1_000, ..first };
     for claim in [&[nobody][..], &[], &[first, nobody]] {
-        assert!(matches!(a.merge(&sign(&mut scribe, claim)), Ok(Merged::Waiting { .. })));
+        assert!(matches!(a.merge(&sign(&mut record_writer, claim)), Ok(Merged::Waiting { .. })));
     }
-    assert_eq!(a.merge(&sign(&mut scribe, &[first])), Ok(Merged::New));
+    assert_eq!(a.merge(&sign(&mut record_writer, &[first])), Ok(Merged::New));
     a.flush();
     // The same change signed by another member: every node keeps both records.
-    let mut other = Scribe::new(config(8, 1).node, 1, config(8, 1).key);
+    let mut other = RecordWriter::new(config(8, 1).node, 1, config(8, 1).key);
     let again = sign(&mut other, &[first]);
     assert_eq!((b.merge(&again), a.merge(&again)), (Ok(Merged::New), Ok(Merged::New)));
     assert_eq!(a.merge(&again), Ok(Merged::Known));
@@ -411,14 +411,14 @@ fn nothing_takes_the_place_of_what_an_epoch_begins_with() {
     assert!(cut(&mut a, "x"));
     let uid = a.entry(&map_key("x")).uid;
     let (epoch, birth) = (a.store.objects[&uid].epoch.clone().unwrap(), a.store.objects[&uid].working.birth.clone());
-    let mut scribe = Scribe::new(config(9, 1).node, 1, config(9, 1).key);
+    let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
     let head = &epoch.decision.heads;
     let delta = || vec![("/data/k".to_owned(), Some(Leaf::Text("bad".into())))];
     let root = Document::default().write(&epoch.chunk.actor(), delta()).unwrap().chunk;
     let beside = Document::of(std::slice::from_ref(&epoch.chunk)).write(&epoch.chunk.actor(), delta()).unwrap().chunk;
     for (birth, chunk) in [(Some(&*birth), root), (None, beside)] {
         let (base, parents) = (Some(epoch.name), Some(&head[..]));
-        let record = scribe.write(Draft::Change { uid, birth, spec: false, chunk: &chunk, base, parents });
+        let record = record_writer.write(Draft::Change { uid, birth, spec: false, chunk: &chunk, base, parents });
         assert!(a.merge(&record).is_err() || a.store.waiting() > 0);
     }
     assert_eq!(data(&a, "x")["k"], "1");
@@ -457,14 +457,14 @@ fn what_was_refused_in_one_epoch_is_looked_at_again_in_the_next() {
     b.take_all(&a);
     let uid = a.entry(&map_key("x")).uid;
     // One actor reuses a sequence number. In the first epoch, one of the two changes is evicted.
-    let mut scribe = Scribe::new(config(9, 1).node, 1, config(9, 1).key);
+    let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
     let first = a.store.objects[&uid].changes[0].serial();
     let two: Vec<_> = ["one", "two"]
         .map(|text| {
             let delta = vec![("/data/z".to_owned(), Some(Leaf::Text(text.into())))];
-            let chunk = b.store.document(uid).write(&Actor::new(scribe.node, 1), delta).unwrap().chunk;
+            let chunk = b.store.document(uid).write(&Actor::new(record_writer.node, 1), delta).unwrap().chunk;
             let parents = Some(&[first][..]);
-            scribe.write(Draft::Change { uid, birth: None, spec: false, chunk: &chunk, base: None, parents })
+            record_writer.write(Draft::Change { uid, birth: None, spec: false, chunk: &chunk, base: None, parents })
         })
         .into();
     two.iter().for_each(|record| drop(a.merge(record)));

@@ -7,7 +7,7 @@ use minicbor::Encoder;
 
 use skein_object::Key;
 
-use super::super::record::{Body, Draft, Record, Scribe};
+use super::super::record::{Body, Draft, Record, RecordWriter};
 use super::super::{CannotUndo, Credit, Edit, restore, undo};
 use super::*;
 
@@ -245,9 +245,9 @@ fn a_restored_cluster_has_the_objects_and_histories_but_no_machines_of_the_old_o
 
 #[test]
 fn a_record_taken_over_says_the_same_under_another_name() {
-    let scribe = Scribe::new(config(1, 3).node, 3, config(1, 3).key);
-    let raw = scribe.write_as(7, Draft::Ceiling(5));
-    let mut other = Scribe::new(config(2, 1).node, 1, config(2, 1).key);
+    let record_writer = RecordWriter::new(config(1, 3).node, 3, config(1, 3).key);
+    let raw = record_writer.write_as(7, Draft::Ceiling(5));
+    let mut other = RecordWriter::new(config(2, 1).node, 1, config(2, 1).key);
     let taken = Verified::read(other.take_over(&Record::read(Arc::clone(&raw)).unwrap(), Some("n1"))).unwrap();
     let record = taken.record();
     assert_eq!((record.author, record.incarnation, record.seq), (config(2, 1).node, 1, 1));

@@ -11,7 +11,7 @@ use skein_base::ids::Uid;
 
 use super::super::document::{Actor, Chunk, Document, Leaf};
 use super::super::parts::{Birth, Mark, Slot};
-use super::super::record::{Draft, Scribe};
+use super::super::record::{Draft, RecordWriter};
 use super::*;
 
 /// Returns the offset of a chunk's body, after the magic bytes, checksum, type and length.
@@ -40,18 +40,18 @@ fn correct(chunk: &mut [u8]) {
 /// A member that signs arbitrary records.
 struct Mad {
     actor: Actor,
-    scribe: Scribe,
+    record_writer: RecordWriter,
 }
 
 impl Mad {
     fn new(n: u8, incarnation: u64) -> Self {
         let config = config(n, incarnation);
         let actor = Actor::new(config.node, incarnation);
-        Self { actor, scribe: Scribe::new(config.node, incarnation, config.key) }
+        Self { actor, record_writer: RecordWriter::new(config.node, incarnation, config.key) }
     }
 
     fn sign(&mut self, uid: Uid, birth: Option<&Birth>, chunk: &[u8]) -> Vec<u8> {
-        self.scribe.write(change(uid, birth, false, chunk)).to_vec()
+        self.record_writer.write(change(uid, birth, false, chunk)).to_vec()
     }
 
     fn write(&self, document: &mut Document, path: &str, text: &str) -> Vec<u8> {
@@ -229,10 +229,10 @@ fn a_value_that_is_nested_too_deep_to_be_read_again_is_refused() {
     let uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     for depth in [100, 101, 120, 127, 128, 100_000] {
         let value = format!("{}{}", "{\"a\":".repeat(depth - 1) + "{", "}".repeat(depth));
-        let status = mad.scribe.write(Draft::Register(uid, Slot::Status, (depth as u64, 1), value.as_bytes()));
+        let status = mad.record_writer.write(Draft::Register(uid, Slot::Status, (depth as u64, 1), value.as_bytes()));
         assert_eq!(rig.merge(&status).is_ok(), depth <= 100, "{depth}");
         let said = [("condition/Ready".to_owned(), Some(Arc::from(value.as_bytes())))];
-        let told = mad.scribe.write(Draft::Told(uid, depth as u64, &said));
+        let told = mad.record_writer.write(Draft::Told(uid, depth as u64, &said));
         assert_eq!(rig.merge(&told).is_ok(), depth <= 100, "{depth}");
         rig.flush();
         rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).value();
@@ -339,7 +339,7 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
     rig.store.set_reach(rig.now, "n1", Reach::Lost);
     let mad = config(2, 1);
     let actor = Actor::new(mad.node, 1);
-    let mut scribe = Scribe::new(mad.node, 1, mad.key);
+    let mut record_writer = RecordWriter::new(mad.node, 1, mad.key);
     let namespace_uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     let mut keys = Vec::new();
     for (k, kind) in kinds::KINDS.iter().enumerate().filter(|(_, kind)| ***kind != kinds::EVENT) {
@@ -351,19 +351,19 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
             let (turn, origin) = (u64::MAX, Some(Uid([9; 16])));
             let birth = Birth { key: key.clone(), created, turn, origin, namespace: Some(namespace_uid) };
             let chunk = Document::default().write(&actor, vec![(path.into(), Some(leaf))]).unwrap().chunk;
-            rig.merge(&scribe.write(change(uid, Some(&birth), i % 2 == 0, &chunk))).unwrap();
+            rig.merge(&record_writer.write(change(uid, Some(&birth), i % 2 == 0, &chunk))).unwrap();
             let value = ODD_VALUES[i % ODD_VALUES.len()].as_bytes();
             let stamp = if i % 2 == 0 { (u64::MAX, u64::MAX) } else { (1, 1) };
             for slot in [Slot::Binding, Slot::Status, Slot::Spec, Slot::Observation, Slot::CaretakerBinding] {
-                rig.merge(&scribe.write(Draft::Register(uid, slot, stamp, value))).unwrap();
+                rig.merge(&record_writer.write(Draft::Register(uid, slot, stamp, value))).unwrap();
             }
             let said = |part: &str| (part.to_owned(), Some(Arc::from(value)));
             let fields = [said("field/conditions"), said("condition/Ready"), said("field/phase"), said("odd")];
-            rig.merge(&scribe.write(Draft::Told(uid, stamp.0, &fields))).unwrap();
+            rig.merge(&record_writer.write(Draft::Told(uid, stamp.0, &fields))).unwrap();
             if i % 4 == 0 {
                 let finalizers = ["x".to_owned()].into();
                 let mark = Mark { at: i64::MIN, grace: Some(i64::MIN), finalizers };
-                rig.merge(&scribe.write(Draft::Mark(uid, &mark))).unwrap();
+                rig.merge(&record_writer.write(Draft::Mark(uid, &mark))).unwrap();
             }
             keys.push(key);
         }
@@ -412,7 +412,7 @@ fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_co
         .map(|(n, (chunk, birth))| if n < 2 { mad.sign(uid, birth, &chunk) } else { other.sign(uid, birth, &chunk) })
         .collect();
     let fields = [("conditions/Seen".to_owned(), Some(Arc::from(&br#"{"type":"Seen","status":"True"}"#[..])))];
-    records.push(other.scribe.write(Draft::Told(uid, 9, &fields)).to_vec());
+    records.push(other.record_writer.write(Draft::Told(uid, 9, &fields)).to_vec());
     let mut outcomes = BTreeSet::new();
     for flush in [true, false] {
         for order in orders(records.len()) {

@@ -8,18 +8,18 @@ use minicbor::Encoder;
 use skein_base::ids::Uid;
 
 use super::super::parts::Slot;
-use super::super::record::{Body, Draft, Record, RecordError, Scribe};
+use super::super::record::{Body, Draft, Record, RecordError, RecordWriter};
 use super::*;
 
-fn scribe() -> Scribe {
+fn record_writer() -> RecordWriter {
     let config = config(1, 7);
-    Scribe::new(config.node, config.incarnation, config.key)
+    RecordWriter::new(config.node, config.incarnation, config.key)
 }
 
 #[test]
 fn a_record_is_read_as_it_was_written() {
     let value = br#"{"phase":"Running"}"#;
-    let raw = scribe().write(Draft::Register(Uid([5; 16]), Slot::Observation, (7, 3), value));
+    let raw = record_writer().write(Draft::Register(Uid([5; 16]), Slot::Observation, (7, 3), value));
     let record = Record::read(Arc::clone(&raw)).unwrap();
     assert_eq!((record.author, record.incarnation, record.seq), (config(1, 7).node, 7, 1));
     let Body::Register { uid, slot, stamp, value: at } = &record.body else { panic!() };
@@ -33,17 +33,17 @@ fn what_collects_tombstones_is_read_as_it_was_written() {
     let uids = [Uid([1; 16]), Uid([2; 16])];
     let ids = [RecordId([3; 16])];
     let watermark = Watermark::default().advanced(0, ids[0]);
-    let mut scribe = scribe();
+    let mut record_writer = record_writer();
     let read = |raw| Record::read(raw).unwrap().body;
-    assert_eq!(read(scribe.write(Draft::Sealed(7, &uids))), Body::Sealed { number: 7, uids: uids.to_vec() });
-    assert_eq!(read(scribe.write(Draft::Acked(7, &watermark))), Body::Acked { number: 7, watermark });
+    assert_eq!(read(record_writer.write(Draft::Sealed(7, &uids))), Body::Sealed { number: 7, uids: uids.to_vec() });
+    assert_eq!(read(record_writer.write(Draft::Acked(7, &watermark))), Body::Acked { number: 7, watermark });
     let forgotten = Body::Forgotten { uids: uids.to_vec(), batches: ids.to_vec() };
-    assert_eq!(read(scribe.write(Draft::Forgotten(&uids, &ids))), forgotten);
+    assert_eq!(read(record_writer.write(Draft::Forgotten(&uids, &ids))), forgotten);
 }
 
 #[test]
 fn any_flipped_bit_is_noticed() {
-    let raw = scribe().write(Draft::Register(Uid([5; 16]), Slot::Binding, (1, 2), b"{}"));
+    let raw = record_writer().write(Draft::Register(Uid([5; 16]), Slot::Binding, (1, 2), b"{}"));
     for at in 0..raw.len() {
         for bit in 0..8 {
             let mut bad = raw.to_vec();
@@ -55,7 +55,7 @@ fn any_flipped_bit_is_noticed() {
 
 #[test]
 fn truncated_and_oversized_records_are_refused() {
-    let raw = scribe().write(Draft::Ceiling(1));
+    let raw = record_writer().write(Draft::Ceiling(1));
     for length in 0..raw.len() {
         assert!(Record::read(raw[..length].to_vec()).and_then(|record| record.verify()).is_err(), "{length}");
     }

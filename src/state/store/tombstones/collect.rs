@@ -89,7 +89,7 @@ impl Store {
     /// Persists this node's progress. Reported progress never exceeds what is on disk: a node that reported dropping a
     /// tombstone and then lost that fact could accept the deleted object again.
     fn write_progress(&mut self) {
-        let record = self.scribe.write(self.batches.draft());
+        let record = self.record_writer.write(self.batches.draft());
         self.batches.writes(Arc::clone(&record), self.outbox.next());
         self.save(record);
     }
@@ -113,7 +113,7 @@ impl Store {
         if uids.is_empty() {
             return None;
         }
-        let record = self.scribe.write(Draft::Sealed(number, &uids));
+        let record = self.record_writer.write(Draft::Sealed(number, &uids));
         let id = RecordId::of(&record);
         self.batches.found(number, uids, Arc::clone(&record));
         self.tell(record);
@@ -183,7 +183,7 @@ impl Store {
             return;
         }
         if let Some(key) = self.take_away(uid) {
-            let record = self.scribe.write(Draft::Forgotten(&[uid], &[]));
+            let record = self.record_writer.write(Draft::Forgotten(&[uid], &[]));
             self.save(record);
             self.reveal_or_follow(&key);
         }

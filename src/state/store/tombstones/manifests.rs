@@ -59,7 +59,7 @@ impl Store {
             tracing::warn!(%member, records = ids.len(), "too many records for a manifest; the removal names them by number");
             return None;
         }
-        let record = self.scribe.write(Draft::Manifest(member, &Vec::from_iter(ids.iter().copied())));
+        let record = self.record_writer.write(Draft::Manifest(member, &Vec::from_iter(ids.iter().copied())));
         let id = RecordId::of(&record);
         self.manifests.0.insert(id, Manifest { member, ids, record: Arc::clone(&record) });
         self.tell(record);

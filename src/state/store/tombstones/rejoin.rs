@@ -115,21 +115,21 @@ impl Store {
         }
         let uids: Vec<Uid> = affected.iter().copied().collect();
         for uids in uids.chunks(MOST_IDS) {
-            let record = self.scribe.write(Draft::Forgotten(uids, &[]));
+            let record = self.record_writer.write(Draft::Forgotten(uids, &[]));
             self.save(record);
         }
         for batches in batches.chunks(MOST_IDS) {
-            let record = self.scribe.write(Draft::Forgotten(&[], batches));
+            let record = self.record_writer.write(Draft::Forgotten(&[], batches));
             self.save(record);
         }
         // The sequence numbers of discarded changes must not be reused.
-        self.begin_run(self.scribe.incarnation + 1);
+        self.begin_run(self.record_writer.incarnation + 1);
     }
 
     /// Rebuilds the affected objects from the cluster's records. Their published state stays until the result is
     /// durable.
     fn replace(&mut self, now: Now, affected: &BTreeSet<Uid>, cluster: Vec<Verified>) {
-        let me = self.scribe.node;
+        let me = self.record_writer.node;
         let seen = |uid: &Uid| Some((*uid, self.objects.get(uid)?.observed.get(&me)?.value().to_vec()));
         let seen: Vec<(Uid, Vec<u8>)> = affected.iter().filter_map(seen).collect();
         let keys: BTreeSet<Key> = affected.iter().filter_map(|uid| self.take_away(*uid)).collect();
@@ -148,7 +148,7 @@ impl Store {
 
     /// Returns the number of the run that this node writes under.
     pub fn incarnation(&self) -> u64 {
-        self.scribe.incarnation
+        self.record_writer.incarnation
     }
 }
 

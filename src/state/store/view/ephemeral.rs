@@ -122,7 +122,7 @@ impl Store {
         // Outrank the existing stamp, so that an acknowledged write is visible even if another node's clock is ahead.
         let known = self.ephemerals.last(key).map_or(0, |last| last.stamp.major);
         let major = time.max(known.saturating_add(1));
-        let stamp = Stamp { major, minor: 0, author: self.scribe.node };
+        let stamp = Stamp { major, minor: 0, author: self.record_writer.node };
         self.ephemerals.put(self.now.mono, key.clone(), Ephemeral { uid, object, stamp });
         self.news.passed(key);
     }

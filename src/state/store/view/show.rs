@@ -22,7 +22,7 @@ impl Store {
     pub fn take_batch(&mut self) -> Option<Batch> {
         let wanted = self.revisions.wanted(self.now.wall, 2 * self.steps.count() as u64);
         let ceiling = wanted.map(|ceiling| {
-            let record = self.scribe.write(Draft::Ceiling(ceiling));
+            let record = self.record_writer.write(Draft::Ceiling(ceiling));
             self.revisions.asked(self.outbox.next(), ceiling, Arc::clone(&record));
             record
         });

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use skein_state::store::epoch::{Clock, Decision, Serial};
-use skein_state::store::record::{Body, Draft, Scribe};
+use skein_state::store::record::{Body, Draft, RecordWriter};
 use skein_state::store::{Author, Birth, Change, DeleteOptions, Watermark, Mark, Precondition, RecordId, Slot};
 
-use crate::guard::forging::{admin_binding, forge, scribe_of, verified};
+use crate::guard::forging::{admin_binding, forge, record_writer_of, verified};
 use crate::guard::hostile::*;
 
 kinds_of!(Body as RecordKind: Change, Epoch, Register, Told, Mark, Tombstone, Ceiling, Unreadable, Sealed, Acked, Forgotten,
@@ -33,23 +33,23 @@ pub fn valid_changes(world: &World) -> Vec<Verified> {
 impl Attacker {
     /// Returns a record. Most are of the two kinds that a worker may sign, since only those reach the store.
     pub fn record(&mut self, world: &World) -> Verified {
-        let mut scribe = scribe_of(world, WORKER, self.number());
+        let mut record_writer = record_writer_of(world, WORKER, self.number());
         let raw = match self.random.random_range(0..20) {
-            0..=6 => self.event(world, &mut scribe),
-            7..=11 => self.own_status(world, &mut scribe),
+            0..=6 => self.event(world, &mut record_writer),
+            7..=11 => self.own_status(world, &mut record_writer),
             // Another member's record, unchanged.
             12 => Arc::clone(&self.held_record().raw),
             13 | 14 => {
                 let index = self.random.random_range(0..self.forged.len());
-                scribe.take_over(self.forged[index].record(), None)
+                record_writer.take_over(self.forged[index].record(), None)
             }
             _ => {
                 let kind = self.pick(RecordKind::ALL);
-                self.record_of(world, kind, &mut scribe)
+                self.record_of(world, kind, &mut record_writer)
             }
         };
         let record = verified(raw);
-        if record.record().author == scribe.node {
+        if record.record().author == record_writer.node {
             self.sent.insert(format!("record {:?}", RecordKind::of(&record.record().body)));
         }
         record
@@ -59,7 +59,7 @@ impl Attacker {
         self.held[self.random.random_range(0..self.held.len())].clone()
     }
 
-    fn record_of(&mut self, world: &World, kind: RecordKind, scribe: &mut Scribe) -> Arc<[u8]> {
+    fn record_of(&mut self, world: &World, kind: RecordKind, record_writer: &mut RecordWriter) -> Arc<[u8]> {
         let victim = self.victim(world);
         let (uid, number) = (victim.uid, self.number());
         let created = world.hosts[0].clock(Duration::ZERO).wall;
@@ -74,7 +74,7 @@ impl Attacker {
         match kind {
             RecordKind::Change => {
                 let uid = self.uid(world);
-                scribe.write(Draft::Change {
+                record_writer.write(Draft::Change {
                     uid,
                     birth: Some(&birth),
                     spec: true,
@@ -88,33 +88,33 @@ impl Attacker {
                 clock.raise(change, 0);
                 let decision =
                     Decision { number: 2, former: None, heads: vec![change], clock, generation: 1, chunk: 0..0 };
-                scribe.write(Draft::Epoch(uid, &birth, &decision, &chunk))
+                record_writer.write(Draft::Epoch(uid, &birth, &decision, &chunk))
             }
             RecordKind::Register => {
                 let slots: Vec<Slot> = (0..=u8::MAX).filter_map(Slot::of).collect();
-                scribe.write(Draft::Register(uid, self.pick(&slots), (number, self.number()), &value))
+                record_writer.write(Draft::Register(uid, self.pick(&slots), (number, self.number()), &value))
             }
             RecordKind::Told => {
-                scribe.write(Draft::Told(uid, number, &[("field/phase".into(), Some(b"\"Failed\"".as_slice().into()))]))
+                record_writer.write(Draft::Told(uid, number, &[("field/phase".into(), Some(b"\"Failed\"".as_slice().into()))]))
             }
             RecordKind::Mark => {
-                scribe.write(Draft::Mark(uid, &Mark { at: 0, grace: Some(0), finalizers: BTreeSet::new() }))
+                record_writer.write(Draft::Mark(uid, &Mark { at: 0, grace: Some(0), finalizers: BTreeSet::new() }))
             }
-            RecordKind::Tombstone if self.chance(0.5) => scribe.write(Draft::Tombstone(uid, &birth)),
-            RecordKind::Tombstone => scribe.write(Draft::Displaced(uid, &birth)),
-            RecordKind::Ceiling => scribe.write(Draft::Ceiling(number)),
+            RecordKind::Tombstone if self.chance(0.5) => record_writer.write(Draft::Tombstone(uid, &birth)),
+            RecordKind::Tombstone => record_writer.write(Draft::Displaced(uid, &birth)),
+            RecordKind::Ceiling => record_writer.write(Draft::Ceiling(number)),
             // An Event record with the key of another kind of object.
-            RecordKind::Unreadable => scribe.write(Draft::Event(uid, &pod("other"), number, Some(&value))),
-            RecordKind::Sealed => scribe.write(Draft::Sealed(number, &[uid])),
-            RecordKind::Acked => scribe.write(Draft::Acked(number, &Watermark::default())),
-            RecordKind::Forgotten => scribe.write(Draft::Forgotten(&[uid], &[RecordId::of(&self.held_record().raw)])),
-            RecordKind::Manifest => scribe.write(Draft::Manifest(self.member(world), &[])),
-            RecordKind::Event => self.event(world, scribe),
+            RecordKind::Unreadable => record_writer.write(Draft::Event(uid, &pod("other"), number, Some(&value))),
+            RecordKind::Sealed => record_writer.write(Draft::Sealed(number, &[uid])),
+            RecordKind::Acked => record_writer.write(Draft::Acked(number, &Watermark::default())),
+            RecordKind::Forgotten => record_writer.write(Draft::Forgotten(&[uid], &[RecordId::of(&self.held_record().raw)])),
+            RecordKind::Manifest => record_writer.write(Draft::Manifest(self.member(world), &[])),
+            RecordKind::Event => self.event(world, record_writer),
         }
     }
 
     /// Writes, overwrites or deletes an Event that has the uid of another object.
-    fn event(&mut self, world: &World, scribe: &mut Scribe) -> Arc<[u8]> {
+    fn event(&mut self, world: &World, record_writer: &mut RecordWriter) -> Arc<[u8]> {
         let victim = self.victim(world);
         let shown: Vec<_> = world.hosts[0].view.list(&kinds::EVENT, None).collect();
         let (key, mut object) = if !shown.is_empty() && self.chance(0.3) {
@@ -130,11 +130,11 @@ impl Attacker {
         let now = world.hosts[WORKER].clock(world.now).wall.0.unsigned_abs();
         let time = if self.chance(0.95) { now } else { self.number() };
         let json = self.chance(0.7).then(|| object.to_string().into_bytes());
-        scribe.write(Draft::Event(victim.uid, &key, time, json.as_deref()))
+        record_writer.write(Draft::Event(victim.uid, &key, time, json.as_deref()))
     }
 
     /// Writes a status of the worker's Node or one of its pods, or occasionally of another node's.
-    fn own_status(&mut self, world: &World, scribe: &mut Scribe) -> Arc<[u8]> {
+    fn own_status(&mut self, world: &World, record_writer: &mut RecordWriter) -> Arc<[u8]> {
         let (view, name) = (&world.hosts[0].view, if self.chance(0.8) { "n4" } else { self.pick(&["n1", "n5"]) });
         let own: Vec<_> = view.on_node(name).chain(view.get(&Key::cluster(&kinds::NODE, name))).collect();
         let entry = if own.is_empty() { self.victim(world) } else { Arc::clone(self.pick(&own)) };
@@ -143,6 +143,6 @@ impl Attacker {
             self.mutate(world, &mut status);
         }
         let stamp = (self.pick(&[0, 1, 1_000]), self.next_serial());
-        scribe.write(Draft::Register(entry.uid, Slot::Observation, stamp, status.to_string().as_bytes()))
+        record_writer.write(Draft::Register(entry.uid, Slot::Observation, stamp, status.to_string().as_bytes()))
     }
 }

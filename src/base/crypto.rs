@@ -13,12 +13,12 @@ use crate::ids::NodeId;
 
 /// A 256-bit symmetric key.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seal(pub [u8; 32]);
+pub struct EncryptionKey(pub [u8; 32]);
 
 /// Public identifier of an [`EncryptionKey`]: 16 hexadecimal digits that reveal nothing about the key.
-pub type SealId = String;
+pub type KeyId = String;
 
-impl Seal {
+impl EncryptionKey {
     /// Derives the key shared by two members through X25519. Returns `None` if `other` is an invalid or weak public
     /// key.
     pub fn between(own: &SigningKey, other: &NodeId) -> Option<Self> {
@@ -34,7 +34,7 @@ impl Seal {
     }
 
     /// Returns the key's public identifier.
-    pub fn id(&self) -> SealId {
+    pub fn id(&self) -> KeyId {
         hex::encode(&blake3::derive_key("skein name of a key 1", &self.0)[..8])
     }
 
@@ -54,7 +54,7 @@ impl Seal {
     }
 }
 
-impl std::fmt::Debug for Seal {
+impl std::fmt::Debug for EncryptionKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "EncryptionKey({})", self.id())
     }
@@ -69,12 +69,12 @@ mod tests {
         // The vectors in RFC 8452 C.2 use the nonce 03 00 ...; the counter-wrap vectors in C.3 use our all-zero nonce.
         let text = hex::decode("eb3640277c7ffd1303c7a542d02d3e4c0000000000000000").unwrap();
         let sealed = "18ce4f0b8cb4d0cac65fea8f79257b20888e53e72299e56dffffffff000000000000000000000000";
-        assert_eq!(hex::encode(Seal([0; 32]).close("", &text)), sealed);
+        assert_eq!(hex::encode(EncryptionKey([0; 32]).close("", &text)), sealed);
     }
 
     #[test]
     fn only_the_same_key_and_label_open() {
-        let (key, sealed) = (Seal([1; 32]), Seal([1; 32]).close("a", b"word"));
+        let (key, sealed) = (EncryptionKey([1; 32]), EncryptionKey([1; 32]).close("a", b"word"));
         assert_eq!(key.open("a", &sealed).unwrap(), b"word");
         assert_eq!(
             [key.open("b", &sealed), key.of("a").open("a", &sealed), key.open("a", &sealed[1..])],
@@ -86,7 +86,7 @@ mod tests {
     fn two_members_share_a_key_that_a_third_has_not() {
         let [a, b, c] = [1, 2, 3].map(|n| SigningKey::from_bytes(&[n; 32]));
         let id = |key: &SigningKey| NodeId(key.verifying_key().to_bytes());
-        assert_eq!(Seal::between(&a, &id(&b)).unwrap(), Seal::between(&b, &id(&a)).unwrap());
-        assert_ne!(Seal::between(&a, &id(&b)), Seal::between(&c, &id(&a)));
+        assert_eq!(EncryptionKey::between(&a, &id(&b)).unwrap(), EncryptionKey::between(&b, &id(&a)).unwrap());
+        assert_ne!(EncryptionKey::between(&a, &id(&b)), EncryptionKey::between(&c, &id(&a)));
     }
 }

@@ -16,7 +16,7 @@ use skein_consensus::election::{self, Register, Registers, Stamp};
 
 use super::files::{Files, remove_if_there};
 use super::identity::{REGISTERS, REGISTERS_COPY, REGISTERS_LOG, REGISTERS_LOG_COPY, Registry};
-use super::sealed::{self, SealError};
+use super::sealed::{self, FileError};
 
 /// Size up to which a journal may always grow, however small the checkpoint is.
 const SMALL: usize = 64 << 10;
@@ -81,7 +81,7 @@ impl Ledger {
     ///
     /// # Errors
     /// Returns any I/O error. The call can be retried.
-    pub fn save(&mut self, files: &mut dyn Files, registry: &Registry) -> Result<(), SealError> {
+    pub fn save(&mut self, files: &mut dyn Files, registry: &Registry) -> Result<(), FileError> {
         // Take the journal, so that after any failure the next save writes a checkpoint.
         let journal = self.journal.take();
         let keys = |registry: &Registry| registry.registers.get(KEYS).map(|register| register.value.clone());
@@ -100,18 +100,18 @@ impl Ledger {
     }
 }
 
-fn begin(files: &mut dyn Files, registry: &Registry) -> Result<Journal, SealError> {
+fn begin(files: &mut dyn Files, registry: &Registry) -> Result<Journal, FileError> {
     sealed::write(files, REGISTERS, registry)?;
     sealed::write(files, REGISTERS_COPY, registry)?;
     for name in [REGISTERS_LOG, REGISTERS_LOG_COPY] {
-        remove_if_there(files, name).map_err(|error| SealError::Io { name: name.to_owned(), error })?;
+        remove_if_there(files, name).map_err(|error| FileError::Io { name: name.to_owned(), error })?;
     }
     let (last, size) = sealed::sum(files, REGISTERS)?.unwrap_or_default();
     Ok(Journal { last, bytes: 0, most: SMALL.max(size) })
 }
 
 impl Journal {
-    fn append(self, files: &mut dyn Files, save: &Save) -> Result<Self, SealError> {
+    fn append(self, files: &mut dyn Files, save: &Save) -> Result<Self, FileError> {
         let payload = minicbor::to_vec(save).expect("encoding into a Vec cannot fail");
         let sum = checksum(self.last, &payload);
         let mut bytes = if self.bytes == 0 { self.last.to_le_bytes().to_vec() } else { Vec::new() };
@@ -123,7 +123,7 @@ impl Journal {
             if self.bytes == 0 {
                 written = written.and_then(|()| files.sync_dir());
             }
-            written.map_err(|error| SealError::Io { name: name.to_owned(), error })?;
+            written.map_err(|error| FileError::Io { name: name.to_owned(), error })?;
         }
         Ok(Self { last: sum, bytes: self.bytes + bytes.len(), ..self })
     }
@@ -180,7 +180,7 @@ fn edit(key: &str, old: &[u8], now: &Register) -> Edit {
 ///
 /// # Errors
 /// Fails if the checkpoint is unreadable or damaged.
-pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry>, SealError> {
+pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry>, FileError> {
     let Some(mut registry) = sealed::read::<Registry>(files, name)? else { return Ok(None) };
     let Some((sum, _)) = sealed::sum(files, name)? else { return Ok(None) };
     let journals = [REGISTERS_LOG, REGISTERS_LOG_COPY].map(|name| files.read(name).unwrap_or_default());

@@ -13,7 +13,7 @@ const VERSION: u32 = 1;
 
 /// An error reading or writing a checksummed file.
 #[derive(Debug, thiserror::Error)]
-pub enum SealError {
+pub enum FileError {
     /// The file cannot be read or written.
     #[error("file {name}: {error}")]
     Io {
@@ -36,31 +36,31 @@ pub enum SealError {
 ///
 /// # Errors
 /// Returns [`FileError::Io`] if the file cannot be written.
-pub fn write<T: Serialize>(files: &mut dyn Files, name: &str, content: &T) -> Result<(), SealError> {
+pub fn write<T: Serialize>(files: &mut dyn Files, name: &str, content: &T) -> Result<(), FileError> {
     let body = serde_json::to_vec_pretty(content).expect("our own types serialise");
-    let mut bytes = seal(name, &body).into_bytes();
+    let mut bytes = header_line(name, &body).into_bytes();
     bytes.extend_from_slice(&body);
     let draft = format!("{name}.tmp");
-    replace(files, name, &draft, &bytes).map_err(|error| SealError::Io { name: name.to_owned(), error })
+    replace(files, name, &draft, &bytes).map_err(|error| FileError::Io { name: name.to_owned(), error })
 }
 
 /// Reads the file `name`. Returns `None` if it does not exist.
 ///
 /// # Errors
 /// Fails if the file is unreadable, damaged, or of another kind or version.
-pub fn read<T: DeserializeOwned>(files: &(impl Files + ?Sized), name: &str) -> Result<Option<T>, SealError> {
+pub fn read<T: DeserializeOwned>(files: &(impl Files + ?Sized), name: &str) -> Result<Option<T>, FileError> {
     let bytes = match files.read(name) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(SealError::Io { name: name.to_owned(), error }),
+        Err(error) => return Err(FileError::Io { name: name.to_owned(), error }),
     };
-    let damaged = |reason: &str| SealError::Damaged { name: name.to_owned(), reason: reason.to_owned() };
+    let damaged = |reason: &str| FileError::Damaged { name: name.to_owned(), reason: reason.to_owned() };
     let end = bytes.iter().position(|b| *b == b'\n').ok_or_else(|| damaged("it has no first line"))?;
     let (line, body) = bytes.split_at(end + 1);
     if let Some(version) = other_version(line, name) {
         return Err(damaged(&format!("it has version {version}, but this agent reads version {VERSION}")));
     }
-    if line != seal(name, body).as_bytes() {
+    if line != header_line(name, body).as_bytes() {
         return Err(damaged("its checksum does not match"));
     }
     serde_json::from_slice(body).map(Some).map_err(|e| damaged(&e.to_string()))
@@ -70,18 +70,18 @@ pub fn read<T: DeserializeOwned>(files: &(impl Files + ?Sized), name: &str) -> R
 ///
 /// # Errors
 /// Returns [`FileError::Io`] if the file cannot be read.
-pub(super) fn sum(files: &(impl Files + ?Sized), name: &str) -> Result<Option<(u32, usize)>, SealError> {
+pub(super) fn sum(files: &(impl Files + ?Sized), name: &str) -> Result<Option<(u32, usize)>, FileError> {
     let bytes = match files.read(name) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(SealError::Io { name: name.to_owned(), error }),
+        Err(error) => return Err(FileError::Io { name: name.to_owned(), error }),
     };
     let line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let sum = std::str::from_utf8(line).ok().and_then(|line| u32::from_str_radix(line.rsplit(' ').next()?, 16).ok());
     Ok(sum.map(|sum| (sum, bytes.len())))
 }
 
-fn seal(name: &str, body: &[u8]) -> String {
+fn header_line(name: &str, body: &[u8]) -> String {
     format!("skein {name} {VERSION} crc32 {:08x}\n", crc32fast::hash(body))
 }
 

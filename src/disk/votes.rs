@@ -12,7 +12,7 @@ use skein_consensus::election::{Ballot, Registers, SaveId, Voters};
 use super::files::Files;
 use super::identity::{Registry, VOTE, Vote};
 use super::registry::Ledger;
-use super::sealed::{self, SealError};
+use super::sealed::{self, FileError};
 use super::writer::{Place, Report};
 
 /// Delay before retrying a failed write.
@@ -159,7 +159,7 @@ impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
         true
     }
 
-    fn write(&mut self, vote: bool, registry: bool) -> Result<(), SealError> {
+    fn write(&mut self, vote: bool, registry: bool) -> Result<(), FileError> {
         if vote {
             sealed::write(&mut self.files, VOTE, &self.vote)?;
         }

@@ -15,7 +15,7 @@ use skein::disk::identity::{JOINING, REGISTERS, VOTE};
 use skein::disk::{DirFiles, Log, Registry, sealed};
 use skein_auth::trust::ring::{self, KeyEnvelope};
 use skein_auth::trust::{self, Admission, Declined, JoinRequest, Removal, Ring, Role, Token, TokenId};
-use skein_base::crypto::Seal;
+use skein_base::crypto::EncryptionKey;
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
 use skein_base::time::{Mono, Wall};
@@ -84,7 +84,7 @@ fn data_dir(dir: &Path) -> BootState {
     genesis.registers.insert(trust::Member::register(&id), Register { stamp, value: member });
     let level = Register { stamp: Stamp { term: Term(3), seq: 3 }, value: features::write(features::LEVEL) };
     genesis.registers.insert(features::REGISTER.into(), level);
-    let seal = Seal([5; 32]);
+    let seal = EncryptionKey([5; 32]);
     let ring = Ring { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };
     let value = ring::json(&KeyEnvelope::close(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
     genesis
@@ -179,7 +179,7 @@ fn state(genesis: &BootState, to: &Path) -> Vec<Vec<u8>> {
     // Leader-side operations: compact a history, close a batch of tombstones, and make caretaker decisions.
     let uid = store.snapshot().get(&shop(&kinds::DEPLOYMENT, "web")).unwrap().uid;
     assert!(store.cut(now(), Overgrown { uid, epoch: 1, changes: 2 }));
-    store.seal(now()).unwrap();
+    store.close_gc_batch(now()).unwrap();
     let late = shop(&kinds::POD, "web-2");
     create(&mut store, &late, template("web:2"));
     flush(&mut store, &mut records);

@@ -92,7 +92,7 @@ pub fn level_of(registers: &Registers) -> u32 {
 pub enum BootstrapError {
     /// A file cannot be read or written, or is damaged.
     #[error(transparent)]
-    Sealed(#[from] sealed::SealError),
+    Sealed(#[from] sealed::FileError),
     /// A certificate or key is invalid.
     #[error(transparent)]
     Trust(#[from] skein_auth::trust::TrustError),
@@ -391,7 +391,7 @@ pub fn draft(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Resu
     let key = match sealed::read::<Joining>(files, JOINING) {
         Ok(Some(draft)) if draft.cluster == cluster.to_string() => key_of(&draft.key)?,
         // A key from a damaged file or from an attempt to join another cluster is unknown to this cluster.
-        Ok(_) | Err(sealed::SealError::Damaged { .. }) => SigningKey::from_bytes(&rand::random()),
+        Ok(_) | Err(sealed::FileError::Damaged { .. }) => SigningKey::from_bytes(&rand::random()),
         Err(error) => return Err(error.into()),
     };
     let draft = Joining { key: locked(&key, place)?, cluster: cluster.to_string() };
@@ -426,7 +426,7 @@ fn known_registry(files: &dyn Files) -> Result<Option<Registry>, BootstrapError>
         match registry::read(files, name) {
             Ok(Some(registry)) => return Ok(Some(registry)),
             Ok(None) => tracing::warn!("the file {name} is missing"),
-            Err(sealed::SealError::Damaged { reason, .. }) => tracing::warn!(%reason, "the file {name} is damaged"),
+            Err(sealed::FileError::Damaged { reason, .. }) => tracing::warn!(%reason, "the file {name} is damaged"),
             Err(error) => return Err(error.into()),
         }
     }
@@ -458,7 +458,7 @@ pub fn endow(files: &mut dyn Files, genesis: &BootState, key_envelope: &KeyEnvel
 fn read_vote(files: &dyn Files) -> Result<Option<Vote>, BootstrapError> {
     match sealed::read::<Vote>(files, VOTE) {
         Ok(vote) => Ok(vote),
-        Err(sealed::SealError::Damaged { reason, .. }) => {
+        Err(sealed::FileError::Damaged { reason, .. }) => {
             tracing::warn!(%reason, "the vote file is damaged");
             Ok(None)
         }
@@ -489,7 +489,7 @@ fn keep_vote(files: &mut dyn Files, vote: &Vote) -> Result<bool, BootstrapError>
     use std::io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match sealed::write(files, VOTE, vote) {
         Ok(()) => Ok(true),
-        Err(sealed::SealError::Io { error, .. })
+        Err(sealed::FileError::Io { error, .. })
             if matches!(error.kind(), QuotaExceeded | ReadOnlyFilesystem | StorageFull) =>
         {
             tracing::error!("the data directory cannot be written: {error}; starting from the existing data");

@@ -2,7 +2,7 @@
 
 use ed25519_dalek::SigningKey;
 
-use skein_base::crypto::Seal;
+use skein_base::crypto::EncryptionKey;
 
 use crate::config::KeyPlace;
 use crate::disk::Identity;
@@ -16,7 +16,7 @@ pub const CA_KEY: &str = "authority_key";
 /// Encrypts strings stored in the data directory, with a key derived from the machine key.
 #[derive(Clone, Copy)]
 pub struct AtRest {
-    key: Seal,
+    key: EncryptionKey,
     /// Whether strings are written encrypted. Both forms are always readable, which allows moving the key to another
     /// store.
     pub is_on: bool,
@@ -25,7 +25,7 @@ pub struct AtRest {
 impl AtRest {
     /// Creates the cipher of a machine whose key is kept in `place`.
     pub fn new(machine: &SigningKey, place: KeyPlace) -> Self {
-        Self { key: Seal(blake3::derive_key("skein at rest 1", machine.as_bytes())), is_on: place != KeyPlace::File }
+        Self { key: EncryptionKey(blake3::derive_key("skein at rest 1", machine.as_bytes())), is_on: place != KeyPlace::File }
     }
 
     /// Creates the cipher that matches how `identity` stores its key.

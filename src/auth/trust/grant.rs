@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::SigningKey;
 use serde::{Deserialize, Serialize};
 
-use skein_base::crypto::{Seal, SealId};
+use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::NodeId;
 
 use super::Ring;
@@ -34,7 +34,7 @@ pub enum GrantMessage {
 #[derive(Serialize, Deserialize)]
 struct Content {
     /// The cluster keys that the Secrets' keys are derived from.
-    ring: Vec<SealId>,
+    ring: Vec<KeyId>,
     /// By `namespace/name`: one key for each of `ring`, concatenated, in base64.
     secrets: BTreeMap<String, String>,
 }
@@ -45,13 +45,13 @@ pub fn cost(name: &str, ring_keys: usize) -> usize {
 }
 
 /// Returns the digest that identifies the grant of `secrets`, whichever leader encrypts it.
-pub fn digest_of(ring: &[SealId], secrets: &BTreeSet<String>) -> String {
+pub fn digest_of(ring: &[KeyId], secrets: &BTreeSet<String>) -> String {
     digest(&(ring, secrets))
 }
 
 /// Encrypts the keys of `secrets` for a worker. Returns `None` if `worker` is not a valid public key.
 pub fn encrypt(ring: &Ring, secrets: &BTreeSet<String>, leader: &SigningKey, worker: &NodeId) -> Option<KeyEnvelope> {
-    let ids: Vec<SealId> = ring.seals.iter().map(Seal::id).collect();
+    let ids: Vec<KeyId> = ring.seals.iter().map(EncryptionKey::id).collect();
     let keys = |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.of(name).0).collect::<Vec<u8>>());
     let digest = digest_of(&ids, secrets);
     let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).collect() };
@@ -65,7 +65,7 @@ pub fn decrypt(envelope: &KeyEnvelope, worker: &SigningKey) -> Option<Grant> {
     for (name, keys) in content.secrets {
         let keys = STANDARD.decode(keys).ok().filter(|keys| keys.len() == 32 * content.ring.len())?;
         for (id, key) in content.ring.iter().zip(keys.as_chunks::<32>().0) {
-            grant.entry(id.clone()).or_default().insert(name.clone(), Seal(*key));
+            grant.entry(id.clone()).or_default().insert(name.clone(), EncryptionKey(*key));
         }
     }
     Some(grant)
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn a_grant_opens_for_its_worker_only_and_stays_within_its_cost() {
-        let ring = Ring { seals: vec![Seal([1; 32]), Seal([2; 32])], ..Ring::default() };
+        let ring = Ring { seals: vec![EncryptionKey([1; 32]), EncryptionKey([2; 32])], ..Ring::default() };
         let secrets: BTreeSet<String> = (0..300).map(|n| format!("shop/secret-{n}")).collect();
         let envelope = encrypt(&ring, &secrets, &key(1), &id(2)).unwrap();
         assert_eq!(decrypt(&envelope, &key(2)), Some(ring.grant(&secrets)));

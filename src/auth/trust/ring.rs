@@ -13,7 +13,7 @@ use ed25519_dalek::SigningKey;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use skein_base::crypto::{Seal, SealId};
+use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 
@@ -30,9 +30,9 @@ pub struct Ring {
     /// A version number that grows with every change.
     pub serial: u64,
     /// The encryption keys for Secrets, oldest first.
-    pub seals: Vec<Seal>,
+    pub seals: Vec<EncryptionKey>,
     /// The key used for encryption: the newest, once every trusted member has it.
-    pub current: Option<SealId>,
+    pub current: Option<KeyId>,
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates and key, once a member that held the key has handed it over.
@@ -55,9 +55,9 @@ pub struct Summary {
     /// The ring's version number.
     pub serial: u64,
     /// The ids of the ring's keys.
-    pub seals: Vec<SealId>,
+    pub seals: Vec<KeyId>,
     /// The key used for encryption.
-    pub current: Option<SealId>,
+    pub current: Option<KeyId>,
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates.
@@ -65,14 +65,14 @@ pub struct Summary {
 }
 
 /// A worker's keys, by the cluster key they are derived from and then by the Secret's `namespace/name`.
-pub type Grant = BTreeMap<SealId, BTreeMap<String, Seal>>;
+pub type Grant = BTreeMap<KeyId, BTreeMap<String, EncryptionKey>>;
 
 impl Ring {
     /// Returns the public part of the ring.
     pub fn summary(&self) -> Summary {
         Summary {
             serial: self.serial,
-            seals: self.seals.iter().map(Seal::id).collect(),
+            seals: self.seals.iter().map(EncryptionKey::id).collect(),
             current: self.current.clone(),
             since: self.since,
             authorities: self.authority.as_ref().map(|(authorities, _)| authorities.clone()),
@@ -81,7 +81,7 @@ impl Ring {
 
     /// Derives the keys of the given Secrets.
     pub fn grant(&self, secrets: &BTreeSet<String>) -> Grant {
-        let keys = |seal: &Seal| secrets.iter().map(|name| (name.clone(), seal.of(name))).collect();
+        let keys = |seal: &EncryptionKey| secrets.iter().map(|name| (name.clone(), seal.of(name))).collect();
         self.seals.iter().map(|seal| (seal.id(), keys(seal))).collect()
     }
 
@@ -113,7 +113,7 @@ impl KeyEnvelope {
 
     /// Encrypts `content` for the member `to`. Returns `None` if `to` is not a valid public key.
     pub fn close(content: &impl Serialize, digest: String, key: &SigningKey, to: &NodeId) -> Option<Self> {
-        let sealed = Seal::between(key, to)?.close(&Self::register(to), &json(content));
+        let sealed = EncryptionKey::between(key, to)?.close(&Self::register(to), &json(content));
         let from = NodeId(key.verifying_key().to_bytes());
         Some(Self { from, digest, secrets: BTreeSet::new(), sealed: STANDARD.encode(sealed) })
     }
@@ -132,7 +132,7 @@ impl KeyEnvelope {
     /// Decrypts the envelope with the recipient's key.
     pub fn open<T: DeserializeOwned>(&self, key: &SigningKey) -> Option<T> {
         let label = Self::register(&NodeId(key.verifying_key().to_bytes()));
-        let text = Seal::between(key, &self.from)?.open(&label, &STANDARD.decode(&self.sealed).ok()?)?;
+        let text = EncryptionKey::between(key, &self.from)?.open(&label, &STANDARD.decode(&self.sealed).ok()?)?;
         serde_json::from_slice(&text).ok()
     }
 }

@@ -15,7 +15,7 @@ use ed25519_dalek::SigningKey;
 use skein_auth::trust::grant::{self, MAX_GRANT_BYTES};
 use skein_auth::trust::ring::KeyEnvelope;
 use skein_auth::trust::{Member, Ring};
-use skein_base::crypto::{Seal, SealId};
+use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Mono;
 use skein_consensus::election::Registers;
@@ -67,7 +67,7 @@ pub(super) enum Output {
 struct Worker {
     needs: Needs,
     /// The inputs that `secrets` and `digest` were computed from.
-    inputs: Option<(Inputs, Vec<SealId>)>,
+    inputs: Option<(Inputs, Vec<KeyId>)>,
     secrets: BTreeSet<String>,
     digest: String,
     left_out: BTreeSet<Uid>,
@@ -88,7 +88,7 @@ impl Granting {
 
     /// Does the due work for `workers`, starting with those that have waited longest.
     pub fn poll(&mut self, now: Mono, cx: &Context<'_>, workers: &[&Member]) -> Vec<Output> {
-        let ring: Vec<SealId> = cx.ring.seals.iter().map(Seal::id).collect();
+        let ring: Vec<KeyId> = cx.ring.seals.iter().map(EncryptionKey::id).collect();
         let mut due = Vec::new();
         for member in workers {
             let (worker, inputs) = (self.workers.entry(member.id).or_default(), Inputs::of(cx.view, &member.name));
@@ -138,7 +138,7 @@ impl Granting {
     }
 
     /// Returns the Secrets that a worker may be granted under `ring`, once they are selected and logged.
-    pub fn selection(&self, worker: &NodeId, ring: &[SealId]) -> Option<&BTreeSet<String>> {
+    pub fn selection(&self, worker: &NodeId, ring: &[KeyId]) -> Option<&BTreeSet<String>> {
         let worker = self.workers.get(worker)?;
         (worker.is_logged && worker.inputs.as_ref()?.1 == ring).then_some(&worker.secrets)
     }
@@ -160,7 +160,7 @@ impl Worker {
     }
 
     /// Selects the Secrets again. Returns whether the grant has changed.
-    fn select(&mut self, cx: &Context<'_>, member: &Member, ring: &[SealId], outputs: &mut Vec<Output>) -> bool {
+    fn select(&mut self, cx: &Context<'_>, member: &Member, ring: &[KeyId], outputs: &mut Vec<Output>) -> bool {
         // Always reserve space for a second key, so that a rotation removes no Secret from a full grant.
         let selection = self.needs.select(cx.view, &member.name, ring.len().max(2), MAX_GRANT_BYTES);
         let new = selection.left_out.iter().filter(|(_, uid)| !self.left_out.contains(uid)).take(MAX_WARNINGS);

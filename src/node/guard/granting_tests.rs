@@ -38,7 +38,7 @@ impl Rig {
             granting: Granting::default(),
             view: Snapshot::default(),
             registers: Registers::new(),
-            ring: Ring { seals: vec![Seal([1; 32])], ..Ring::default() },
+            ring: Ring { seals: vec![EncryptionKey([1; 32])], ..Ring::default() },
             workers: (2..2 + workers).map(|n| Member { role: Role::Worker, ..member(n, 1) }).collect(),
             now: Mono::default(),
             disk_works: true,
@@ -132,7 +132,7 @@ fn two_hundred_workers_with_fifty_secrets_each_get_their_keys_through_a_rotation
         assert_eq!((rig.sent, rig.warnings.len()), (sent, 0), "each grant is sent once");
     };
     settle(&mut rig, 200);
-    rig.ring.seals.push(Seal([2; 32]));
+    rig.ring.seals.push(EncryptionKey([2; 32]));
     settle(&mut rig, 400);
     rig.ring.seals.remove(0);
     rig.granting = Granting::default();

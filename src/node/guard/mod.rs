@@ -42,7 +42,7 @@ use ed25519_dalek::SigningKey;
 use skein_auth::trust::credential::{self, Credentials};
 use skein_auth::trust::ring::{self, KeyEnvelope, Summary};
 use skein_auth::trust::{Ring, TrustState};
-use skein_base::crypto::Seal;
+use skein_base::crypto::EncryptionKey;
 use skein_base::features::Feature;
 use skein_base::ids::NodeId;
 use skein_base::time::Now;
@@ -72,7 +72,7 @@ type Writes = Vec<(String, Vec<u8>)>;
 pub(super) struct Guard {
     key: SigningKey,
     /// Secret seed from which new keys are derived.
-    chance: Seal,
+    chance: EncryptionKey,
     trust_state: Arc<TrustState>,
     /// The key ring as this node received it, or as it has just proposed it.
     ring: Option<Ring>,
@@ -90,7 +90,7 @@ pub(super) struct Guard {
 impl Guard {
     /// Creates the state. `seed` must be secret and different in every run.
     pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
-        let chance = Seal(seed).of(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
+        let chance = EncryptionKey(seed).of(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
         let (trust_state, deciding, turning, granting, too_large, own) = Default::default();
         let asking = Asking::new(run);
         Self { key, chance, trust_state, ring: None, searched: 0, asking, deciding, turning, granting, too_large, own }

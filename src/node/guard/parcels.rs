@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skein_auth::trust::ring::{self, KeyEnvelope, digest, json};
 use skein_auth::trust::{Member, Ring, Role};
-use skein_base::crypto::Seal;
+use skein_base::crypto::EncryptionKey;
 use skein_base::ids::NodeId;
 use skein_base::time::Now;
 use skein_consensus::election;
@@ -35,7 +35,7 @@ impl Node {
     pub(super) fn replace_key_now(&mut self, now: Now, mut ring: Ring, without: Option<NodeId>) -> Writes {
         self.guard.turn(&mut ring, now);
         let mut writes = self.hand_out(ring.clone(), without);
-        (ring.serial, ring.current) = (ring.serial + 1, ring.seals.last().map(Seal::id));
+        (ring.serial, ring.current) = (ring.serial + 1, ring.seals.last().map(EncryptionKey::id));
         writes.extend(self.hand_out(ring, without));
         writes
     }

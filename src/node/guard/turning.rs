@@ -65,7 +65,7 @@ impl Guard {
 impl Node {
     /// Runs the next step of the rotation. Returns the new ring if it should change.
     pub(super) fn next_of_the_ring(&mut self, now: Now, mut ring: Ring) -> Option<Ring> {
-        let newest = ring.seals.last().map(skein_base::crypto::Seal::id);
+        let newest = ring.seals.last().map(skein_base::crypto::EncryptionKey::id);
         let ends = |(_, until): &(String, _)| *until <= now.wall;
         if let Some((authorities, _)) =
             ring.authority.as_mut().filter(|(authorities, _)| authorities.former.iter().any(ends))

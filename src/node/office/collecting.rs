@@ -78,7 +78,7 @@ impl Collecting {
             return Some(self.propose(cluster, &next, Some(next.number)));
         }
         if may_hurry(cluster, &known, idle) && store.has_unsealed(self.many) {
-            self.sealed = store.seal(now);
+            self.sealed = store.close_gc_batch(now);
             self.next_check = now.mono;
             return None;
         }
@@ -90,7 +90,7 @@ impl Collecting {
         }
         self.counted = now.mono;
         if known.slices.saturating_add(passed) >= SLICES {
-            self.sealed = store.seal(now);
+            self.sealed = store.close_gc_batch(now);
             self.next_check = now.mono;
             return None;
         }

@@ -61,19 +61,19 @@ fn set_word(world: &mut World, host: usize, name: &str) {
 /// Rotates the key and waits until the old one is dropped. Returns every grant that was on the worker's disk in the
 /// meantime.
 fn rotate(world: &mut World) -> Vec<Grant> {
-    let seals = |world: &World| node(world, leader(world)).trust_state().summary.seals.clone();
-    let (before, mut grants) = (seals(world), Vec::new());
+    let key_ids = |world: &World| node(world, leader(world)).trust_state().summary.seals.clone();
+    let (before, mut grants) = (key_ids(world), Vec::new());
     world.give(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::Turn) }).expect("no violation");
     for _ in 0..1_200 {
         world.run_until(world.now + Duration::from_millis(50)).expect("no violation");
         grants.extend(grants_on_disk(world));
-        if seals(world).len() == 1 && seals(world) != before {
+        if key_ids(world).len() == 1 && key_ids(world) != before {
             pass(world, 3);
             grants.extend(grants_on_disk(world));
             return grants;
         }
     }
-    panic!("the rotation does not finish: {:?}", seals(world));
+    panic!("the rotation does not finish: {:?}", key_ids(world));
 }
 
 fn grants_on_disk(world: &World) -> Vec<Grant> {

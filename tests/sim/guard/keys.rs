@@ -10,7 +10,7 @@ use skein_node::keys_in;
 use crate::guard::*;
 use crate::seeds::number;
 
-fn seals(world: &World) -> Vec<String> {
+fn key_ids(world: &World) -> Vec<String> {
     node(world, leader(world)).trust_state().summary.seals.clone()
 }
 
@@ -38,7 +38,7 @@ fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
 fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
     for seed in 0..number("SKEIN_SEEDS").unwrap_or(6) {
         let mut world = world(seed);
-        let (first, mut made) = (seals(&world), vec!["other".to_owned()]);
+        let (first, mut made) = (key_ids(&world), vec!["other".to_owned()]);
         for round in 0..8 {
             let [asked, hit, writer] = [3, 4, 3].map(|hosts| world.random.random_range(0..hosts));
             world
@@ -60,7 +60,7 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
         pass(&mut world, 120);
         (0..4).for_each(|host| world.lose_power(host).expect("invariants hold"));
         pass(&mut world, 60);
-        assert!(seals(&world).len() == 1 && seals(&world) != first, "seed {seed}: {:?}", seals(&world));
+        assert!(key_ids(&world).len() == 1 && key_ids(&world) != first, "seed {seed}: {:?}", key_ids(&world));
         for (host, name) in
             (0..3).flat_map(|host| made.iter().map(move |name| (host, name.as_str()))).chain([(WORKER, "mine")])
         {
@@ -72,17 +72,17 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
 #[test]
 fn a_machine_that_was_off_for_sixty_days_reads_what_was_sealed_meanwhile() {
     let mut world = world(2);
-    let (first, away) = (seals(&world), (leader(&world) + 1) % 3);
+    let (first, away) = (key_ids(&world), (leader(&world) + 1) % 3);
     world.lose_power(away).expect("invariants hold");
     world.keep_down(away);
     world.hosts.iter_mut().for_each(|host| host.ahead += 60 * 86_400 * 1_000_000);
     pass(&mut world, 30);
     let writer = leader(&world);
     make(&mut world, writer, &secret("late"), json!({"data": {"word": WORD}}));
-    assert_eq!(seals(&world).len(), 2, "the old key is kept for the offline node");
+    assert_eq!(key_ids(&world).len(), 2, "the old key is kept for the offline node");
     world.bring_back(away).expect("invariants hold");
     pass(&mut world, 60);
-    assert!(seals(&world).len() == 1 && seals(&world) != first);
+    assert!(key_ids(&world).len() == 1 && key_ids(&world) != first);
     assert_eq!(["late", "other"].map(|name| word(&world, away, name)), [Some(WORD.into()), Some(WORD.into())]);
 }
 

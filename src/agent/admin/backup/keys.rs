@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_auth::trust::Ring;
 use skein_auth::trust::ring::json;
-use skein_base::crypto::{Seal, SealId};
+use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_node::keys_in;
 use skein_state::store::Keys;
 
@@ -27,9 +27,9 @@ pub struct Enclosed {
     /// The encrypted key ring without the CA, in hexadecimal.
     sealed: String,
     /// The id of the wrapping key.
-    name: SealId,
+    name: KeyId,
     /// The wrapping key, unless it is kept in a separate file.
-    key: Option<Seal>,
+    key: Option<EncryptionKey>,
 }
 
 /// Reads the key ring and Secret keys from a data directory.
@@ -41,7 +41,7 @@ pub(crate) fn keys(dir: &Path) -> anyhow::Result<(Option<Ring>, Keys)> {
 
 /// Wraps `ring` for a backup. With a `key_file`, the wrapping key is read from that file, which is created if missing.
 pub(super) fn enclose(ring: Ring, apart: Option<&Path>) -> anyhow::Result<Enclosed> {
-    let mut key = Seal(rand::random());
+    let mut key = EncryptionKey(rand::random());
     match apart {
         Some(file) if file.exists() => key = read(file)?,
         Some(file) => write(file, &key).with_context(|| format!("failed to write {}", file.display()))?,
@@ -64,7 +64,7 @@ pub(super) fn disclose(enclosed: &Enclosed, apart: Option<&Path>) -> anyhow::Res
     Ok(serde_json::from_slice(&text)?)
 }
 
-fn write(file: &Path, key: &Seal) -> std::io::Result<()> {
+fn write(file: &Path, key: &EncryptionKey) -> std::io::Result<()> {
     let mut out = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
     writeln!(out, "{}", hex::encode(key.0))?;
     out.sync_all()?;
@@ -72,9 +72,9 @@ fn write(file: &Path, key: &Seal) -> std::io::Result<()> {
 }
 
 /// Reads a key file, ignoring whitespace and non-ASCII bytes that a password manager or editor may have added.
-fn read(file: &Path) -> anyhow::Result<Seal> {
+fn read(file: &Path) -> anyhow::Result<EncryptionKey> {
     let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
     let digits: Vec<u8> = bytes.into_iter().filter(u8::is_ascii_graphic).collect();
     let key = hex::decode(digits).ok().and_then(|key| key.try_into().ok());
-    key.map(Seal).with_context(|| format!("{} is not a backup key: expected 64 hexadecimal digits", file.display()))
+    key.map(EncryptionKey).with_context(|| format!("{} is not a backup key: expected 64 hexadecimal digits", file.display()))
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use skein_base::crypto::{Seal, SealId};
+use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 
@@ -27,12 +27,12 @@ const MAX_VALUES_IN_BLOCKS: usize = 1_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
     /// The cluster keys, from which every Secret's key is derived.
-    pub whole: Vec<Seal>,
+    pub whole: Vec<EncryptionKey>,
     /// The cluster key used for encryption. If `None`, Secrets are stored in plaintext.
-    pub current: Option<SealId>,
+    pub current: Option<KeyId>,
     /// Keys for individual Secrets, by the id of the cluster key they are derived from and then by
     /// [`SecretKeys::name_of`].
-    pub named: BTreeMap<SealId, BTreeMap<String, Seal>>,
+    pub named: BTreeMap<KeyId, BTreeMap<String, EncryptionKey>>,
     /// Whether these are a worker's keys, which are granted and revoked along with its pods.
     pub is_partial: bool,
     /// Whether new values are padded and salted, and annotations encrypted.
@@ -47,7 +47,7 @@ impl Keys {
 
     /// Lists the Secrets that have an individual key here but not in `other`.
     pub(super) fn named_beyond(&self, other: &Self) -> BTreeSet<Key> {
-        let has = |id: &SealId, name: &String| other.named.get(id).is_some_and(|names| names.contains_key(name));
+        let has = |id: &KeyId, name: &String| other.named.get(id).is_some_and(|names| names.contains_key(name));
         let names = self.named.iter().flat_map(|(id, names)| names.keys().filter(move |name| !has(id, name)));
         names
             .filter_map(|name| name.split_once('/'))
@@ -55,19 +55,19 @@ impl Keys {
             .collect()
     }
 
-    pub(super) fn given(&self, id: &str, secret: &Key) -> Option<Seal> {
+    pub(super) fn given(&self, id: &str, secret: &Key) -> Option<EncryptionKey> {
         let name = Self::name_of(secret);
-        let whole = self.whole.iter().find(|seal| seal.id() == id);
-        whole.map(|seal| seal.of(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
+        let whole = self.whole.iter().find(|encryption_key| encryption_key.id() == id);
+        whole.map(|encryption_key| encryption_key.of(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
     }
 
     /// Returns a Secret's key for the cluster key `id`, either granted directly or unwrapped from the Secret.
-    pub(super) fn find(&self, id: &str, parts: &Parts) -> Option<Seal> {
+    pub(super) fn find(&self, id: &str, parts: &Parts) -> Option<EncryptionKey> {
         let secret = &parts.birth.key;
         self.given(id, secret).or_else(|| {
             let carried = carried(id, parts)?;
             let opened = text::open(&self.given(text::key_of(id, &carried)?, secret)?, id, &carried)?;
-            Some(Seal(hex::decode(opened).ok()?.try_into().ok()?))
+            Some(EncryptionKey(hex::decode(opened).ok()?.try_into().ok()?))
         })
     }
 
@@ -94,7 +94,7 @@ impl Keys {
         intent.remove(MARK);
         let mut old = before.map(|object| object.working.intent()).unwrap_or_default();
         let mark = old.get(MARK).and_then(Value::as_u64);
-        let Some((id, seal)) = self.current.as_ref().and_then(|id| Some((id, self.given(id, key)?))) else {
+        let Some((id, encryption_key)) = self.current.as_ref().and_then(|id| Some((id, self.given(id, key)?))) else {
             return mark.is_none();
         };
         // A node that has not learned the new feature level yet must not write in plaintext what another node has
@@ -114,7 +114,7 @@ impl Keys {
             });
             let replaced = states.last().and_then(|(_, old)| old.get(&label));
             let padding = || pads.then(|| Padding { salt: salt(before, replaced, now), block });
-            *value = same.map_or_else(|| text::close(id, &seal, &label, value, padding()), String::clone);
+            *value = same.map_or_else(|| text::close(id, &encryption_key, &label, value, padding()), String::clone);
         }
         // Compaction retains the previous epoch for late changes, so it takes two to purge the plaintext.
         let clean_from = mark.filter(|_| is_clean).or(before.map(|object| epoch_of(object) + 2));
@@ -157,7 +157,7 @@ pub(super) fn carried(id: &str, parts: &Parts) -> Option<String> {
 }
 
 /// Lists the ids of the keys that a Secret's values are encrypted with.
-pub(super) fn in_use(intent: &mut Map<String, Value>) -> BTreeSet<SealId> {
+pub(super) fn in_use(intent: &mut Map<String, Value>) -> BTreeSet<KeyId> {
     let values = encrypted_values(intent);
     values.iter().filter_map(|(label, value)| text::key_of(label, value).map(str::to_owned)).collect()
 }

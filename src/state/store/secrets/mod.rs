@@ -139,8 +139,8 @@ impl Store {
     ) -> BTreeMap<String, Option<std::sync::Arc<[u8]>>> {
         let carry = |id: String| {
             let current = self.keys.current.as_deref().filter(|current| *current != id)?;
-            let (seal, former) = (self.keys.given(current, &parts.birth.key)?, self.keys.find(&id, parts)?);
-            let text = text::close(current, &seal, &id, &hex::encode(former.0), None);
+            let (secret_key, former) = (self.keys.given(current, &parts.birth.key)?, self.keys.find(&id, parts)?);
+            let text = text::close(current, &secret_key, &id, &hex::encode(former.0), None);
             (keys::carried(&id, parts).as_ref() != Some(&text))
                 .then(|| (format!("{}{id}", keys::CARRIED), Some(to_json(&text.into()))))
         };

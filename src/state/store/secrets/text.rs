@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
-use skein_base::crypto::Seal;
+use skein_base::crypto::EncryptionKey;
 
 use crate::store::displaced;
 
@@ -80,7 +80,7 @@ pub(super) fn key_of<'a>(label: &str, value: &'a str) -> Option<&'a str> {
     (is_id || !is_other_annotation(label)).then_some(id)
 }
 
-pub(super) fn close(id: &str, key: &Seal, label: &str, value: &str, padding: Option<Padding>) -> String {
+pub(super) fn close(id: &str, key: &EncryptionKey, label: &str, value: &str, padding: Option<Padding>) -> String {
     let (format, mut bytes) = match STANDARD.decode(value) {
         Ok(bytes) => (BYTES, bytes),
         Err(_) => (TEXT, value.as_bytes().to_vec()),
@@ -96,7 +96,7 @@ pub(super) fn close(id: &str, key: &Seal, label: &str, value: &str, padding: Opt
     format!("{}{id}:{}", prefix(label), STANDARD.encode(key.close(label, &text)))
 }
 
-pub(super) fn open(key: &Seal, label: &str, value: &str) -> Option<String> {
+pub(super) fn open(key: &EncryptionKey, label: &str, value: &str) -> Option<String> {
     let text = key.open(label, &STANDARD.decode(value.rsplit_once(':')?.1).ok()?)?;
     let (format, mut bytes) = text.split_first()?;
     if format & PADDED != 0 {

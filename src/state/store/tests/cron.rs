@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Performs the leader's daily garbage collection.
     fn collect(&mut self) {
-        if let Some(batch) = self.leader.store.seal(self.leader.now) {
+        if let Some(batch) = self.leader.store.close_gc_batch(self.leader.now) {
             self.leader.flush();
             let next = self.register.advanced(self.leader.store.watermark_progress().acked, batch);
             self.decide(next);

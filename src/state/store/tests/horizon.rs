@@ -222,7 +222,7 @@ impl World {
         }
         if self.random.random_bool(0.5) {
             let now = rig.now;
-            let Some(batch) = rig.store.seal(now) else { return };
+            let Some(batch) = rig.store.close_gc_batch(now) else { return };
             rig.flush();
             assert!(rig.store.is_durable(batch));
             // Sometimes the batch is never committed.
@@ -337,7 +337,7 @@ impl World {
             self.learn(0);
             let now = self.rigs[0].now;
             let rig = &mut self.rigs[0];
-            if let Some(batch) = rig.store.seal(now) {
+            if let Some(batch) = rig.store.close_gc_batch(now) {
                 rig.flush();
                 self.decide(0, batch);
             }
@@ -411,7 +411,7 @@ fn slept() -> (Rig, Rig, Watermark) {
     sleeper.take_all(&awake);
     awake.done(remove(&map_key("x"))).unwrap();
     sleeper.take_all(&awake);
-    let batch = awake.store.seal(awake.now).expect("there is a tombstone");
+    let batch = awake.store.close_gc_batch(awake.now).expect("there is a tombstone");
     awake.flush();
     let register = Watermark::default().advanced(0, batch).collected(1, 1).collected(1, 1);
     awake.store.ack(1);

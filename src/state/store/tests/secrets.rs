@@ -1,6 +1,6 @@
 //! Secrets are encrypted in records, readable with their key, and unreadable once it is destroyed.
 
-use skein_base::crypto::Seal;
+use skein_base::crypto::EncryptionKey;
 
 use super::merge::{exchange, pair};
 use super::*;
@@ -8,8 +8,8 @@ use super::*;
 #[path = "secrets_padded.rs"]
 mod padded;
 
-const FIRST: Seal = Seal([1; 32]);
-const SECOND: Seal = Seal([2; 32]);
+const FIRST: EncryptionKey = EncryptionKey([1; 32]);
+const SECOND: EncryptionKey = EncryptionKey([2; 32]);
 const WORD: &str = "Y2FuYXJ5LWNhbmFyeQ==";
 
 fn key(name: &str) -> Key {
@@ -20,12 +20,12 @@ fn secret(name: &str, data: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "namespace": "shop"}, "type": "Opaque", "data": data})
 }
 
-fn keys(seals: &[Seal]) -> Keys {
-    Keys { whole: seals.to_vec(), current: seals.last().map(Seal::id), ..Keys::default() }
+fn keys(cluster_keys: &[EncryptionKey]) -> Keys {
+    Keys { whole: cluster_keys.to_vec(), current: cluster_keys.last().map(EncryptionKey::id), ..Keys::default() }
 }
 
-fn give(rig: &mut Rig, seals: &[Seal]) {
-    rig.store.set_keys(rig.now, keys(seals));
+fn give(rig: &mut Rig, cluster_keys: &[EncryptionKey]) {
+    rig.store.set_keys(rig.now, keys(cluster_keys));
 }
 
 /// Runs the leader's maintenance until no Secret needs any.

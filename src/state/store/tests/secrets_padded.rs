@@ -9,8 +9,8 @@ use super::*;
 
 const KAPP: &str = "kapp.k14s.io/original";
 
-fn give_padding(rig: &mut Rig, seals: &[Seal]) {
-    rig.store.set_keys(rig.now, Keys { pads: true, ..keys(seals) });
+fn give_padding(rig: &mut Rig, cluster_keys: &[EncryptionKey]) {
+    rig.store.set_keys(rig.now, Keys { pads: true, ..keys(cluster_keys) });
 }
 
 fn rig(pads: bool) -> Rig {

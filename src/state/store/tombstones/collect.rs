@@ -106,7 +106,7 @@ impl Store {
 
     /// Writes the batch for the next watermark and returns its id, or `None` if it would be empty. Propose it only once
     /// [`Store::is_durable`] returns `true` for it.
-    pub fn seal(&mut self, now: Now) -> Option<RecordId> {
+    pub fn close_gc_batch(&mut self, now: Now) -> Option<RecordId> {
         self.advance(now);
         let number = self.batches.watermark().number + 1;
         let uids: Vec<Uid> = self.sealable().take(MOST_SEALED).collect();

@@ -90,11 +90,11 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     if tokio::time::timeout(DRAIN, tasks.wait()).await.is_err() {
         tracing::warn!("some tasks did not stop within {DRAIN:?}");
     }
-    if let Some(sentence) = farewell::sentence(&handle.trust_state(), &genesis.node_id()) {
+    if let Some(message) = farewell::message(&handle.trust_state(), &genesis.node_id()) {
         skein_runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
-        farewell::wipe(dir.path(), &sentence)?;
+        farewell::wipe(dir.path(), &message)?;
         routes::keep_in_main(&config, &genesis, false).await;
-        bail!(Removed(sentence));
+        bail!(Removed(message));
     }
     if stop_signals.trying.is_cancelled() {
         bail!("failed to start the trial of the new build: {}", upgrade::trial::begin(dir.path()));
@@ -118,10 +118,10 @@ pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<D
     upgrade::required_keys(config)?;
     let dir = open_dir(&config.data).await?;
     backup::whole(&dir)?;
-    if let Some(sentence) = farewell::read(dir.path()) {
+    if let Some(message) = farewell::read(dir.path()) {
         // Finish the cleanup, in case a crash interrupted it.
-        farewell::wipe(dir.path(), &sentence)?;
-        anyhow::ensure!(ticket.is_some(), Removed(sentence));
+        farewell::wipe(dir.path(), &message)?;
+        anyhow::ensure!(ticket.is_some(), Removed(message));
     }
     let is_here = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
     waiting::until(&format!("the address {} of --listen", config.listen), is_here).await;

@@ -108,8 +108,8 @@ impl LeftOut {
             ("these workers were not upgraded", self.failed),
         ];
         let groups = groups.iter().filter(|(_, names)| !names.is_empty());
-        let sentences: Vec<_> = groups.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
-        ensure!(sentences.is_empty(), sentences.join("; "));
+        let messages: Vec<_> = groups.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
+        ensure!(messages.is_empty(), messages.join("; "));
         Ok(())
     }
 }

@@ -277,13 +277,13 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
         let listed = promised.remove(number);
         let (sure, end) = (listed.map_or(found.sure, |good| good.max(found.sure)), found.end);
         for gap in &found.gaps {
-            let sentence = format!("{name}: {} bytes at offset {} are", gap.to - gap.from, gap.from);
+            let prefix = format!("{name}: {} bytes at offset {} are", gap.to - gap.from, gap.from);
             // Bytes past the length that a later header lists were abandoned by their writer.
             if gap.from >= sure && (gap.torn || listed.is_some()) {
-                recovered.torn.push(format!("{sentence} an unfinished write"));
+                recovered.torn.push(format!("{prefix} an unfinished write"));
                 found.end = found.end.min(gap.from);
             } else {
-                recovered.damage.push(Piece { what: format!("{sentence} damaged"), bytes: gap.bytes.clone() });
+                recovered.damage.push(Piece { what: format!("{prefix} damaged"), bytes: gap.bytes.clone() });
             }
         }
         let told = found.gaps.last().is_some_and(|gap| gap.to > end);

@@ -144,10 +144,10 @@ impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
                 Ok(()) => break,
                 Err(_) if self.queue.lock().closed => return false,
                 Err(error) => {
-                    let sentence = format!("failed to write the vote: {error}");
-                    if trouble.as_ref() != Some(&sentence) {
-                        trouble = Some(sentence.clone());
-                        (self.report)(Report::Trouble(Place::Votes, sentence));
+                    let message = format!("failed to write the vote: {error}");
+                    if trouble.as_ref() != Some(&message) {
+                        trouble = Some(message.clone());
+                        (self.report)(Report::Trouble(Place::Votes, message));
                     }
                     std::thread::sleep(RETRY);
                 }

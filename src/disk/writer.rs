@@ -215,10 +215,10 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
             Err(error) => {
                 self.appended = 0;
                 self.due = Some(Instant::now() + RETRY);
-                let sentence = format!("failed to write the log: {error}");
-                if self.trouble.as_ref() != Some(&sentence) {
-                    self.trouble = Some(sentence.clone());
-                    (self.report)(Report::Trouble(Place::Log, sentence));
+                let message = format!("failed to write the log: {error}");
+                if self.trouble.as_ref() != Some(&message) {
+                    self.trouble = Some(message.clone());
+                    (self.report)(Report::Trouble(Place::Log, message));
                 }
             }
         }

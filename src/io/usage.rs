@@ -15,8 +15,8 @@ pub trait Meters: Send + Sync {
     /// # Errors
     /// One sentence: the node or its runtime does not answer, or measures nothing.
     fn usage(&self, node: &str) -> BoxFuture<'static, Result<Usage, String>> {
-        let sentence = format!("node {node} measures nothing");
-        Box::pin(async move { Err(sentence) })
+        let message = format!("node {node} measures nothing");
+        Box::pin(async move { Err(message) })
     }
 }
 

@@ -136,8 +136,8 @@ fn what_a_newer_node_says_is_passed_over() {
 fn frames_of_another_version_or_size_are_refused() {
     let mut other = encode(&one_of_each());
     other[0] = 2;
-    let sentence = decode(&other).unwrap_err().to_string();
-    assert_eq!(sentence, "malformed frame: version 2, this node speaks version 1");
+    let error = decode(&other).unwrap_err().to_string();
+    assert_eq!(error, "malformed frame: version 2, this node speaks version 1");
     assert!(decode(&vec![1; MAX_FRAME_BYTES + 1]).is_err());
     assert!(decode(&[]).is_err());
 }

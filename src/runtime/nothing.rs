@@ -41,8 +41,8 @@ impl Runtime for Nothing {
 
 impl Logs for Nothing {
     fn open(&self, node: &str, _: &str, _: LogOptions) -> BoxFuture<'static, Result<LogStream, String>> {
-        let sentence = format!("node {node} is a witness and runs no pods");
-        Box::pin(async move { Err(sentence) })
+        let message = format!("node {node} is a witness and runs no pods");
+        Box::pin(async move { Err(message) })
     }
 }
 
@@ -50,7 +50,7 @@ impl Meters for Nothing {}
 
 impl Sessions for Nothing {
     fn begin(&self, node: &str, _: Session) -> BoxFuture<'static, Result<Talk, String>> {
-        let sentence = format!("node {node} is a witness and runs no pods");
-        Box::pin(async move { Err(sentence) })
+        let message = format!("node {node} is a witness and runs no pods");
+        Box::pin(async move { Err(message) })
     }
 }

@@ -56,8 +56,8 @@ fn a_machine_that_is_too_old_is_refused_in_a_sentence() {
     let mut world = world([LEVEL, FIRST, LEVEL]);
     pass(&mut world, 20);
     assert_eq!(levels(&world), [Some(LEVEL), None, Some(LEVEL)]);
-    let sentence = format!("its feature level is {FIRST}, below the cluster's {LEVEL}");
-    assert!(world.trace().contains(&sentence), "{}", world.trace());
+    let message = format!("its feature level is {FIRST}, below the cluster's {LEVEL}");
+    assert!(world.trace().contains(&message), "{}", world.trace());
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, 
 }
 
 /// Returns the removal message if node `me` has been removed.
-pub(crate) fn sentence(trust_state: &TrustState, me: &NodeId) -> Option<String> {
+pub(crate) fn message(trust_state: &TrustState, me: &NodeId) -> Option<String> {
     let (member, removal) = trust_state.members.removal(me)?;
     let by = trust_state.members.ever(&removal.by).map_or("its leader", |leader| &leader.name);
     Some(format!(
@@ -72,9 +72,9 @@ pub fn read(dir: &Path) -> Option<String> {
 }
 
 /// Durably writes the removal message, then deletes the cluster's keys and state.
-pub(crate) fn wipe(dir: &Path, sentence: &str) -> anyhow::Result<()> {
+pub(crate) fn wipe(dir: &Path, message: &str) -> anyhow::Result<()> {
     let wiped = || {
-        replace_file(&dir.join(FILE), sentence.as_bytes())?;
+        replace_file(&dir.join(FILE), message.as_bytes())?;
         std::fs::File::open(dir.join(FILE))?.sync_all()?;
         std::fs::File::open(dir)?.sync_all()?;
         unless_gone(std::fs::remove_dir_all(dir.join("log")))?;
@@ -89,5 +89,5 @@ pub(crate) fn wipe(dir: &Path, sentence: &str) -> anyhow::Result<()> {
         }
         std::fs::File::open(dir)?.sync_all()
     };
-    wiped().with_context(|| format!("{sentence}; failed to delete its keys in {}", dir.display()))
+    wiped().with_context(|| format!("{message}; failed to delete its keys in {}", dir.display()))
 }

@@ -80,8 +80,8 @@ pub fn members(dir: &Path) -> anyhow::Result<Members> {
 /// # Errors
 /// Fails if the node is a worker or has been removed.
 pub fn trusted(dir: &Path) -> anyhow::Result<()> {
-    if let Some(sentence) = super::farewell::read(dir) {
-        bail!(sentence);
+    if let Some(message) = super::farewell::read(dir) {
+        bail!(message);
     }
     identity(dir).map_or(Ok(()), |identity| no_worker(&identity))
 }
@@ -128,8 +128,8 @@ pub(crate) fn identity(dir: &Path) -> anyhow::Result<Identity> {
     if !dir.exists() {
         bail!(none(dir));
     }
-    if let Some(sentence) = super::farewell::read(dir) {
-        bail!(sentence);
+    if let Some(message) = super::farewell::read(dir) {
+        bail!(message);
     }
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     let identity = sealed::read(&files, IDENTITY).with_context(|| dir.display().to_string())?;

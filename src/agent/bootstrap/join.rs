@@ -19,7 +19,7 @@ use crate::disk::DataDir;
 
 use super::checks;
 use super::genesis::{self, Joined};
-use super::welcome::{Admitted, Applicant, Failure, sentence};
+use super::welcome::{Admitted, Applicant, Failure, format_failures};
 
 /// Total time to keep retrying members before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -129,7 +129,7 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
             }
         }
         if Instant::now() >= end {
-            bail!("no member admitted this machine within {} s: {}", JOIN_TIMEOUT.as_secs(), sentence(&failures));
+            bail!("no member admitted this machine within {} s: {}", JOIN_TIMEOUT.as_secs(), format_failures(&failures));
         }
         // Machines behind one address share two connections to a member, so jitter lets each get a chance.
         tokio::time::sleep(PAUSE.mul_f64(rand::random_range(0.5..1.5))).await;

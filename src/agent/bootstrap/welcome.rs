@@ -266,7 +266,7 @@ fn other_version(member: u32, stranger: u32) -> String {
 }
 
 /// Joins the failures of all addresses into one message.
-pub fn sentence(failures: &BTreeMap<SocketAddrV4, String>) -> String {
+pub fn format_failures(failures: &BTreeMap<SocketAddrV4, String>) -> String {
     let each: Vec<String> = failures.iter().map(|(address, reason)| format!("{address}: {reason}")).collect();
     each.join("; ")
 }

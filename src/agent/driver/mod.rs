@@ -242,9 +242,9 @@ impl Driver {
             Report::Persisted(id) => return Some(Input::Persisted(id)),
             Report::Saved(id) => return Some(Input::Saved(id)),
             Report::Grown => self.writer.write(Job::Compact(self.node.records())),
-            Report::Trouble(place, sentence) => {
-                tracing::error!("{sentence}: going on from memory, and refusing writes");
-                self.troubles.insert(place, sentence);
+            Report::Trouble(place, message) => {
+                tracing::error!("{message}: going on from memory, and refusing writes");
+                self.troubles.insert(place, message);
                 return Some(self.disk());
             }
             Report::Recovered(place) => {

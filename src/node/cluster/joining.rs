@@ -100,8 +100,8 @@ impl Cluster {
             (_, Some(leader)) if leader == me => {
                 let least = self.levels.least(self.leading.level());
                 if request.level < least {
-                    let sentence = features::too_old(request.level, least);
-                    let refused = Declined::for_good(format!("this machine cannot join: {sentence}"));
+                    let reason = features::too_old(request.level, least);
+                    let refused = Declined::for_good(format!("this machine cannot join: {reason}"));
                     answer(&mut ledger.out, asker, Err(refused));
                     return false;
                 }

@@ -54,8 +54,8 @@ impl Levels {
         let refused = theirs.filter(|theirs| *theirs < ours);
         match refused {
             Some(theirs) if self.refused.insert(from) => {
-                let (node, sentence) = (peers.name_of(&from), features::too_old(theirs, ours));
-                tracing::error!(node, "ignoring a member: {sentence}");
+                let (node, reason) = (peers.name_of(&from), features::too_old(theirs, ours));
+                tracing::error!(node, "ignoring a member: {reason}");
             }
             Some(_) => {}
             None => drop(self.refused.remove(&from)),

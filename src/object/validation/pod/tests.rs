@@ -422,12 +422,12 @@ fn hardly_anything_of_a_pod_may_be_changed() {
     {
         assert_eq!(changed(fine), [""; 0]);
     }
-    let sentence = "spec: Forbidden: pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)\n";
+    let prefix = "spec: Forbidden: pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)\n";
     assert_eq!(
         changed(|p| p["spec"]["restartPolicy"] = json!("Never")),
-        [format!("{sentence}spec.restartPolicy: \"Always\" -> \"Never\"")]
+        [format!("{prefix}spec.restartPolicy: \"Always\" -> \"Never\"")]
     );
-    assert_eq!(changed(|p| p["spec"]["nodeName"] = json!("n2")), [format!("{sentence}spec.nodeName: null -> \"n2\"")]);
+    assert_eq!(changed(|p| p["spec"]["nodeName"] = json!("n2")), [format!("{prefix}spec.nodeName: null -> \"n2\"")]);
     assert_eq!(
         changed(|p| p["spec"]["containers"].as_array_mut().unwrap().push(json!({"name": "b", "image": "x"})))
             .last()

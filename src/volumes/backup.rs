@@ -22,7 +22,7 @@ use crate::replication::{Index, Replica, SyncJob, nobody_writes};
 
 use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::nfs::Visit;
-use super::shelf::Shelf;
+use super::shelf::VolumeDir;
 use super::transfer::refuse;
 
 /// The lock file in a backup directory.
@@ -71,7 +71,7 @@ impl Vault {
     /// Returns the replica of a volume. Symlinks outside its `data` are refused: through one, a backup would overwrite
     /// this host's files, and a restore would copy them into a volume.
     fn replica(&self, volume: &str) -> io::Result<Replica> {
-        let replica = Replica(Shelf::of(&self.dir, volume)?.0);
+        let replica = Replica(VolumeDir::of(&self.dir, volume)?.0);
         let mut entries = walkdir::WalkDir::new(&replica.0).follow_root_links(false).max_depth(2).into_iter();
         while let Some(entry) = entries.next() {
             let Some(entry) = unless_gone(entry.map_err(Error::from))? else { continue };
@@ -101,23 +101,23 @@ impl Vault {
     /// Copies a volume into a node's volume directory, where the node will take it over. Returns whether the backup
     /// contains it.
     pub fn restore(&self, volume: &str, volumes: &Path) -> io::Result<bool> {
-        let (from, shelf) = (self.replica(volume)?, Shelf::of(volumes, volume)?);
+        let (from, volume_dir) = (self.replica(volume)?, VolumeDir::of(volumes, volume)?);
         // The state of a first backup appears only when its committed journal has been applied.
         if from.state().is_none() && !from.0.join("committed").exists() {
             return Ok(false);
         }
-        let held = shelf.held()?;
+        let held = volume_dir.held()?;
         // A replica that the lost cluster left here is probably newer than the backup.
         if !held.tenures.is_empty() || held.replica.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
-            return Err(Error::other(format!("{} already exists; move it away", shelf.0.display())));
+            return Err(Error::other(format!("{} already exists; move it away", volume_dir.0.display())));
         }
         from.settle()?;
         if from.state().is_none() {
             return Ok(false);
         }
-        let (to, index) = (shelf.prepare_replica(None)?, Index::passing(&shelf.0)?);
-        SyncJob { dir: &from.data(), spool: &shelf.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
-        shelf.mark_restored().map(|()| true)
+        let (to, index) = (volume_dir.prepare_replica(None)?, Index::passing(&volume_dir.0)?);
+        SyncJob { dir: &from.data(), spool: &volume_dir.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
+        volume_dir.mark_restored().map(|()| true)
     }
 }
 
@@ -180,10 +180,10 @@ mod tests {
     }
 
     /// Returns a backup of `pvc-1`, and the node's directory of that volume.
-    fn backup(dir: &Path) -> (Vault, Shelf) {
+    fn backup(dir: &Path) -> (Vault, VolumeDir) {
         let vault = Vault::open(&dir.join("backup")).unwrap();
         fill(&vault.replica("pvc-1").unwrap(), "monday");
-        (vault, Shelf::of(&dir.join("volumes"), "pvc-1").unwrap())
+        (vault, VolumeDir::of(&dir.join("volumes"), "pvc-1").unwrap())
     }
 
     #[test]

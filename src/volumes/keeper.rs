@@ -21,7 +21,7 @@ use skein_state::storage::{self, VolumeBinding, snapshots};
 use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
 use super::locks::Locks;
-use super::shelf::{self, Shelf};
+use super::shelf::{self, VolumeDir};
 use super::tender::Tender;
 use super::{Config, Mounter, apart, backup};
 
@@ -105,10 +105,10 @@ impl VolumeManager {
             names.extend(VolumeBinding::of_node(&self.handle.snapshot(), node).map(|binding| binding.volume));
             while tasks.try_join_next().is_some() {}
             tended.retain(|_, task: &mut tokio::task::AbortHandle| !task.is_finished());
-            for (shelf, name) in names.into_iter().filter_map(|name| Some((self.shelf(&name).ok()?, name))) {
+            for (volume_dir, name) in names.into_iter().filter_map(|name| Some((self.volume_dir(&name).ok()?, name))) {
                 tended
                     .entry(name.clone())
-                    .or_insert_with(|| tasks.spawn(Tender::new(Arc::clone(self), name, shelf).run()));
+                    .or_insert_with(|| tasks.spawn(Tender::new(Arc::clone(self), name, volume_dir).run()));
             }
             let told = self.write(|view| Disk::of(view, node)?.measured(capacity?)).await;
             let done = told.and(self.erase_snapshots().await);
@@ -128,8 +128,8 @@ impl VolumeManager {
         for content in &doomed {
             // A new volume may be being populated from this snapshot.
             let Ok(_lock) = tokio::time::timeout(GATHER, self.locks.lock(&content.key.name)).await else { continue };
-            let shelf = self.shelf(&content.key.name)?;
-            apart(move || shelf.erase()).await?;
+            let volume_dir = self.volume_dir(&content.key.name)?;
+            apart(move || volume_dir.erase()).await?;
             erased.push(content);
         }
         // Commit only after erasing all of them: the WAL may need the freed space.
@@ -148,8 +148,8 @@ impl VolumeManager {
         }
     }
 
-    pub(super) fn shelf(&self, name: &str) -> io::Result<Shelf> {
-        Shelf::of(&self.config.dir, name)
+    pub(super) fn volume_dir(&self, name: &str) -> io::Result<VolumeDir> {
+        VolumeDir::of(&self.config.dir, name)
     }
 
     /// Commits a change and returns whether it applied. Losing a race is not an error, because a notification follows.

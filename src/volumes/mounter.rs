@@ -13,7 +13,7 @@ use skein_kubelet::lasting::Lasting;
 use skein_runtime::Mounts;
 
 use super::csi::Drivers;
-use super::shelf::Shelf;
+use super::shelf::VolumeDir;
 use super::{Config, apart, nfs};
 
 /// The mounter for local, NFS and CSI volumes.
@@ -30,7 +30,7 @@ impl Mounter {
 
     async fn provide(&self, pod: Uid, data: &Lasting, place: &Path) -> io::Result<()> {
         let dir = match data {
-            Lasting::Local { volume, tenure } => local(&Shelf::of(&self.dir, volume)?, *tenure).await?,
+            Lasting::Local { volume, tenure } => local(&VolumeDir::of(&self.dir, volume)?, *tenure).await?,
             Lasting::Dir(path) if Path::new(path).is_dir() => path.into(),
             Lasting::Dir(path) => {
                 return Err(io::Error::other(format!("path {path:?} does not exist or is not a directory")));
@@ -51,15 +51,15 @@ impl Mounter {
 
 /// Returns the data directory of a local volume. A missing one is never recreated: a database would start empty in it,
 /// and the replicas would follow.
-async fn local(shelf: &Shelf, tenure: u32) -> io::Result<PathBuf> {
+async fn local(volume_dir: &VolumeDir, tenure: u32) -> io::Result<PathBuf> {
     // Wait for a promotion: the manager learns of the failover at the same moment as the kubelet.
     for _ in 0..100 {
-        if shelf.data(tenure).exists() || !shelf.replica().0.exists() {
+        if volume_dir.data(tenure).exists() || !volume_dir.replica().0.exists() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    shelf.fault(tenure).map_or_else(|| Ok(shelf.data(tenure)), |why| Err(io::Error::other(why)))
+    volume_dir.fault(tenure).map_or_else(|| Ok(volume_dir.data(tenure)), |why| Err(io::Error::other(why)))
 }
 
 impl Mounts for Mounter {
@@ -79,11 +79,11 @@ mod tests {
     #[tokio::test]
     async fn a_folder_that_was_deleted_by_hand_is_not_made_again() {
         let top = tempfile::tempdir().unwrap();
-        let shelf = Shelf::of(top.path(), "pvc-1").unwrap();
-        shelf.promote(&shelf.begin_new().unwrap(), 0).unwrap();
-        let data = local(&shelf, 0).await.unwrap();
+        let volume_dir = VolumeDir::of(top.path(), "pvc-1").unwrap();
+        volume_dir.promote(&volume_dir.begin_new().unwrap(), 0).unwrap();
+        let data = local(&volume_dir, 0).await.unwrap();
         std::fs::remove_dir(&data).unwrap();
-        let said = local(&shelf, 0).await.unwrap_err().to_string();
+        let said = local(&volume_dir, 0).await.unwrap_err().to_string();
         assert_eq!((said, data.exists()), (format!("the volume's directory {} is gone", data.display()), false));
     }
 }

@@ -17,7 +17,7 @@ use crate::replication::{Index, Report};
 
 use super::apart;
 use super::keeper::VolumeManager;
-use super::shelf::Shelf;
+use super::shelf::VolumeDir;
 use super::transfer::FROZEN_IN_VAIN;
 
 /// Interval for repeating the reports that a replica is current or that replicas are missing. The former is a write on
@@ -53,7 +53,7 @@ impl Course {
 
 impl Replicator {
     /// Runs the syncs that are due and deletes surplus replicas. Returns the time until the next sync.
-    pub async fn keep(&mut self, volume_manager: &VolumeManager, shelf: &Shelf, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
+    pub async fn keep(&mut self, volume_manager: &VolumeManager, volume_dir: &VolumeDir, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
         let view = volume_manager.handle.snapshot();
         let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, binding, (volume_manager.clock)()));
         let surplus = copies::surplus(&view, claim, &binding.primary, &wanted).into_iter();
@@ -74,7 +74,7 @@ impl Replicator {
                 || disk.is_some_and(|disk| disk.answers()) && volume_manager.have_discarded(binding, &node).await.is_ok()
             {
                 self.replicas.remove(&node);
-                std::fs::remove_file(shelf.index(&node)).ok();
+                std::fs::remove_file(volume_dir.index(&node)).ok();
                 report(volume_manager, binding, |claim| copies::dropped(claim, &node)).await?;
             }
         }
@@ -82,7 +82,7 @@ impl Replicator {
         for node in wanted {
             if self.replicas.entry(node.clone()).or_default().wait(wish.every).is_zero() {
                 // A failure is reported in the claim.
-                self.make(volume_manager, shelf, binding, &node).await.ok();
+                self.make(volume_manager, volume_dir, binding, &node).await.ok();
             }
             next = next.min(self.replicas[&node].wait(wish.every));
         }
@@ -90,14 +90,14 @@ impl Replicator {
     }
 
     /// Runs one sync to `node` and reports the result in the claim.
-    pub async fn make(&mut self, volume_manager: &VolumeManager, shelf: &Shelf, binding: &VolumeBinding, node: &str) -> io::Result<()> {
+    pub async fn make(&mut self, volume_manager: &VolumeManager, volume_dir: &VolumeDir, binding: &VolumeBinding, node: &str) -> io::Result<()> {
         let course = self.replicas.entry(node.to_owned()).or_default();
         let known = |claim: &Claim| copies::known(claim).into_iter().find(|replica| replica.node == node);
         let first = |claim: &Claim| copies::begun(claim, node, (volume_manager.clock)());
         let began = Instant::now();
         let sent = async {
             report(volume_manager, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
-            send(volume_manager, shelf, binding, node, &mut course.index).await
+            send(volume_manager, volume_dir, binding, node, &mut course.index).await
         };
         let (sent, now) = (sent.await, (volume_manager.clock)());
         let cost = match &sent {
@@ -125,7 +125,7 @@ impl Replicator {
 
 async fn send(
     volume_manager: &VolumeManager,
-    shelf: &Shelf,
+    volume_dir: &VolumeDir,
     binding: &VolumeBinding,
     node: &str,
     kept: &mut Option<Arc<Index>>,
@@ -133,14 +133,14 @@ async fn send(
     if !disk::answers(&volume_manager.handle.snapshot(), node) {
         return Err(io::Error::other(format!("node {node} does not answer")));
     }
-    if binding.to.is_some() && shelf.is_full() {
+    if binding.to.is_some() && volume_dir.is_full() {
         // The final sync runs without the stored index, so that a node with a full disk can be drained.
         *kept = None;
-        std::fs::remove_file(shelf.index(node)).ok();
+        std::fs::remove_file(volume_dir.index(node)).ok();
         return volume_manager.sync_to(binding, node, None).await;
     }
     // Take the index out, so that it is reopened after a disk error.
-    let (open, path) = (kept.take(), shelf.index(node));
+    let (open, path) = (kept.take(), volume_dir.index(node));
     let index = apart(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
     let done = volume_manager.sync_to(binding, node, Some(Arc::clone(&index))).await?;
     *kept = Some(index);

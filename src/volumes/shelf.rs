@@ -33,7 +33,7 @@ const MIN_SYNC_BYTES: u64 = 32 << 20;
 
 /// The directory of one volume.
 #[derive(Clone, Debug)]
-pub struct Shelf(pub PathBuf);
+pub struct VolumeDir(pub PathBuf);
 
 /// Lists the volumes that have a subdirectory in the given directory.
 pub fn volumes(dir: &Path) -> BTreeSet<String> {
@@ -51,7 +51,7 @@ pub fn capacity(dir: &Path) -> Option<i64> {
     (disk.f_blocks * disk.f_frsize).try_into().ok()
 }
 
-impl Shelf {
+impl VolumeDir {
     pub fn of(dir: &Path, volume: &str) -> io::Result<Self> {
         if Path::new(volume).file_name() != Some(volume.as_ref()) {
             return Err(io::Error::other(format!("volume name {volume:?} is not a valid file name")));
@@ -239,31 +239,31 @@ mod tests {
     #[test]
     fn data_that_is_kept_aside_never_meets_an_older_name_and_outlives_the_volume() {
         let top = tempfile::tempdir().unwrap();
-        let shelf = Shelf::of(top.path(), "pvc-1").unwrap();
+        let volume_dir = VolumeDir::of(top.path(), "pvc-1").unwrap();
         for note in ["first", "second"] {
-            shelf.promote(&shelf.begin_new().unwrap(), 1).unwrap();
-            fs::write(shelf.data(1).join("note"), note).unwrap();
-            shelf.set_aside(1).unwrap();
+            volume_dir.promote(&volume_dir.begin_new().unwrap(), 1).unwrap();
+            fs::write(volume_dir.data(1).join("note"), note).unwrap();
+            volume_dir.set_aside(1).unwrap();
         }
-        shelf.promote(&shelf.begin_new().unwrap(), 1).unwrap();
-        fs::write(shelf.data(1).join("note"), "third").unwrap();
-        shelf.demote(1, None).and_then(|()| shelf.set_replica_aside()).unwrap();
-        assert!(shelf.replica().state().is_none());
-        shelf.erase().unwrap();
+        volume_dir.promote(&volume_dir.begin_new().unwrap(), 1).unwrap();
+        fs::write(volume_dir.data(1).join("note"), "third").unwrap();
+        volume_dir.demote(1, None).and_then(|()| volume_dir.set_replica_aside()).unwrap();
+        assert!(volume_dir.replica().state().is_none());
+        volume_dir.erase().unwrap();
         let kept = ["kept-1", "kept-1.2", "kept-copy"]
-            .map(|name| fs::read_to_string(shelf.0.join(name).join("note")).unwrap());
-        assert_eq!((kept, names(&shelf.0).unwrap().len()), (["first", "second", "third"].map(String::from), 3));
+            .map(|name| fs::read_to_string(volume_dir.0.join(name).join("note")).unwrap());
+        assert_eq!((kept, names(&volume_dir.0).unwrap().len()), (["first", "second", "third"].map(String::from), 3));
     }
 
     #[test]
     fn directories_belong_to_the_cluster_that_used_them_last() {
         let top = tempfile::tempdir().unwrap();
-        let (shelf, [old, new]) = (Shelf::of(top.path(), "pvc-1").unwrap(), [1, 2].map(|n| ClusterId([n; 32])));
-        shelf.prepare_replica(None).unwrap();
-        assert_eq!(shelf.belongs_to(old), None);
-        shelf.assign_to(old);
-        assert_eq!([old, new].map(|cluster| shelf.belongs_to(cluster)), [Some(true), Some(false)]);
-        shelf.discard_replica().unwrap();
-        assert!(!shelf.0.exists());
+        let (volume_dir, [old, new]) = (VolumeDir::of(top.path(), "pvc-1").unwrap(), [1, 2].map(|n| ClusterId([n; 32])));
+        volume_dir.prepare_replica(None).unwrap();
+        assert_eq!(volume_dir.belongs_to(old), None);
+        volume_dir.assign_to(old);
+        assert_eq!([old, new].map(|cluster| volume_dir.belongs_to(cluster)), [Some(true), Some(false)]);
+        volume_dir.discard_replica().unwrap();
+        assert!(!volume_dir.0.exists());
     }
 }

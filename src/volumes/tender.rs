@@ -19,7 +19,7 @@ use skein_state::store::{Change, Entry};
 use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::nfs::Visit;
 use super::rounds::Replicator;
-use super::shelf::Shelf;
+use super::shelf::VolumeDir;
 use super::{apart, quota};
 
 /// Poll interval while waiting for containers to exit. Also the initial backoff.
@@ -33,7 +33,7 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 pub struct Tender {
     volume_manager: Arc<VolumeManager>,
     name: String,
-    shelf: Shelf,
+    volume_dir: VolumeDir,
     replicator: Replicator,
     /// The generation and size for which the quota was set.
     limited: Option<(u32, i64)>,
@@ -44,11 +44,11 @@ pub struct Tender {
 }
 
 impl Tender {
-    pub fn new(volume_manager: Arc<VolumeManager>, name: String, shelf: Shelf) -> Self {
+    pub fn new(volume_manager: Arc<VolumeManager>, name: String, volume_dir: VolumeDir) -> Self {
         Self {
             volume_manager,
             name,
-            shelf,
+            volume_dir,
             replicator: Replicator::default(),
             limited: None,
             snapshots_at: Instant::now(),
@@ -88,11 +88,11 @@ impl Tender {
     async fn step(&mut self) -> Result<Option<Duration>, (&'static str, Error)> {
         let _lock = self.volume_manager.locks.lock(&self.name).await;
         let cluster = self.volume_manager.cluster;
-        let read_state = move |shelf: &Shelf| {
-            let may_be_foreign = shelf.belongs_to(cluster) != Some(true);
-            Ok((chores::Held { may_be_foreign, ..shelf.held()? }, shelf.0.exists()))
+        let read_state = move |volume_dir: &VolumeDir| {
+            let may_be_foreign = volume_dir.belongs_to(cluster) != Some(true);
+            Ok((chores::Held { may_be_foreign, ..volume_dir.held()? }, volume_dir.0.exists()))
         };
-        let (held, is_here) = match self.on_shelf(read_state).await {
+        let (held, is_here) = match self.with_dir(read_state).await {
             Ok(found) => found,
             // Treat an unreadable disk as holding no usable data.
             Err(_) => (chores::Held::default(), true),
@@ -104,8 +104,8 @@ impl Tender {
         }
         let Some(volume_action) = volume_action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
         if held.may_be_foreign && matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Promote(_)) {
-            let shelf = self.shelf.clone();
-            tokio::task::spawn_blocking(move || shelf.assign_to(cluster)).await.ok();
+            let volume_dir = self.volume_dir.clone();
+            tokio::task::spawn_blocking(move || volume_dir.assign_to(cluster)).await.ok();
         }
         let reason = match volume_action {
             VolumeAction::Make(..) => "ProvisioningFailed",
@@ -128,7 +128,7 @@ impl Tender {
             _ => None,
         };
         if let Some(tenure) = given_up
-            && self.volume_manager.writers.run_on(self.shelf.data(tenure)).await.map_err(Error::other)?
+            && self.volume_manager.writers.run_on(self.volume_dir.data(tenure)).await.map_err(Error::other)?
         {
             return Ok(SOON);
         }
@@ -142,11 +142,11 @@ impl Tender {
             VolumeAction::Give(binding, to) => self.give(&binding, &to).await?,
             VolumeAction::Take(binding) => self.take(&binding).await?,
             VolumeAction::Decline => return self.decline().await.map(|()| POLL_INTERVAL),
-            VolumeAction::Promote(tenure) => self.on_shelf(move |shelf| shelf.promote(&shelf.replica(), tenure)).await?,
+            VolumeAction::Promote(tenure) => self.with_dir(move |volume_dir| volume_dir.promote(&volume_dir.replica(), tenure)).await?,
             VolumeAction::Demote(tenure) => self.demote(tenure).await?,
             VolumeAction::SetAside(tenure) => self.set_aside(tenure).await?,
             VolumeAction::Erase(binding, volume) => self.erase(&binding, &volume).await?,
-            VolumeAction::Discard => self.on_shelf(Shelf::discard_replica).await?,
+            VolumeAction::Discard => self.with_dir(VolumeDir::discard_replica).await?,
         }
         Ok(SOON)
     }
@@ -159,14 +159,14 @@ impl Tender {
         if binding.sort == Sort::Nfs {
             let (share, name) = (Share::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
             apart(move || Visit::begin(&share)?.make(&name)).await?;
-        } else if !self.shelf.data(0).exists() {
-            let (source, new) = (source.map_err(Error::other)?, self.on_shelf(Shelf::begin_new).await?);
+        } else if !self.volume_dir.data(0).exists() {
+            let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::begin_new).await?);
             if let Some(source) = source {
-                let (_lock, from) = (self.volume_manager.locks.lock(&source.name).await, self.volume_manager.shelf(&source.name)?);
+                let (_lock, from) = (self.volume_manager.locks.lock(&source.name).await, self.volume_manager.volume_dir(&source.name)?);
                 let dir = source.tenure.map_or_else(|| from.replica().data(), |tenure| from.data(tenure));
                 self.volume_manager.sync_local(dir, new.clone()).await?;
             }
-            self.on_shelf(move |shelf| shelf.promote(&new, 0)).await?;
+            self.with_dir(move |volume_dir| volume_dir.promote(&new, 0)).await?;
         }
         if self.volume_manager.commit(Volume::made(binding, claim, &class)).await? {
             self.tell(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
@@ -180,15 +180,15 @@ impl Tender {
         let (tenure, size) = (binding.tenure, volume.size());
         if self.limited.replace((tenure, size)) != Some((tenure, size)) {
             let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
-            if let Err(why) = self.on_shelf(move |shelf| quota::limit(&shelf.data(tenure), size.unsigned_abs())).await {
-                let (dir, size) = (self.shelf.data(tenure), Quantity::binary(size));
+            if let Err(why) = self.with_dir(move |volume_dir| quota::limit(&volume_dir.data(tenure), size.unsigned_abs())).await {
+                let (dir, size) = (self.volume_dir.data(tenure), Quantity::binary(size));
                 self.tell(
                     Normal,
                     "SizeNotEnforced",
                     format!("{} on node {} can grow beyond {size}: {why}", dir.display(), binding.primary),
                 );
             }
-            self.on_shelf(move |shelf| shelf.label(&whose)).await?;
+            self.with_dir(move |volume_dir| volume_dir.label(&whose)).await?;
         }
         if self.snapshots_at <= Instant::now() {
             let wanted = snapshots::wanted(&self.volume_manager.handle.snapshot(), &claim);
@@ -199,12 +199,12 @@ impl Tender {
                 }
             }
         }
-        Ok(POLL_INTERVAL.min(self.replicator.keep(&self.volume_manager, &self.shelf, binding, &claim).await?))
+        Ok(POLL_INTERVAL.min(self.replicator.keep(&self.volume_manager, &self.volume_dir, binding, &claim).await?))
     }
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
     async fn is_sound(&mut self, &VolumeBinding { tenure, .. }: &VolumeBinding) -> io::Result<bool> {
-        let fault = self.on_shelf(move |shelf| Ok(shelf.fault(tenure))).await?.map(|why| (Cause::Volume, why));
+        let fault = self.with_dir(move |volume_dir| Ok(volume_dir.fault(tenure))).await?.map(|why| (Cause::Volume, why));
         let is_sound = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
         let (volume_manager, fault) = (&self.volume_manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
@@ -226,11 +226,11 @@ impl Tender {
 
     async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
         let (volume_manager, name) = (&self.volume_manager, snapshots::content_name(snapshot));
-        let (_lock, replica) = (volume_manager.locks.lock(&name).await, volume_manager.shelf(&name)?.replica());
+        let (_lock, replica) = (volume_manager.locks.lock(&name).await, volume_manager.volume_dir(&name)?.replica());
         let begun = snapshots::begun(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
         volume_manager.commit(begun.map_err(Error::other)?).await?;
         if replica.state().is_none() {
-            volume_manager.sync_local(self.shelf.data(binding.tenure), replica).await?;
+            volume_manager.sync_local(self.volume_dir.data(binding.tenure), replica).await?;
         }
         let content = snapshots::content(&volume_manager.handle.snapshot(), snapshot).cloned();
         for change in content
@@ -246,7 +246,7 @@ impl Tender {
     }
 
     async fn give(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
-        self.replicator.make(&self.volume_manager, &self.shelf, binding, to).await?;
+        self.replicator.make(&self.volume_manager, &self.volume_dir, binding, to).await?;
         if self.volume_manager.commit(binding.give(to)).await? {
             self.tell(
                 Normal,
@@ -259,7 +259,7 @@ impl Tender {
 
     async fn take(&self, binding: &VolumeBinding) -> io::Result<()> {
         let me = &self.volume_manager.config.node;
-        let held = self.on_shelf(|shelf| shelf.replica().settle().and_then(|()| shelf.held())).await?;
+        let held = self.with_dir(|volume_dir| volume_dir.replica().settle().and_then(|()| volume_dir.held())).await?;
         if held.replica.is_some_and(|replica| replica.is_restored) {
             self.report(copies::all_dropped).await?;
         }
@@ -280,18 +280,18 @@ impl Tender {
     async fn demote(&self, tenure: u32) -> io::Result<()> {
         let (me, now) = (&self.volume_manager.config.node, (self.volume_manager.clock)());
         let of = Volume::named(&self.volume_manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
-        match self.on_shelf(move |shelf| shelf.demote(tenure, of)).await {
+        match self.with_dir(move |volume_dir| volume_dir.demote(tenure, of)).await {
             Ok(()) => self.report(|claim| copies::copied(claim, me, now, "this node was the primary until then")).await,
             // All data was handed over, and a disk too full for the replica's label could not receive a sync either.
             Err(error) if error.kind() == ErrorKind::StorageFull => {
-                self.on_shelf(move |shelf| shelf.erase_given(tenure)).await
+                self.with_dir(move |volume_dir| volume_dir.erase_given(tenure)).await
             }
             Err(error) => Err(error),
         }
     }
 
     async fn set_aside(&self, tenure: u32) -> io::Result<()> {
-        let kept = self.on_shelf(move |shelf| shelf.set_aside(tenure)).await?;
+        let kept = self.with_dir(move |volume_dir| volume_dir.set_aside(tenure)).await?;
         let (me, kept) = (&self.volume_manager.config.node, kept.display());
         let message = format!(
             "The data on node {me} may be newer than the replica that replaced it: it is kept there in {kept} \
@@ -299,7 +299,7 @@ impl Tender {
         );
         self.tell(Warning, "NewerDataKept", message);
         // A restored claim may still list a replica on this node that no longer exists.
-        if self.shelf.replica().state().is_none() {
+        if self.volume_dir.replica().state().is_none() {
             self.report(|claim| copies::dropped(claim, me)).await?;
         }
         Ok(())
@@ -314,17 +314,17 @@ impl Tender {
             let share = Share { path: above.to_owned(), ..share };
             apart(move || Visit::begin(&share)?.erase(&name)).await?;
         } else {
-            self.on_shelf(Shelf::erase).await?;
+            self.with_dir(VolumeDir::erase).await?;
         }
         self.volume_manager.write(|view| chores::erased(&Volume::named(view, &self.name)?)).await
     }
 
-    async fn on_shelf<T: Send + 'static>(
+    async fn with_dir<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Shelf) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&VolumeDir) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let shelf = self.shelf.clone();
-        apart(move || work(&shelf)).await
+        let volume_dir = self.volume_dir.clone();
+        apart(move || work(&volume_dir)).await
     }
 
     fn claim(&self) -> Option<Claim> {

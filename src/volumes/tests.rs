@@ -12,26 +12,26 @@ use crate::replication::{Index, Replica, SyncJob, nobody_writes};
 use super::backup::Vault;
 use super::nfs::{self, Visit};
 use super::quota;
-use super::shelf::Shelf;
+use super::shelf::VolumeDir;
 
 #[test]
 #[ignore = "for tests/kernel/run"]
 fn kernel_holds_a_volume_to_its_size_which_can_grow() {
     for disk in ["/mnt/xfs", "/mnt/ext4"] {
-        let shelf = Shelf::of(Path::new(disk), "pvc-1").unwrap();
-        shelf.promote(&shelf.begin_new().unwrap(), 0).unwrap();
-        fs::create_dir(shelf.data(0).join("below")).unwrap();
+        let volume_dir = VolumeDir::of(Path::new(disk), "pvc-1").unwrap();
+        volume_dir.promote(&volume_dir.begin_new().unwrap(), 0).unwrap();
+        fs::create_dir(volume_dir.data(0).join("below")).unwrap();
         // On ext4 the host's root may exceed quotas, but a container's root may not.
         let takes = |size: &str| {
-            let file = fs::File::create(shelf.data(0).join("below/file")).unwrap();
+            let file = fs::File::create(volume_dir.data(0).join("below/file")).unwrap();
             Command::new("head").args(["-c", size, "/dev/zero"]).uid(1).stdout(file).output().unwrap().status.success()
         };
-        quota::limit(&shelf.data(0), 2 << 20).unwrap();
+        quota::limit(&volume_dir.data(0), 2 << 20).unwrap();
         assert_eq!([takes("1M"), takes("3M")], [true, false], "{disk}");
-        quota::limit(&shelf.data(0), 4 << 20).unwrap();
+        quota::limit(&volume_dir.data(0), 4 << 20).unwrap();
         assert_eq!([takes("3M"), takes("5M")], [true, false], "{disk}");
-        shelf.demote(0, None).and_then(|()| shelf.erase()).unwrap();
-        assert!(!shelf.0.exists());
+        volume_dir.demote(0, None).and_then(|()| volume_dir.erase()).unwrap();
+        assert!(!volume_dir.0.exists());
     }
 }
 

@@ -21,7 +21,7 @@ use crate::replication::{self, Index, Replica, Report, SyncJob, Thaw};
 
 use super::apart;
 use super::keeper::{VolumeManager, POLL_INTERVAL};
-use super::shelf::Shelf;
+use super::shelf::VolumeDir;
 
 /// The error kind of a sync that failed after it had frozen a pod.
 pub(super) const FROZEN_IN_VAIN: ErrorKind = ErrorKind::ResourceBusy;
@@ -87,7 +87,7 @@ impl VolumeManager {
         volume_op: VolumeOp,
         mut stream: Stream,
     ) -> io::Result<()> {
-        let (_lock, shelf) = (self.locks.lock(volume).await, self.shelf(volume)?);
+        let (_lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
         let checked = {
             let view = self.handle.snapshot();
             let binding = VolumeBinding::of(&view, volume).ok_or("it does not know the volume");
@@ -95,7 +95,7 @@ impl VolumeManager {
                 VolumeOp::Send => binding.and_then(|binding| {
                     (binding.primary == self.config.node).then_some(binding).ok_or("it is not the volume's primary")
                 }),
-                _ => chores::accepts(&view, volume, &shelf.held()?, primary, tenure).and(binding),
+                _ => chores::accepts(&view, volume, &volume_dir.held()?, primary, tenure).and(binding),
             };
             binding.map(|binding| (binding, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
         };
@@ -103,7 +103,7 @@ impl VolumeManager {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
             (Ok((binding, _)), VolumeOp::Send) => self.send(&binding, None, stream, |now| stands(&binding, now)).await.map(drop),
             (Ok((binding, of)), VolumeOp::Receive) => {
-                let replica = match self.prepare_replica(&binding, shelf, of).await {
+                let replica = match self.prepare_replica(&binding, volume_dir, of).await {
                     Ok(replica) => replica,
                     Err(why) => {
                         return refuse(stream, &format!("node {} failed to create a replica: {why}", self.config.node)).await;
@@ -117,7 +117,7 @@ impl VolumeManager {
                 self.carry(self.as_long_as(&binding, |now| stands(&binding, now)), here, stream, apart(work)).await
             }
             (Ok(_), VolumeOp::Discard) => {
-                apart(move || shelf.discard_replica()).await?;
+                apart(move || volume_dir.discard_replica()).await?;
                 stream.write_u8(1).await?;
                 stream.shutdown().await
             }
@@ -126,12 +126,12 @@ impl VolumeManager {
 
     /// Creates a replica's directories. If the replica is incomplete, as on a new disk, corrects the claim's condition.
     /// Otherwise other replicas could be deleted on the strength of this one.
-    async fn prepare_replica(&self, binding: &VolumeBinding, shelf: Shelf, of: Option<Uid>) -> io::Result<Replica> {
+    async fn prepare_replica(&self, binding: &VolumeBinding, volume_dir: VolumeDir, of: Option<Uid>) -> io::Result<Replica> {
         let cluster = self.cluster;
         let (kept, replica, state) = apart(move || {
-            let is_foreign = shelf.belongs_to(cluster) == Some(false) && shelf.replica().state().is_some();
-            let (kept, replica) = (is_foreign.then(|| shelf.set_replica_aside()).transpose()?, shelf.prepare_replica(of)?);
-            shelf.assign_to(cluster);
+            let is_foreign = volume_dir.belongs_to(cluster) == Some(false) && volume_dir.replica().state().is_some();
+            let (kept, replica) = (is_foreign.then(|| volume_dir.set_replica_aside()).transpose()?, volume_dir.prepare_replica(of)?);
+            volume_dir.assign_to(cluster);
             Ok((kept, replica.clone(), replica.state()))
         })
         .await?;
@@ -165,11 +165,11 @@ impl VolumeManager {
         holds: impl Fn(&VolumeBinding) -> bool,
     ) -> io::Result<Report> {
         let (here, there) = UnixStream::pair()?;
-        let shelf = self.shelf(&binding.volume)?;
+        let volume_dir = self.volume_dir(&binding.volume)?;
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
-        let spool = self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && shelf.is_full());
+        let spool = self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
         let work =
-            self.sync_task(shelf.data(binding.tenure), spool.map(PathBuf::from), index, move |job| job.send(&there));
+            self.sync_task(volume_dir.data(binding.tenure), spool.map(PathBuf::from), index, move |job| job.send(&there));
         self.carry(self.as_long_as(binding, holds), here, stream, apart(work)).await
     }
 

@@ -62,7 +62,7 @@ impl Story {
 
     /// Fails the single disk that holds a host's volumes, WAL and hard state.
     fn fail_disk(&mut self, host: usize) {
-        self.shelves.disks[host] = DiskState::Failed;
+        self.volumes.disks[host] = DiskState::Failed;
         self.world.hosts[host].disk.saving_until = self.world.now + Duration::from_secs(86_400);
         self.world.fill_disk(host, true).expect("invariants hold");
     }
@@ -146,7 +146,7 @@ fn a_full_log_beside_a_sound_volume_gives_up_no_write() {
     story.annotate(user, "skein.dev/when-lost", "promote-after=5s");
     story.world.fill_disk(1, true).expect("invariants hold");
     story.pass(40, None);
-    assert!(story.writers() == [1] && story.shelves.has_all(1) && !story.is_damaged(user, 1));
+    assert!(story.writers() == [1] && story.volumes.has_all(1) && !story.is_damaged(user, 1));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn the_drain_of_a_node_whose_docker_is_dead_loses_nothing() {
     assert_eq!(story.writers(), [1], "Docker may yet come back and stop it gracefully");
     story.pass(30, None);
     story.assert_left(user, 1);
-    assert!(story.shelves.has_all(story.writers()[0]));
+    assert!(story.volumes.has_all(story.writers()[0]));
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn deleting_the_node_of_a_live_machine_gives_up_no_write() {
         story.pass(60, None);
         story.world.fill_disk(1, false).expect("invariants hold");
         story.pass(30, None);
-        assert!(story.writers() == [1] && story.shelves.has_all(1) && story.shelves.set_aside == 0, "{is_log_full}");
+        assert!(story.writers() == [1] && story.volumes.has_all(1) && story.volumes.set_aside == 0, "{is_log_full}");
     }
 }
 
@@ -210,11 +210,11 @@ fn deleting_the_node_of_a_dead_machine_ends_the_wait() {
 fn a_drain_passes_over_a_replica_whose_disk_is_full() {
     for (full, other) in [(0, 2), (2, 0)] {
         let (mut story, user) = Story::with_primary(1, "run");
-        story.shelves.disks[full] = DiskState::Full;
+        story.volumes.disks[full] = DiskState::Full;
         story.pass(4, None);
         story.drain(user, 1);
         story.pass(12, None);
-        assert!(story.writers() == [other] && story.shelves.has_all(other), "full {full}");
+        assert!(story.writers() == [other] && story.volumes.has_all(other), "full {full}");
     }
 }
 
@@ -223,13 +223,13 @@ fn a_move_that_fails_is_redirected_or_undone_by_uncordon() {
     for (uncordoned, seconds) in [(1, 10), (0, 25)] {
         let (mut story, user) = Story::with_primary(1, "run");
         story.cordon(user, 0, true);
-        story.shelves.disks[2] = DiskState::Full;
+        story.volumes.disks[2] = DiskState::Full;
         story.drain(user, 1);
         story.pass(10, None);
         assert!(story.writers().is_empty());
         story.cordon(user, uncordoned, false);
         story.pass(seconds, None);
-        assert!(story.writers() == [uncordoned] && story.shelves.has_all(uncordoned), "uncordoned {uncordoned}");
+        assert!(story.writers() == [uncordoned] && story.volumes.has_all(uncordoned), "uncordoned {uncordoned}");
     }
 }
 
@@ -244,7 +244,7 @@ fn a_node_whose_log_is_full_erases_a_deleted_volume_unless_it_is_retained() {
         story.delete(user, Key::new(&kinds::STATEFUL_SET, "default", "db"));
         story.delete(user, claim());
         pass(&mut story.world, 20);
-        let volume_action = chores::next(&story.world.hosts[1].view, NODES[1], &volume, &story.shelves.held(1));
+        let volume_action = chores::next(&story.world.hosts[1].view, NODES[1], &volume, &story.volumes.held(1));
         assert_eq!((story.writers(), matches!(volume_action, Some(VolumeAction::Erase(..)))), (vec![], policy == "Delete"));
     }
 }

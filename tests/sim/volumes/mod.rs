@@ -24,11 +24,11 @@ use crate::seeds::number;
 use crate::stories::{ask, make, world};
 use crate::world::World;
 
-use shelves::{NODES, Shelves};
+use shelves::{NODES, FakeVolumes};
 
 struct Story {
     world: World,
-    shelves: Shelves,
+    volumes: FakeVolumes,
     /// Remaining half-second steps in which two pods may run, since a promotion does not wait for the old pod to stop.
     overlap: u32,
 }
@@ -36,7 +36,7 @@ struct Story {
 impl Story {
     /// Creates a single-pod StatefulSet whose volume has two replicas.
     fn new(partition: &str) -> Self {
-        let mut story = Self { world: world(3), shelves: Shelves::default(), overlap: 0 };
+        let mut story = Self { world: world(3), volumes: FakeVolumes::default(), overlap: 0 };
         let labels = json!({"app": "db"});
         let spec = json!({"selector": {"matchLabels": labels}, "serviceName": "db",
             "template": {"metadata": {"labels": labels, "annotations": {"skein.dev/partition": partition}},
@@ -61,7 +61,7 @@ impl Story {
                 assert!(self.overlap > 0, "at {:?} {writers:?} write", self.world.now);
                 self.overlap -= 1;
             }
-            writers.iter().for_each(|host| self.shelves.write(*host));
+            writers.iter().for_each(|host| self.volumes.write(*host));
             let is_up = [0, 1, 2].map(|host| self.world.hosts[host].node.is_some());
             for host in (0..3).filter(|host| is_up[*host]) {
                 let other = (host + 1 + self.world.now.as_secs() as usize % 2) % 3;
@@ -72,8 +72,8 @@ impl Story {
                 let other = other.filter(|_| !runs || self.world.hosts[host].docker_up);
                 let now = self.world.hosts[host].clock(self.world.now).wall;
                 let done = match fault {
-                    None => self.shelves.step(&views, host, other, runs),
-                    Some(_) => self.shelves.step_with_fault(&views, host, other, runs, (fault, now)),
+                    None => self.volumes.step(&views, host, other, runs),
+                    Some(_) => self.volumes.step_with_fault(&views, host, other, runs, (fault, now)),
                 };
                 let done = done.expect("nothing is lost");
                 measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
@@ -85,7 +85,7 @@ impl Story {
     fn report_fault(&mut self, host: usize) -> Option<Cause> {
         let (view, me) = (&self.world.hosts[host].view, NODES[host]);
         let disk = Disk::of(view, me)?;
-        let fault = self.shelves.fault(host).or(disk.runtime_failure().map(|_| Cause::Runtime));
+        let fault = self.volumes.fault(host).or(disk.runtime_failure().map(|_| Cause::Runtime));
         let own = VolumeBinding::of_node(view, me).filter(|binding| binding.primary == me && fault.is_some());
         let damaged: BTreeSet<String> = own.map(|binding| binding.volume).collect();
         if damaged.is_empty() == disk.damaged_volumes().is_some() {
@@ -131,7 +131,7 @@ fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
         story.pass(random.random_range(1..25), Some(alone));
         story.world.heal();
         story.pass(30, None);
-        assert!(matches!(story.writers()[..], [now] if now != primary && story.shelves.has_all(now)), "seed {seed}");
+        assert!(matches!(story.writers()[..], [now] if now != primary && story.volumes.has_all(now)), "seed {seed}");
         story.edit(0, &node, &json!({"spec": {"unschedulable": null}}));
         story.pass(2, None);
     }
@@ -148,6 +148,6 @@ fn with_a_run_lease_not_even_a_promotion_makes_two_writers() {
     story.pass(40, Some(primary));
     story.world.heal();
     story.pass(20, None);
-    assert!(matches!(story.writers()[..], [now] if now != primary && !story.shelves.has_all(now)));
-    assert_eq!(story.shelves.set_aside, 1);
+    assert!(matches!(story.writers()[..], [now] if now != primary && !story.volumes.has_all(now)));
+    assert_eq!(story.volumes.set_aside, 1);
 }

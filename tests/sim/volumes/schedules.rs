@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::seeds::{number, planted_bugs_are_caught};
 use crate::volumes::answers::{Answers, CLAIM, BINDING, Needs, POD, Sight, Text, Write};
-use crate::volumes::shelves::{DiskState, Shelves};
+use crate::volumes::shelves::{DiskState, FakeVolumes};
 
 const STEPS: usize = 150;
 
@@ -47,14 +47,14 @@ struct Run<'a> {
     running: [Option<(u32, u32)>; 3],
     /// The latest generation that started with a promotion.
     promoted: u32,
-    shelves: Shelves,
+    volumes: FakeVolumes,
 }
 
 impl<'a> Run<'a> {
     fn new(answers: &'a mut Answers, bug: Option<Bug>) -> Self {
         let truth = answers.first.map(|text| text.map(|text| Version { text, revision: 0, born: 0 }));
-        let (views, asked, running, shelves) = Default::default();
-        Self { answers, bug, revision: 0, truth, views, asked, running, promoted: 0, shelves }
+        let (views, asked, running, volumes) = Default::default();
+        Self { answers, bug, revision: 0, truth, views, asked, running, promoted: 0, volumes }
     }
 
     fn apply(&mut self, Write { place, text, needs }: Write, seen: Option<Version>) {
@@ -89,21 +89,21 @@ impl<'a> Run<'a> {
     fn run_pod(&mut self, host: usize, is_quick: bool) {
         let pod = self.views[host][POD].map(|pod| pod.born);
         if let Some((own, _)) = self.running[host] {
-            self.shelves.write(host);
+            self.volumes.write(host);
             self.running[host].take_if(|_| is_quick && pod != Some(own));
         } else {
             let tenure = self.answers.start(sight(&self.views[host]), host);
-            self.running[host] = pod.zip(tenure.filter(|tenure| self.shelves.held(host).tenures.contains(tenure)));
+            self.running[host] = pod.zip(tenure.filter(|tenure| self.volumes.held(host).tenures.contains(tenure)));
         }
     }
 
     fn keep(&mut self, host: usize, other: usize) -> Result<(), String> {
-        let Self { answers, views, shelves, .. } = self;
+        let Self { answers, views, volumes, .. } = self;
         let hasty = views[host][BINDING].filter(|_| self.bug == Some(Bug::NobodyWaitsForContainers));
         let hasty = hasty.map(|binding| answers.binding(binding.text).tenure);
         let runs = self.running[host].is_some_and(|(_, tenure)| hasty != Some(tenure));
-        let task = answers.task(sight(&views[host]), host, &shelves.held(host), shelves.fault(host));
-        let asked = shelves.work(task, host, Some(other), runs, |to, held, tenure| {
+        let task = answers.task(sight(&views[host]), host, &volumes.held(host), volumes.fault(host));
+        let asked = volumes.work(task, host, Some(other), runs, |to, held, tenure| {
             answers.accepts(sight(&views[to]), held, host, tenure)
         })?;
         self.asked[host] = asked.map(|write| (write, views[host][write.place]));
@@ -121,13 +121,13 @@ impl<'a> Run<'a> {
     }
 }
 
-fn run(answers: &mut Answers, seed: u64, bug: Option<Bug>) -> Result<Shelves, String> {
+fn run(answers: &mut Answers, seed: u64, bug: Option<Bug>) -> Result<FakeVolumes, String> {
     run_on_disks(answers, seed, bug, false)
 }
 
 /// Runs one schedule. With `disks_fail`, all nodes stay reachable, but disks fill up, fail and recover, and users
 /// request a promotion when one has failed.
-fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: bool) -> Result<Shelves, String> {
+fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: bool) -> Result<FakeVolumes, String> {
     let (mut run, mut random) = (Run::new(answers, bug), StdRng::seed_from_u64(seed));
     for step in 0..STEPS {
         let host = random.random_range(0..3);
@@ -135,10 +135,10 @@ fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: 
             run.user(host, !disks_fail && step > 50 && seed % 2 == 1 && random.random_bool(0.5));
         }
         if disks_fail && step > 40 && random.random_bool(0.1) {
-            run.shelves.disks = Default::default();
-            run.shelves.disks[host] = [DiskState::Sound, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
+            run.volumes.disks = Default::default();
+            run.volumes.disks[host] = [DiskState::Sound, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
         }
-        if run.shelves.disks[host] == DiskState::Failed && random.random_bool(0.5) {
+        if run.volumes.disks[host] == DiskState::Failed && random.random_bool(0.5) {
             let claim = run.truth[CLAIM].map(|claim| run.answers.with_word(claim.text));
             run.put(CLAIM, claim);
         }
@@ -160,13 +160,13 @@ fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: 
             return Err(format!("two writers at step {step}"));
         }
     }
-    Ok(run.shelves)
+    Ok(run.volumes)
 }
 
 fn all_keep_the_volume(answers: &mut Answers, seeds: u64) {
     let runs = (0..seeds).map(|seed| run(answers, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
-        runs.fold((0, 0), |(moves, kept), shelves| (moves + shelves.moves(), kept + shelves.set_aside));
+        runs.fold((0, 0), |(moves, kept), volumes| (moves + volumes.moves(), kept + volumes.set_aside));
     println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} answers", answers.count());
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
 }
@@ -190,8 +190,8 @@ fn a_volume_never_has_two_writers() {
 fn all_survive_their_disks(answers: &mut Answers, seeds: u64) {
     let mut counts = [0; 3];
     for seed in 0..seeds {
-        let shelves = run_on_disks(answers, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
-        let more = [shelves.moves(), shelves.refused, shelves.set_aside];
+        let volumes = run_on_disks(answers, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        let more = [volumes.moves(), volumes.refused, volumes.set_aside];
         counts = std::array::from_fn(|index| counts[index] + more[index] as u64);
     }
     assert!(counts.iter().all(|count| *count > seeds / 20), "moves, refused syncs, promotions: {counts:?}");

@@ -102,7 +102,7 @@ pub fn accepts(view: &Snapshot, held: &Held, from: usize, tenure: u32) -> bool {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Shelves {
+pub struct FakeVolumes {
     volumes: [BTreeMap<u32, Content>; 3],
     replicas: [Option<Content>; 3],
     writes: usize,
@@ -115,7 +115,7 @@ pub struct Shelves {
     pub refused: usize,
 }
 
-impl Shelves {
+impl FakeVolumes {
     pub fn write(&mut self, host: usize) {
         if self.disks[host] != DiskState::Sound {
             return;
@@ -176,10 +176,10 @@ impl Shelves {
         runs: bool,
         mut accepts: impl FnMut(usize, &Held, u32) -> bool,
     ) -> Result<Option<C>, String> {
-        let mut sync = |shelves: &mut Self, to: usize, tenure: u32| {
-            let is_taken = accepts(to, &shelves.held(to), tenure);
+        let mut sync = |this: &mut Self, to: usize, tenure: u32| {
+            let is_taken = accepts(to, &this.held(to), tenure);
             if is_taken {
-                shelves.replicas[to] = Some(shelves.volumes[host][&tenure]);
+                this.replicas[to] = Some(this.volumes[host][&tenure]);
             }
             is_taken
         };

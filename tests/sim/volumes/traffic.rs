@@ -20,14 +20,14 @@ use skein_state::storage::{self, PROMOTE, Volume};
 use crate::datapath::{Bug, DataPaths, LAN, has_agent, linked};
 use crate::seeds::{number, planted_bugs_are_caught};
 use crate::stories::{ask, make, world};
-use crate::volumes::shelves::{NODES, Shelves};
+use crate::volumes::shelves::{NODES, FakeVolumes};
 use crate::world::World;
 
 const STEP: Duration = Duration::from_millis(100);
 
 struct Run {
     world: World,
-    shelves: Shelves,
+    volumes: FakeVolumes,
     paths: DataPaths,
     /// Each pod to which a client keeps a connection: its host, address and volume generation.
     connections: BTreeMap<Uid, (usize, Ipv4Addr, u32)>,
@@ -50,7 +50,7 @@ impl Run {
         let spec = json!({"selector": labels, "ports": [{"port": LAN.port()}], "externalIPs": [LAN.ip()]});
         make(&mut world, 0, &Key::new(&kinds::SERVICE, "default", "db"), json!({"spec": spec}));
         let paths = DataPaths::new(&world, bug);
-        let mut run = Self { world, shelves: Shelves::default(), paths, connections: BTreeMap::new(), fenced: 0 };
+        let mut run = Self { world, volumes: FakeVolumes::default(), paths, connections: BTreeMap::new(), fenced: 0 };
         run.pass(15)?;
         Ok(run)
     }
@@ -83,7 +83,7 @@ impl Run {
             let other = Some((host + 1 + self.world.now.as_secs() as usize % 2) % 3);
             let other = other.filter(|other| has_agent(&self.world, *other) && linked(&self.world, host, *other));
             let measured = Disk::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
-            let done = self.shelves.step(&views, host, other, self.running(host).is_some())?;
+            let done = self.volumes.step(&views, host, other, self.running(host).is_some())?;
             measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
         }
         Ok(())
@@ -97,7 +97,7 @@ impl Run {
     fn request(&mut self, host: usize) -> Option<usize> {
         let (to, address) = self.paths.route(&self.world, host)?;
         let pod = self.running(to).filter(|_| self.paths.admits(to, address))?;
-        let generation = *self.shelves.held(to).tenures.first()?;
+        let generation = *self.volumes.held(to).tenures.first()?;
         self.connections.entry(pod).or_insert((to, address, generation));
         Some(to)
     }

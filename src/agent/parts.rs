@@ -56,7 +56,7 @@ use super::pki::account_secrets::{self, Filler};
 use super::pki::authority::{self, Keyholder};
 use super::pki::certificates::{Certificates, more_names};
 use super::pki::signer;
-use super::traffic::{Feed, Steward};
+use super::traffic::{Feed, StatusWriter};
 use super::{announce, tell_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
@@ -290,10 +290,10 @@ impl Site<'_> {
         let attached = door.attach().await?;
         let (members, own_pods) = (watched.directory.subscribe(), self.boot.identity.pod_range);
         let feed = Arc::new(Feed::new(handle.clone(), members, self.config, own_pods));
-        let steward = Arc::new(Steward::new(handle.clone(), self.config, self.is_trusted()));
+        let status_writer = Arc::new(StatusWriter::new(handle.clone(), self.config, self.is_trusted()));
         self.until_shutdown(door.clone().lend(calls)?);
-        self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&steward)));
-        self.until_shutdown(steward.run());
+        self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&status_writer)));
+        self.until_shutdown(status_writer.run());
         let (handle, node) = (handle.clone(), self.config.node_name.clone());
         if self.is_trusted() {
             let (given, name) = (self.config.api_names.clone(), node.clone());

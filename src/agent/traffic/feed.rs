@@ -28,7 +28,7 @@ use skein_state::storage::Volume;
 
 use crate::config::{Config, DOMAIN};
 
-use super::{Followed, Steward, follow};
+use super::{Followed, StatusWriter, follow};
 
 /// Maximum time a starting container waits for the data path to apply its configuration.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,10 +88,10 @@ impl Feed {
     }
 
     /// Feeds the attached data path, and starts a new one whenever it exits.
-    pub async fn run(self: Arc<Self>, door: DataPathClient, mut attached: UnixStream, steward: Arc<Steward>) {
+    pub async fn run(self: Arc<Self>, door: DataPathClient, mut attached: UnixStream, status_writer: Arc<StatusWriter>) {
         loop {
             let ((reader, writer), applied) = (attached.split(), Notify::new());
-            let Err(mut error) = tokio::try_join!(self.tell(writer, &applied), self.hear(reader, &applied, &steward))
+            let Err(mut error) = tokio::try_join!(self.tell(writer, &applied), self.hear(reader, &applied, &status_writer))
             else {
                 return;
             };
@@ -173,13 +173,13 @@ impl Feed {
         }
     }
 
-    async fn hear(&self, mut reader: ReadHalf<'_>, applied: &Notify, steward: &Steward) -> io::Result<()> {
+    async fn hear(&self, mut reader: ReadHalf<'_>, applied: &Notify, status_writer: &StatusWriter) -> io::Result<()> {
         loop {
             match receive(&mut reader).await? {
                 Report::Applied => applied.notify_one(),
-                Report::Tunnel(has) => steward.state.send_modify(|(tunnel, _)| *tunnel = Some(has)),
-                Report::Troubles(new) => steward.state.send_modify(|(_, troubles)| *troubles = new),
-                Report::Demand(services) => steward.demand.send_modify(|all| all.extend(services)),
+                Report::Tunnel(has) => status_writer.state.send_modify(|(tunnel, _)| *tunnel = Some(has)),
+                Report::Troubles(new) => status_writer.state.send_modify(|(_, troubles)| *troubles = new),
+                Report::Demand(services) => status_writer.demand.send_modify(|all| all.extend(services)),
                 Report::Connected(nodes) => drop(self.connected.send_replace(nodes)),
                 Report::Fenced(node, volumes) => self.fenced.send_modify(|all| drop(all.insert(node, volumes))),
                 Report::Log(line) => drop(io::stderr().write_all(line.as_bytes())),

@@ -16,7 +16,7 @@ use skein_net::datapath::{self, Setup, Voice};
 use skein_routing::reader::Reader;
 
 pub(super) use feed::Feed;
-pub(super) use steward::Steward;
+pub(super) use steward::StatusWriter;
 
 /// Runs this process as a data path. `log` sets up logging to the given writer, as JSON if its flag is set.
 ///

@@ -31,7 +31,7 @@ const TOGETHER: usize = 16;
 /// Maximum number of unavailable ports reported on a Node.
 const MOST_CLOSED: usize = 64;
 
-pub struct Steward {
+pub struct StatusWriter {
     /// Whether the data path has a tunnel, and its current errors.
     pub(super) state: watch::Sender<(Option<bool>, Troubles)>,
     pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
@@ -40,7 +40,7 @@ pub struct Steward {
     settings: [(&'static str, String); 3],
 }
 
-impl Steward {
+impl StatusWriter {
     pub fn new(handle: Handle, config: &Config, is_trusted: bool) -> Self {
         let settings = [
             (members::LAN_ADDRESSES, config.lan_addresses.clone()),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::story::Story;
+use crate::story::Scenario;
 
 /// A command and its expected output.
 #[derive(Default)]
@@ -20,13 +20,13 @@ struct Block {
 /// If the output differs from the expected one, unless `UPDATE` is set.
 pub fn check(path: &Path) {
     let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let (mut story, mut written, mut wrong) = (Story::begin(), Vec::new(), None);
+    let (mut scenario, mut written, mut wrong) = (Scenario::begin(), Vec::new(), None);
     for block in parse(&text) {
         written.extend(block.head);
         if block.command.is_empty() {
             continue;
         }
-        let mut found = story.tell(&block.command[0], &block.command[1..].join("\n"));
+        let mut found = scenario.tell(&block.command[0], &block.command[1..].join("\n"));
         if found.is_empty() {
             found.push("(nothing)".into());
         }

@@ -27,7 +27,7 @@ const PROLOGUE: Duration = Duration::from_secs(5);
 const AFTERMATH: Duration = Duration::from_millis(10);
 
 /// A scenario in progress.
-pub struct Story {
+pub struct Scenario {
     machine: Machine,
     names: Names,
     /// The last line recorded for each object.
@@ -38,13 +38,13 @@ pub struct Story {
     record: Vec<String>,
 }
 
-impl Story {
+impl Scenario {
     /// Starts a scenario with a ready node that has the image `app:1`.
     pub fn begin() -> Self {
         let mut machine = Machine::new();
         machine.docker.set_image("app:1", Image::default());
         machine.run(PROLOGUE);
-        let mut story = Self {
+        let mut scenario = Self {
             machine,
             names: Names::default(),
             said: BTreeMap::new(),
@@ -52,9 +52,9 @@ impl Story {
             next: RequestId::default(),
             record: Vec::new(),
         };
-        story.hear();
-        story.record.clear();
-        story
+        scenario.hear();
+        scenario.record.clear();
+        scenario
     }
 
     /// Executes a command and returns its output.

@@ -103,7 +103,7 @@ impl Seat {
     }
 }
 
-struct Story {
+struct Scenario {
     world: World,
     /// Randomness for the clients. What they read does not affect the simulation.
     random: StdRng,
@@ -113,7 +113,7 @@ struct Story {
     counts: BTreeMap<&'static str, u64>,
 }
 
-impl Story {
+impl Scenario {
     fn new(seed: u64, bug: Option<Bug>) -> Self {
         let mut world = World::of(seed, Plan::default(), 3 + seed as usize % 3);
         world.storm = false;
@@ -340,11 +340,11 @@ impl Story {
 }
 
 async fn run(seed: u64, bug: Option<Bug>) -> Result<BTreeMap<&'static str, u64>, Broken> {
-    let mut story = Story::new(seed, bug);
-    story.run().await?;
-    let elections = story.world.counts().get("elections").copied();
-    story.counts.insert("elections", elections.unwrap_or_default());
-    Ok(story.counts)
+    let mut scenario = Scenario::new(seed, bug);
+    scenario.run().await?;
+    let elections = scenario.world.counts().get("elections").copied();
+    scenario.counts.insert("elections", elections.unwrap_or_default());
+    Ok(scenario.counts)
 }
 
 async fn runs(seeds: u64) {

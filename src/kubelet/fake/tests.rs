@@ -99,7 +99,7 @@ fn the_fake_keeps_the_contract() {
 
 #[test]
 fn the_same_seed_tells_the_same_story() {
-    let story = |seed| {
+    let scenario = |seed| {
         let mut driver = FakeDriver::new(seed, Knobs { echo: 300, ..Knobs::lying() });
         driver.fake.set_image("web:1", Image::default());
         let pod = crate::action::PodRef {
@@ -114,6 +114,6 @@ fn the_same_seed_tells_the_same_story() {
         let told: Vec<_> = std::iter::from_fn(|| driver.next(Duration::from_secs(60))).collect();
         (told, driver.now)
     };
-    assert_eq!(story(1), story(1));
-    assert_ne!(story(1), story(2));
+    assert_eq!(scenario(1), scenario(1));
+    assert_ne!(scenario(1), scenario(2));
 }

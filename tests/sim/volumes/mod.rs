@@ -26,26 +26,26 @@ use crate::world::World;
 
 use shelves::{NODES, FakeVolumes};
 
-struct Story {
+struct Scenario {
     world: World,
     volumes: FakeVolumes,
     /// Remaining half-second steps in which two pods may run, since a promotion does not wait for the old pod to stop.
     overlap: u32,
 }
 
-impl Story {
+impl Scenario {
     /// Creates a single-pod StatefulSet whose volume has two replicas.
     fn new(partition: &str) -> Self {
-        let mut story = Self { world: world(3), volumes: FakeVolumes::default(), overlap: 0 };
+        let mut scenario = Self { world: world(3), volumes: FakeVolumes::default(), overlap: 0 };
         let labels = json!({"app": "db"});
         let spec = json!({"selector": {"matchLabels": labels}, "serviceName": "db",
             "template": {"metadata": {"labels": labels, "annotations": {"skein.dev/partition": partition}},
                 "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": "app:1"}]}},
             "volumeClaimTemplates": [{"metadata": {"name": "data", "annotations": {"skein.dev/copies": "2"}},
                 "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]});
-        make(&mut story.world, 0, &Key::new(&kinds::STATEFUL_SET, "default", "db"), json!({"spec": spec}));
-        story.pass(20, None);
-        story
+        make(&mut scenario.world, 0, &Key::new(&kinds::STATEFUL_SET, "default", "db"), json!({"spec": spec}));
+        scenario.pass(20, None);
+        scenario
     }
 
     fn writers(&self) -> Vec<usize> {
@@ -104,50 +104,50 @@ impl Story {
 
 #[test]
 fn the_disk_is_the_lock_with_or_without_a_leader() {
-    let mut story = Story::new("run");
-    let primary = story.writers()[0];
-    story.world.isolate(primary);
-    story.pass(30, Some(primary));
-    story.world.lose_power(primary).expect("invariants hold");
-    let host = &mut story.world.hosts[primary];
+    let mut scenario = Scenario::new("run");
+    let primary = scenario.writers()[0];
+    scenario.world.isolate(primary);
+    scenario.pass(30, Some(primary));
+    scenario.world.lose_power(primary).expect("invariants hold");
+    let host = &mut scenario.world.hosts[primary];
     let pod = host.docker.running().next().expect("it has run on");
-    host.docker.kill_pod(host.clock(story.world.now), pod);
-    assert_eq!(story.writers(), [0; 0]);
-    story.pass(90, Some(primary));
-    assert_eq!(story.writers(), [primary]);
+    host.docker.kill_pod(host.clock(scenario.world.now), pod);
+    assert_eq!(scenario.writers(), [0; 0]);
+    scenario.pass(90, Some(primary));
+    assert_eq!(scenario.writers(), [primary]);
 }
 
 #[test]
 fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
-    let mut story = Story::new("run");
+    let mut scenario = Scenario::new("run");
     for seed in 0..number("SKEIN_SEEDS").unwrap_or(4) {
-        let (mut random, primary) = (StdRng::seed_from_u64(seed), story.writers()[0]);
+        let (mut random, primary) = (StdRng::seed_from_u64(seed), scenario.writers()[0]);
         let (node, pod) = (Key::cluster(&kinds::NODE, NODES[primary]), Key::new(&kinds::POD, "default", "db-0"));
-        story.edit(0, &node, &json!({"spec": {"unschedulable": true}}));
-        ask(&mut story.world, 0, skein_state::store::Change::Delete { key: pod, options: Default::default() });
-        story.pass(random.random_range(0..4), None);
+        scenario.edit(0, &node, &json!({"spec": {"unschedulable": true}}));
+        ask(&mut scenario.world, 0, skein_state::store::Change::Delete { key: pod, options: Default::default() });
+        scenario.pass(random.random_range(0..4), None);
         let alone = random.random_range(0..3);
-        story.world.isolate(alone);
-        story.pass(random.random_range(1..25), Some(alone));
-        story.world.heal();
-        story.pass(30, None);
-        assert!(matches!(story.writers()[..], [now] if now != primary && story.volumes.has_all(now)), "seed {seed}");
-        story.edit(0, &node, &json!({"spec": {"unschedulable": null}}));
-        story.pass(2, None);
+        scenario.world.isolate(alone);
+        scenario.pass(random.random_range(1..25), Some(alone));
+        scenario.world.heal();
+        scenario.pass(30, None);
+        assert!(matches!(scenario.writers()[..], [now] if now != primary && scenario.volumes.has_all(now)), "seed {seed}");
+        scenario.edit(0, &node, &json!({"spec": {"unschedulable": null}}));
+        scenario.pass(2, None);
     }
 }
 
 #[test]
 fn with_a_run_lease_not_even_a_promotion_makes_two_writers() {
-    let mut story = Story::new("hold");
-    let primary = story.writers()[0];
-    story.world.isolate(primary);
-    story.pass(6, Some(primary));
+    let mut scenario = Scenario::new("hold");
+    let primary = scenario.writers()[0];
+    scenario.world.isolate(primary);
+    scenario.pass(6, Some(primary));
     let claim = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data-db-0");
-    story.edit((primary + 1) % 3, &claim, &json!({"metadata": {"annotations": {PROMOTE: "true"}}}));
-    story.pass(40, Some(primary));
-    story.world.heal();
-    story.pass(20, None);
-    assert!(matches!(story.writers()[..], [now] if now != primary && !story.volumes.has_all(now)));
-    assert_eq!(story.volumes.set_aside, 1);
+    scenario.edit((primary + 1) % 3, &claim, &json!({"metadata": {"annotations": {PROMOTE: "true"}}}));
+    scenario.pass(40, Some(primary));
+    scenario.world.heal();
+    scenario.pass(20, None);
+    assert!(matches!(scenario.writers()[..], [now] if now != primary && !scenario.volumes.has_all(now)));
+    assert_eq!(scenario.volumes.set_aside, 1);
 }

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 /// Default limit on the total number of connections.
 pub const MAX_CONNECTIONS: usize = 4_096;
 /// Maximum number of connections in the shared pool.
-pub const MAX_STRANGERS: usize = 1_024;
+pub const MAX_UNAUTHENTICATED: usize = 1_024;
 /// Maximum number of evicted connections that may still be closing while new ones are accepted.
 const LEAVING: usize = 16;
 
@@ -22,7 +22,7 @@ const LEAVING: usize = 16;
 #[derive(Debug)]
 pub struct Places {
     known: usize,
-    strangers: usize,
+    max_unauthenticated: usize,
     taken: Mutex<Taken>,
     /// Notified when an evicted connection has closed.
     gone: Notify,
@@ -32,7 +32,7 @@ pub struct Places {
 struct Taken {
     known: usize,
     /// The shared pool by address, then by sequence number (oldest first). The token closes the connection.
-    strangers: BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>,
+    unauthenticated: BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>,
     turn: u64,
     /// Number of evicted connections that have not closed yet.
     leaving: usize,
@@ -40,17 +40,17 @@ struct Taken {
 
 impl Taken {
     fn leave(&mut self, from: IpAddr, turn: u64) -> Option<CancellationToken> {
-        let of_one = self.strangers.get_mut(&from)?;
+        let of_one = self.unauthenticated.get_mut(&from)?;
         let left = of_one.remove(&turn);
         if of_one.is_empty() {
-            self.strangers.remove(&from);
+            self.unauthenticated.remove(&from);
         }
         left
     }
 
     /// Returns the oldest connection of the address that has the most.
     fn next_to_go(&self) -> Option<(IpAddr, u64)> {
-        let (from, of_one) = self.strangers.iter().max_by_key(|(_, of_one)| of_one.len())?;
+        let (from, of_one) = self.unauthenticated.iter().max_by_key(|(_, of_one)| of_one.len())?;
         Some((*from, *of_one.keys().next()?))
     }
 }
@@ -59,9 +59,9 @@ impl Places {
     /// Creates a limiter for `connections` connections. Half of them form the shared pool, up to
     /// [`MAX_UNAUTHENTICATED`].
     pub fn new(connections: usize) -> Arc<Self> {
-        let strangers = (connections / 2).clamp(1, MAX_STRANGERS);
-        let known = connections.saturating_sub(strangers);
-        Arc::new(Self { known, strangers, taken: Mutex::default(), gone: Notify::new() })
+        let shared = (connections / 2).clamp(1, MAX_UNAUTHENTICATED);
+        let known = connections.saturating_sub(shared);
+        Arc::new(Self { known, max_unauthenticated: shared, taken: Mutex::default(), gone: Notify::new() })
     }
 
     /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.
@@ -70,10 +70,10 @@ impl Places {
         let mut taken = self.taken();
         taken.turn += 1;
         let turn = taken.turn;
-        let of_one = taken.strangers.entry(from).or_default();
+        let of_one = taken.unauthenticated.entry(from).or_default();
         of_one.insert(turn, ended.clone());
-        let oldest = of_one.keys().next().filter(|_| of_one.len() > self.strangers.div_ceil(2)).copied();
-        let full = taken.strangers.values().map(BTreeMap::len).sum::<usize>() > self.strangers;
+        let oldest = of_one.keys().next().filter(|_| of_one.len() > self.max_unauthenticated.div_ceil(2)).copied();
+        let full = taken.unauthenticated.values().map(BTreeMap::len).sum::<usize>() > self.max_unauthenticated;
         let goes = oldest.map(|turn| (from, turn)).or_else(|| taken.next_to_go().filter(|_| full));
         if let Some(gone) = goes.and_then(|(from, turn)| taken.leave(from, turn)) {
             gone.cancel();
@@ -182,7 +182,7 @@ mod tests {
             some.iter().filter(|_| round % 2 == 0).for_each(|place| place.keep());
         }
         let taken = places.taken();
-        assert_eq!((taken.known, taken.strangers.len(), taken.leaving), (0, 0, 0));
+        assert_eq!((taken.known, taken.unauthenticated.len(), taken.leaving), (0, 0, 0));
     }
 
     #[test]

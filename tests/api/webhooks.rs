@@ -283,9 +283,9 @@ async fn a_webhook_that_fails_is_an_error_or_is_passed_over() {
     assert_eq!(judged(hook).await.0, 201);
     let (code, message) = judged(liar.hook("liar.test.dev")).await;
     assert!(code == 500 && message.contains("received invalid webhook response: expected response.uid="), "{message}");
-    let mut stranger = slow.hook("stranger.test.dev");
-    stranger["clientConfig"]["caBundle"] = json!(liar.ca_bundle);
-    let (code, message) = judged(stranger).await;
+    let mut untrusted = slow.hook("stranger.test.dev");
+    untrusted["clientConfig"]["caBundle"] = json!(liar.ca_bundle);
+    let (code, message) = judged(untrusted).await;
     assert!(code == 500 && message.contains("failed to verify certificate"), "{message}");
     let mut nobody = slow.hook("nobody.test.dev");
     nobody["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": slow.ca_bundle});

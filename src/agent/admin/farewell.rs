@@ -45,7 +45,7 @@ pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, 
         let members = Arc::clone(&directory.borrow());
         let apart: Vec<_> = members.iter().filter(|(id, _)| !mesh.is_up(id)).collect();
         let Some(&(&from, peer)) = apart.get(turn % apart.len().max(1)) else { continue };
-        let Ok((_, stream)) = mesh.call_stranger(&peer.addresses, Some(from), Call::Join, ASKING).await else {
+        let Ok((_, stream)) = mesh.call_address(&peer.addresses, Some(from), Call::Join, ASKING).await else {
             continue;
         };
         if let Ok(Ok(records)) = timeout(ASKING, welcome::removal(stream)).await

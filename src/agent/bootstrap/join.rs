@@ -142,7 +142,7 @@ async fn apply_at(
     address: SocketAddrV4,
     check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
 ) -> Result<Admitted, Failure> {
-    let called = mesh.call_stranger(&[address], None, Call::Join, DIAL).await;
+    let called = mesh.call_address(&[address], None, Call::Join, DIAL).await;
     let (member, stream) = called.map_err(|reason| {
         // Strip the address, which the caller adds again.
         Failure::Passing(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())

@@ -258,9 +258,9 @@ fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> R
     Ok(hello)
 }
 
-fn other_version(member: u32, stranger: u32) -> String {
+fn other_version(member: u32, joiner: u32) -> String {
     format!(
-        "the cluster's agents use protocol version {member}, but this one uses version {stranger}: run the same \
+        "the cluster's agents use protocol version {member}, but this one uses version {joiner}: run the same \
          version on all machines"
     )
 }

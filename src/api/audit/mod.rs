@@ -87,8 +87,8 @@ impl Audit {
     /// Records a request and its response code.
     pub(super) fn tell(&self, outside: &Outside, trace: &Trace, code: u16, now: Wall) {
         let event = || event(outside, trace, code, now);
-        let stranger = trace.user.as_ref().is_none_or(User::is_anonymous);
-        let told = if stranger && !trace.allowed {
+        let is_unauthenticated = trace.user.as_ref().is_none_or(User::is_anonymous);
+        let told = if is_unauthenticated && !trace.allowed {
             lock(&self.refused).count(outside.from, now, event)
         } else if let Some(bucket) = unprivileged::bucket(trace) {
             lock(&self.unprivileged).count(bucket, now, event)

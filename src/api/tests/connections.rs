@@ -145,10 +145,10 @@ async fn every_way_to_connect_is_served() {
 #[tokio::test]
 async fn only_a_certificate_of_ours_proves_anything() {
     let served = served().await;
-    let stranger = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
+    let foreign = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
     let expired = Ca::new(KeyPair::generate().unwrap(), "skein", skein_base::time::Wall(0)).unwrap();
     for (signed_by, code, reason) in
-        [(None, 403, "Forbidden"), (Some(&stranger), 401, "Unauthorized"), (Some(&expired), 401, "Unauthorized")]
+        [(None, 403, "Forbidden"), (Some(&foreign), 401, "Unauthorized"), (Some(&expired), 401, "Unauthorized")]
     {
         let client = Client { signed_by, ..ANYBODY };
         let open = if signed_by.is_some() { 401 } else { 200 };

@@ -71,7 +71,7 @@ pub enum Refused {
     Full(Ipv4Net),
     /// The deciding node is not a member itself.
     #[error("the contacted node is not itself a member of the cluster")]
-    Stranger,
+    NotAMember,
 }
 
 /// A refusal as sent between nodes and on to the requester.
@@ -163,7 +163,7 @@ impl Members {
         by: NodeId,
         now: Wall,
     ) -> Result<Member, Refused> {
-        let judge = self.get(&by).ok_or(Refused::Stranger)?;
+        let judge = self.get(&by).ok_or(Refused::NotAMember)?;
         let Presented { token, name, member: intermediary } = Presented::verify(&request.token, &request.id)?;
         if token.cluster != judge.cluster {
             return Err(Refused::Cluster { token: token.cluster, here: judge.cluster });

@@ -113,8 +113,8 @@ fn expired_used_forged_and_foreign_tokens_are_refused() {
     let second = admit(&[founder()], &request(2, "n2")).unwrap();
     assert_eq!(refused(&[founder(), second], &token(2), 1), Refused::Used("n2".into()));
     assert_eq!(refused(&[founder()], &token(2), 9), Refused::Token(BadToken::Forged));
-    let stranger = Token { issuer: id(9), ..token(2) };
-    assert_eq!(refused(&[founder()], &stranger, 9), Refused::Issuer(id(9)));
+    let unknown_issuer = Token { issuer: id(9), ..token(2) };
+    assert_eq!(refused(&[founder()], &unknown_issuer, 9), Refused::Issuer(id(9)));
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_full_cluster_says_so() {
 
 #[test]
 fn only_a_member_admits() {
-    assert_eq!(table(&[]).admit(&settings(), &request(2, "n2"), id(1), NOW), Err(Refused::Stranger));
+    assert_eq!(table(&[]).admit(&settings(), &request(2, "n2"), id(1), NOW), Err(Refused::NotAMember));
 }
 
 #[test]

@@ -101,7 +101,7 @@ pub enum BadJwt {
     Foreign,
     /// The signer is not an accepted member.
     #[error("the token is signed by no member of this cluster")]
-    Stranger,
+    UnknownSigner,
     /// The signature is not that of the named signer.
     #[error("the token's signature is wrong")]
     Forged,
@@ -245,9 +245,9 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
     let bytes = |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| BadJwt::Foreign);
     let member = signer(&bytes(header)?)?;
     if !is_member(&member) {
-        return Err(BadJwt::Stranger);
+        return Err(BadJwt::UnknownSigner);
     }
-    let key = VerifyingKey::from_bytes(&member.0).map_err(|_| BadJwt::Stranger)?;
+    let key = VerifyingKey::from_bytes(&member.0).map_err(|_| BadJwt::UnknownSigner)?;
     let proof = Signature::from_slice(&bytes(signature)?).map_err(|_| BadJwt::Foreign)?;
     let signed = &token[..header.len() + 1 + payload.len()];
     key.verify_strict(signed.as_bytes(), &proof).map_err(|_| BadJwt::Forged)?;
@@ -371,7 +371,7 @@ mod tests {
     #[test]
     fn strangers_forgers_and_late_comers_are_refused() {
         let token = issuer(7).sign(&claims(Some(LIFETIME)));
-        assert_eq!(read(&token, |_| false, NOW), Err(BadJwt::Stranger));
+        assert_eq!(read(&token, |_| false, NOW), Err(BadJwt::UnknownSigner));
         assert_eq!(read(&token, |_| true, later(3661)), Err(BadJwt::Expired));
         assert!(read(&token, |_| true, later(3659)).is_ok());
         assert_eq!(read(&token, |_| true, Wall(NOW.0 - 61_000_000)), Err(BadJwt::Early));

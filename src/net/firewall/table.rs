@@ -149,9 +149,9 @@ fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
 }
 
 fn shortcut(listen: Listen, way: &Shortcut) -> impl Iterator<Item = String> {
-    let strangers =
+    let not_allowed =
         way.sources.as_ref().map(|ranges| set(Ipv4Net::aggregate(ranges)).map(|set| format!("ip saddr != {set}")));
-    let guard = strangers.map(|strangers| format!("{} fib saddr type != local drop", strangers.unwrap_or_default()));
+    let guard = not_allowed.map(|not_allowed| format!("{} fib saddr type != local drop", not_allowed.unwrap_or_default()));
     let (protocol, count) = (listen.parts().0.number(), way.to.len());
     guard.into_iter().chain(way.to.iter().enumerate().map(move |(n, to)| {
         let lot = match count - n {

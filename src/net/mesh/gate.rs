@@ -103,7 +103,7 @@ impl Gate {
                 link.hear();
             } else if member && link.silent_for() >= silence {
                 self.close(&link, "silent for too long");
-            } else if !member && !link.dialled && now.duration_since(link.since) >= limits::STRANGER_STAY {
+            } else if !member && !link.dialled && now.duration_since(link.since) >= limits::UNKNOWN_PEER_LIFETIME {
                 self.close(&link, "unknown peer reached its time limit");
             }
         }
@@ -119,10 +119,10 @@ impl Gate {
             return if same < limits::OF_ONE_MEMBER { Ok(()) } else { Err("the member has too many connections") };
         }
         let others = || live().filter(|l| is_unauthenticated(l) && l.node != node);
-        if others().filter(|l| l.address == address).count() >= limits::STRANGERS_PER_ADDRESS {
+        if others().filter(|l| l.address == address).count() >= limits::MAX_UNKNOWN_PEERS_PER_ADDRESS {
             return Err("its address has too many unauthenticated connections");
         }
-        if others().count() < limits::STRANGERS { Ok(()) } else { Err("too many unauthenticated connections") }
+        if others().count() < limits::MAX_UNKNOWN_PEERS { Ok(()) } else { Err("too many unauthenticated connections") }
     }
 
     /// Closes a non-member's earlier connections, so that its retries do not use up its address's quota.

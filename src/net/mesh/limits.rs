@@ -27,7 +27,7 @@ pub const CALL_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// [`MAX_STREAMS`], beyond which the muxer closes the whole connection.
 pub const CALLS: usize = 1_800;
 /// Maximum number of open calls on an unknown peer's connection.
-pub const STRANGER_CALLS: usize = 2;
+pub const MAX_UNKNOWN_PEER_CALLS: usize = 2;
 /// Maximum number of muxer streams per connection. The muxer's total receive window is 1 GiB, of which each stream
 /// reserves 256 KiB. The remaining 8 MiB go to streams that carry more than that in two round trips.
 pub const STREAMS: usize = 4_064;
@@ -45,13 +45,13 @@ pub const PENDING_OF_ONE: usize = 8;
 /// Maximum number of connections per member: two when both sides dial at once, plus one while a dead one is undetected.
 pub const OF_ONE_MEMBER: usize = 3;
 /// Maximum number of connected unknown peers.
-pub const STRANGERS: usize = 4;
+pub const MAX_UNKNOWN_PEERS: usize = 4;
 /// Maximum number of unknown peers from one address, so that one host cannot keep all others from joining.
-pub const STRANGERS_PER_ADDRESS: usize = 2;
+pub const MAX_UNKNOWN_PEERS_PER_ADDRESS: usize = 2;
 /// Maximum lifetime of an inbound connection from an unknown peer.
-pub const STRANGER_STAY: Duration = Duration::from_secs(15);
+pub const UNKNOWN_PEER_LIFETIME: Duration = Duration::from_secs(15);
 /// Time after which an unknown peer's connection is closed if it has no stream.
-pub const STRANGER_IDLE: Duration = Duration::from_secs(3);
+pub const UNKNOWN_PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for a dial, including its handshake.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -137,7 +137,7 @@ impl Link {
 
     /// Reserves a slot for an incoming call.
     pub(super) fn reserve_inbound(&self) -> Option<Slot> {
-        let bound = if self.member.load().is_some() { limits::CALLS } else { limits::STRANGER_CALLS };
+        let bound = if self.member.load().is_some() { limits::CALLS } else { limits::MAX_UNKNOWN_PEER_CALLS };
         Slot::take(&self.calls_in, bound)
     }
 

@@ -212,7 +212,7 @@ impl Mesh {
     ///
     /// # Errors
     /// Returns a message with the failure of each address.
-    pub async fn call_stranger(
+    pub async fn call_address(
         &self,
         addresses: &[SocketAddrV4],
         expected: Option<NodeId>,

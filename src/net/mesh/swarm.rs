@@ -71,7 +71,7 @@ impl Task {
         let settings = libp2p::swarm::Config::with_tokio_executor()
             .with_substream_upgrade_protocol_override(Version::V1Lazy)
             .with_max_negotiating_inbound_streams(limits::NEGOTIATING)
-            .with_idle_connection_timeout(limits::STRANGER_IDLE);
+            .with_idle_connection_timeout(limits::UNKNOWN_PEER_IDLE_TIMEOUT);
         let mut swarm = Swarm::new(transport, behaviour, me, settings);
         swarm.listen_on(identity::multiaddr(config.listen)).map_err(|e| failed(e.to_string()))?;
         Ok(Self { swarm, shared, dialer: Dialer::default(), members: Members::new(), events, tasks, shutdown })

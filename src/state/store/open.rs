@@ -81,7 +81,7 @@ impl Store {
         now: Now,
     ) -> (Self, OpenReport) {
         let mut report = OpenReport::default();
-        let (mut piles, mut strangers) = (BTreeMap::<Uid, Pile>::new(), Vec::new());
+        let (mut piles, mut unknown_records) = (BTreeMap::<Uid, Pile>::new(), Vec::new());
         let (mut ceiling, mut ceiling_record) = (0, None);
         let (mut tombstones, mut sealed) = (Tombstones::default(), Batches::default());
         let mut manifests = Manifests::default();
@@ -90,7 +90,7 @@ impl Store {
             let raw: Arc<[u8]> = raw.into();
             let sorted = Record::read(Arc::clone(&raw)).map_err(|e| {
                 if matches!(e, RecordError::Version(_) | RecordError::Kind(_)) {
-                    strangers.push(raw);
+                    unknown_records.push(raw);
                 }
                 e.to_string()
             });
@@ -149,7 +149,7 @@ impl Store {
         let tag = config.tag;
         let mut store = Self::empty(config, now, Revisions::new(tag, ceiling, ceiling_record));
         (store.keys, store.is_worker) = (keys, is_worker);
-        store.strangers = strangers;
+        store.unknown_records = unknown_records;
         store.batches = sealed;
         store.manifests = manifests;
         report.tombstones = tombstones.count();

@@ -97,7 +97,7 @@ pub struct Store {
     /// The time of the last call.
     pub(super) now: Now,
     /// Records from a newer version that were found on disk. They are preserved but not interpreted.
-    pub(super) strangers: Vec<Arc<[u8]>>,
+    pub(super) unknown_records: Vec<Arc<[u8]>>,
 
     // Owned by `parts` and `document`.
     pub(super) objects: BTreeMap<Uid, Object>,
@@ -175,7 +175,7 @@ impl Store {
             waiting: Waiting::default(),
             quarantine: Quarantine::default(),
             epochs: Pending::default(),
-            strangers: Vec::new(),
+            unknown_records: Vec::new(),
             outbox: Outbox::default(),
             news: Untold::default(),
             notices: Notices::default(),

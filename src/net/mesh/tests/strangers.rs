@@ -32,14 +32,14 @@ async fn a_stranger_may_ask_to_join_and_nothing_else() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let two = Node::start(2, free(), Directory::new()).await;
     let target = Call::Tcp("10.240.0.2:80".parse().unwrap());
-    let refused = two.mesh.call_stranger(&[one.address], None, target, TEST_TIMEOUT).await;
+    let refused = two.mesh.call_address(&[one.address], None, target, TEST_TIMEOUT).await;
     if let Ok((_, mut stream)) = refused {
         let mut nothing = Vec::new();
         let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut nothing)).await.expect("the call is dropped");
         assert!(nothing.is_empty());
     }
     let (reached, mut stream) =
-        two.mesh.call_stranger(&[one.address], Some(one.id), Call::Join, TEST_TIMEOUT).await.unwrap();
+        two.mesh.call_address(&[one.address], Some(one.id), Call::Join, TEST_TIMEOUT).await.unwrap();
     assert_eq!(reached, one.id);
     stream.write_all(b"please").await.unwrap();
     let Event::Call { from, call: Call::Join, stream: mut asked, .. } = one.next().await else {
@@ -73,7 +73,7 @@ async fn a_stranger_that_takes_itself_for_a_member_gets_no_frame_in_or_out() {
 async fn a_stranger_that_is_admitted_becomes_a_member_on_the_connection_it_has() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let mut two = Node::start(2, free(), Directory::new()).await;
-    let call = two.mesh.call_stranger(&[one.address], Some(one.id), Call::Join, TEST_TIMEOUT).await.unwrap();
+    let call = two.mesh.call_address(&[one.address], Some(one.id), Call::Join, TEST_TIMEOUT).await.unwrap();
     let asked = one.next().await;
     one.mesh.set_directory(Arc::new(directory(&[(2, Some(two.address))])));
     two.mesh.set_directory(Arc::new(directory(&[(1, Some(one.address))])));
@@ -90,7 +90,7 @@ async fn another_key_than_the_expected_one_is_refused_in_a_sentence() {
     let two = Node::start(2, free(), Directory::new()).await;
     let nobody = free();
     let addresses = [nobody, one.address];
-    let Err(why) = two.mesh.call_stranger(&addresses, Some(id(9)), Call::Join, TEST_TIMEOUT).await else {
+    let Err(why) = two.mesh.call_address(&addresses, Some(id(9)), Call::Join, TEST_TIMEOUT).await else {
         panic!("another node was accepted as the expected one")
     };
     assert!(why.contains(&format!("{nobody}: ")) && why.contains("refused"), "{why}");
@@ -100,7 +100,7 @@ async fn another_key_than_the_expected_one_is_refused_in_a_sentence() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_can_be_called_as_strangers_too() {
     let (one, mut two) = pair().await;
-    let (reached, _stream) = one.mesh.call_stranger(&[two.address], Some(two.id), Call::Join, TEST_TIMEOUT).await.unwrap();
+    let (reached, _stream) = one.mesh.call_address(&[two.address], Some(two.id), Call::Join, TEST_TIMEOUT).await.unwrap();
     assert_eq!(reached, two.id);
     assert!(matches!(two.next().await, Event::Call { call: Call::Join, .. }));
 }
@@ -122,7 +122,7 @@ async fn router(source: [u8; 4], to: SocketAddrV4) -> SocketAddrV4 {
 
 /// Calls `one` at `address`, and returns both ends of the call if it is accepted.
 async fn join_call(caller: &Node, one: &mut Node, address: SocketAddrV4) -> Option<(Stream, Stream)> {
-    let (_, mut near) = caller.mesh.call_stranger(&[address], None, Call::Join, TEST_TIMEOUT).await.ok()?;
+    let (_, mut near) = caller.mesh.call_address(&[address], None, Call::Join, TEST_TIMEOUT).await.ok()?;
     let mut byte = [0];
     tokio::select! {
         _ = near.read(&mut byte) => None,

@@ -371,8 +371,8 @@ fn frames_of_strangers_and_of_other_exchanges_do_nothing() {
     }
     let begin = Step::Begin { fingerprint: Default::default(), numbers: Numbers::new() };
     let message = Message::Exchange { session, step: begin };
-    let stranger = Input::Received { from: NodeId([9; 32]), message: message.clone() };
-    assert!(world.nodes[1].gossip.handle(world.now, stranger, &held).is_empty());
+    let unknown_peer = Input::Received { from: NodeId([9; 32]), message: message.clone() };
+    assert!(world.nodes[1].gossip.handle(world.now, unknown_peer, &held).is_empty());
     let member = Input::Received { from: peer, message };
     assert_eq!(world.nodes[1].gossip.handle(world.now, member.clone(), &held).len(), 1);
     world.now = world.now + ms(5_000);

@@ -25,7 +25,7 @@ impl Store {
         records.extend(self.tombstones.iter().map(|(_, tombstone)| Arc::clone(&tombstone.record)));
         records.extend(self.batches.records().chain(self.batches.own_record()).cloned());
         records.extend(self.manifests.records().cloned());
-        records.extend(self.strangers.iter().cloned());
+        records.extend(self.unknown_records.iter().cloned());
         records
     }
 

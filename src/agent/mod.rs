@@ -226,7 +226,7 @@ fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 ///
 /// Everything but pods works without Docker, and systemd would kill an agent that never notified it. Has no effect
 /// unless the unit has `Type=notify`.
-fn tell_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &CancellationToken) {
+fn notify_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &CancellationToken) {
     let (handle, shutdown) = (handle.clone(), shutdown.clone());
     let work = async move {
         let mut ready = std::pin::pin!(async { handle.until(|view| machine::is_ready(view, &name)).await.is_some() });

@@ -57,7 +57,7 @@ use super::pki::authority::{self, Keyholder};
 use super::pki::certificates::{Certificates, more_names};
 use super::pki::signer;
 use super::traffic::{Feed, StatusWriter};
-use super::{announce, tell_systemd};
+use super::{announce, notify_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
 const OBSERVATIONS: usize = 1_024;
@@ -187,7 +187,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     site.tasks.spawn(driver.run(site.stop_signals.clone(), site.shutdown.clone()));
     let (name, dir) = (site.config.node_name.clone(), site.config.static_pods.clone());
     site.tasks.spawn(static_pods::keep(handle.clone(), name, dir, site.shutdown.clone()));
-    tell_systemd(&handle, site.config.node_name.clone(), site.tasks, site.shutdown);
+    notify_systemd(&handle, site.config.node_name.clone(), site.tasks, site.shutdown);
     Ok(handle)
 }
 

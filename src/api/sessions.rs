@@ -87,7 +87,7 @@ async fn open(
                 Ok(talk) => converse(socket, talk, &node).await,
                 Err(why) => {
                     let (mut sink, stream) = socket.split();
-                    tell_end(&mut sink, &Ended::Failed(why)).await;
+                    send_status(&mut sink, &Ended::Failed(why)).await;
                     close(sink, stream).await;
                 }
             }
@@ -120,7 +120,7 @@ async fn converse(socket: WebSocket, talk: Talk, node: &str) {
     let (mut sink, mut stream) = socket.split();
     tokio::select! {
         () = listen(&mut stream, talk.say) => {}
-        () = tell(&mut sink, talk.hear, node) => {}
+        () = relay_output(&mut sink, talk.hear, node) => {}
     }
     close(sink, stream).await;
 }
@@ -156,7 +156,7 @@ fn frame_of(message: &Bytes) -> Option<Frame> {
     }
 }
 
-async fn tell(sink: &mut SplitSink<WebSocket, Message>, mut hear: mpsc::Receiver<Frame>, node: &str) {
+async fn relay_output(sink: &mut SplitSink<WebSocket, Message>, mut hear: mpsc::Receiver<Frame>, node: &str) {
     let ended = loop {
         let (channel, bytes) = match hear.recv().await {
             Some(Frame::Output(bytes)) => (STDOUT, bytes),
@@ -169,11 +169,11 @@ async fn tell(sink: &mut SplitSink<WebSocket, Message>, mut hear: mpsc::Receiver
             return;
         }
     };
-    tell_end(sink, &ended).await;
+    send_status(sink, &ended).await;
 }
 
 /// Sends the session's final status.
-async fn tell_end(sink: &mut SplitSink<WebSocket, Message>, ended: &Ended) {
+async fn send_status(sink: &mut SplitSink<WebSocket, Message>, ended: &Ended) {
     let _ = sink.send(message(STATUS, status_of(ended).to_string().as_bytes())).await;
 }
 

@@ -26,7 +26,7 @@ pub async fn publish_api_names(handle: Handle, node: String, names: impl Fn(&Sna
         let mut hosts = names(&view);
         drop(view);
         hosts.retain(|name| !name.is_empty() && name.parse::<IpAddr>().is_err());
-        if let Some(change) = members::tell(&entry, &[(SERVED_API_NAMES, hosts.join(","))]) {
+        if let Some(change) = members::annotate(&entry, &[(SERVED_API_NAMES, hosts.join(","))]) {
             if let Err(error) = handle.commit(change, false).await {
                 tracing::debug!(%error, "failed to publish the API's names");
             }

@@ -37,7 +37,7 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
         None => Builds::of_files(to)?,
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (names, members) = (orders::tell(dir, &Wish::Members).await?.0, invite::members(dir)?);
+        let (names, members) = (orders::send(dir, &Wish::Members).await?.0, invite::members(dir)?);
         let nodes = names.lines().map(|name| Node { dir, name: name.into() });
         let (workers, trusted): (Vec<_>, Vec<_>) =
             nodes.partition(|node| members.workers().any(|worker| worker.name == node.name));
@@ -52,7 +52,7 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
 async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut LeftOut) -> anyhow::Result<()> {
     let mut plan = Vec::new();
     for node in nodes {
-        let Ok((before, _)) = node.ask(&Step::Tell).await else {
+        let Ok((before, _)) = node.ask(&Step::Status).await else {
             left_out.silent.push(node.name);
             continue;
         };
@@ -74,10 +74,10 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
 async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut LeftOut) {
     let reconnected = Instant::now() + RECONNECT_GRACE;
     for node in nodes {
-        let mut answer = node.ask(&Step::Tell).await.map(|(standing, _)| standing);
+        let mut answer = node.ask(&Step::Status).await.map(|(standing, _)| standing);
         while answer.is_err() && Instant::now() < reconnected {
             sleep(Duration::from_millis(200)).await;
-            answer = node.ask(&Step::Tell).await.map(|(standing, _)| standing);
+            answer = node.ask(&Step::Status).await.map(|(standing, _)| standing);
         }
         let Ok(before) = answer else {
             left_out.silent.push(node.name);
@@ -186,7 +186,7 @@ impl Node<'_> {
     async fn until(&self, limit: Duration, is_so: impl Fn(&Standing) -> bool) -> anyhow::Result<Standing> {
         let (end, mut since) = (Instant::now() + limit, None);
         while Instant::now() < end {
-            match self.ask(&Step::Tell).await.map(|(standing, _)| standing) {
+            match self.ask(&Step::Status).await.map(|(standing, _)| standing) {
                 Ok(Standing { failed: Some(why), .. }) => {
                     bail!("it rolled back to its previous build because the new one failed: {}", why.escape_debug())
                 }
@@ -204,7 +204,7 @@ impl Node<'_> {
 
     async fn ask(&self, step: &Step) -> anyhow::Result<(Standing, UnixStream)> {
         let asked = async {
-            let (_, mut stream) = orders::tell(self.dir, &Wish::Upgrade(self.name.clone())).await?;
+            let (_, mut stream) = orders::send(self.dir, &Wish::Upgrade(self.name.clone())).await?;
             wire::write(&mut stream, step).await?;
             Ok((answer(&mut stream).await?, stream))
         };
@@ -246,7 +246,7 @@ mod tests {
             _ => build("arm64", "new"),
         };
         let standing = Standing { build, version: "1".into(), on_trial: false, ready: true, failed: None };
-        let is_query = matches!(wire::read(&mut stream).await?, Step::Tell);
+        let is_query = matches!(wire::read(&mut stream).await?, Step::Status);
         wire::write(&mut stream, &if is_query { Ok(standing) } else { Err("no") }).await
     }
 

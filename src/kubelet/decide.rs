@@ -281,7 +281,7 @@ impl Worker {
             Next::Never => return None,
             Next::At(at) => {
                 self.wake(at);
-                self.tell_crash_loop(cx, i);
+                self.report_crash_loop(cx, i);
                 return None;
             }
             Next::Now => {}
@@ -323,7 +323,7 @@ impl Worker {
         let slot = &mut self.slots[i];
         let name = slot.name().to_owned();
         if let Some(at) = slot.puller.pending(cx.now.mono) {
-            let told = slot.puller.tell_back_off(&slot.container, cx.now.mono);
+            let told = slot.puller.should_report_backoff(&slot.container, cx.now.mono);
             let image = slot.container.image.clone().unwrap_or_default();
             self.wake(at);
             if told {
@@ -350,7 +350,7 @@ impl Worker {
     }
 
     /// Emits the crash loop `BackOff` Event, once per run.
-    fn tell_crash_loop(&mut self, cx: &mut Context<'_>, i: usize) {
+    fn report_crash_loop(&mut self, cx: &mut Context<'_>, i: usize) {
         let slot = &mut self.slots[i];
         let attempt = slot.run.as_ref().map(|run| run.attempt);
         if attempt.is_none() || slot.retry.pending(cx.now.mono).is_some() || slot.backoff_told == attempt {

@@ -96,7 +96,7 @@ impl Puller {
     }
 
     /// Returns whether to emit the `BackOff` Event now; `true` once per failure.
-    pub fn tell_back_off(&mut self, container: &Container, now: Mono) -> bool {
+    pub fn should_report_backoff(&mut self, container: &Container, now: Mono) -> bool {
         let backing_off = self.waiting(container, now).is_some_and(|(reason, ..)| reason == "ImagePullBackOff");
         backing_off && !std::mem::replace(&mut self.told, true)
     }

@@ -430,7 +430,7 @@ impl Worker {
 
     /// Emits an Event about the pod.
     pub fn note(&self, cx: &mut Context<'_>, kind: NoteType, reason: &'static str, message: impl Into<String>) {
-        self.tell(cx, String::new(), kind, reason, message.into());
+        self.emit(cx, String::new(), kind, reason, message.into());
     }
 
     /// Emits an Event about a container.
@@ -443,10 +443,10 @@ impl Worker {
         message: impl Into<String>,
     ) {
         let slot = self.slots.iter().find(|s| s.name() == container);
-        self.tell(cx, slot.map(Slot::field_path).unwrap_or_default(), kind, reason, message.into());
+        self.emit(cx, slot.map(Slot::field_path).unwrap_or_default(), kind, reason, message.into());
     }
 
-    fn tell(&self, cx: &mut Context<'_>, field_path: String, kind: NoteType, reason: &'static str, message: String) {
+    fn emit(&self, cx: &mut Context<'_>, field_path: String, kind: NoteType, reason: &'static str, message: String) {
         let regarding = self.key.clone();
         let uid = self.pod.uid;
         cx.out.push(Output::Note(Note { regarding, uid, field_path, kind, reason, message, component: "kubelet" }));

@@ -70,7 +70,7 @@ impl Worker {
         if !self.touched && self.under_way.is_none() {
             return self.finish(cx);
         }
-        self.tell_stopping(cx);
+        self.report_stopping(cx);
         let forced = self.object.is_none();
         let wait = match self.under_way.as_ref().map(|u| &u.doing) {
             None | Some(Doing::Image { .. }) => false,
@@ -112,7 +112,7 @@ impl Worker {
         true
     }
 
-    fn tell_stopping(&mut self, cx: &mut Context<'_>) {
+    fn report_stopping(&mut self, cx: &mut Context<'_>) {
         let Some(teardown) = self.teardown.as_mut().filter(|t| !t.told) else { return };
         teardown.told = true;
         let running = self.slots.iter().filter(|s| s.running().is_some());
@@ -126,10 +126,10 @@ impl Worker {
         if let Some(teardown) = &mut self.teardown {
             teardown.finished = Some(cx.now.mono);
         }
-        self.tell_finished(cx);
+        self.report_finished(cx);
     }
 
-    fn tell_finished(&mut self, cx: &mut Context<'_>) {
+    fn report_finished(&mut self, cx: &mut Context<'_>) {
         if self.object.is_some() {
             cx.out.push(Output::Finished { key: self.key.clone(), uid: self.pod.uid });
             self.wake(cx.now.mono + REMIND);
@@ -148,6 +148,6 @@ impl Worker {
         if let Some(teardown) = &mut self.teardown {
             teardown.finished = Some(cx.now.mono);
         }
-        self.tell_finished(cx);
+        self.report_finished(cx);
     }
 }

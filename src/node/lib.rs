@@ -196,10 +196,10 @@ impl Node {
             Input::Persisted(id) => {
                 for (ticket, committed) in self.ledger.store.persisted(id) {
                     if let Some(waiter) = self.ledger.shown(ticket) {
-                        self.tell(now, waiter, committed);
+                        self.notify_committed(now, waiter, committed);
                     }
                 }
-                self.cluster.tell_what_waited(now, &mut self.ledger, id);
+                self.cluster.publish_durable(now, &mut self.ledger, id);
                 self.ledger.durable = id;
                 self.finish_exchanges(now);
             }
@@ -271,7 +271,7 @@ impl Node {
                 self.run_work(now, acting_as);
                 self.left = self.leader_tasks.is_due(now);
             }
-            self.ledger.tell_losses(now);
+            self.ledger.report_lost_edits(now);
             self.host.refresh_traffic(now, &mut self.ledger, self.seen);
             if self.ledger.store.snapshot().revision() == self.seen {
                 break;
@@ -356,7 +356,7 @@ impl Node {
         }
         if events.iter().any(|e| e.key().kind == &kinds::NODE) {
             self.refresh_directory();
-            self.tell_election(now);
+            self.update_electorate(now);
         }
         self.host.hear(now, &mut self.ledger, events);
     }
@@ -364,7 +364,7 @@ impl Node {
     /// Collects this iteration's effects, in order: disk writes, the snapshot, responses, then the rest.
     fn outputs(&mut self, now: Now) -> Vec<Effect> {
         self.answer_leases(now);
-        self.cluster.tell_news(now, &mut self.ledger);
+        self.cluster.publish_new_records(now, &mut self.ledger);
         self.cluster.watermarks.say_standing_to_all(now, &mut self.ledger, false);
         let mut effects = self.cluster.watermarks.take_displaced();
         effects.extend(self.ledger.batch());

@@ -71,7 +71,7 @@ impl Ledger {
     }
 
     /// Records Events about edits lost in merges. Each node reports its own edits, whether or not it is the leader.
-    pub fn tell_losses(&mut self, now: Now) {
+    pub fn report_lost_edits(&mut self, now: Now) {
         for note in self.store.take_notes() {
             self.note(now, &note);
         }

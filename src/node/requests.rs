@@ -53,7 +53,7 @@ impl Node {
         }
         let change = self.with_credentials(now, change)?;
         if let Some((waiter, committed)) = self.ledger.commit(now, author, user, change, waiter)? {
-            self.tell(now, waiter, committed);
+            self.notify_committed(now, waiter, committed);
         }
         Ok(())
     }
@@ -74,7 +74,7 @@ impl Node {
     }
 
     /// Notifies a waiter that its change is visible.
-    pub(super) fn tell(&mut self, now: Now, waiter: Waiter, committed: Committed) {
+    pub(super) fn notify_committed(&mut self, now: Now, waiter: Waiter, committed: Committed) {
         match waiter {
             Waiter::Request(id) => self.ledger.out.answer(id, Ok(committed)),
             Waiter::Work(work) => self.leader_tasks.work.change_shown(&work, now.mono),
@@ -84,7 +84,7 @@ impl Node {
     }
 
     /// Notifies a waiter that its change failed.
-    pub(super) fn tell_not_made(&mut self, now: Now, waiter: Waiter, rejected: Rejected) {
+    pub(super) fn notify_rejected(&mut self, now: Now, waiter: Waiter, rejected: Rejected) {
         match waiter {
             Waiter::Request(id) => self.ledger.out.answer(id, Err(rejected)),
             Waiter::Work(work) => {

@@ -116,7 +116,7 @@ pub(super) fn with_own_flags(reader: &Reader) -> Vec<Member> {
 
 /// Returns the change that sets these annotations on a Node and removes those with empty values, or `None` if nothing
 /// differs.
-pub fn tell(node: &Entry, annotations: &[(&str, String)]) -> Option<Change> {
+pub fn annotate(node: &Entry, annotations: &[(&str, String)]) -> Option<Change> {
     let mut object = node.value();
     let before = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
     let mut after = before.clone();

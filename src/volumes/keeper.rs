@@ -173,7 +173,7 @@ impl VolumeManager {
         Err(io::Error::other("failed to update the object: too many conflicts"))
     }
 
-    pub(super) fn tell(&self, about: &Entry, kind: NoteType, reason: &'static str, message: String) {
+    pub(super) fn emit_event(&self, about: &Entry, kind: NoteType, reason: &'static str, message: String) {
         tracing::info!(about = %about.key, reason, said = ?message, "volume");
         let (regarding, uid) = (about.key.clone(), about.uid);
         self.handle.note(Note {

@@ -67,7 +67,7 @@ impl Replicator {
                 wanted.len(),
                 wish.replicas
             );
-            volume_manager.tell(&claim.entry, Warning, "TooFewCopies", message);
+            volume_manager.emit_event(&claim.entry, Warning, "TooFewCopies", message);
         }
         for (disk, node) in surplus {
             if disk.is_none()

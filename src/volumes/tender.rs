@@ -71,7 +71,7 @@ impl Tender {
                 Err((reason, error)) => {
                     // Do not report the first failure: another node may just not have seen the latest change yet.
                     if pause > SOON {
-                        self.tell(Warning, reason, format!("On node {}: {error}", self.volume_manager.config.node));
+                        self.emit_event(Warning, reason, format!("On node {}: {error}", self.volume_manager.config.node));
                     }
                     sleep(pause).await;
                     pause = LONGEST.min(pause * 2);
@@ -169,7 +169,7 @@ impl Tender {
             self.with_dir(move |volume_dir| volume_dir.promote(&new, 0)).await?;
         }
         if self.volume_manager.commit(Volume::made(binding, claim, &class)).await? {
-            self.tell(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
+            self.emit_event(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
         }
         Ok(())
     }
@@ -182,7 +182,7 @@ impl Tender {
             let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
             if let Err(why) = self.with_dir(move |volume_dir| quota::limit(&volume_dir.data(tenure), size.unsigned_abs())).await {
                 let (dir, size) = (self.volume_dir.data(tenure), Quantity::binary(size));
-                self.tell(
+                self.emit_event(
                     Normal,
                     "SizeNotEnforced",
                     format!("{} on node {} can grow beyond {size}: {why}", dir.display(), binding.primary),
@@ -248,7 +248,7 @@ impl Tender {
     async fn give(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
         self.replicator.make(&self.volume_manager, &self.volume_dir, binding, to).await?;
         if self.volume_manager.commit(binding.give(to)).await? {
-            self.tell(
+            self.emit_event(
                 Normal,
                 "Moved",
                 format!("The volume has moved from node {} to node {to}, with no data lost", binding.primary),
@@ -264,7 +264,7 @@ impl Tender {
             self.report(copies::all_dropped).await?;
         }
         if self.volume_manager.commit(binding.take(me)).await? {
-            self.tell(
+            self.emit_event(
                 Warning,
                 "Promoted",
                 format!("The replica on node {me} has replaced the volume on node {}", binding.primary),
@@ -297,7 +297,7 @@ impl Tender {
             "The data on node {me} may be newer than the replica that replaced it: it is kept there in {kept} \
              until you delete it"
         );
-        self.tell(Warning, "NewerDataKept", message);
+        self.emit_event(Warning, "NewerDataKept", message);
         // A restored claim may still list a replica on this node that no longer exists.
         if self.volume_dir.replica().state().is_none() {
             self.report(|claim| copies::dropped(claim, me)).await?;
@@ -337,10 +337,10 @@ impl Tender {
     }
 
     /// Emits an Event on the claim, or on the volume if it has no claim.
-    fn tell(&self, kind: NoteType, reason: &'static str, message: String) {
+    fn emit_event(&self, kind: NoteType, reason: &'static str, message: String) {
         let volume = || Some(Volume::named(&self.volume_manager.handle.snapshot(), &self.name)?.entry);
         match self.claim().map(|claim| claim.entry).or_else(volume) {
-            Some(about) => self.volume_manager.tell(&about, kind, reason, message),
+            Some(about) => self.volume_manager.emit_event(&about, kind, reason, message),
             None => tracing::warn!(volume = ?self.name, reason, said = ?message, "volume"),
         }
     }

@@ -140,7 +140,7 @@ impl VolumeManager {
             let message = format!(
                 "Node {me} had a replica from before the restore: it is kept there in {kept} until you delete it"
             );
-            self.tell(&claim.entry, Warning, "NewerDataKept", message);
+            self.emit_event(&claim.entry, Warning, "NewerDataKept", message);
         }
         if state.is_none() {
             // Wake the manager to start a worker: without volumes it rarely polls.

@@ -41,8 +41,8 @@ fn pods_reach_each_other_the_host_and_the_world(driver: &mut DockerDriver) {
     let (id, _) = client.start("client", 0, &Behaviour::Run);
     let own = client.plan.address.to_string();
     let (host, world) = ADDRESSES;
-    tell_callers(None, 9091);
-    tell_callers(Some(OUTSIDE), 9090);
+    serve_peer_address(None, 9091);
+    serve_peer_address(Some(OUTSIDE), 9090);
     // The outside namespace stands in for the proxy's: it accepts Service addresses and has a route back to the pods.
     ip(&format!("route replace 10.96.0.0/16 via {world}"));
     outside(&["ip", "route", "replace", "local", "10.96.0.0/16", "dev", "lo"]);
@@ -150,7 +150,7 @@ fn dial(namespace: Option<&'static str>, to: Ipv4Addr) -> String {
 }
 
 /// Starts a server that replies with each client's address.
-fn tell_callers(namespace: Option<&'static str>, port: u16) {
+fn serve_peer_address(namespace: Option<&'static str>, port: u16) {
     let (ready_in, ready) = std::sync::mpsc::channel();
     within(namespace, move || {
         let listener = TcpListener::bind(("0.0.0.0", port)).expect("the port is free");

@@ -26,7 +26,7 @@ pub fn check(path: &Path) {
         if block.command.is_empty() {
             continue;
         }
-        let mut found = scenario.tell(&block.command[0], &block.command[1..].join("\n"));
+        let mut found = scenario.execute(&block.command[0], &block.command[1..].join("\n"));
         if found.is_empty() {
             found.push("(nothing)".into());
         }

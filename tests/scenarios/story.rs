@@ -73,7 +73,7 @@ impl Scenario {
     /// docker: down [live-restore], docker: up
     /// docker: ps                       lists containers
     /// ```
-    pub fn tell(&mut self, command: &str, body: &str) -> Vec<String> {
+    pub fn execute(&mut self, command: &str, body: &str) -> Vec<String> {
         let words: Vec<&str> = command.split_whitespace().collect();
         match words.as_slice() {
             ["create"] => self.create(body),

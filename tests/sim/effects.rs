@@ -154,7 +154,7 @@ impl World {
             }
         }
         let fresh = view.events_since(&kinds::EVENT, host.newest).into_iter().flatten();
-        for _ in fresh.filter(|event| event.old.is_none() && event.new.as_ref().is_some_and(|e| tells_of_a_loss(e))) {
+        for _ in fresh.filter(|event| event.old.is_none() && event.new.as_ref().is_some_and(|e| is_merge_conflict(e))) {
             self.trace.count("lost edits told");
         }
         invariants::on_publish(self.now, host, &self.ledger, &view, leads)
@@ -166,7 +166,7 @@ impl World {
     }
 }
 
-fn tells_of_a_loss(event: &skein_state::store::Entry) -> bool {
+fn is_merge_conflict(event: &skein_state::store::Entry) -> bool {
     event.value()["reason"] == "MergeConflict"
 }
 

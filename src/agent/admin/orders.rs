@@ -86,14 +86,14 @@ fn socket(dir: &Path) -> PathBuf {
 /// Fails if the agent is not running or refuses the command.
 pub fn ask(dir: &Path, wish: &Wish) -> anyhow::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(tell(dir, wish))?.0)
+    Ok(runtime.block_on(send(dir, wish))?.0)
 }
 
 /// Sends a command, and returns the response together with the open connection.
 ///
 /// # Errors
 /// See [`request`].
-pub async fn tell(dir: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStream)> {
+pub async fn send(dir: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStream)> {
     let nobody = || format!("no agent is running with the data directory {}, or you are not root", dir.display());
     let mut stream = UnixStream::connect(socket(dir)).await.with_context(nobody)?;
     wire::write(&mut stream, wish).await?;

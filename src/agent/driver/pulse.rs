@@ -45,13 +45,13 @@ impl Watchdog {
 fn run(turns: &AtomicU64, shutdown: &CancellationToken) {
     let period = sd_notify::watchdog_enabled().unwrap_or_else(|| {
         // Units from older releases have no `WatchdogSec`.
-        tell(NotifyState::WatchdogUsec(u32::try_from(WATCHDOG.as_micros()).unwrap_or(u32::MAX)));
+        notify(NotifyState::WatchdogUsec(u32::try_from(WATCHDOG.as_micros()).unwrap_or(u32::MAX)));
         WATCHDOG
     });
     let mut count = Count { every: checks_in(period / 4), ..Count::default() };
     while !shutdown.is_cancelled() {
         match count.check(turns.load(Ordering::Relaxed)) {
-            Finding::Turns => tell(NotifyState::Watchdog),
+            Finding::Turns => notify(NotifyState::Watchdog),
             Finding::Nothing => {}
             Finding::Stuck => restart(),
         }
@@ -63,7 +63,7 @@ fn checks_in(time: Duration) -> u32 {
     u32::try_from(time.as_secs() / CHECK_INTERVAL.as_secs()).unwrap_or(u32::MAX)
 }
 
-fn tell(state: NotifyState<'_>) {
+fn notify(state: NotifyState<'_>) {
     // Ignore the error: there may be no systemd to notify.
     let _ = sd_notify::notify(&[state]);
 }

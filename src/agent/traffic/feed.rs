@@ -91,7 +91,7 @@ impl Feed {
     pub async fn run(self: Arc<Self>, door: DataPathClient, mut attached: UnixStream, status_writer: Arc<StatusWriter>) {
         loop {
             let ((reader, writer), applied) = (attached.split(), Notify::new());
-            let Err(mut error) = tokio::try_join!(self.tell(writer, &applied), self.hear(reader, &applied, &status_writer))
+            let Err(mut error) = tokio::try_join!(self.send_updates(writer, &applied), self.hear(reader, &applied, &status_writer))
             else {
                 return;
             };
@@ -108,7 +108,7 @@ impl Feed {
         }
     }
 
-    async fn tell(&self, mut writer: WriteHalf<'_>, applied: &Notify) -> io::Result<()> {
+    async fn send_updates(&self, mut writer: WriteHalf<'_>, applied: &Notify) -> io::Result<()> {
         let (mut services, mut members, mut asked) =
             (self.handle.routes(), self.members.clone(), self.asked.subscribe());
         let (mut web, mut policy, mut machine) =

@@ -86,7 +86,7 @@ impl StatusWriter {
                     &self.handle,
                     [complaints(node, &troubles), refusals(&self.handle.snapshot(), &troubles)].concat(),
                 );
-                if !self.commit(members::tell(node, &all).into_iter().collect()).await {
+                if !self.commit(members::annotate(node, &all).into_iter().collect()).await {
                     wait = RETRY;
                 }
             }

@@ -85,7 +85,7 @@ impl Audit {
     }
 
     /// Records a request and its response code.
-    pub(super) fn tell(&self, outside: &Outside, trace: &Trace, code: u16, now: Wall) {
+    pub(super) fn record(&self, outside: &Outside, trace: &Trace, code: u16, now: Wall) {
         let event = || event(outside, trace, code, now);
         let is_unauthenticated = trace.user.as_ref().is_none_or(User::is_anonymous);
         let told = if is_unauthenticated && !trace.allowed {
@@ -153,7 +153,7 @@ impl<'a> Pending<'a> {
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         if let (Some((audit, outside)), Some(_)) = (&self.log, &self.trace.asked) {
-            audit.tell(outside, &self.trace, self.code, now());
+            audit.record(outside, &self.trace, self.code, now());
         }
     }
 }
@@ -331,7 +331,7 @@ mod tests {
         for (user, times) in [(Some(jane), 1), (Some(User::anonymous()), 4_000), (None, 4_000)] {
             let code = if user.is_none() { 401 } else { 403 };
             let trace = Trace { asked: Some(asked.clone()), user, ..Trace::default() };
-            (0..times).for_each(|_| audit.tell(&outside("/api/v1/pods"), &trace, code, now()));
+            (0..times).for_each(|_| audit.record(&outside("/api/v1/pods"), &trace, code, now()));
         }
         drop(audit);
         let (text, events) = read(dir.path());
@@ -349,7 +349,7 @@ mod tests {
         let audit = Audit::open(dir.path(), 100_000).unwrap();
         let asked = Asked { resource: "pods", name: name.into(), ..Asked::default() };
         let trace = Trace { asked: Some(asked), allowed: true, ..Trace::default() };
-        audit.tell(&outside("/api/v1/pods"), &trace, 200, now());
+        audit.record(&outside("/api/v1/pods"), &trace, 200, now());
         drop(audit);
         let (text, events) = read(dir.path());
         assert_eq!(events.len(), 1);

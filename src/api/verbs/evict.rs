@@ -54,7 +54,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
         };
         match spent {
             Ok(()) => {
-                let told = if options.dry_run { None } else { tell(api, pod).await? };
+                let told = if options.dry_run { None } else { mark_disrupted(api, pod).await? };
                 let options = told.map_or_else(|| options.clone(), |told| options.after(&told));
                 let (_, warnings) = delete::commit(api, key, &options, &call.who).await?;
                 let created = answer::with_type(StatusCode::CREATED, "application/json", status::created());
@@ -69,7 +69,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
 }
 
 /// Sets the pod's `DisruptionTarget` condition, which a Job's failure policy may match. Returns the updated pod.
-async fn tell(api: &Api, pod: &Entry) -> Result<Option<Arc<Entry>>, Status> {
+async fn mark_disrupted(api: &Api, pod: &Entry) -> Result<Option<Arc<Entry>>, Status> {
     let Some(status) = Disruption::Eviction.told(&pod.value(), now()) else { return Ok(None) };
     let change = Change::Status { key: pod.key.clone(), status, when: Precondition::same(pod) };
     Ok(Some(api.handle.commit(change, false).await?.entry))

@@ -62,14 +62,14 @@ impl Hub {
                         return self.each(|watcher| watcher.end());
                     }
                     let snapshot = snapshots.borrow_and_update().clone();
-                    self.tell(&snapshot, seen);
+                    self.dispatch(&snapshot, seen);
                     seen = snapshot.revision();
                 }
             }
         }
     }
 
-    fn tell(&self, snapshot: &Snapshot, seen: Revision) {
+    fn dispatch(&self, snapshot: &Snapshot, seen: Revision) {
         for (kind, watchers) in &mut *self.watchers() {
             let events = snapshot.events_since(kind, seen).ok().map(Iterator::collect::<Vec<_>>);
             if events.as_ref().is_some_and(Vec::is_empty) {

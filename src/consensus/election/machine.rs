@@ -257,7 +257,7 @@ impl Election {
         let (theirs, mine) = (message.term(), self.ballot.term);
         let binding = !matches!(message, Message::PreVote { .. } | Message::PreVoted { .. });
         if theirs < mine {
-            return self.tell_newer(from, &message);
+            return self.reject_stale(from, &message);
         }
         if binding && theirs > mine {
             self.observe(theirs);
@@ -278,7 +278,7 @@ impl Election {
     }
 
     /// Answers a request from an old term with the current one. Stale responses are dropped.
-    fn tell_newer(&mut self, to: NodeId, message: &Message) {
+    fn reject_stale(&mut self, to: NodeId, message: &Message) {
         let answers = matches!(
             message,
             Message::PreVoted { .. }

@@ -15,7 +15,7 @@ use super::{BURST, Plan, edit};
 /// therefore served immediately, with or without a leader.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
-    let changes = if entry.terminating { clean_up(view, entry, now) } else { tell_status(view, entry, now) };
+    let changes = if entry.terminating { clean_up(view, entry, now) } else { update_status(view, entry, now) };
     Plan { changes, ..Plan::default() }
 }
 
@@ -56,7 +56,7 @@ fn neighbours<'a>(view: &'a Snapshot, key: &Key) -> impl Iterator<Item = &'a std
     all.filter(move |entry| entry.key.name.split_once('.').is_some_and(|(_, g)| g == group))
 }
 
-fn tell_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
+fn update_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
     let headings = neighbours(view, &entry.key).filter_map(|e| Definition::heading(&e.json)).map(std::sync::Arc::new);
     let catalog = Catalog::of(headings);
     let Some(own) = Definition::heading(&entry.json) else { return Vec::new() };

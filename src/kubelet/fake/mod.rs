@@ -64,7 +64,7 @@ enum Due {
     Step(Uid),
     Probe(PodRef, ProbeSpec),
     /// Delivers a delayed or duplicate observation.
-    Tell(Observation),
+    Deliver(Observation),
     /// Reports a full listing.
     List,
     /// Reports that the daemon is down.
@@ -234,7 +234,7 @@ impl FakeRuntime {
             Due::Step(uid) => self.step_done(uid, turn),
             Due::Again(uid) => self.begin(uid),
             Due::Probe(pod, probe) => self.probed(pod, probe),
-            Due::Tell(observation) => self.ready.push_back(observation),
+            Due::Deliver(observation) => self.ready.push_back(observation),
             Due::Exit { id, code, message } => self.exits(&id, code, &message),
             Due::Vanish(id) => {
                 self.fault("container vanished");
@@ -262,10 +262,10 @@ impl FakeRuntime {
     }
 
     /// Reports an unsolicited event if the daemon and the agent are up.
-    fn tell_unasked(&mut self, pod: PodRef, event: PodEvent) {
+    fn report_unsolicited(&mut self, pod: PodRef, event: PodEvent) {
         // Events of a pod that is being removed are suppressed.
         if self.up && self.heard && !matches!(self.under_way(pod.uid), Some(Step::RemovePod { .. })) {
-            self.tell(pod, event);
+            self.report(pod, event);
         }
     }
 
@@ -273,7 +273,7 @@ impl FakeRuntime {
         self.queues.get(&uid)?.steps.front().map(|(_, step)| step)
     }
 
-    fn tell(&mut self, pod: PodRef, event: PodEvent) {
+    fn report(&mut self, pod: PodRef, event: PodEvent) {
         let repeatable = matches!(
             event,
             PodEvent::ContainerExited { .. } | PodEvent::ContainerStarted { .. } | PodEvent::ContainerRemoved { .. }
@@ -282,7 +282,7 @@ impl FakeRuntime {
         if repeatable && strikes(&mut self.rng, self.knobs.echo) {
             self.fault("repeated report");
             let at = self.soon(self.knobs.late);
-            self.at(at, Due::Tell(observation.clone()));
+            self.at(at, Due::Deliver(observation.clone()));
         }
         self.ready.push_back(observation);
     }

@@ -91,7 +91,7 @@ impl FakeRuntime {
 
     pub(super) fn exits(&mut self, id: &str, code: i32, message: &str) {
         if let Some((pod, name, exit)) = self.daemon.exit(id, code, message, self.now.wall) {
-            self.tell_unasked(pod, PodEvent::ContainerExited { name, id: id.to_owned(), exit });
+            self.report_unsolicited(pod, PodEvent::ContainerExited { name, id: id.to_owned(), exit });
         }
     }
 
@@ -107,7 +107,7 @@ impl FakeRuntime {
         let Some(pod) = self.daemon.pods.get_mut(&pod) else { return };
         if pod.sandbox.take_if(|s| s.id == id).is_some() {
             let pod = pod.pod.clone();
-            self.tell_unasked(pod, PodEvent::SandboxDied);
+            self.report_unsolicited(pod, PodEvent::SandboxDied);
         }
     }
 

@@ -111,7 +111,7 @@ impl FakeRuntime {
             self.carry_out(&pod, step)
         };
         // Responses to steps are reported even for a pod that is being removed.
-        events.into_iter().for_each(|event| self.tell(pod.clone(), event));
+        events.into_iter().for_each(|event| self.report(pod.clone(), event));
         if let Some(queue) = self.queues.get_mut(&uid) {
             queue.steps.pop_front();
         }

@@ -122,7 +122,7 @@ impl Session {
                 }
             }
         };
-        let tell = async {
+        let write_reports = async {
             let (mut applied, mut told) = (self.applied.clone(), None);
             let mut connected: Option<BTreeSet<String>> = None;
             loop {
@@ -141,7 +141,7 @@ impl Session {
         };
         tokio::select! {
             ended = obey => ended,
-            ended = tell => ended,
+            ended = write_reports => ended,
         }
     }
 }

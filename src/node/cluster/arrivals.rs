@@ -72,7 +72,7 @@ impl Arrivals {
         !self.queue.is_empty()
     }
 
-    pub(super) fn may_tell(&mut self, now: Mono, author: NodeId) -> bool {
+    pub(super) fn may_report(&mut self, now: Mono, author: NodeId) -> bool {
         if self.told.len() >= AUTHORS {
             self.told.retain(|_, (began, _)| now.since(*began) < WINDOW);
         }
@@ -162,7 +162,7 @@ impl Cluster {
         }
         for refused in ledger.store.take_refused() {
             self.gossip(now, ledger, gossip::Input::Refused(refused.id));
-            self.tell_refused(now, ledger, &refused);
+            self.report_rejected(now, ledger, &refused);
         }
         if !self.arrivals.are_waiting() {
             self.reload_watermark(now, ledger);
@@ -271,8 +271,8 @@ impl Cluster {
     }
 
     /// Records an Event about a rejected record, on the object or, if that is unknown, on the author's Node.
-    fn tell_refused(&mut self, now: Now, ledger: &mut Ledger, refused: &Quarantined) {
-        if !self.arrivals.may_tell(now.mono, refused.author) {
+    fn report_rejected(&mut self, now: Now, ledger: &mut Ledger, refused: &Quarantined) {
+        if !self.arrivals.may_report(now.mono, refused.author) {
             return;
         }
         let author = self.peers.name_of(&refused.author);

@@ -122,7 +122,7 @@ impl Clock {
     }
 
     /// Sends the uncorrected local wall time to a member.
-    pub fn tell(&self, now: Now, out: &mut Outbox, to: NodeId) {
+    pub fn send_time(&self, now: Now, out: &mut Outbox, to: NodeId) {
         out.say(to, Message::Clock(Wall(now.wall.0.saturating_add(self.ahead))));
     }
 }

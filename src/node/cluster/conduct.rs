@@ -171,18 +171,18 @@ impl Cluster {
     /// Charges a member for a violation and records an Event on its Node.
     pub fn blame(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
         self.peers.conduct.charge_misdeed(now.mono, member);
-        self.tell_refusal(now, ledger, member, why);
+        self.report_refusal(now, ledger, member, why);
     }
 
     /// Reports a denied call from a worker. It costs only as much as a message, because an honest worker keeps calling
     /// for its volumes until it learns that they have moved.
     pub fn overstepped(&mut self, now: Now, ledger: &mut Ledger, worker: NodeId, what: &str) {
         self.peers.conduct.charge(now.mono, worker, 1);
-        self.tell_refusal(now, ledger, worker, &format!("a worker may not {what}"));
+        self.report_refusal(now, ledger, worker, &format!("a worker may not {what}"));
     }
 
-    fn tell_refusal(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
-        if self.arrivals.may_tell(now.mono, member) {
+    fn report_refusal(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
+        if self.arrivals.may_report(now.mono, member) {
             self.warn_of(now, ledger, member, "MemberRefused", &format!("is refused: {why}"));
         }
     }

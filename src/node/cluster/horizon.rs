@@ -223,7 +223,7 @@ impl Cluster {
     pub fn connected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         self.watermarks.connected.insert(peer);
         self.set_connected(now, ledger, peer, Some(now.mono));
-        self.leading.tell_members(&mut ledger.out, peer);
+        self.leading.send_members(&mut ledger.out, peer);
         ledger.out.say(peer, Message::Standing { said: self.watermarks.own_standing(&ledger.store), ask: false });
         self.gossip(now, ledger, gossip::Input::Connected(peer));
     }

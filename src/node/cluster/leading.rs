@@ -173,7 +173,7 @@ impl Leading {
 
     /// Sends the membership records to a peer. The peer may have missed the join of the current leader, and would not
     /// accept messages from a node that it does not know.
-    pub(super) fn tell_members(&mut self, out: &mut Outbox, to: NodeId) {
+    pub(super) fn send_members(&mut self, out: &mut Outbox, to: NodeId) {
         let records = self.member_records().cloned().collect();
         out.say(to, Message::Members(records));
     }

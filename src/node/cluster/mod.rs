@@ -261,7 +261,7 @@ impl Node {
     /// Passes an input to the failure detector.
     pub(super) fn watch_peers(&mut self, now: Now, input: membership::Input) {
         if self.cluster.watch(now, &mut self.ledger, input) {
-            self.tell_election(now);
+            self.update_electorate(now);
             self.cluster.refresh_reaches(now, &mut self.ledger);
         }
         if self.cluster.decides().is_some() {
@@ -276,7 +276,7 @@ impl Node {
         self.refresh_directory();
         let workers = self.cluster.peers.members.workers().map(|worker| worker.id).collect();
         self.cluster.leading.election.set_workers(workers);
-        self.tell_election(now);
+        self.update_electorate(now);
         self.cluster.refresh_reaches(now, &mut self.ledger);
         self.update_trust_state(now);
     }
@@ -290,7 +290,7 @@ impl Node {
     }
 
     /// Passes the member list and the members' reachability to the election.
-    pub(super) fn tell_election(&mut self, now: Now) {
+    pub(super) fn update_electorate(&mut self, now: Now) {
         let electorate = self.cluster.electorate(&self.ledger.store);
         self.elect(now, electorate);
     }
@@ -331,7 +331,7 @@ impl Node {
         if self.cluster.read_members() {
             self.members_changed(now);
         } else if new.contains_key(features::REGISTER) {
-            self.tell_election(now);
+            self.update_electorate(now);
         }
         self.update_trust_state(now);
         self.cluster.watermarks.unlearned = true;

@@ -252,7 +252,7 @@ impl Cluster {
             self.peers.contacts.entry(*id).or_insert_with(|| Contact { answers_since: now.mono, ..Contact::default() });
         }
         for id in others.iter().filter(|id| self.peers.answers(id)).copied().collect::<Vec<_>>() {
-            self.leading.tell_members(&mut ledger.out, id);
+            self.leading.send_members(&mut ledger.out, id);
         }
         self.clock.retain(&others);
         self.telling.retain(&others);
@@ -270,7 +270,7 @@ impl Cluster {
                     let numbers = self.telling.numbers_for(slowed, to);
                     ledger.out.say(to, Message::Membership(message, numbers));
                     ledger.out.say(to, Message::Level(self.levels.own));
-                    self.clock.tell(now, &mut ledger.out, to);
+                    self.clock.send_time(now, &mut ledger.out, to);
                     ledger.out.say(to, Message::Heartbeat(self.caretaking.newest_heartbeat()));
                 }
                 Output::Changed { peer, state } => {

@@ -126,7 +126,7 @@ impl Cluster {
     }
 
     /// Publishes new local records, or holds them back until they are durable.
-    pub fn tell_news(&mut self, now: Now, ledger: &mut Ledger) {
+    pub fn publish_new_records(&mut self, now: Now, ledger: &mut Ledger) {
         let mut at_once = Vec::new();
         for news in ledger.store.take_news() {
             self.partitions.note_own_records(&ledger.store, &news.records);
@@ -139,7 +139,7 @@ impl Cluster {
     }
 
     /// Publishes the held-back records up to the batch `durable`.
-    pub fn tell_what_waited(&mut self, now: Now, ledger: &mut Ledger, durable: PersistId) {
+    pub fn publish_durable(&mut self, now: Now, ledger: &mut Ledger, durable: PersistId) {
         let mut records = Vec::new();
         while self.telling.held.front().is_some_and(|(batch, _)| *batch <= durable) {
             records.extend(self.telling.held.pop_front().into_iter().flat_map(|(_, records)| records));

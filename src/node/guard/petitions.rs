@@ -132,8 +132,8 @@ impl Node {
         for (is, key, Open { waiter, before, granted, .. }) in over {
             let removed = is.is_none();
             match is.or(before).filter(|_| granted.is_some()) {
-                Some(entry) => self.tell(now, waiter, Committed { entry, removed }),
-                None => self.tell_not_made(
+                Some(entry) => self.notify_committed(now, waiter, Committed { entry, removed }),
+                None => self.notify_rejected(
                     now,
                     waiter,
                     Rejected::Unknown { key, message: "the leader does not answer".into() },
@@ -155,7 +155,7 @@ impl Node {
             Err(Declined { reason, .. }) => Rejected::Forbidden { key: key.clone(), message: reason },
         };
         if let Some(open) = all.remove(&key) {
-            self.tell_not_made(now, open.waiter, rejected);
+            self.notify_rejected(now, open.waiter, rejected);
         }
     }
 

@@ -342,7 +342,7 @@ impl LeaderTasks {
                 let needs = if node.is_none() { scheduler::needs(&turn.view, &pod) } else { None };
                 turn.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
                 let moved = node != nominated(&pod);
-                self.tell_stuck(now, ledger, turn.acting_as, entry, Verdict { reason, needs, node, moved });
+                self.report_unschedulable(now, ledger, turn.acting_as, entry, Verdict { reason, needs, node, moved });
             }
         }
     }
@@ -372,7 +372,7 @@ impl LeaderTasks {
     }
 
     /// Reports why a pod is unschedulable, unless that is already reported.
-    fn tell_stuck(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, verdict: Verdict) {
+    fn report_unschedulable(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, verdict: Verdict) {
         let Verdict { reason, needs, node, moved } = verdict;
         let told = hash(&reason);
         let place = self.placement.place_of(&entry.key);

@@ -44,7 +44,7 @@ impl<'a> Envelope<'a> {
         let mut envelope = Envelope { api_version: "", kind: "", message: &[] };
         for field in Fields::of(rest) {
             match field? {
-                (1, value) => envelope.tell(value.bytes()?)?,
+                (1, value) => envelope.read_type_meta(value.bytes()?)?,
                 (2, value) => envelope.message = value.bytes()?,
                 // Upstream supports no content encoding, and no client sends one.
                 (3, value) if !value.bytes()?.is_empty() => return Err("unknown content encoding".into()),
@@ -54,7 +54,7 @@ impl<'a> Envelope<'a> {
         Ok(envelope)
     }
 
-    fn tell(&mut self, type_meta: &'a [u8]) -> Result<(), String> {
+    fn read_type_meta(&mut self, type_meta: &'a [u8]) -> Result<(), String> {
         for field in Fields::of(type_meta) {
             match field? {
                 (1, value) => self.api_version = value.text()?,

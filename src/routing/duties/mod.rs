@@ -50,9 +50,9 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
         if granted == Ok(Granted::Nodes) {
             web::give_way(&mut report, wish);
         }
-        services::tell(reader, &mut plan, service, &members, (wish, granted));
+        services::write_status(reader, &mut plan, service, &members, (wish, granted));
     }
-    web::tell(&mut plan, report, &members, answers);
+    web::write_statuses(&mut plan, report, &members, answers);
     web::classes(reader, &mut plan);
     sleep::plan(reader, &mut plan);
     plan

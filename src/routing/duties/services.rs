@@ -63,7 +63,7 @@ pub fn wish(service: &Object) -> Wish {
     }
 }
 
-pub fn tell(
+pub fn write_status(
     reader: &Reader,
     plan: &mut StatusPlan,
     service: &Object,

@@ -82,7 +82,7 @@ pub fn give_way(report: &mut Report, service: &Wish) {
 }
 
 /// Writes all statuses. `results` correspond to [`address_requests`].
-pub fn tell<'a>(
+pub fn write_statuses<'a>(
     plan: &mut StatusPlan,
     report: Report,
     members: &[Member],
@@ -95,7 +95,7 @@ pub fn tell<'a>(
         plan.show(&class, [("conditions", conditions), ("supportedFeatures", features)]);
     }
     for (gateway, (wish, granted)) in report.gateways.iter().zip(&mut answers) {
-        tell_gateway(plan, gateway, members, wish, &granted);
+        write_gateway_status(plan, gateway, members, wish, &granted);
     }
     if let Some((wish, granted)) = answers.next() {
         let (addresses, trouble) = reached_at(granted.unwrap_or(Granted::Nodes), &wish.ports, members.iter());
@@ -107,14 +107,14 @@ pub fn tell<'a>(
         }
     }
     for (route, parents) in &report.routes {
-        tell_relatives(plan, route, ("parents", "parentRef"), parents);
+        write_parent_statuses(plan, route, ("parents", "parentRef"), parents);
     }
     for (policy, ancestors) in &report.policies {
-        tell_relatives(plan, policy, ("ancestors", "ancestorRef"), ancestors);
+        write_parent_statuses(plan, policy, ("ancestors", "ancestorRef"), ancestors);
     }
 }
 
-fn tell_gateway(
+fn write_gateway_status(
     plan: &mut StatusPlan,
     gateway: &Gateway,
     members: &[Member],
@@ -166,7 +166,7 @@ fn tell_gateway(
 }
 
 /// Replaces our entries in a status list shared with other controllers, which may reorder it.
-fn tell_relatives(plan: &mut StatusPlan, object: &Object, (list, field): (&str, &str), ours: &[(Value, Vec<Condition>)]) {
+fn write_parent_statuses(plan: &mut StatusPlan, object: &Object, (list, field): (&str, &str), ours: &[(Value, Vec<Condition>)]) {
     let (before, others): (Vec<_>, Vec<_>) =
         items(&object.value["status"][list]).partition(|item| item["controllerName"] == CONTROLLER);
     let item = |(relative, conditions): &(Value, Vec<Condition>)| {

@@ -201,7 +201,7 @@ impl Session<'_> {
 
     async fn died(&self, pod: &PodRef, id: &str, is_sandbox: bool) {
         let engine = self.engine;
-        let tell = match lock(&engine.pods).get_mut(&pod.uid) {
+        let should_report = match lock(&engine.pods).get_mut(&pod.uid) {
             None => false,
             Some(known) if known.removing => false,
             Some(known) if known.starting.as_deref() == Some(id) => {
@@ -211,7 +211,7 @@ impl Session<'_> {
             Some(known) if is_sandbox => known.sandbox.take_if(|s| s == id).is_some(),
             Some(known) => known.ended.insert(id.to_owned()),
         };
-        match (tell, is_sandbox) {
+        match (should_report, is_sandbox) {
             (true, true) => engine.report(pod, PodEvent::SandboxDied).await,
             (true, false) => engine.report_exit(pod, id).await,
             (false, _) => {}

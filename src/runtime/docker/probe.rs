@@ -60,7 +60,7 @@ async fn try_once(engine: &Engine, spec: &ProbeSpec) -> Result<String, Failure> 
             let url = probe_http::Url { https: *https, host: host.clone(), port: *port, path: path.clone() };
             let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
             if hook {
-                probe_http::tell(url, headers, spec.timeout).await
+                probe_http::call_hook(url, headers, spec.timeout).await
             } else {
                 probe_http::get(url, headers, spec.timeout).await
             }

@@ -89,7 +89,7 @@ pub async fn get(url: Url, headers: &[(String, String)], limit: Duration) -> Res
 }
 
 /// Gets `url` for a lifecycle hook, which succeeds on any response.
-pub async fn tell(url: Url, headers: &[(String, String)], limit: Duration) -> Result<String, String> {
+pub async fn call_hook(url: Url, headers: &[(String, String)], limit: Duration) -> Result<String, String> {
     ask(url, headers, limit).await.map(|_| String::new())
 }
 
@@ -378,9 +378,9 @@ mod tests {
     #[tokio::test]
     async fn a_hook_is_told_whatever_is_answered() {
         let (port, _) = serve(vec![status(500, "")]).await;
-        assert_eq!(tell(url(port, "/"), &[], SOON).await, Ok(String::new()));
+        assert_eq!(call_hook(url(port, "/"), &[], SOON).await, Ok(String::new()));
         let (port, _) = serve(vec![String::new()]).await;
-        assert!(tell(url(port, "/"), &[], SOON).await.is_err());
+        assert!(call_hook(url(port, "/"), &[], SOON).await.is_err());
     }
 
     #[tokio::test]

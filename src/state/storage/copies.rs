@@ -92,18 +92,18 @@ pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String])
 
 /// Returns the change that reports a successful sync and the point in time that it reflects.
 pub fn copied(claim: &Claim, node: &str, of: Wall, message: &str) -> Option<Change> {
-    tell(claim, node, Some(of), "Copied", message, of)
+    set_replica_condition(claim, node, Some(of), "Copied", message, of)
 }
 
 /// Returns the change that reports why a replica is not being updated.
 pub fn behind(claim: &Claim, node: &str, reason: &str, message: &str, now: Wall) -> Option<Change> {
     let of = known(claim).into_iter().find(|replica| replica.node == node).and_then(|replica| replica.of);
-    tell(claim, node, of, reason, message, now)
+    set_replica_condition(claim, node, of, reason, message, now)
 }
 
 /// Returns the change that reports that a node's replica is in its first sync and not yet usable.
 pub fn begun(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
-    tell(claim, node, None, "Copying", "the first sync is in progress", now)
+    set_replica_condition(claim, node, None, "Copying", "the first sync is in progress", now)
 }
 
 /// Returns the change that reports that a node cannot find the replica it should promote. The timestamp is kept, since
@@ -143,7 +143,7 @@ pub(super) fn is_routine(event: &WatchEvent) -> bool {
     event.old.as_deref().zip(event.new.as_deref()).is_some_and(|(old, new)| gist(old) == gist(new))
 }
 
-fn tell(claim: &Claim, node: &str, of: Option<Wall>, reason: &str, message: &str, now: Wall) -> Option<Change> {
+fn set_replica_condition(claim: &Claim, node: &str, of: Option<Wall>, reason: &str, message: &str, now: Wall) -> Option<Change> {
     let mut condition = json!({"status": "False", "reason": reason, "message": message});
     if let Some(of) = of {
         (condition["status"], condition["lastProbeTime"]) = ("True".into(), of.to_string().into());

@@ -82,7 +82,7 @@ impl Drivers {
                 volume_manager.write(|view| Some(drivers::grown(&Claim::with(view, claim.entry.uid)?, &volume))).await
             };
             if let Err(why) = grown.await {
-                volume_manager.tell(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
+                volume_manager.emit_event(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }

@@ -101,7 +101,8 @@ pub fn required_keys(config: &Config) -> anyhow::Result<Option<ReleaseKeys>> {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Step {
     /// Only reports the status.
-    Tell,
+    #[serde(rename = "Tell")]
+Status,
     /// Starts the trial of a build. Its bytes follow the first response, and a second response follows them.
     Take(Offer),
     /// Installs the build that is on trial.
@@ -154,7 +155,7 @@ impl Upgrader {
     pub async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         let step = timeout(IDLE_TIMEOUT, wire::read(&mut stream)).await??;
         let done = match &step {
-            Step::Tell | Step::Keep => Ok(None),
+            Step::Status | Step::Keep => Ok(None),
             Step::Take(offer) => self.take(offer, &mut stream).await.map(Some),
         };
         let answer = match &done {

@@ -159,7 +159,7 @@ impl World {
                 self.input(other, Input::Gone(node(n)));
             }
         }
-        self.tell_members(n);
+        self.update_members(n);
         self.input(node(n), Input::Tick);
         // Agents do not tick in phase.
         let phase = self.rng.random_range(1..=100);
@@ -171,7 +171,7 @@ impl World {
     }
 
     /// Passes the member list to a node.
-    pub fn tell_members(&mut self, n: u8) {
+    pub fn update_members(&mut self, n: u8) {
         let reachable = self.members.iter().filter(|peer| self.reaches(&node(n), peer)).copied().collect();
         self.input(
             node(n),
@@ -231,7 +231,7 @@ impl World {
             _ if node.run != run => {}
             Event::Tick => {
                 self.later(to.0[0], 100, Event::Tick);
-                self.tell_members(to.0[0]);
+                self.update_members(to.0[0]);
                 self.input(to, Input::Tick);
             }
             Event::Write { ballot, registers, done } => {

@@ -81,12 +81,12 @@ pub fn refused(cron: &Entry, change: &Change, why: &str) -> Option<Note> {
 }
 
 impl Sync<'_> {
-    fn tell(&mut self, kind: NoteType, reason: &'static str, message: String) {
+    fn record_event(&mut self, kind: NoteType, reason: &'static str, message: String) {
         self.plan.notes.push(note(self.entry, kind, COMPONENT, reason, message));
     }
 
     fn warn(&mut self, reason: &'static str, message: String) {
-        self.tell(NoteType::Warning, reason, message);
+        self.record_event(NoteType::Warning, reason, message);
     }
 
     /// Returns whether `since` is recent enough that no Event has reported it yet.
@@ -138,7 +138,7 @@ impl Sync<'_> {
             Some("Forbid") if !active.is_empty() => {
                 if self.is_news(due.at) {
                     let why = "Not starting job because prior execution is running and concurrency policy is Forbid";
-                    self.tell(NoteType::Normal, "JobAlreadyActive", why.into());
+                    self.record_event(NoteType::Normal, "JobAlreadyActive", why.into());
                 }
                 return;
             }
@@ -156,7 +156,7 @@ impl Sync<'_> {
             let why = "Jobs are named after their minute, so further runs in the same minute are skipped";
             self.warn("TooFrequent", format!("schedule {:?} asks for too many runs: {why}", self.spec.schedule));
         }
-        self.tell(NoteType::Normal, "SuccessfulCreate", format!("Created job {}", key.name));
+        self.record_event(NoteType::Normal, "SuccessfulCreate", format!("Created job {}", key.name));
         let object = job(&self.entry.value()["spec"]["jobTemplate"], self.entry, &key, zone.write(due.at));
         self.plan.changes.push(Change::Create { key, object });
     }
@@ -165,7 +165,7 @@ impl Sync<'_> {
         let propagation = Some(Propagation::Background);
         let options = DeleteOptions { when: Precondition::same(job), propagation, ..DeleteOptions::default() };
         self.plan.changes.push(Change::Delete { key: job.key.clone(), options });
-        self.tell(NoteType::Normal, "SuccessfulDelete", format!("Deleted job {}", job.key.name));
+        self.record_event(NoteType::Normal, "SuccessfulDelete", format!("Deleted job {}", job.key.name));
     }
 }
 

@@ -81,7 +81,7 @@ impl Sync<'_> {
             match run.outcome {
                 Some(outcome) if is_known(run) => {
                     let message = format!("Saw completed job: {name}, condition: {outcome}");
-                    self.tell(NoteType::Normal, "SawCompletedJob", message);
+                    self.record_event(NoteType::Normal, "SawCompletedJob", message);
                 }
                 None if run.scheduled.is_none() && self.is_news(created(run)) => {
                     let message = format!("Saw a job that the controller did not create or forgot: {name}");
@@ -98,7 +98,7 @@ impl Sync<'_> {
         for job in &known {
             if !runs.iter().any(|run| job.uid.as_ref() == Some(&run.entry.uid.to_string())) {
                 let message = format!("Active job went missing: {}", job.name.as_deref().unwrap_or_default());
-                self.tell(NoteType::Normal, "MissingJob", message);
+                self.record_event(NoteType::Normal, "MissingJob", message);
             }
         }
         let active: Vec<_> = runs.iter().filter(|run| run.is_active()).map(|run| reference(&run.entry)).collect();

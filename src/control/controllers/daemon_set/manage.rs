@@ -59,10 +59,10 @@ fn clear(step: &mut Step<'_>, node: &str, daemon: &Daemon) -> Option<u32> {
     let pod = format!("{}/{}", daemon.entry.key.namespace, daemon.entry.key.name);
     if daemon.entry.phase.as_deref() == Some("Failed") {
         let message = format!("Found failed daemon pod {pod} on node {node}, will try to kill it");
-        step.tell(NoteType::Warning, "FailedDaemonPod", message);
+        step.record_event(NoteType::Warning, "FailedDaemonPod", message);
     } else {
         let message = format!("Found succeeded daemon pod {pod} on node {node}, will try to delete it");
-        step.tell(NoteType::Normal, "SucceededDaemonPod", message);
+        step.record_event(NoteType::Normal, "SucceededDaemonPod", message);
     }
     Some(before.saturating_add(1))
 }

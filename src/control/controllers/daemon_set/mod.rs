@@ -124,7 +124,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
              tolerate {}",
             fit::WORKER_TOLERATION
         );
-        step.tell(NoteType::Normal, "WorkersSkipped", message);
+        step.record_event(NoteType::Normal, "WorkersSkipped", message);
     }
     if !leaderless {
         for stray in &strays {
@@ -215,7 +215,7 @@ impl Step<'_> {
         self.until_available(daemon) == Some(Duration::ZERO)
     }
 
-    fn tell(&mut self, kind: NoteType, reason: &'static str, message: String) {
+    fn record_event(&mut self, kind: NoteType, reason: &'static str, message: String) {
         self.plan.notes.push(note(self.entry, kind, COMPONENT, reason, message));
     }
 
@@ -226,7 +226,7 @@ impl Step<'_> {
         }
         let key = create::free_key(self.view, self.entry, node, &self.named);
         let object = create::pod(self.template, self.entry, &key, &self.hash, node, failures);
-        self.tell(NoteType::Normal, "SuccessfulCreate", format!("Created pod: {}", key.name));
+        self.record_event(NoteType::Normal, "SuccessfulCreate", format!("Created pod: {}", key.name));
         self.plan.changes.push(Change::Create { key: key.clone(), object });
         self.named.insert(key);
     }
@@ -246,7 +246,7 @@ impl Step<'_> {
         if !entry.terminating && self.ended.insert(entry.uid) {
             let options = DeleteOptions { when: Precondition::same(entry), ..DeleteOptions::default() };
             self.plan.changes.push(Change::Delete { key: entry.key.clone(), options });
-            self.tell(NoteType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", entry.key.name));
+            self.record_event(NoteType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", entry.key.name));
         }
         true
     }

@@ -49,7 +49,7 @@ pub fn manage(sync: &mut Sync<'_>) {
     let mut named = BTreeSet::new();
     for (index, failures) in free {
         let key = free_key(sync, index, &named);
-        sync.tell(NoteType::Normal, "SuccessfulCreate", format!("Created pod: {}", key.name));
+        sync.record_event(NoteType::Normal, "SuccessfulCreate", format!("Created pod: {}", key.name));
         let mut pod = pod(&object["spec"]["template"], sync.entry, &key, index);
         if let Some(failures) = failures {
             failures.annotate(&mut pod["metadata"]["annotations"]);
@@ -116,14 +116,14 @@ fn pod(template: &Value, job: &Entry, key: &Key, index: Option<i32>) -> Value {
             spec["hostname"] = prefix(job, Some(index)).trim_end_matches('-').into();
         }
         for list in ["initContainers", "containers"] {
-            spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten().for_each(tell_index);
+            spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten().for_each(add_index_env);
         }
     }
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 }
 
 /// Adds `JOB_COMPLETION_INDEX` to a container, unless it defines that variable.
-fn tell_index(container: &mut Value) {
+fn add_index_env(container: &mut Value) {
     let source = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": format!("metadata.labels['{INDEX}']")}});
     let variable = json!({"name": VARIABLE, "valueFrom": source});
     match container["env"].as_array_mut() {

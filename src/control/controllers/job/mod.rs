@@ -127,7 +127,7 @@ impl Sync<'_> {
             }
             Verdict::Succeeded { .. } | Verdict::Failed { .. } => self.delete_running(),
         }
-        self.tell_numbers(&verdict);
+        self.update_counts(&verdict);
         verdict::conclude(self, &verdict);
     }
 
@@ -225,10 +225,10 @@ impl Sync<'_> {
     fn delete(&mut self, pod: &Entry) {
         let options = DeleteOptions { when: Precondition::same(pod), ..DeleteOptions::default() };
         self.plan.changes.push(Change::Delete { key: pod.key.clone(), options });
-        self.tell(NoteType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", pod.key.name));
+        self.record_event(NoteType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", pod.key.name));
     }
 
-    fn tell(&mut self, kind: NoteType, reason: &'static str, message: String) {
+    fn record_event(&mut self, kind: NoteType, reason: &'static str, message: String) {
         self.plan.notes.push(note(self.entry, kind, COMPONENT, reason, message));
     }
 
@@ -239,12 +239,12 @@ impl Sync<'_> {
             (true, false) => {
                 verdict::set(&mut self.status, verdict::SUSPENDED, "True", "JobSuspended", "Job suspended", self.now);
                 self.status.start_time = None;
-                self.tell(NoteType::Normal, "Suspended", "Job suspended".into());
+                self.record_event(NoteType::Normal, "Suspended", "Job suspended".into());
             }
             (false, true) => {
                 verdict::set(&mut self.status, verdict::SUSPENDED, "False", "JobResumed", "Job resumed", self.now);
                 self.status.start_time = Some(self.now.wall.time());
-                self.tell(NoteType::Normal, "Resumed", "Job resumed".into());
+                self.record_event(NoteType::Normal, "Resumed", "Job resumed".into());
             }
             (false, false) if self.status.start_time.is_none() => {
                 self.status.start_time = Some(self.now.wall.time());
@@ -256,7 +256,7 @@ impl Sync<'_> {
         }
     }
 
-    fn tell_numbers(&mut self, verdict: &Verdict) {
+    fn update_counts(&mut self, verdict: &Verdict) {
         let count = |of: &dyn Fn(&&Attempt) -> bool| number(self.attempts.iter().filter(of).count());
         let going = *verdict == Verdict::Going;
         let active = if going { count(&|a| a.state == State::Active) } else { 0 };

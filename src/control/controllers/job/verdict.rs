@@ -141,11 +141,11 @@ pub fn conclude(sync: &mut Sync<'_>, verdict: &Verdict) {
     set(&mut sync.status, end, "True", reason, message, now);
     if end == COMPLETE {
         sync.status.completion_time = Some(now.wall.time());
-        sync.tell(NoteType::Normal, "Completed", "Job completed".into());
+        sync.record_event(NoteType::Normal, "Completed", "Job completed".into());
     } else {
         let known = ["DeadlineExceeded", "PodFailurePolicy", "MaxFailedIndexesExceeded", "FailedIndexes"];
         let reason = known.into_iter().find(|known| known == reason).unwrap_or("BackoffLimitExceeded");
-        sync.tell(NoteType::Warning, reason, message.clone());
+        sync.record_event(NoteType::Warning, reason, message.clone());
     }
 }
 

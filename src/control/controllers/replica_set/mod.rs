@@ -73,7 +73,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let claimed = owner::claim(view, entry, &selector, &kinds::POD, pod::active);
     let mut plan = Plan { changes: claimed.changes, ..Plan::default() };
     let mut nodes = Nodes::new(view, now.wall);
-    let (replicas, lost) = tell_lost(&mut plan, &mut nodes, claimed.objects);
+    let (replicas, lost) = split_lost(&mut plan, &mut nodes, claimed.objects);
     let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
     // Only one pod per exclusive slot may run, so count slots rather than pods.
     let holder = create::holder(entry, &set);
@@ -128,7 +128,7 @@ pub fn refused(set: &Entry, change: &Change, why: &str) -> Option<Note> {
 }
 
 /// Splits `pods` into live and lost, and requeues for when the next pod will be lost.
-fn tell_lost(plan: &mut Plan, nodes: &mut Nodes<'_>, pods: Vec<Arc<Entry>>) -> (Vec<Replica>, Vec<Replica>) {
+fn split_lost(plan: &mut Plan, nodes: &mut Nodes<'_>, pods: Vec<Arc<Entry>>) -> (Vec<Replica>, Vec<Replica>) {
     let (mut live, mut lost) = (Vec::new(), Vec::new());
     for entry in pods {
         let left = nodes.until_lost(&entry);

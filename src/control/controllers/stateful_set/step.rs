@@ -183,7 +183,7 @@ impl Step<'_, '_> {
         }
         let is_old = self.wanted.rolling && ordinal < self.wanted.partition;
         let object = create::pod(self.entry, ordinal, if is_old { self.current } else { self.update });
-        self.tell("SuccessfulCreate", "create", &key.name);
+        self.record_event("SuccessfulCreate", "create", &key.name);
         self.plan.changes.push(Change::Create { key, object });
     }
 
@@ -206,18 +206,18 @@ impl Step<'_, '_> {
         }
         let mut object = entry.value();
         create::identify(&mut object["metadata"]["labels"], &entry.key.name, ordinal);
-        self.tell("SuccessfulUpdate", "update", &entry.key.name);
+        self.record_event("SuccessfulUpdate", "update", &entry.key.name);
         self.plan.changes.push(edit::update(entry, object));
     }
 
     fn delete(&mut self, member: &Member, grace_seconds: Option<i64>) {
         let entry = &member.entry;
         let options = DeleteOptions { when: Precondition::same(entry), grace_seconds, ..DeleteOptions::default() };
-        self.tell("SuccessfulDelete", "delete", &entry.key.name);
+        self.record_event("SuccessfulDelete", "delete", &entry.key.name);
         self.plan.changes.push(Change::Delete { key: entry.key.clone(), options });
     }
 
-    fn tell(&mut self, reason: &'static str, verb: &str, pod: &str) {
+    fn record_event(&mut self, reason: &'static str, verb: &str, pod: &str) {
         let message = format!("{verb} Pod {pod} in StatefulSet {} successful", self.entry.key.name);
         self.plan.notes.push(note(self.entry, NoteType::Normal, COMPONENT, reason, message));
     }

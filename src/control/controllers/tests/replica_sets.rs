@@ -328,7 +328,7 @@ fn a_set_says_why_it_is_short_of_pods_until_it_is_not() {
     let key = c.create(replica_set("web", 1));
     c.settle();
     let uid = c.value(&key)["metadata"]["uid"].clone();
-    let tell = |c: &mut Cluster, name: &str, at: &str| {
+    let add_event = |c: &mut Cluster, name: &str, at: &str| {
         let about = json!({"kind": "ReplicaSet", "namespace": "shop", "name": "web", "uid": uid});
         c.create(json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": "shop"},
             "involvedObject": about, "reason": "FailedCreate", "message": "Error creating: exceeded quota", "lastTimestamp": at}));
@@ -342,10 +342,10 @@ fn a_set_says_why_it_is_short_of_pods_until_it_is_not() {
         status.expect("it has a new generation")["conditions"][0].clone()
     };
     c.edit(&key, |set| set["spec"]["replicas"] = 2.into());
-    tell(&mut c, "early", "2020-01-01T00:00:00Z");
+    add_event(&mut c, "early", "2020-01-01T00:00:00Z");
     assert_eq!(condition(&c), Value::Null, "old Events are ignored");
     let now = c.now.wall.to_string();
-    tell(&mut c, "late", &now);
+    add_event(&mut c, "late", &now);
     let found = condition(&c);
     assert_eq!((&found["type"], &found["message"]), (&json!("ReplicaFailure"), &json!("exceeded quota")));
     c.settle();

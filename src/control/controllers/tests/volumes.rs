@@ -97,7 +97,7 @@ fn data(c: &Cluster) -> Claim {
     Claim::named(&c.view, "shop", "data").unwrap()
 }
 
-fn tell_of_round(c: &mut Cluster, node: &str) {
+fn report_sync(c: &mut Cluster, node: &str) {
     c.wait(1);
     c.apply(copies::copied(&data(c), node, c.now.wall, "").unwrap()).unwrap();
     c.settle();
@@ -343,7 +343,7 @@ fn copies_outlive_the_class_that_asked_for_them() {
     let mut c = with_disks();
     let class = class(&mut c, "safe", "local.skein.dev", json!({"copies": "1"}));
     let (mut c, _, name) = with_made(c, "safe");
-    tell_of_round(&mut c, "n2");
+    report_sync(&mut c, "n2");
     c.delete(&class, Background);
     c.settle();
     let wanted = copies::wanted(&c.view, &data(&c), &VolumeBinding::of(&c.view, &name).unwrap(), c.now.wall);
@@ -355,8 +355,8 @@ fn copies_outlive_the_class_that_asked_for_them() {
 fn a_copy_that_its_node_does_not_find_makes_way_for_an_older_one() {
     let (mut c, key, name) = with_local();
     c.create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n3"}}));
-    tell_of_round(&mut c, "n3");
-    tell_of_round(&mut c, "n2");
+    report_sync(&mut c, "n3");
+    report_sync(&mut c, "n2");
     c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| {
         node["spec"]["taints"] = json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]);
     });
@@ -377,7 +377,7 @@ fn a_round_that_only_renews_a_copy_is_no_news_for_other_nodes() {
         c.settle();
         storage::concerns(&WatchEvent { revision: c.view.revision(), old, new: c.view.get(&key).cloned() })
     };
-    let syncs = ["n2", "n3", "n2"].map(|node| is_news(&mut c, &|c| tell_of_round(c, node)));
+    let syncs = ["n2", "n3", "n2"].map(|node| is_news(&mut c, &|c| report_sync(c, node)));
     assert_eq!(syncs, [true, true, false]);
     assert!(
         is_news(&mut c, &|c| c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into()))

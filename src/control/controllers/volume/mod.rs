@@ -29,7 +29,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     };
     let claim = volume.claim().and_then(|uid| Claim::with(view, uid));
     let change = sync_binding(view, &volume, binding.as_ref(), claim.as_ref())
-        .or_else(|| tell_phase(view, &volume, claim.as_ref(), now.wall))
+        .or_else(|| sync_phase(view, &volume, claim.as_ref(), now.wall))
         .or_else(|| mend_object(view, &volume, binding.as_ref(), now.wall));
     match (change, binding, claim) {
         (Some(change), ..) => doing([change]),
@@ -96,7 +96,7 @@ fn sync_binding(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding
     }
 }
 
-fn tell_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall) -> Option<Change> {
+fn sync_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall) -> Option<Change> {
     let (phase, message) = match claim {
         None if text(&volume.object["spec"]["claimRef"]["uid"]).is_empty() => ("Available", None),
         None if !volume.is_released(view) => return None,

@@ -135,7 +135,7 @@ impl Node {
     /// Sends a Lease change to the leader. `waiter` is notified when the change is visible or has failed.
     pub(crate) fn ask_for_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         match self.cluster.prepare(now, &mut self.ledger, change)? {
-            Prepared::Same(committed) => self.tell(now, waiter, committed),
+            Prepared::Same(committed) => self.notify_committed(now, waiter, committed),
             Prepared::Ask(ask) => {
                 let Ask { key, creates, leader, outcome, makes, write } = *ask;
                 // Rejecting synchronously makes a controller back off before it retries.
@@ -192,7 +192,7 @@ impl Node {
                 Rejected::Forbidden { key, message }
             }
         };
-        self.tell_not_made(now, asked.waiter, rejected);
+        self.notify_rejected(now, asked.waiter, rejected);
     }
 
     /// Acknowledges the writes that are committed and visible here, or already superseded.
@@ -217,7 +217,7 @@ impl Node {
                 self.ledger.store.snapshot().get(&asked.key).filter(|_| asked.makes.is_some() && shown == asked.makes);
             // Never return a later write by another client: the caller would mistake it for its own.
             let committed = entry.map(|entry| Committed { entry: Arc::clone(entry), removed: false });
-            self.tell(now, asked.waiter, committed.unwrap_or(asked.outcome));
+            self.notify_committed(now, asked.waiter, committed.unwrap_or(asked.outcome));
         }
     }
 

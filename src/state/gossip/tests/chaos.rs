@@ -79,10 +79,10 @@ fn all_agree_after_a_storm() {
 
 #[test]
 fn the_same_seed_makes_the_same_story() {
-    let tell = |seed| {
+    let run = |seed| {
         let (world, _) = storm(seed);
         (world.sent.clone(), world.bytes, world.counts())
     };
-    assert_eq!(tell(7), tell(7));
-    assert_ne!(tell(7), tell(8));
+    assert_eq!(run(7), run(7));
+    assert_ne!(run(7), run(8));
 }

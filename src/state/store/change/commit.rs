@@ -114,7 +114,7 @@ impl Store {
         self.reallocate(uid, &key, Some(&after));
         let asks = writes
             .iter()
-            .any(|write| !matches!(write, Write::Decide(Slot::Status | Slot::CaretakerStatus, ..) | Write::Tell(..)));
+            .any(|write| !matches!(write, Write::Decide(Slot::Status | Slot::CaretakerStatus, ..) | Write::ClientStatus(..)));
         let durable = !writes.is_empty();
         for write in writes {
             self.write(uid, born, &mut after, write);
@@ -209,9 +209,9 @@ impl Store {
                 let record = self.record_writer.write(Draft::Register(uid, slot, (stamp.major, stamp.minor), &value));
                 let at = value_range(&record);
                 Arc::make_mut(&mut after.registers).insert(slot, Register::signed(stamp, Arc::clone(&record), at));
-                self.tell(record);
+                self.save_and_announce(record);
             }
-            Write::Tell(stamp, fields) => {
+            Write::ClientStatus(stamp, fields) => {
                 self.clock.said(stamp.major);
                 let record = self.record_writer.write(Draft::Told(uid, stamp.major, &fields));
                 let told = Arc::make_mut(&mut after.told);
@@ -220,13 +220,13 @@ impl Store {
                         told.record = Some(Arc::clone(&record));
                     }
                 }
-                self.tell(record);
+                self.save_and_announce(record);
             }
             Write::Mark => {
                 let Some(mark) = &after.mark else { return };
                 let record = self.record_writer.write(Draft::Mark(uid, mark));
                 self.keep_mark(uid, Mark::clone(mark), &record);
-                self.tell(record);
+                self.save_and_announce(record);
             }
             Write::Tombstone { displaced } => {
                 let birth = Birth::clone(&after.birth);
@@ -236,7 +236,7 @@ impl Store {
                 self.tombstones.insert(uid, Tombstone { birth, displaced, record: Arc::clone(&record) });
                 self.documents.take(uid);
                 self.forget_observation(uid);
-                self.tell(record);
+                self.save_and_announce(record);
             }
         }
     }
@@ -293,7 +293,7 @@ impl Store {
         let record = self.record_writer.write(draft);
         let kept = Kept { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
         self.objects.get_mut(&uid).expect("the document's object exists").keep_change(kept);
-        self.tell(record);
+        self.save_and_announce(record);
     }
 
     /// Lists the records that a local change depends on.

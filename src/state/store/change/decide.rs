@@ -55,7 +55,7 @@ impl Store {
                 check_size(&plan.key, &given)?;
                 let given = given.as_object().expect("the status was just wrapped in an object");
                 let overruled = is_recounted && self.overrule(&mut plan, given)?;
-                self.tell_status(&mut plan, found, given) || overruled
+                self.plan_client_status(&mut plan, found, given) || overruled
             }
         };
         if changed { Ok(plan.planned()) } else { Ok(Planned::Same(plan.key, uid)) }
@@ -163,7 +163,7 @@ impl Store {
         Ok(())
     }
 
-    fn tell_status(&self, plan: &mut Plan, found: &Object, given: &Map<String, Value>) -> bool {
+    fn plan_client_status(&self, plan: &mut Plan, found: &Object, given: &Map<String, Value>) -> bool {
         let intent = found.working.intent();
         let adds = novel(Layer::Told, given, &found.working, &intent, observation(found));
         let old = &found.working.told;
@@ -173,11 +173,11 @@ impl Store {
         for (part, _) in old.iter().filter(|(part, old)| old.value.is_some() && !adds.contains_key(*part)) {
             fields.insert(part.clone(), None);
         }
-        self.tell_parts(plan, fields)
+        self.plan_client_fields(plan, fields)
     }
 
     /// Plans writes to client status fields; `None` clears a field. Returns whether `fields` is non-empty.
-    pub(in crate::store) fn tell_parts(&self, plan: &mut Plan, fields: BTreeMap<String, Option<Arc<[u8]>>>) -> bool {
+    pub(in crate::store) fn plan_client_fields(&self, plan: &mut Plan, fields: BTreeMap<String, Option<Arc<[u8]>>>) -> bool {
         if fields.is_empty() {
             return false;
         }
@@ -191,7 +191,7 @@ impl Store {
             told.insert(part.clone(), Told { stamp, value: value.clone(), record: None });
         }
         let fields: Vec<_> = fields.into_iter().collect();
-        plan.writes.extend(fields.chunks(MAX_FIELDS).map(|some| Write::Tell(stamp, some.to_vec())));
+        plan.writes.extend(fields.chunks(MAX_FIELDS).map(|some| Write::ClientStatus(stamp, some.to_vec())));
         true
     }
 

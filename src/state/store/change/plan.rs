@@ -52,7 +52,7 @@ pub(super) enum Write {
     /// A decision register.
     Decide(Slot, Stamp, Vec<u8>),
     /// Status fields written by a client.
-    Tell(Stamp, Vec<(String, Option<Arc<[u8]>>)>),
+    ClientStatus(Stamp, Vec<(String, Option<Arc<[u8]>>)>),
     /// The deletion mark in `Plan::after`.
     Mark,
     /// A tombstone. `displaced` is set if the object lost its name to an older one.

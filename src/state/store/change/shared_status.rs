@@ -44,7 +44,7 @@ impl Store {
     pub(super) fn take_back_fields(&self, plan: &mut Plan) -> bool {
         let told = plan.after.told.iter().filter(|(part, told)| told.value.is_some() && is_field(part));
         let fields = told.map(|(part, _)| (part.clone(), None)).collect();
-        self.tell_parts(plan, fields)
+        self.plan_client_fields(plan, fields)
     }
 }
 

@@ -132,7 +132,7 @@ impl Store {
     }
 
     /// Adds a local record to the next batch, and broadcasts it once that is durable.
-    pub(in crate::store) fn tell(&mut self, record: Arc<[u8]>) {
+    pub(in crate::store) fn save_and_announce(&mut self, record: Arc<[u8]>) {
         self.announce(Arc::clone(&record));
         self.save(record);
     }

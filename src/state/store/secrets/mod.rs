@@ -126,7 +126,7 @@ impl Store {
             Want::Carrying => {
                 let mut plan = self.plan_for(parts.birth.key.clone(), uid, object);
                 let fields = self.to_carry(&parts, keys::in_use(&mut parts.intent()));
-                self.tell_parts(&mut plan, fields);
+                self.plan_client_fields(&mut plan, fields);
                 self.perform_unasked(plan);
             }
         }

@@ -38,7 +38,7 @@ fn told(rig: &mut Rig) -> Vec<Verified> {
     rig.store.take_news().into_iter().filter(|news| news.after.is_none()).flat_map(|news| news.records).collect()
 }
 
-fn tell(rig: &mut Rig, records: &[Verified]) {
+fn deliver(rig: &mut Rig, records: &[Verified]) {
     for record in records {
         rig.store.merge(rig.now, record.clone()).unwrap();
     }
@@ -58,7 +58,7 @@ fn events_are_told_once_and_shown_by_peers_alike() {
     a.try_as(Author::Kubelet, update(event("e", 3))).unwrap();
     let second = told(&mut a);
     b.wait(Duration::from_secs(2));
-    tell(&mut b, &second);
+    deliver(&mut b, &second);
     assert_eq!(b.store.merge(b.now, first[0].clone()).unwrap(), Merged::Known);
     let same = |value: Option<Value>| {
         let mut value = value.unwrap();
@@ -74,7 +74,7 @@ fn events_are_told_once_and_shown_by_peers_alike() {
     // The other node continues to update the Event.
     b.try_as(Author::Kubelet, update(event("e", 4))).unwrap();
     let third = told(&mut b);
-    tell(&mut a, &third);
+    deliver(&mut a, &third);
     assert_eq!(a.get(&key("e")).unwrap()["count"], 4);
 }
 
@@ -85,14 +85,14 @@ fn a_deleted_event_stays_deleted_everywhere() {
     told(&mut b);
     a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
     let made = told(&mut a);
-    tell(&mut b, &made);
+    deliver(&mut b, &made);
     b.try_as(Author::Client, delete(&key("e"))).unwrap();
     let deleted = told(&mut b);
-    tell(&mut a, &deleted);
+    deliver(&mut a, &deleted);
     assert_eq!((a.get(&key("e")), b.get(&key("e"))), (None, None));
     assert_eq!(b.store.merge(b.now, made[0].clone()).unwrap(), Merged::Known);
     a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
-    tell(&mut b, &told(&mut a));
+    deliver(&mut b, &told(&mut a));
     assert!(b.get(&key("e")).is_some(), "the Event was re-created");
 }
 
@@ -103,10 +103,10 @@ fn what_peers_say_is_bounded_too() {
     for i in 0..5_003 {
         a.try_as(Author::Kubelet, create(event(&format!("e{i:04}"), 1))).unwrap();
         if i % 1_000 == 0 {
-            tell(&mut b, &told(&mut a));
+            deliver(&mut b, &told(&mut a));
         }
     }
-    tell(&mut b, &told(&mut a));
+    deliver(&mut b, &told(&mut a));
     assert_eq!(b.store.snapshot().list(&kinds::EVENT, None).count(), 5_000);
     a.try_as(Author::Kubelet, update(event("e4000", 2))).unwrap();
     let late = told(&mut a);

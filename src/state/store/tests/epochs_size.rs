@@ -51,7 +51,7 @@ impl Years {
     }
 
     /// Sends a node's new records to the other online nodes.
-    fn tell(&mut self, from: usize) {
+    fn broadcast(&mut self, from: usize) {
         let records = std::mem::take(&mut self.nodes[from].disk);
         self.written += records.iter().map(Vec::len).sum::<usize>();
         for at in self.there.into_iter().filter(|at| *at != from) {
@@ -81,7 +81,7 @@ impl Years {
                 self.cuts += usize::from(leader.store.cut(leader.now, at));
             }
             persist(&mut self.nodes[0]);
-            self.tell(0);
+            self.broadcast(0);
         }
     }
 
@@ -93,7 +93,7 @@ impl Years {
         value["data"][format!("key-{}", self.edits % 8)] = format!("{:040}", self.edits).into();
         rig.try_as(Author::Client, update(value)).unwrap();
         persist(rig);
-        self.tell(node);
+        self.broadcast(node);
     }
 
     fn held(rig: &Rig) -> usize {

@@ -116,7 +116,7 @@ impl World {
     }
 
     /// Broadcasts a node's new records. They arrive late, and possibly twice.
-    fn tell(&mut self, from: usize) {
+    fn broadcast(&mut self, from: usize) {
         let news: Vec<Vec<u8>> = self.rigs[from]
             .store
             .take_news()
@@ -264,7 +264,7 @@ impl World {
                 if !self.rigs[index].store.is_too_old() {
                     self.write(index);
                 }
-                self.tell(index);
+                self.broadcast(index);
             }
             5 | 6 => self.arrive(),
             7 => self.lead(),
@@ -313,7 +313,7 @@ impl World {
         self.flying.clear();
         for _ in 0..4 {
             for index in 0..self.rigs.len() {
-                self.tell(index);
+                self.broadcast(index);
                 self.learn(index);
             }
             self.flying.clear();
@@ -366,7 +366,7 @@ fn play(seed: u64) -> usize {
     world.asleep = Some(sleeper);
     for _ in 0..5 {
         world.write(sleeper);
-        world.tell(sleeper);
+        world.broadcast(sleeper);
     }
     for _ in 0..60 {
         world.step();

@@ -404,7 +404,7 @@ pub enum Op {
     Finalizers(u8, u8),
     Delete(u8),
     Status(u8, u8),
-    Tell(u8, u8),
+    ClientStatus(u8, u8),
     Pod(u8),
     Bind(u8, u8),
     See(u8, u8),
@@ -423,7 +423,7 @@ pub fn any_op() -> impl Strategy<Value = Op> {
         2 => (n(), 0..4_u8).prop_map(|(n, v)| Op::Finalizers(n, v)),
         1 => n().prop_map(Op::Delete),
         1 => (n(), any::<u8>()).prop_map(|(n, v)| Op::Status(n, v)),
-        1 => (n(), 0..8_u8).prop_map(|(n, v)| Op::Tell(n, v)),
+        1 => (n(), 0..8_u8).prop_map(|(n, v)| Op::ClientStatus(n, v)),
         2 => n().prop_map(Op::Pod),
         1 => (n(), 0..2_u8).prop_map(|(n, v)| Op::Bind(n, v)),
         1 => (n(), any::<u8>()).prop_map(|(n, v)| Op::See(n, v)),
@@ -464,7 +464,7 @@ pub fn act(rig: &mut Rig, op: &Op) {
         }
         Op::Delete(n) => (Author::Client, Some(delete(&web(n)))),
         Op::Status(n, v) => (Author::Leader, Some(status(&web(n), json!({"replicas": v})))),
-        Op::Tell(n, v) => {
+        Op::ClientStatus(n, v) => {
             let name = format!("t{}", v / 2);
             (Author::Client, Some(status(&p(n), json!({"conditions": [{"type": name, "status": v}]}))))
         }

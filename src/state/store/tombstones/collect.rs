@@ -116,7 +116,7 @@ impl Store {
         let record = self.record_writer.write(Draft::Sealed(number, &uids));
         let id = RecordId::of(&record);
         self.batches.found(number, uids, Arc::clone(&record));
-        self.tell(record);
+        self.save_and_announce(record);
         Some(id)
     }
 

@@ -62,7 +62,7 @@ impl Store {
         let record = self.record_writer.write(Draft::Manifest(member, &Vec::from_iter(ids.iter().copied())));
         let id = RecordId::of(&record);
         self.manifests.0.insert(id, Manifest { member, ids, record: Arc::clone(&record) });
-        self.tell(record);
+        self.save_and_announce(record);
         Some(id)
     }
 

@@ -22,7 +22,7 @@ use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
 use super::locks::Locks;
 use super::shelf::{self, VolumeDir};
-use super::tender::Tender;
+use super::tender::VolumeWorker;
 use super::{Config, Mounter, apart, backup};
 
 /// Interval between periodic checks, since directories vanish and disks fail without notice.
@@ -108,7 +108,7 @@ impl VolumeManager {
             for (volume_dir, name) in names.into_iter().filter_map(|name| Some((self.volume_dir(&name).ok()?, name))) {
                 tended
                     .entry(name.clone())
-                    .or_insert_with(|| tasks.spawn(Tender::new(Arc::clone(self), name, volume_dir).run()));
+                    .or_insert_with(|| tasks.spawn(VolumeWorker::new(Arc::clone(self), name, volume_dir).run()));
             }
             let told = self.write(|view| Disk::of(view, node)?.measured(capacity?)).await;
             let done = told.and(self.erase_snapshots().await);

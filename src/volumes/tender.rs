@@ -30,7 +30,7 @@ const LONGEST: Duration = Duration::from_secs(30);
 const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
 /// The task that manages one volume on this node.
-pub struct Tender {
+pub struct VolumeWorker {
     volume_manager: Arc<VolumeManager>,
     name: String,
     volume_dir: VolumeDir,
@@ -43,7 +43,7 @@ pub struct Tender {
     runtime_down_since: Option<Instant>,
 }
 
-impl Tender {
+impl VolumeWorker {
     pub fn new(volume_manager: Arc<VolumeManager>, name: String, volume_dir: VolumeDir) -> Self {
         Self {
             volume_manager,

@@ -83,7 +83,8 @@ pub enum Call {
         #[serde(rename = "home")]
 primary: String,
         /// How many have had it before.
-        tenure: u32,
+        #[serde(rename = "tenure")]
+generation: u32,
         /// What the far agent is to do.
         #[serde(rename = "errand")]
 volume_op: VolumeOp,

@@ -24,7 +24,7 @@ pub enum Lasting {
         /// The volume's name.
         volume: String,
         /// The volume generation from its binding.
-        tenure: u32,
+        generation: u32,
     },
     /// A directory created by the node's administrator (a `local` PersistentVolume).
     Dir(String),
@@ -156,7 +156,7 @@ impl Finder<'_> {
             None if binding.primary != self.node => {
                 Err(format!("volume {name} is on node {}, and only pods on that node can mount it", binding.primary))
             }
-            None => Ok(self.spec(Lasting::Local { volume: binding.volume, tenure: binding.tenure }, true)),
+            None => Ok(self.spec(Lasting::Local { volume: binding.volume, generation: binding.generation }, true)),
         }
     }
 

@@ -99,13 +99,13 @@ fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
     let decided = reader.get(kind, &namespace, &name).and_then(VolumeBinding::read);
     let shown = reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).recorded_binding());
     // Either may lag: the binding arrives late after a restart, and the PersistentVolume is derived from it.
-    let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.tenure)?;
+    let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.generation)?;
     let generation = if pod.node.as_ref() == Some(&binding.primary) {
-        Some(binding.tenure).filter(|_| !copies::told(&claim).is_empty())
+        Some(binding.generation).filter(|_| !copies::told(&claim).is_empty())
     } else {
         // A pod that is waiting for the volume to move here has not mounted it.
         let has_mounted = pod.phase.as_deref() == Some("Running") && binding.to != pod.node;
-        binding.tenure.checked_sub(1).filter(|_| has_mounted && binding.given_by != pod.node)
+        binding.generation.checked_sub(1).filter(|_| has_mounted && binding.given_by != pod.node)
     };
     Some((volume.to_owned(), generation.filter(|_| binding.sort == Sort::Local)?))
 }
@@ -115,7 +115,7 @@ pub fn generations(reader: &Reader) -> Generations {
     let volumes = reader.any(&kinds::PERSISTENT_VOLUME).list(&kinds::PERSISTENT_VOLUME, None);
     // Few volumes have moved, and parsing is a hundred times slower than this search.
     let moved = volumes.filter(|volume| !mentions(volume, r#""skein.dev/tenure":"0""#));
-    moved.filter_map(|volume| Volume::read(volume).recorded_binding()).map(|shown| (shown.volume, shown.tenure)).collect()
+    moved.filter_map(|volume| Volume::read(volume).recorded_binding()).map(|shown| (shown.volume, shown.generation)).collect()
 }
 
 #[cfg(test)]
@@ -138,8 +138,8 @@ mod tests {
         view([pod, claim])
     }
 
-    fn binding(primary: &str, tenure: u32) -> VolumeBinding {
-        VolumeBinding { tenure, ..VolumeBinding::new("pvc-1", Sort::Local, None, primary) }
+    fn binding(primary: &str, generation: u32) -> VolumeBinding {
+        VolumeBinding { generation, ..VolumeBinding::new("pvc-1", Sort::Local, None, primary) }
     }
 
     fn show_volume(view: &mut Snapshot, binding: &VolumeBinding) {
@@ -175,8 +175,8 @@ mod tests {
     #[test]
     fn only_volumes_that_have_moved_are_listed() {
         let mut view = cluster();
-        for (tenure, listed) in [(0, None), (1, Some(1))] {
-            show_volume(&mut view, &binding("n2", tenure));
+        for (generation, listed) in [(0, None), (1, Some(1))] {
+            show_volume(&mut view, &binding("n2", generation));
             assert_eq!(Reader::track(&view, generations).0.get("pvc-1").copied(), listed);
         }
     }

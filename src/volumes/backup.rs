@@ -108,7 +108,7 @@ impl Vault {
         }
         let held = volume_dir.held()?;
         // A replica that the lost cluster left here is probably newer than the backup.
-        if !held.tenures.is_empty() || held.replica.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
+        if !held.generations.is_empty() || held.replica.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
             return Err(Error::other(format!("{} already exists; move it away", volume_dir.0.display())));
         }
         from.settle()?;
@@ -152,7 +152,7 @@ async fn connect(volume_manager: &VolumeManager, mut stream: BufReader<tokio::ne
         return refuse(stream, "no leader has assigned the volume to a node yet").await;
     };
     if binding.primary == volume_manager.config.node {
-        return volume_manager.serve(&binding.volume, (&binding.primary, binding.tenure), VolumeOp::Send, Box::new(stream)).await;
+        return volume_manager.serve(&binding.volume, (&binding.primary, binding.generation), VolumeOp::Send, Box::new(stream)).await;
     }
     match volume_manager.call(&binding, &binding.primary, VolumeOp::Send).await {
         Ok(mut primary) => tokio::io::copy_bidirectional(&mut stream, &mut primary).await.map(drop),

@@ -30,7 +30,7 @@ impl Mounter {
 
     async fn provide(&self, pod: Uid, data: &Lasting, place: &Path) -> io::Result<()> {
         let dir = match data {
-            Lasting::Local { volume, tenure } => local(&VolumeDir::of(&self.dir, volume)?, *tenure).await?,
+            Lasting::Local { volume, generation } => local(&VolumeDir::of(&self.dir, volume)?, *generation).await?,
             Lasting::Dir(path) if Path::new(path).is_dir() => path.into(),
             Lasting::Dir(path) => {
                 return Err(io::Error::other(format!("path {path:?} does not exist or is not a directory")));
@@ -51,15 +51,15 @@ impl Mounter {
 
 /// Returns the data directory of a local volume. A missing one is never recreated: a database would start empty in it,
 /// and the replicas would follow.
-async fn local(volume_dir: &VolumeDir, tenure: u32) -> io::Result<PathBuf> {
+async fn local(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
     // Wait for a promotion: the manager learns of the failover at the same moment as the kubelet.
     for _ in 0..100 {
-        if volume_dir.data(tenure).exists() || !volume_dir.replica().0.exists() {
+        if volume_dir.data(generation).exists() || !volume_dir.replica().0.exists() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    volume_dir.fault(tenure).map_or_else(|| Ok(volume_dir.data(tenure)), |why| Err(io::Error::other(why)))
+    volume_dir.fault(generation).map_or_else(|| Ok(volume_dir.data(generation)), |why| Err(io::Error::other(why)))
 }
 
 impl Mounts for Mounter {

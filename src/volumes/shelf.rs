@@ -59,8 +59,8 @@ impl VolumeDir {
         Ok(Self(dir.join(volume)))
     }
 
-    pub fn data(&self, tenure: u32) -> PathBuf {
-        self.0.join(format!("data-{tenure}"))
+    pub fn data(&self, generation: u32) -> PathBuf {
+        self.0.join(format!("data-{generation}"))
     }
 
     pub fn index(&self, node: &str) -> PathBuf {
@@ -72,13 +72,13 @@ impl VolumeDir {
     }
 
     pub fn held(&self) -> io::Result<Held> {
-        let tenures = names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
+        let generations = names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
         let replica = Some(self.replica()).filter(|replica| replica.0.exists()).map(|replica| LocalReplica {
             of: fs::read_to_string(replica.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
             is_whole: replica.state().is_some(),
             is_restored: replica.0.join("restored").exists(),
         });
-        Ok(Held { tenures, replica, has_draft: self.0.join("new").exists(), may_be_foreign: false })
+        Ok(Held { generations, replica, has_draft: self.0.join("new").exists(), may_be_foreign: false })
     }
 
     /// Returns whether the directories belong to `cluster`; `None` if the build that made them did not record it.
@@ -126,25 +126,25 @@ impl VolumeDir {
     }
 
     /// Turns a replica or a newly populated directory into the primary data.
-    pub fn promote(&self, from: &Replica, tenure: u32) -> io::Result<()> {
+    pub fn promote(&self, from: &Replica, generation: u32) -> io::Result<()> {
         from.settle()?;
-        safe_fs::rename(&from.data(), &self.data(tenure))?;
+        safe_fs::rename(&from.data(), &self.data(generation))?;
         fs::remove_dir_all(&from.0)
     }
 
-    pub fn demote(&self, tenure: u32, of: Option<Uid>) -> io::Result<()> {
+    pub fn demote(&self, generation: u32, of: Option<Uid>) -> io::Result<()> {
         self.delete(|name| name.starts_with("index-") || name == "copy")?;
         // Remove the quota, since the volume may be expanded while this is its replica.
-        quota::limit(&self.data(tenure), 0).ok();
-        self.replica().adopt(&self.data(tenure))?;
+        quota::limit(&self.data(generation), 0).ok();
+        self.replica().adopt(&self.data(generation))?;
         self.prepare_replica(of).map(drop)
     }
 
     /// Sets aside the data of a generation and returns its new path.
-    pub fn set_aside(&self, tenure: u32) -> io::Result<PathBuf> {
-        let kept = self.unused(&format!("kept-{tenure}"));
+    pub fn set_aside(&self, generation: u32) -> io::Result<PathBuf> {
+        let kept = self.unused(&format!("kept-{generation}"));
         self.delete(|name| name.starts_with("index-"))?;
-        safe_fs::rename(&self.data(tenure), &kept).map(|()| kept)
+        safe_fs::rename(&self.data(generation), &kept).map(|()| kept)
     }
 
     /// Sets aside a complete replica and returns its new path.
@@ -165,7 +165,7 @@ impl VolumeDir {
     }
 
     pub fn discard_replica(&self) -> io::Result<()> {
-        let has_volume = !self.held()?.tenures.is_empty();
+        let has_volume = !self.held()?.generations.is_empty();
         self.delete(|name| name == "copy" || name == "new" || !has_volume && (name == "claim" || name == "cluster"))
     }
 
@@ -175,9 +175,9 @@ impl VolumeDir {
 
     /// Deletes a volume that was handed over. It is renamed first, so that the remains after a crash cannot become a
     /// replica.
-    pub fn erase_given(&self, tenure: u32) -> io::Result<()> {
+    pub fn erase_given(&self, generation: u32) -> io::Result<()> {
         self.delete(|name| name == "new")?;
-        unless_gone(safe_fs::rename(&self.data(tenure), &self.0.join("new")))?;
+        unless_gone(safe_fs::rename(&self.data(generation), &self.0.join("new")))?;
         self.erase()
     }
 
@@ -205,8 +205,8 @@ impl VolumeDir {
     }
 
     /// Returns the reason that the volume is unusable, if any.
-    pub fn fault(&self, tenure: u32) -> Option<String> {
-        let data = self.data(tenure);
+    pub fn fault(&self, generation: u32) -> Option<String> {
+        let data = self.data(generation);
         if let Err(error) = fs::metadata(&data) {
             let why =
                 if error.kind() == ErrorKind::NotFound { "is gone".into() } else { format!("cannot be read: {error}") };

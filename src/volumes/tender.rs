@@ -123,12 +123,12 @@ impl VolumeWorker {
             return Ok(POLL_INTERVAL);
         }
         let given_up = match &volume_action {
-            VolumeAction::Give(binding, _) | VolumeAction::Erase(binding, _) => Some(binding.tenure),
-            VolumeAction::Demote(tenure) | VolumeAction::SetAside(tenure) => Some(*tenure),
+            VolumeAction::Give(binding, _) | VolumeAction::Erase(binding, _) => Some(binding.generation),
+            VolumeAction::Demote(generation) | VolumeAction::SetAside(generation) => Some(*generation),
             _ => None,
         };
-        if let Some(tenure) = given_up
-            && self.volume_manager.writers.run_on(self.volume_dir.data(tenure)).await.map_err(Error::other)?
+        if let Some(generation) = given_up
+            && self.volume_manager.writers.run_on(self.volume_dir.data(generation)).await.map_err(Error::other)?
         {
             return Ok(SOON);
         }
@@ -142,9 +142,9 @@ impl VolumeWorker {
             VolumeAction::Give(binding, to) => self.give(&binding, &to).await?,
             VolumeAction::Take(binding) => self.take(&binding).await?,
             VolumeAction::Decline => return self.decline().await.map(|()| POLL_INTERVAL),
-            VolumeAction::Promote(tenure) => self.with_dir(move |volume_dir| volume_dir.promote(&volume_dir.replica(), tenure)).await?,
-            VolumeAction::Demote(tenure) => self.demote(tenure).await?,
-            VolumeAction::SetAside(tenure) => self.set_aside(tenure).await?,
+            VolumeAction::Promote(generation) => self.with_dir(move |volume_dir| volume_dir.promote(&volume_dir.replica(), generation)).await?,
+            VolumeAction::Demote(generation) => self.demote(generation).await?,
+            VolumeAction::SetAside(generation) => self.set_aside(generation).await?,
             VolumeAction::Erase(binding, volume) => self.erase(&binding, &volume).await?,
             VolumeAction::Discard => self.with_dir(VolumeDir::discard_replica).await?,
         }
@@ -163,7 +163,7 @@ impl VolumeWorker {
             let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::begin_new).await?);
             if let Some(source) = source {
                 let (_lock, from) = (self.volume_manager.locks.lock(&source.name).await, self.volume_manager.volume_dir(&source.name)?);
-                let dir = source.tenure.map_or_else(|| from.replica().data(), |tenure| from.data(tenure));
+                let dir = source.generation.map_or_else(|| from.replica().data(), |generation| from.data(generation));
                 self.volume_manager.sync_local(dir, new.clone()).await?;
             }
             self.with_dir(move |volume_dir| volume_dir.promote(&new, 0)).await?;
@@ -177,11 +177,11 @@ impl VolumeWorker {
     async fn tend(&mut self, binding: &VolumeBinding, volume: &Volume) -> io::Result<Duration> {
         let is_sound = self.is_sound(binding).await?;
         let Some(claim) = self.claim().filter(|_| is_sound) else { return Ok(POLL_INTERVAL) };
-        let (tenure, size) = (binding.tenure, volume.size());
-        if self.limited.replace((tenure, size)) != Some((tenure, size)) {
+        let (generation, size) = (binding.generation, volume.size());
+        if self.limited.replace((generation, size)) != Some((generation, size)) {
             let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
-            if let Err(why) = self.with_dir(move |volume_dir| quota::limit(&volume_dir.data(tenure), size.unsigned_abs())).await {
-                let (dir, size) = (self.volume_dir.data(tenure), Quantity::binary(size));
+            if let Err(why) = self.with_dir(move |volume_dir| quota::limit(&volume_dir.data(generation), size.unsigned_abs())).await {
+                let (dir, size) = (self.volume_dir.data(generation), Quantity::binary(size));
                 self.emit_event(
                     Normal,
                     "SizeNotEnforced",
@@ -203,8 +203,8 @@ impl VolumeWorker {
     }
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
-    async fn is_sound(&mut self, &VolumeBinding { tenure, .. }: &VolumeBinding) -> io::Result<bool> {
-        let fault = self.with_dir(move |volume_dir| Ok(volume_dir.fault(tenure))).await?.map(|why| (Cause::Volume, why));
+    async fn is_sound(&mut self, &VolumeBinding { generation, .. }: &VolumeBinding) -> io::Result<bool> {
+        let fault = self.with_dir(move |volume_dir| Ok(volume_dir.fault(generation))).await?.map(|why| (Cause::Volume, why));
         let is_sound = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
         let (volume_manager, fault) = (&self.volume_manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
@@ -230,7 +230,7 @@ impl VolumeWorker {
         let begun = snapshots::begun(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
         volume_manager.commit(begun.map_err(Error::other)?).await?;
         if replica.state().is_none() {
-            volume_manager.sync_local(self.volume_dir.data(binding.tenure), replica).await?;
+            volume_manager.sync_local(self.volume_dir.data(binding.generation), replica).await?;
         }
         let content = snapshots::content(&volume_manager.handle.snapshot(), snapshot).cloned();
         for change in content
@@ -277,21 +277,21 @@ impl VolumeWorker {
         self.report(|claim| copies::missing(claim, &self.volume_manager.config.node, (self.volume_manager.clock)())).await
     }
 
-    async fn demote(&self, tenure: u32) -> io::Result<()> {
+    async fn demote(&self, generation: u32) -> io::Result<()> {
         let (me, now) = (&self.volume_manager.config.node, (self.volume_manager.clock)());
         let of = Volume::named(&self.volume_manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
-        match self.with_dir(move |volume_dir| volume_dir.demote(tenure, of)).await {
+        match self.with_dir(move |volume_dir| volume_dir.demote(generation, of)).await {
             Ok(()) => self.report(|claim| copies::copied(claim, me, now, "this node was the primary until then")).await,
             // All data was handed over, and a disk too full for the replica's label could not receive a sync either.
             Err(error) if error.kind() == ErrorKind::StorageFull => {
-                self.with_dir(move |volume_dir| volume_dir.erase_given(tenure)).await
+                self.with_dir(move |volume_dir| volume_dir.erase_given(generation)).await
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn set_aside(&self, tenure: u32) -> io::Result<()> {
-        let kept = self.with_dir(move |volume_dir| volume_dir.set_aside(tenure)).await?;
+    async fn set_aside(&self, generation: u32) -> io::Result<()> {
+        let kept = self.with_dir(move |volume_dir| volume_dir.set_aside(generation)).await?;
         let (me, kept) = (&self.volume_manager.config.node, kept.display());
         let message = format!(
             "The data on node {me} may be newer than the replica that replaced it: it is kept there in {kept} \

@@ -72,8 +72,8 @@ impl VolumeManager {
     }
 
     pub(super) async fn call(&self, binding: &VolumeBinding, node: &str, volume_op: VolumeOp) -> io::Result<Stream> {
-        let VolumeBinding { volume, primary, tenure, .. } = binding.clone();
-        self.calls.call(node, Call::Volume { volume, primary, tenure, volume_op }).await
+        let VolumeBinding { volume, primary, generation, .. } = binding.clone();
+        self.calls.call(node, Call::Volume { volume, primary, generation, volume_op }).await
     }
 
     /// Serves a peer's request for a volume, given the primary and generation that the peer believes it has.
@@ -83,7 +83,7 @@ impl VolumeManager {
     pub async fn serve(
         &self,
         volume: &str,
-        (primary, tenure): (&str, u32),
+        (primary, generation): (&str, u32),
         volume_op: VolumeOp,
         mut stream: Stream,
     ) -> io::Result<()> {
@@ -95,7 +95,7 @@ impl VolumeManager {
                 VolumeOp::Send => binding.and_then(|binding| {
                     (binding.primary == self.config.node).then_some(binding).ok_or("it is not the volume's primary")
                 }),
-                _ => chores::accepts(&view, volume, &volume_dir.held()?, primary, tenure).and(binding),
+                _ => chores::accepts(&view, volume, &volume_dir.held()?, primary, generation).and(binding),
             };
             binding.map(|binding| (binding, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
         };
@@ -169,7 +169,7 @@ impl VolumeManager {
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
         let spool = self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
         let work =
-            self.sync_task(volume_dir.data(binding.tenure), spool.map(PathBuf::from), index, move |job| job.send(&there));
+            self.sync_task(volume_dir.data(binding.generation), spool.map(PathBuf::from), index, move |job| job.send(&there));
         self.carry(self.as_long_as(binding, holds), here, stream, apart(work)).await
     }
 
@@ -272,7 +272,7 @@ async fn hand_over(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), limit: Dura
 
 /// Returns whether a volume still has the same generation and claim, and no failover is pending.
 fn stands(was: &VolumeBinding, now: &VolumeBinding) -> bool {
-    (now.tenure, now.claim) == (was.tenure, was.claim) && !now.forced
+    (now.generation, now.claim) == (was.generation, was.claim) && !now.forced
 }
 
 /// Sends the peer the reason for refusing a sync, and returns it as an error.

@@ -358,7 +358,7 @@ fn bindings_survive(count: usize) {
     world.bring_back(first).expect("no invariant breaks");
     pass(&mut world, 10);
     step(&world, "recovery");
-    assert_eq!(world.hosts[first].view.get(&key).and_then(VolumeBinding::read).map(|volume_binding| volume_binding.tenure), Some(1));
+    assert_eq!(world.hosts[first].view.get(&key).and_then(VolumeBinding::read).map(|volume_binding| volume_binding.generation), Some(1));
     assert_eq!(submit(&mut world, first, [binding(count, None)]), []);
 }
 

@@ -140,9 +140,9 @@ impl Callee {
                     async move { sessions::serve(&*inner.containers, session, stream).await },
                 );
             }
-            Call::Volume { volume, primary, tenure, volume_op } => self.spawn(&self.0.sync_permits, async move {
+            Call::Volume { volume, primary, generation, volume_op } => self.spawn(&self.0.sync_permits, async move {
                 let volume_manager = inner.volume_manager.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-                volume_manager.serve(&volume, (&primary, tenure), volume_op, stream).await
+                volume_manager.serve(&volume, (&primary, generation), volume_op, stream).await
             }),
             Call::Usage => self.spawn(&self.0.other_permits, async move {
                 timeout(CALL_TIMEOUT, meters::serve(&*inner.containers, stream)).await?
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn a_worker_calls_for_traffic_and_for_nothing_that_reaches_into_a_node() {
         let view = skein_state::store::Snapshot::default();
-        let volume = |volume_op| Call::Volume { volume: "pvc-1".into(), primary: "w".into(), tenure: 0, volume_op };
+        let volume = |volume_op| Call::Volume { volume: "pvc-1".into(), primary: "w".into(), generation: 0, volume_op };
         let log = Call::Log { container: "c".into(), options: Default::default() };
         for call in [
             log,

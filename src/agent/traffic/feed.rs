@@ -81,7 +81,7 @@ impl Feed {
     /// time.
     pub async fn await_fence(&self, node: &str, volume: &str) -> bool {
         let shown = Volume::named(&self.handle.snapshot(), volume).and_then(|volume| volume.recorded_binding());
-        let Some(generation) = shown.map(|shown| shown.tenure) else { return false };
+        let Some(generation) = shown.map(|shown| shown.generation) else { return false };
         let mut fenced = self.fenced.subscribe();
         let confirmed = fenced.wait_for(|all| all.get(node).and_then(|own| own.get(volume)) >= Some(&generation));
         timeout(FENCE_TIMEOUT, confirmed).await.is_ok()

@@ -194,8 +194,8 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
         return false;
     }
     let is_asked = old.forced && old.to.as_deref() == Some(worker);
-    let moves = old.to.as_ref() == Some(&new.primary) && new.tenure == old.tenure + 1 && (is_asked || old.primary == worker);
-    let stays = is_asked && (&new.primary, new.tenure) == (&old.primary, old.tenure);
+    let moves = old.to.as_ref() == Some(&new.primary) && new.generation == old.generation + 1 && (is_asked || old.primary == worker);
+    let stays = is_asked && (&new.primary, new.generation) == (&old.primary, old.generation);
     // A node recorded as having handed over keeps no displaced data, so only that node may claim it.
     let is_giver_right = new.given_by.as_deref().is_none_or(|by| by == worker) || stays && new.given_by == old.given_by;
     (moves || stays)

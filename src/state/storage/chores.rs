@@ -12,7 +12,7 @@ use super::{Claim, VolumeBinding, Sort, VOLUME_PROTECTION, Volume, delete, items
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
     /// The generations for which the node has a primary data directory.
-    pub tenures: BTreeSet<u32>,
+    pub generations: BTreeSet<u32>,
     /// The node's replica, if any.
     pub replica: Option<LocalReplica>,
     /// Whether there is a partially filled directory for a new volume.
@@ -69,14 +69,14 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
         return Some(volume_action);
     }
     let binding = VolumeBinding::of(view, name)?;
-    if let Some(&old) = held.tenures.first().filter(|tenure| **tenure < binding.tenure) {
-        let was_given = old + 1 == binding.tenure && binding.given_by.as_deref() == Some(me);
+    if let Some(&old) = held.generations.first().filter(|generation| **generation < binding.generation) {
+        let was_given = old + 1 == binding.generation && binding.given_by.as_deref() == Some(me);
         return Some(if was_given { VolumeAction::Demote(old) } else { VolumeAction::SetAside(old) });
     }
     // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just
     // restarted.
     let may_be_stale = !held.may_be_foreign || binding.to.as_deref() == Some(me);
-    if let Some(&other) = held.tenures.iter().find(|it| !may_be_stale && (binding.primary != me || **it != binding.tenure)) {
+    if let Some(&other) = held.generations.iter().find(|it| !may_be_stale && (binding.primary != me || **it != binding.generation)) {
         return Some(VolumeAction::SetAside(other));
     }
     let replica = held.replica.filter(|replica| replica.is_whole);
@@ -87,7 +87,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
     }
     let claim = binding.claim.and_then(|uid| Claim::with(view, uid));
     let Some(volume) = Volume::named(view, name) else {
-        let waits = |claim: &Claim| binding.tenure == 0 && claim.volume_name().is_none() && !claim.entry.terminating;
+        let waits = |claim: &Claim| binding.generation == 0 && claim.volume_name().is_none() && !claim.entry.terminating;
         return claim.filter(waits).map(|claim| VolumeAction::Make(binding, claim));
     };
     if binding.claim.is_none() && volume.is_doomed(view) {
@@ -96,8 +96,8 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
     if binding.sort != Sort::Local {
         return None;
     }
-    if !held.tenures.contains(&binding.tenure) {
-        return Some(if replica.is_some() { VolumeAction::Promote(binding.tenure) } else { VolumeAction::Miss(binding) });
+    if !held.generations.contains(&binding.generation) {
+        return Some(if replica.is_some() { VolumeAction::Promote(binding.generation) } else { VolumeAction::Miss(binding) });
     }
     let is_idle = claim.is_some_and(|claim| claim.users(view).all(|(_, node)| node != me));
     Some(match binding.to.clone().filter(|_| is_idle && !binding.forced) {
@@ -148,11 +148,11 @@ pub fn erased(volume: &Volume) -> Option<Change> {
 ///
 /// # Errors
 /// Returns the reason for refusing.
-pub fn accepts(view: &Snapshot, name: &str, held: &Held, from: &str, tenure: u32) -> Result<(), &'static str> {
-    if VolumeBinding::of(view, name).is_none_or(|binding| binding.primary != from || binding.tenure != tenure || binding.forced) {
+pub fn accepts(view: &Snapshot, name: &str, held: &Held, from: &str, generation: u32) -> Result<(), &'static str> {
+    if VolumeBinding::of(view, name).is_none_or(|binding| binding.primary != from || binding.generation != generation || binding.forced) {
         return Err("it knows of a different primary for the volume");
     }
-    if !held.tenures.is_empty() || held.replica.is_some_and(|replica| replica.is_restored) {
+    if !held.generations.is_empty() || held.replica.is_some_and(|replica| replica.is_restored) {
         return Err("it has not yet set aside its own data for the volume");
     }
     Ok(())

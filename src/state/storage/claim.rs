@@ -33,7 +33,7 @@ pub struct Source {
     /// The name of a volume or of a VolumeSnapshotContent.
     pub name: String,
     /// The volume generation; `None` for a snapshot.
-    pub tenure: Option<u32>,
+    pub generation: Option<u32>,
     /// The node that holds the data.
     pub primary: String,
     /// The minimum size of the new claim, in bytes.
@@ -192,7 +192,7 @@ impl Claim {
             (Sort::Local, "PersistentVolumeClaim") if is_near => Self::named(view, namespace, name).and_then(|other| {
                 let volume = other.volume(view)?;
                 let binding = VolumeBinding::of(view, volume.name()).filter(|binding| binding.sort == Sort::Local)?;
-                Some(Source { name: binding.volume, tenure: Some(binding.tenure), primary: binding.primary, size: volume.size() })
+                Some(Source { name: binding.volume, generation: Some(binding.generation), primary: binding.primary, size: volume.size() })
             }),
             _ => return Err(format!("volumes of this class cannot be populated from {kind} {name:?}")),
         };

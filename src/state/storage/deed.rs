@@ -59,7 +59,7 @@ pub struct VolumeBinding {
     pub primary: String,
     /// The number of previous primaries. Each data directory belongs to one generation, so stale data is never mistaken
     /// for the volume.
-    pub tenure: u32,
+    pub generation: u32,
     /// The target node of a pending move or failover.
     pub to: Option<String>,
     /// Whether the target takes over without a final sync (a failover).
@@ -74,7 +74,7 @@ impl VolumeBinding {
     /// Creates a binding in generation 0.
     pub fn new(volume: &str, sort: Sort, claim: Option<Uid>, primary: &str) -> Self {
         let (volume, primary) = (volume.to_owned(), primary.to_owned());
-        Self { volume, sort, claim, primary, tenure: 0, to: None, forced: false, given_by: None, entry: None }
+        Self { volume, sort, claim, primary, generation: 0, to: None, forced: false, given_by: None, entry: None }
     }
 
     /// Looks up the binding of a volume.
@@ -134,7 +134,7 @@ impl VolumeBinding {
             sort: [Sort::Local, Sort::Nfs, Sort::Foreign].into_iter().find(|sort| sort.word() == word)?,
             claim: label(CLAIM).and_then(|uid| uid.parse().ok()),
             primary: label(PRIMARY).unwrap_or_default(),
-            tenure: spec["leaseTransitions"].as_u64().unwrap_or_default().try_into().ok()?,
+            generation: spec["leaseTransitions"].as_u64().unwrap_or_default().try_into().ok()?,
             to: label(TO),
             forced: label(FORCED).is_some(),
             given_by: label(GIVEN_BY),
@@ -154,7 +154,7 @@ impl VolumeBinding {
         ];
         let mut object = self.entry.as_ref().map_or(Value::Null, |entry| entry.value());
         object["metadata"]["labels"] = labels.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-        object["spec"] = json!({"holderIdentity": self.volume, "leaseTransitions": self.tenure});
+        object["spec"] = json!({"holderIdentity": self.volume, "leaseTransitions": self.generation});
         match &self.entry {
             Some(entry) => update(entry, object),
             None => create(Self::key(&self.volume), object),
@@ -177,7 +177,7 @@ impl VolumeBinding {
     }
 
     fn moved(&self, primary: &str) -> Self {
-        let tenure = self.tenure.saturating_add(1);
-        Self { tenure, entry: self.entry.clone(), ..Self::new(&self.volume, self.sort, self.claim, primary) }
+        let generation = self.generation.saturating_add(1);
+        Self { generation, entry: self.entry.clone(), ..Self::new(&self.volume, self.sort, self.claim, primary) }
     }
 }

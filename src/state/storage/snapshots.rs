@@ -115,7 +115,7 @@ pub fn failed(snapshot: &Entry, why: &str) -> Change {
 pub(super) fn source(view: &Snapshot, namespace: &str, name: &str) -> Option<Source> {
     let content = content(view, find(view, "VolumeSnapshot", namespace, name)?)?;
     let size = content.value()["status"]["restoreSize"].as_i64()?;
-    Some(Source { name: content.key.name.clone(), tenure: None, primary: content.labels.get(PRIMARY)?.clone(), size })
+    Some(Source { name: content.key.name.clone(), generation: None, primary: content.labels.get(PRIMARY)?.clone(), size })
 }
 
 /// Lists the contents of a node that are to be deleted.

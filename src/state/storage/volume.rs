@@ -18,7 +18,7 @@ use super::{Claim, VolumeBinding, PRIMARY, Sort, bytes, create, is_deleted, text
 /// The finalizer that keeps a volume while it is bound and, if its data is to be deleted, until that is done.
 pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-const TENURE: &str = "skein.dev/tenure";
+const GENERATION: &str = "skein.dev/tenure";
 
 /// A parsed PersistentVolume.
 #[derive(Clone, Debug)]
@@ -104,14 +104,14 @@ impl Volume {
 
     /// Reconstructs the binding from the volume's metadata. Backups contain no Leases, and users can delete them.
     pub fn recorded_binding(&self) -> Option<VolumeBinding> {
-        let tenure = text(&self.object["metadata"]["annotations"][TENURE]).parse().ok()?;
-        Some(VolumeBinding { tenure, ..VolumeBinding::new(self.name(), Sort::Local, None, self.entry.labels.get(PRIMARY)?) })
+        let generation = text(&self.object["metadata"]["annotations"][GENERATION]).parse().ok()?;
+        Some(VolumeBinding { generation, ..VolumeBinding::new(self.name(), Sort::Local, None, self.entry.labels.get(PRIMARY)?) })
     }
 
     /// Records a binding's primary and generation in a local volume's metadata and node affinity.
     pub fn show(object: &mut Value, binding: &VolumeBinding) {
         object["metadata"]["labels"][PRIMARY] = binding.primary.clone().into();
-        object["metadata"]["annotations"][TENURE] = binding.tenure.to_string().into();
+        object["metadata"]["annotations"][GENERATION] = binding.generation.to_string().into();
         let node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [binding.primary]});
         object["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [node]}]}});
     }

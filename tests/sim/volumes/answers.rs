@@ -199,10 +199,10 @@ impl Answers {
     }
 
     /// Returns whether a host accepts a sync from the host `from` at the given generation.
-    pub fn accepts(&mut self, sight: Sight, held: &Held, from: usize, tenure: u32) -> bool {
+    pub fn accepts(&mut self, sight: Sight, held: &Held, from: usize, generation: u32) -> bool {
         let sight = self.without(sight, &[0, 1, 2, CLASS, POD, VOLUME]);
-        let accepts = || shelves::accepts(&self.texts.view(&sight), held, from, tenure);
-        *self.syncs.entry((sight, holding(held), from, tenure)).or_insert_with(accepts)
+        let accepts = || shelves::accepts(&self.texts.view(&sight), held, from, generation);
+        *self.syncs.entry((sight, holding(held), from, generation)).or_insert_with(accepts)
     }
 
     /// Returns the generation on which a host's kubelet would start the pod, if it would.
@@ -213,7 +213,7 @@ impl Answers {
             let view = self.texts.view(&sight);
             let pod = view.on_node(NODES[host]).next()?.typed().expect("it is a pod");
             lasting::find(&view, NODES[host], &pod).ok()?;
-            Some(VolumeBinding::of(&view, &self.texts.keys[VOLUME].name).expect("it has one").tenure)
+            Some(VolumeBinding::of(&view, &self.texts.keys[VOLUME].name).expect("it has one").generation)
         })
     }
 
@@ -232,5 +232,5 @@ impl Answers {
 }
 
 fn holding(held: &Held) -> Holding {
-    (held.tenures.iter().map(|tenure| 1 << tenure).sum(), held.replica.is_some())
+    (held.generations.iter().map(|generation| 1 << generation).sum(), held.replica.is_some())
 }

@@ -76,7 +76,7 @@ impl<'a> Run<'a> {
         self.truth[place] = text.map(|text| Version { text, revision, born });
         let binding = text.filter(|_| place == BINDING).map(|text| self.answers.binding(text));
         if let Some(binding) = binding.filter(|binding| binding.given_by.is_none()) {
-            self.promoted = binding.tenure;
+            self.promoted = binding.generation;
         }
     }
 
@@ -92,19 +92,19 @@ impl<'a> Run<'a> {
             self.volumes.write(host);
             self.running[host].take_if(|_| is_quick && pod != Some(own));
         } else {
-            let tenure = self.answers.start(sight(&self.views[host]), host);
-            self.running[host] = pod.zip(tenure.filter(|tenure| self.volumes.held(host).tenures.contains(tenure)));
+            let generation = self.answers.start(sight(&self.views[host]), host);
+            self.running[host] = pod.zip(generation.filter(|generation| self.volumes.held(host).generations.contains(generation)));
         }
     }
 
     fn keep(&mut self, host: usize, other: usize) -> Result<(), String> {
         let Self { answers, views, volumes, .. } = self;
         let hasty = views[host][BINDING].filter(|_| self.bug == Some(Bug::NobodyWaitsForContainers));
-        let hasty = hasty.map(|binding| answers.binding(binding.text).tenure);
-        let runs = self.running[host].is_some_and(|(_, tenure)| hasty != Some(tenure));
+        let hasty = hasty.map(|binding| answers.binding(binding.text).generation);
+        let runs = self.running[host].is_some_and(|(_, generation)| hasty != Some(generation));
         let task = answers.task(sight(&views[host]), host, &volumes.held(host), volumes.fault(host));
-        let asked = volumes.work(task, host, Some(other), runs, |to, held, tenure| {
-            answers.accepts(sight(&views[to]), held, host, tenure)
+        let asked = volumes.work(task, host, Some(other), runs, |to, held, generation| {
+            answers.accepts(sight(&views[to]), held, host, generation)
         })?;
         self.asked[host] = asked.map(|write| (write, views[host][write.place]));
         Ok(())
@@ -156,7 +156,7 @@ fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: 
             run.apply(write, seen);
         }
         // A superseded pod writes to a directory that is no longer the volume, so it does not count.
-        if run.running.iter().flatten().filter(|(_, tenure)| *tenure >= run.promoted).count() > 1 {
+        if run.running.iter().flatten().filter(|(_, generation)| *generation >= run.promoted).count() > 1 {
             return Err(format!("two writers at step {step}"));
         }
     }

@@ -35,8 +35,8 @@ pub enum DiskState {
 pub enum Task<C> {
     Rest,
     Make(Option<C>),
-    Tend { tenure: u32, dropped: Option<C>, copied: [Option<C>; 3], behind: [Option<C>; 3] },
-    Give { tenure: u32, to: usize, given: C, behind: Option<C> },
+    Tend { generation: u32, dropped: Option<C>, copied: [Option<C>; 3], behind: [Option<C>; 3] },
+    Give { generation: u32, to: usize, given: C, behind: Option<C> },
     Ask(C),
     Promote(u32),
     Demote(u32),
@@ -70,7 +70,7 @@ impl<C> Task<C> {
                 Self::Make(claim.class(view).map(|class| keep(Volume::made(&binding, &claim, &class))))
             }
             Some(VolumeAction::Tend(binding, _)) => Self::Tend {
-                tenure: binding.tenure,
+                generation: binding.generation,
                 dropped: copies::dropped(&claim, me).map(&mut keep),
                 copied: NODES
                     .map(|node| (node != me).then(|| copies::copied(&claim, node, Wall(0), ""))?.map(&mut keep)),
@@ -79,13 +79,13 @@ impl<C> Task<C> {
             Some(VolumeAction::Give(binding, to)) => {
                 let (given, to) =
                     (keep(binding.give(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
-                Self::Give { tenure: binding.tenure, to, given, behind: behind(NODES[to]).map(keep) }
+                Self::Give { generation: binding.generation, to, given, behind: behind(NODES[to]).map(keep) }
             }
             Some(VolumeAction::Take(binding)) => Self::Ask(keep(binding.take(me))),
             Some(VolumeAction::Decline) => copies::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask),
-            Some(VolumeAction::Promote(tenure)) => Self::Promote(tenure),
-            Some(VolumeAction::Demote(tenure)) => Self::Demote(tenure),
-            Some(VolumeAction::SetAside(tenure)) => Self::SetAside(tenure),
+            Some(VolumeAction::Promote(generation)) => Self::Promote(generation),
+            Some(VolumeAction::Demote(generation)) => Self::Demote(generation),
+            Some(VolumeAction::SetAside(generation)) => Self::SetAside(generation),
             Some(VolumeAction::Miss(_) | VolumeAction::Erase(..) | VolumeAction::Discard) => Self::Lose,
         }
     }
@@ -96,9 +96,9 @@ fn claim(view: &Snapshot) -> Option<Claim> {
 }
 
 /// Returns whether a host accepts a sync from the host `from` at the given generation.
-pub fn accepts(view: &Snapshot, held: &Held, from: usize, tenure: u32) -> bool {
+pub fn accepts(view: &Snapshot, held: &Held, from: usize, generation: u32) -> bool {
     let claim = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next();
-    claim.is_some_and(|claim| chores::accepts(view, &format!("pvc-{}", claim.uid), held, NODES[from], tenure).is_ok())
+    claim.is_some_and(|claim| chores::accepts(view, &format!("pvc-{}", claim.uid), held, NODES[from], generation).is_ok())
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -140,7 +140,7 @@ impl FakeVolumes {
 
     pub fn held(&self, host: usize) -> Held {
         let replica = self.replicas[host].as_ref().map(|_| LocalReplica { is_whole: true, ..LocalReplica::default() });
-        Held { tenures: self.volumes[host].keys().copied().collect(), replica, ..Held::default() }
+        Held { generations: self.volumes[host].keys().copied().collect(), replica, ..Held::default() }
     }
 
     /// Executes a host's next action, with `other` as the reachable peer. Returns the change that it requests.
@@ -164,7 +164,7 @@ impl FakeVolumes {
         fault: (Option<Cause>, Wall),
     ) -> Result<Option<Change>, String> {
         let task = Task::of(&views[host], host, &self.held(host), fault, |change| change);
-        self.work(task, host, other, runs, |to, held, tenure| accepts(&views[to], held, host, tenure))
+        self.work(task, host, other, runs, |to, held, generation| accepts(&views[to], held, host, generation))
     }
 
     /// Executes `task`, with the decisions supplied by the caller.
@@ -176,10 +176,10 @@ impl FakeVolumes {
         runs: bool,
         mut accepts: impl FnMut(usize, &Held, u32) -> bool,
     ) -> Result<Option<C>, String> {
-        let mut sync = |this: &mut Self, to: usize, tenure: u32| {
-            let is_taken = accepts(to, &this.held(to), tenure);
+        let mut sync = |this: &mut Self, to: usize, generation: u32| {
+            let is_taken = accepts(to, &this.held(to), generation);
             if is_taken {
-                this.replicas[to] = Some(this.volumes[host][&tenure]);
+                this.replicas[to] = Some(this.volumes[host][&generation]);
             }
             is_taken
         };
@@ -205,36 +205,36 @@ impl FakeVolumes {
                 }
                 return Ok(made);
             }
-            Task::Tend { tenure, dropped, mut copied, .. } => {
-                let sent = other.filter(|other| !refuses(other) && sync(self, *other, tenure));
+            Task::Tend { generation, dropped, mut copied, .. } => {
+                let sent = other.filter(|other| !refuses(other) && sync(self, *other, generation));
                 return Ok(dropped.or_else(|| copied[sent?].take()));
             }
-            Task::Give { tenure, to, given, .. } if !runs => {
-                return Ok((other == Some(to) && sync(self, to, tenure)).then_some(given));
+            Task::Give { generation, to, given, .. } if !runs => {
+                return Ok((other == Some(to) && sync(self, to, generation)).then_some(given));
             }
             Task::Ask(change) => return Ok(Some(change)),
-            Task::Promote(tenure) => {
+            Task::Promote(generation) => {
                 let content = self.replicas[host].take().expect("it has a copy");
-                self.begin(host, tenure, content)?;
+                self.begin(host, generation, content)?;
             }
-            Task::Demote(tenure) if !runs => {
-                self.replicas[host] = self.volumes[host].remove(&tenure);
-                self.ended.extend(self.replicas[host].map(|content| (tenure, content)));
+            Task::Demote(generation) if !runs => {
+                self.replicas[host] = self.volumes[host].remove(&generation);
+                self.ended.extend(self.replicas[host].map(|content| (generation, content)));
             }
-            Task::SetAside(tenure) if !runs => {
-                self.set_aside += self.volumes[host].remove(&tenure).iter().count();
+            Task::SetAside(generation) if !runs => {
+                self.set_aside += self.volumes[host].remove(&generation).iter().count();
             }
             Task::Lose => return Err(format!("{} has lost the volume", NODES[host])),
             _ => return Ok(None),
         }
-        match self.ended.iter().find(|(tenure, was)| self.begun.get(&(*tenure + 1)).is_some_and(|is| is != *was)) {
-            Some((tenure, _)) => Err(format!("writes of generation {tenure} are lost")),
+        match self.ended.iter().find(|(generation, was)| self.begun.get(&(*generation + 1)).is_some_and(|is| is != *was)) {
+            Some((generation, _)) => Err(format!("writes of generation {generation} are lost")),
             None => Ok(None),
         }
     }
 
-    fn begin(&mut self, host: usize, tenure: u32, content: Content) -> Result<(), String> {
-        self.volumes[host].insert(tenure, content);
-        self.begun.insert(tenure, content).map_or(Ok(()), |_| Err(format!("two primaries in generation {tenure}")))
+    fn begin(&mut self, host: usize, generation: u32, content: Content) -> Result<(), String> {
+        self.volumes[host].insert(generation, content);
+        self.begun.insert(generation, content).map_or(Ok(()), |_| Err(format!("two primaries in generation {generation}")))
     }
 }

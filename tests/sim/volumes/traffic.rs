@@ -97,7 +97,7 @@ impl Run {
     fn request(&mut self, host: usize) -> Option<usize> {
         let (to, address) = self.paths.route(&self.world, host)?;
         let pod = self.running(to).filter(|_| self.paths.admits(to, address))?;
-        let generation = *self.volumes.held(to).tenures.first()?;
+        let generation = *self.volumes.held(to).generations.first()?;
         self.connections.entry(pod).or_insert((to, address, generation));
         Some(to)
     }
@@ -105,7 +105,7 @@ impl Run {
     /// Returns the generation that `agent volume promote` would report on a host.
     fn reported(&self, host: usize) -> Option<u32> {
         let volume = self.world.hosts[host].view.list(&kinds::PERSISTENT_VOLUME, None).next()?;
-        Some(Volume::read(volume).recorded_binding()?.tenure)
+        Some(Volume::read(volume).recorded_binding()?.generation)
     }
 
     /// Writes on every connection that was ever opened.

@@ -433,9 +433,9 @@ fn a_released_volume_goes_once_its_node_has_left_the_cluster() {
 #[test]
 fn data_of_another_cluster_is_set_aside_but_not_what_a_stale_view_does_not_know() {
     let (mut c, _, name) = with_local();
-    let aside = |c: &Cluster, node: &str, tenure: u32, may_be_foreign: bool| {
-        let held = Held { tenures: [tenure].into(), may_be_foreign, ..Held::default() };
-        matches!(chores::next(&c.view, node, &name, &held), Some(VolumeAction::SetAside(it)) if it == tenure)
+    let aside = |c: &Cluster, node: &str, generation: u32, may_be_foreign: bool| {
+        let held = Held { generations: [generation].into(), may_be_foreign, ..Held::default() };
+        matches!(chores::next(&c.view, node, &name, &held), Some(VolumeAction::SetAside(it)) if it == generation)
     };
     assert!(aside(&c, "n2", 0, true) && aside(&c, "n2", 1, true) && aside(&c, "n1", 2, true));
     assert!(!aside(&c, "n2", 1, false), "its view is behind its disk");

@@ -52,8 +52,8 @@ fn yaml(json: &[u8]) -> Vec<u8> {
 
 /// Adds deduplicated `Warning` headers. Clients silently drop any that is not a well-formed quoted string.
 pub fn warn(mut response: Response<Body>, warnings: &[String]) -> Response<Body> {
-    let mut told = BTreeSet::new();
-    let warnings: Vec<&String> = warnings.iter().filter(|warning| told.insert(*warning)).collect();
+    let mut seen = BTreeSet::new();
+    let warnings: Vec<&String> = warnings.iter().filter(|warning| seen.insert(*warning)).collect();
     let length: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
     let longest = if length > MAX_WARNINGS { MAX_WARNING } else { MAX_WARNINGS };
     let mut written = 0;
@@ -91,13 +91,13 @@ mod tests {
 
     #[test]
     fn each_warning_is_told_once_and_many_long_ones_are_cut() {
-        let told = |warnings: &[String]| {
+        let header_lengths = |warnings: &[String]| {
             let response = warn(Response::new(Body::empty()), warnings);
             response.headers().get_all(WARNING).iter().map(HeaderValue::len).collect::<Vec<_>>()
         };
         let around = r#"299 - """#.len();
-        assert_eq!(told(&["a".repeat(4000), "b".into(), "b".into()]), [4000 + around, 1 + around]);
+        assert_eq!(header_lengths(&["a".repeat(4000), "b".into(), "b".into()]), [4000 + around, 1 + around]);
         let many: Vec<String> = (0..1000).map(|n| format!("{n:0>1000}")).collect();
-        assert_eq!(told(&many), [256 + around; 16]);
+        assert_eq!(header_lengths(&many), [256 + around; 16]);
     }
 }

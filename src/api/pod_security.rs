@@ -41,9 +41,9 @@ impl Api {
             },
             _ => return Ok(Vec::new()),
         };
-        let Verdict { refused, warnings, notes: told } = verdict;
+        let Verdict { refused, warnings, notes: annotations } = verdict;
         if let Some(notes) = notes {
-            notes.add(told);
+            notes.add(annotations);
         }
         refused.map_or(Ok(warnings), |why| Err(Status::forbidden(asked.key, &why)))
     }

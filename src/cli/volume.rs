@@ -64,7 +64,7 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
         })
     };
     let (mut claim, former) = fetch()?;
-    let known = copies::told(&claim);
+    let known = copies::from_json(&claim);
     if !known.iter().any(|copy| copy.of.is_some() && to.is_none_or(|to| to == copy.node)) {
         bail!("claim {namespace}/{name} has no replica on {}", to.map_or("any node".into(), |to| format!("node {to:?}")));
     }

@@ -286,8 +286,8 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
                 recovered.damage.push(Piece { what: format!("{prefix} damaged"), bytes: gap.bytes.clone() });
             }
         }
-        let told = found.gaps.last().is_some_and(|gap| gap.to > end);
-        if let Some(good) = listed.filter(|good| *good > end && !told) {
+        let reported = found.gaps.last().is_some_and(|gap| gap.to > end);
+        if let Some(good) = listed.filter(|good| *good > end && !reported) {
             let what = format!("{name}: its end is missing, from offset {end} to {good}");
             recovered.damage.push(Piece { what, bytes: Vec::new() });
         }

@@ -323,10 +323,10 @@ impl Worker {
         let slot = &mut self.slots[i];
         let name = slot.name().to_owned();
         if let Some(at) = slot.puller.pending(cx.now.mono) {
-            let told = slot.puller.should_report_backoff(&slot.container, cx.now.mono);
+            let should_report = slot.puller.should_report_backoff(&slot.container, cx.now.mono);
             let image = slot.container.image.clone().unwrap_or_default();
             self.wake(at);
-            if told {
+            if should_report {
                 self.note_on(cx, &name, Normal, "BackOff", format!("Back-off pulling image {image:?}"));
                 self.note_on(cx, &name, Warning, "Failed", "Error: ImagePullBackOff");
             }
@@ -353,10 +353,10 @@ impl Worker {
     fn report_crash_loop(&mut self, cx: &mut Context<'_>, i: usize) {
         let slot = &mut self.slots[i];
         let attempt = slot.run.as_ref().map(|run| run.attempt);
-        if attempt.is_none() || slot.retry.pending(cx.now.mono).is_some() || slot.backoff_told == attempt {
+        if attempt.is_none() || slot.retry.pending(cx.now.mono).is_some() || slot.backoff_reported == attempt {
             return;
         }
-        slot.backoff_told = attempt;
+        slot.backoff_reported = attempt;
         let name = slot.name().to_owned();
         let message = format!("Back-off restarting failed container {name} in pod {}", self.full_name());
         self.note_on(cx, &name, Warning, "BackOff", message);

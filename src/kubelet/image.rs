@@ -39,14 +39,14 @@ pub(super) struct Puller {
     failure: Option<Failure>,
     retry: Retry,
     /// Whether the `BackOff` Event was emitted since the last failure.
-    told: bool,
+    backoff_reported: bool,
     /// The image's default user, once the image is present.
     user: Option<String>,
 }
 
 impl Default for Puller {
     fn default() -> Self {
-        Self { stage: Stage::default(), failure: None, retry: Retry::kubernetes(), told: false, user: None }
+        Self { stage: Stage::default(), failure: None, retry: Retry::kubernetes(), backoff_reported: false, user: None }
     }
 }
 
@@ -91,14 +91,14 @@ impl Puller {
         self.stage = Stage::Unchecked;
         self.failure = Some(Failure { kind, message, at: now });
         self.retry.fail(now);
-        self.told = false;
+        self.backoff_reported = false;
         true
     }
 
     /// Returns whether to emit the `BackOff` Event now; `true` once per failure.
     pub fn should_report_backoff(&mut self, container: &Container, now: Mono) -> bool {
         let backing_off = self.waiting(container, now).is_some_and(|(reason, ..)| reason == "ImagePullBackOff");
-        backing_off && !std::mem::replace(&mut self.told, true)
+        backing_off && !std::mem::replace(&mut self.backoff_reported, true)
     }
 
     /// Records that the image is present, and its default user.

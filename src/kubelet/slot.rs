@@ -59,7 +59,7 @@ pub(super) struct Slot {
     /// The restart mode for the next start, which may override the restart policy.
     pub revive: Revive,
     /// The attempt for which the `BackOff` Event was emitted.
-    pub backoff_told: Option<u32>,
+    pub backoff_reported: Option<u32>,
     /// Containers that occupy the next run's name and must be removed before it starts.
     pub blockers: Vec<String>,
     /// Containers to remove eventually.
@@ -161,7 +161,7 @@ impl Slot {
             retry: Retry::kubernetes(),
             kill: None,
             revive: Revive::ByPolicy,
-            backoff_told: None,
+            backoff_reported: None,
             blockers: Vec::new(),
             garbage: Vec::new(),
         }

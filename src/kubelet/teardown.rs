@@ -24,7 +24,7 @@ const REMIND: Duration = Duration::from_secs(30);
 pub(super) struct Teardown {
     /// The time at which remaining containers are killed.
     pub deadline: Mono,
-    told: bool,
+    killing_reported: bool,
     /// The time at which `Output::Finished` was last sent; `None` until cleanup completes.
     pub finished: Option<Mono>,
 }
@@ -41,7 +41,7 @@ impl Worker {
                 self.dirty = true;
             }
             None => {
-                self.teardown = Some(Teardown { deadline, told: false, finished: None });
+                self.teardown = Some(Teardown { deadline, killing_reported: false, finished: None });
                 self.dirty = true;
             }
         }
@@ -113,8 +113,8 @@ impl Worker {
     }
 
     fn report_stopping(&mut self, cx: &mut Context<'_>) {
-        let Some(teardown) = self.teardown.as_mut().filter(|t| !t.told) else { return };
-        teardown.told = true;
+        let Some(teardown) = self.teardown.as_mut().filter(|t| !t.killing_reported) else { return };
+        teardown.killing_reported = true;
         let running = self.slots.iter().filter(|s| s.running().is_some());
         for name in running.map(|s| s.name().to_owned()).collect::<Vec<_>>() {
             self.note_on(cx, &name, Normal, "Killing", format!("Stopping container {name}"));

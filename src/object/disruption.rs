@@ -106,7 +106,7 @@ impl Disruption {
     }
 
     /// Returns the pod's status with the `DisruptionTarget` condition set, or `None` if it already has this reason.
-    pub fn told(self, pod: &Value, now: Wall) -> Option<Value> {
+    pub fn updated_status(self, pod: &Value, now: Wall) -> Option<Value> {
         let (reason, message) = self.words();
         let mut status = pod.get("status").cloned().unwrap_or_else(|| json!({}));
         let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
@@ -137,10 +137,10 @@ mod tests {
     #[test]
     fn a_pod_is_told_once_why_it_has_to_go() {
         let mut pod = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
-        pod["status"] = Disruption::Taint.told(&pod, Wall(0)).unwrap();
-        assert_eq!(Disruption::Taint.told(&pod, Wall::from_secs(9)), None);
+        pod["status"] = Disruption::Taint.updated_status(&pod, Wall(0)).unwrap();
+        assert_eq!(Disruption::Taint.updated_status(&pod, Wall::from_secs(9)), None);
         assert!(!is_preempted(&pod));
-        pod["status"] = Disruption::Preemption.told(&pod, Wall::from_secs(9)).unwrap();
+        pod["status"] = Disruption::Preemption.updated_status(&pod, Wall::from_secs(9)).unwrap();
         assert!(is_preempted(&pod) && pod["status"]["phase"] == "Running");
         let conditions = pod["status"]["conditions"].as_array().unwrap();
         assert_eq!((conditions.len(), &conditions[1]["lastTransitionTime"]), (2, &json!("1970-01-01T00:00:00Z")));

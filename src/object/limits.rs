@@ -25,7 +25,7 @@ pub fn complete(range: &LimitRange, pod: &mut Value) -> bool {
         requests.extend(amounts(item.default_request.as_ref()));
         limits.extend(amounts(item.default.as_ref()));
     }
-    let mut told = Vec::new();
+    let mut applied = Vec::new();
     for (list, what) in [("containers", "container"), ("initContainers", "init container")] {
         // Use `get_mut`, because mutable indexing would insert the missing list.
         for container in pod["spec"].get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
@@ -34,18 +34,18 @@ pub fn complete(range: &LimitRange, pod: &mut Value) -> bool {
                 if !given.is_empty() {
                     let name = container["name"].as_str().unwrap_or_default();
                     let part = part.trim_end_matches('s');
-                    told.push(format!("{} {part} for {what} {name}", given.join(", ")));
+                    applied.push(format!("{} {part} for {what} {name}", given.join(", ")));
                 }
             }
         }
     }
-    if told.is_empty() {
+    if applied.is_empty() {
         return false;
     }
     if !pod["metadata"]["annotations"].is_object() {
         pod["metadata"]["annotations"] = json!({});
     }
-    pod["metadata"]["annotations"][GIVEN] = format!("LimitRanger plugin set: {}", told.join("; ")).into();
+    pod["metadata"]["annotations"][GIVEN] = format!("LimitRanger plugin set: {}", applied.join("; ")).into();
     true
 }
 

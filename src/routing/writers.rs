@@ -101,7 +101,7 @@ fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
     // Either may lag: the binding arrives late after a restart, and the PersistentVolume is derived from it.
     let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.generation)?;
     let generation = if pod.node.as_ref() == Some(&binding.primary) {
-        Some(binding.generation).filter(|_| !copies::told(&claim).is_empty())
+        Some(binding.generation).filter(|_| !copies::from_json(&claim).is_empty())
     } else {
         // A pod that is waiting for the volume to move here has not mounted it.
         let has_mounted = pod.phase.as_deref() == Some("Running") && binding.to != pod.node;

@@ -110,8 +110,8 @@ impl VolumeManager {
                     .entry(name.clone())
                     .or_insert_with(|| tasks.spawn(VolumeWorker::new(Arc::clone(self), name, volume_dir).run()));
             }
-            let told = self.write(|view| Disk::of(view, node)?.measured(capacity?)).await;
-            let done = told.and(self.erase_snapshots().await);
+            let updated = self.write(|view| Disk::of(view, node)?.measured(capacity?)).await;
+            let done = updated.and(self.erase_snapshots().await);
             let done = done.inspect_err(|error| tracing::debug!(%error, "failed to reconcile volumes; will retry"));
             let is_idle = matches!(done, Ok(0)) && tended.is_empty();
             timeout_at(Instant::now() + if is_idle { IDLE } else { POLL_INTERVAL }, news.changed()).await.ok();

@@ -108,17 +108,17 @@ impl Replicator {
         course.last = Some((Instant::now(), cost * RESPITE));
         course.failures = if sent.is_ok() { 0 } else { course.failures + 1 };
         let is_in_trouble = course.failures > 1;
-        let told = report(volume_manager, binding, |claim| match &sent {
+        let reported = report(volume_manager, binding, |claim| match &sent {
             Ok(done) => {
-                let is_told =
+                let is_reported =
                     known(claim).is_some_and(|replica| replica.is_sound && replica.of.is_some_and(|of| now < of + REMINDER));
                 let of = Wall(now.0 - i64::try_from(done.of.elapsed().as_micros()).ok()?);
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
-                copies::copied(claim, node, of, &message).filter(|_| done.changed || !is_told)
+                copies::copied(claim, node, of, &message).filter(|_| done.changed || !is_reported)
             }
             Err(why) => copies::behind(claim, node, copies::BEHIND, &why.to_string(), now).filter(|_| is_in_trouble),
         });
-        told.await?;
+        reported.await?;
         sent.map(drop)
     }
 }

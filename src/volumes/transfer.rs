@@ -146,10 +146,10 @@ impl VolumeManager {
             // Wake the manager to start a worker: without volumes it rarely polls.
             self.news.send_replace(());
             let me = &self.config.node;
-            let is_told =
+            let is_reported =
                 |claim: &Claim| storage::copies::known(claim).iter().any(|replica| replica.node == *me && replica.of.is_some());
             self.write(|view| {
-                storage::copies::begun(&Claim::with(view, binding.claim?).filter(is_told)?, me, (self.clock)())
+                storage::copies::begun(&Claim::with(view, binding.claim?).filter(is_reported)?, me, (self.clock)())
             })
             .await?;
         }

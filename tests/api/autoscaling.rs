@@ -24,9 +24,9 @@ async fn a_deployment_grows_with_its_load_and_shrinks_when_that_is_over() {
         let shown = &scaler["status"]["currentMetrics"][0]["resource"]["current"]["averageUtilization"];
         scaler["status"]["currentReplicas"] == 5 && *shown == 80
     };
-    let told = cluster.until(&scaler, is_calm).await;
-    assert_eq!(told["status"]["desiredReplicas"], 5);
-    assert_eq!((condition(&told, "ScalingActive"), condition(&told, "ScalingLimited")), ("True", "False"), "{told}");
+    let observed = cluster.until(&scaler, is_calm).await;
+    assert_eq!(observed["status"]["desiredReplicas"], 5);
+    assert_eq!((condition(&observed, "ScalingActive"), condition(&observed, "ScalingLimited")), ("True", "False"), "{observed}");
     let events = "/api/v1/namespaces/default/events?fieldSelector=reason=SuccessfulRescale";
     let why = "New size: 5; reason: cpu resource utilization (percentage of request) above target";
     assert_eq!(cluster.until(events, |list| list["items"][0].is_object()).await["items"][0]["message"], why);
@@ -103,6 +103,6 @@ async fn a_metric_without_an_adapter_is_named() {
         "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}});
     cluster.create(SCALERS, &scaler).await;
     let why = "unable to get pods metric hits: no APIService for custom.metrics.k8s.io is registered";
-    let told = cluster.until(&format!("{SCALERS}/web"), |scaler| scaler.to_string().contains(why)).await;
-    assert!(told.to_string().contains("FailedGetPodsMetric"), "{told}");
+    let observed = cluster.until(&format!("{SCALERS}/web"), |scaler| scaler.to_string().contains(why)).await;
+    assert!(observed.to_string().contains("FailedGetPodsMetric"), "{observed}");
 }

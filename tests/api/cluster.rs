@@ -260,7 +260,7 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                 None => machine.run(PACE),
             },
         }
-        for (_, effect) in machine.take_told() {
+        for (_, effect) in machine.take_effects() {
             match effect {
                 Effect::Publish(snapshot) => drop(door.snapshot.send_replace(snapshot)),
                 Effect::TrustState(trust_state) => drop(door.trust_state.send_replace(trust_state)),

@@ -165,9 +165,9 @@ async fn who_finds_a_port_of_the_host_taken_says_so_and_runs_when_it_is_free() {
     until_running(&cluster, "datagrams").await;
     cluster.create(PODS, &pod("second", &port("127.0.0.1", "TCP"))).await;
     let events = format!("{HERE}/events?fieldSelector=reason=FailedScheduling,type=Warning");
-    let told = cluster.until(&events, |list| !items(list).is_empty()).await["items"][0].take();
-    assert!(told["metadata"]["name"].as_str().is_some_and(|name| name.starts_with("second.")), "{told}");
-    assert!(told["message"].to_string().contains("didn't have free ports"), "{told}");
+    let event = cluster.until(&events, |list| !items(list).is_empty()).await["items"][0].take();
+    assert!(event["metadata"]["name"].as_str().is_some_and(|name| name.starts_with("second.")), "{event}");
+    assert!(event["message"].to_string().contains("didn't have free ports"), "{event}");
     cluster.delete(&format!("{PODS}/second")).await;
 
     // A StatefulSet's pod with a `nodeName` is rejected by the kubelet and recreated.

@@ -185,11 +185,11 @@ async fn spec_and_status_are_written_apart_and_changes_are_counted() {
     let status = json!({"status": {"replicas": 2, "selector": "app=w", "conditions": [{"type": "Ready", "status": "True"}, {"type": "Able", "status": "False"}]}});
     let (_, ignored) = cluster.patch("merge", FIRST, &status).await;
     assert!(ignored["status"].is_null(), "{ignored}");
-    let (code, told) = cluster
+    let (code, reported) = cluster
         .patch("merge", &format!("{FIRST}/status"), &json!({"spec": {"color": "red"}, "status": status["status"]}))
         .await;
-    assert_eq!((code, &told["spec"]["color"], &told["status"]["replicas"]), (200, &json!("green"), &json!(2)));
-    assert_eq!((condition(&told, "Ready"), &told["metadata"]["generation"]), ("True", &json!(1)));
+    assert_eq!((code, &reported["spec"]["color"], &reported["status"]["replicas"]), (200, &json!("green"), &json!(2)));
+    assert_eq!((condition(&reported, "Ready"), &reported["metadata"]["generation"]), ("True", &json!(1)));
     let (_, changed) = cluster.patch("merge", FIRST, &json!({"spec": {"color": "red"}})).await;
     assert_eq!((&changed["metadata"]["generation"], &changed["status"]["replicas"]), (&json!(2), &json!(2)));
     let (_, labelled) = cluster.patch("merge", FIRST, &json!({"metadata": {"labels": {"a": "b"}}})).await;
@@ -442,12 +442,12 @@ async fn owners_and_namespaces_take_custom_objects_with_them() {
 #[tokio::test]
 async fn objects_are_there_after_a_crash() {
     let mut cluster = with_first().await;
-    let (_, told) = cluster.patch("merge", &format!("{FIRST}/status"), &json!({"status": {"replicas": 2}})).await;
+    let (_, reported) = cluster.patch("merge", &format!("{FIRST}/status"), &json!({"status": {"replicas": 2}})).await;
     cluster.crash(0).await;
     let read = cluster.until(FIRST, |object| object["kind"] == "Widget").await;
     assert_eq!(
         (&read["spec"], &read["status"], &read["metadata"]["uid"]),
-        (&told["spec"], &told["status"], &told["metadata"]["uid"])
+        (&reported["spec"], &reported["status"], &reported["metadata"]["uid"])
     );
     let (code, changed) = cluster.patch("merge", FIRST, &json!({"spec": {"color": "blue"}})).await;
     assert_eq!((code, &changed["metadata"]["generation"], &changed["status"]["replicas"]), (200, &json!(2), &json!(2)));
@@ -509,8 +509,8 @@ async fn rules_are_enforced_where_an_object_is_written() {
     assert_eq!(cluster.patch("merge", &format!("{FIRST}/scale"), &scale).await.0, 422);
     assert_eq!(cluster.patch("merge", FIRST, &json!({"spec": {"replicas": 5}})).await.0, 200);
     let missing = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "x"}, "spec": {}});
-    let told = messages(&cluster.post(WIDGETS, &missing).await.1);
-    assert!(told[1].contains("some validation rules were not checked because the object was invalid"), "{told:?}");
+    let reported = messages(&cluster.post(WIDGETS, &missing).await.1);
+    assert!(reported[1].contains("some validation rules were not checked because the object was invalid"), "{reported:?}");
 }
 
 #[tokio::test]
@@ -519,9 +519,9 @@ async fn rules_that_make_no_sense_are_refused_and_those_that_are_not_enforced_ar
     let (code, status) = cluster.post(DEFINITIONS, &ruled(&json!([{"rule": "self.colour == 'red'"}]))).await;
     let why =
         "Invalid value: \"self.colour == 'red'\": compilation failed: ERROR: <input>:1:5: undefined field 'colour'";
-    let told = messages(&status);
+    let reported = messages(&status);
     let at = "spec.validation.openAPIV3Schema.properties[spec].x-kubernetes-validations[0].rule";
-    assert!(code == 422 && told[0].starts_with(&format!("{at}: {why}")), "{told:?}");
+    assert!(code == 422 && reported[0].starts_with(&format!("{at}: {why}")), "{reported:?}");
     let semantic = ruled(&json!([{"rule": "isSemver(self.color)"}]));
     let request = Request::post(DEFINITIONS).header("content-type", "application/json");
     let (code, warnings, _) = text(&cluster, request.body(Body::from(semantic.to_string())).unwrap()).await;

@@ -91,8 +91,8 @@ async fn what_controllers_make_is_refused_too_and_their_templates_are_let_in() {
     let deployments = path("/apis/apps/v1", "deployments");
     assert_eq!(warned(&cluster, &deployments, &web).await, (201, vec![would.to_owned()]));
     let events = path("/api/v1", "events?fieldSelector=reason=FailedCreate");
-    let told = cluster.until(&events, |events| events["items"][0]["message"].is_string()).await;
-    let message = told["items"][0]["message"].as_str().unwrap_or_default();
+    let reported = cluster.until(&events, |events| events["items"][0]["message"].is_string()).await;
+    let message = reported["items"][0]["message"].as_str().unwrap_or_default();
     let end = "is forbidden: violates PodSecurity \"baseline:latest\": host namespaces (hostPID=true)";
     assert!(message.starts_with("Error creating: pods \"web-") && message.ends_with(end), "{message}");
     assert_eq!(cluster.get(&path("/api/v1", "pods")).await.1["items"], json!([]));
@@ -125,11 +125,11 @@ async fn labels_must_say_something_and_pods_that_are_there_are_told_of() {
     let answer = set("baseline").await;
     let warnings =
         answer.headers().get_all("warning").iter().map(|text| text.to_str().expect("a text").replace('\\', ""));
-    let told = [
+    let reported = [
         "299 - \"existing pods in namespace \"shop\" violate the new PodSecurity enforce level \"baseline:latest\"\"",
         "299 - \"a (and 1 other pod): host namespaces\"",
     ];
-    assert_eq!((answer.status().as_u16(), Vec::from_iter(warnings)), (200, told.map(str::to_owned).to_vec()));
+    assert_eq!((answer.status().as_u16(), Vec::from_iter(warnings)), (200, reported.map(str::to_owned).to_vec()));
 }
 
 #[tokio::test]

@@ -72,8 +72,8 @@ async fn a_policy_may_only_warn_and_pass_by_what_its_conditions_leave_out() {
         let map = json!({"metadata": {"name": name}});
         let request = Request::post(MAPS).header("content-type", "application/json").body(Body::from(map.to_string()));
         let response = cluster.answer(request.expect("a request")).await;
-        let told = response.headers().get("warning").map(|text| text.to_str().expect("a text"));
-        assert_eq!((response.status().as_u16(), told), (201, warning));
+        let reported = response.headers().get("warning").map(|text| text.to_str().expect("a text"));
+        assert_eq!((response.status().as_u16(), reported), (201, warning));
     }
 }
 
@@ -93,8 +93,8 @@ async fn what_controllers_make_is_judged_too() {
     web["spec"]["template"]["spec"]["containers"][0]["image"] = json!("app:latest");
     cluster.create(DEPLOYMENTS, &web).await;
     let events = "/api/v1/namespaces/default/events?fieldSelector=reason=FailedCreate";
-    let told = cluster.until(events, |events| events["items"][0]["message"].is_string()).await;
-    let message = told["items"][0]["message"].as_str().unwrap_or_default();
+    let reported = cluster.until(events, |events| events["items"][0]["message"].is_string()).await;
+    let message = reported["items"][0]["message"].as_str().unwrap_or_default();
     let end = "ValidatingAdmissionPolicy 'versions' with binding 'versions' denied request: name a version";
     assert!(message.starts_with("Error creating: pods \"web-") && message.ends_with(end), "{message}");
     let version = json!([{"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": "app:1"}]);

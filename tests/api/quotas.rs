@@ -84,8 +84,8 @@ async fn what_controllers_make_is_counted_and_the_owner_tells_what_is_not_made()
     cluster.create(DEPLOYMENTS, &deployment("web", 4)).await;
     cluster.until(&format!("{DEPLOYMENTS}/web"), |web| web["status"]["readyReplicas"] == 2).await;
     let events = "/api/v1/namespaces/default/events?fieldSelector=reason=FailedCreate";
-    let told = cluster.until(events, |events| events["items"][0]["message"].is_string()).await;
-    let message = told["items"][0]["message"].as_str().unwrap_or_default();
+    let reported = cluster.until(events, |events| events["items"][0]["message"].is_string()).await;
+    let message = reported["items"][0]["message"].as_str().unwrap_or_default();
     let end = "is forbidden: exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2";
     assert!(message.starts_with("Error creating: pods \"web-") && message.ends_with(end), "{message}");
     used(&cluster, &json!({"pods": "2", "count/replicasets.apps": "1"})).await;
@@ -112,8 +112,8 @@ async fn of_runs_that_are_due_at_once_no_more_are_made_than_there_is_room_for() 
         let all = list["items"].as_array().into_iter().flatten();
         all.map(|event| event["involvedObject"]["name"].to_string()).collect()
     };
-    let told = cluster.until(events, |events| names(events).len() >= 3).await;
-    let message = told["items"][0]["message"].as_str().unwrap_or_default();
+    let reported = cluster.until(events, |events| names(events).len() >= 3).await;
+    let message = reported["items"][0]["message"].as_str().unwrap_or_default();
     assert!(message.contains("is forbidden: exceeded quota: few, requested: count/jobs.batch=1"), "{message}");
     cluster.until(JOBS, |jobs| jobs["items"].as_array().map(Vec::len) == Some(2)).await;
     used(&cluster, &json!({"count/jobs.batch": "2"})).await;

@@ -190,9 +190,9 @@ async fn what_a_webhook_says_of_a_collections_deletion_is_told_once() {
     let request = Request::delete(format!("{MAPS}?labelSelector=goes%3Dyes")).body(Body::empty());
     let response = cluster.answer(request.expect("a request")).await;
     assert_eq!(response.status(), 200);
-    let told = response.headers().get_all("warning").iter().map(|text| text.to_str().expect("a text").to_owned());
+    let reported = response.headers().get_all("warning").iter().map(|text| text.to_str().expect("a text").to_owned());
     let of = |name: &str| format!("299 - \"{name} was dear to somebody\"");
-    assert_eq!(Vec::from_iter(told), [r#"299 - "mind the gap""#.to_owned(), of("a"), of("b")]);
+    assert_eq!(Vec::from_iter(reported), [r#"299 - "mind the gap""#.to_owned(), of("a"), of("b")]);
 }
 
 #[tokio::test]
@@ -360,8 +360,8 @@ async fn pods_that_a_webhook_refuses_are_not_made_and_their_owner_says_why() {
     let cluster = started().await;
     cluster.create(VALIDATING, &configuration("judge", &[for_pods(&judge, "judge.test.dev")])).await;
     cluster.create(DEPLOYMENTS, &deployment("web", 1)).await;
-    let told = cluster.until(EVENTS, |events| events["items"][0]["message"].is_string()).await;
-    let event = &told["items"][0];
+    let reported = cluster.until(EVENTS, |events| events["items"][0]["message"].is_string()).await;
+    let event = &reported["items"][0];
     let message = "Error creating: admission webhook \"judge.test.dev\" denied the request: whose is it?";
     assert_eq!((&event["involvedObject"]["kind"], &event["message"]), (&json!("ReplicaSet"), &json!(message)));
     assert_eq!(cluster.get(PODS).await.1["items"], json!([]));
@@ -378,8 +378,8 @@ async fn a_webhook_that_is_not_there_holds_pods_up_unless_it_may_be_passed_over(
     hook["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": gone.ca_bundle});
     cluster.create(VALIDATING, &configuration("gone", &[hook])).await;
     cluster.create(DEPLOYMENTS, &deployment("web", 1)).await;
-    let told = cluster.until(EVENTS, |events| events["items"][0]["message"].is_string()).await;
-    let message = told["items"][0]["message"].as_str().unwrap_or_default();
+    let reported = cluster.until(EVENTS, |events| events["items"][0]["message"].is_string()).await;
+    let message = reported["items"][0]["message"].as_str().unwrap_or_default();
     let begin =
         "Error creating: Internal error occurred: failed calling webhook \"gone.test.dev\": failed to call webhook";
     assert!(message.starts_with(begin), "{message}");

@@ -18,15 +18,15 @@ use crate::Play;
 use crate::driver::DockerDriver;
 
 pub const SCENARIOS: &[(&str, Play)] = &[
-    ("absent_daemon_is_reported", an_absent_daemon_is_told),
-    ("misbehaving_daemon_is_reported", a_lying_daemon_is_told),
+    ("absent_daemon_is_reported", absent_daemon_is_reported),
+    ("misbehaving_daemon_is_reported", misbehaving_daemon_is_reported),
     ("malformed_listing_is_tolerated", a_list_of_nonsense_is_survived),
 ];
 
 const VERSION: &str = r#"{"ApiVersion": "1.41"}"#;
 const INFO: &str = r#"{"ServerVersion": "1", "NCPU": 1, "MemTotal": 1}"#;
 
-fn an_absent_daemon_is_told(driver: &mut DockerDriver) {
+fn absent_daemon_is_reported(driver: &mut DockerDriver) {
     let socket = driver.dir.join("absent.sock");
     let path = socket.display().to_string();
     assert_eq!(down(driver, &socket), format!("cannot reach Docker at {path}: no such file or directory"));
@@ -34,7 +34,7 @@ fn an_absent_daemon_is_told(driver: &mut DockerDriver) {
     assert_eq!(down(driver, &socket), format!("cannot reach Docker at {path}: connection refused"));
 }
 
-fn a_lying_daemon_is_told(driver: &mut DockerDriver) {
+fn misbehaving_daemon_is_reported(driver: &mut DockerDriver) {
     type Reply = fn(&str) -> Option<String>;
     let lies: [(&str, &str, Reply); 7] = [
         ("silent", "no answer within 10 s", |_| None),

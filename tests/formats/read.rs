@@ -253,8 +253,8 @@ fn a_change_tells_whose_it_is_since_the_third_level() {
         let raw = fs::read(corpus(level).join("records/Change")).unwrap();
         let credit = Record::read(raw).unwrap().credit();
         let known = (level > 1).then(|| (WALL, Author::Client, "ann".to_owned()));
-        let told = credit.at.zip(credit.author).zip(credit.user).map(|((at, author), user)| (at, author, user));
-        assert_eq!(told, known);
+        let attribution = credit.at.zip(credit.author).zip(credit.user).map(|((at, author), user)| (at, author, user));
+        assert_eq!(attribution, known);
     }
 }
 

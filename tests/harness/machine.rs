@@ -44,7 +44,7 @@ pub struct Machine {
     ballot: Option<Ballot>,
     registers: Option<Registers>,
     agent: Option<Agent>,
-    told: Vec<(Duration, Effect)>,
+    effects: Vec<(Duration, Effect)>,
 }
 
 /// The state that is lost when the process dies.
@@ -80,7 +80,7 @@ impl Machine {
             ballot: None,
             registers: None,
             agent: None,
-            told: Vec::new(),
+            effects: Vec::new(),
         };
         machine.start();
         machine
@@ -138,8 +138,8 @@ impl Machine {
     }
 
     /// Takes the effects that the host has not executed itself since the last call, oldest first.
-    pub fn take_told(&mut self) -> Vec<(Duration, Effect)> {
-        std::mem::take(&mut self.told)
+    pub fn take_effects(&mut self) -> Vec<(Duration, Effect)> {
+        std::mem::take(&mut self.effects)
     }
 
     /// Kills the agent and cuts the disk's power. Unsynced data is lost, except for `torn` bytes.
@@ -207,7 +207,7 @@ impl Machine {
                     }
                     self.give(Input::Saved(id));
                 }
-                told => self.told.push((self.now, told)),
+                other => self.effects.push((self.now, other)),
             }
         }
     }

@@ -26,8 +26,8 @@ const ADDRESS_SPACE: usize = 1 << 20;
 fn in_a_bounded_process(test: &str, frames: usize) {
     let me = std::env::current_exe().unwrap();
     let command = format!("ulimit -v {ADDRESS_SPACE} && exec {} {test} --exact --ignored --nocapture", me.display());
-    let told = [("FRAMES", &*frames.to_string()), ("RUST_BACKTRACE", "1")];
-    let output = Command::new("sh").args(["-c", &command]).envs(told).output().unwrap();
+    let env_vars = [("FRAMES", &*frames.to_string()), ("RUST_BACKTRACE", "1")];
+    let output = Command::new("sh").args(["-c", &command]).envs(env_vars).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     print!("{out}");
     assert!(output.status.success() && out.contains("1 passed"), "{test}: {}\n{err}", output.status);

@@ -199,7 +199,7 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
     // The object created by the "no columns" chunk above, which is accepted.
     let known = made_up(9).0;
     let deep = |depth: usize| format!("{}{}", "{\"a\":".repeat(depth - 1) + "{", "}".repeat(depth)).into_bytes();
-    let told = |fields: u64| {
+    let client_status = |fields: u64| {
         let mut e = Encoder::new(Vec::new());
         e.map(3).unwrap().u8(0).unwrap().bytes(&known).unwrap().u8(1).unwrap().u64(u64::MAX).unwrap();
         e.u8(2).unwrap().array(fields).unwrap();
@@ -218,8 +218,8 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         ("a status too deep to parse once published", record(1, 2, &register(known, &deep(127)))),
         ("a status of a hundred thousand levels", record(2, 2, &register(known, &deep(100_000)))),
         ("a status of an unknown object", record(3, 2, &register([0xee; 16], b"{}"))),
-        ("a hundred thousand fields", record(4, 3, &told(100_000))),
-        ("an absurd count of fields", record(5, 3, &told(1 << 62))),
+        ("a hundred thousand fields", record(4, 3, &client_status(100_000))),
+        ("an absurd count of fields", record(5, 3, &client_status(1 << 62))),
         ("unknown fields nested a million deep", record(6, 1, &nested)),
         ("a name of a megabyte", birth(7, made_up(70).0, &"x".repeat(1 << 20), &chunk)),
         ("a name with a slash", birth(8, made_up(71).0, "../../etc", &chunk)),

@@ -33,9 +33,9 @@ fn a_thousand_pods_that_crash_or_find_no_room_harm_no_neighbour() {
     let has_no_room = |pod: &&Value| pod["conditions"][0]["message"].to_string().contains("1 Too many pods");
     let counts = (pods.len(), pods.iter().filter(waits).count(), pods.iter().filter(has_no_room).count());
     assert_eq!(counts, (1_002, 108, 892), "a node runs 110 pods");
-    let told: BTreeSet<String> =
+    let reasons: BTreeSet<String> =
         view.list(&kinds::EVENT, None).map(|event| event.value()["reason"].to_string()).collect();
-    assert!(told.contains("\"BackOff\"") && told.contains("\"FailedScheduling\""), "{told:?}");
+    assert!(reasons.contains("\"BackOff\"") && reasons.contains("\"FailedScheduling\""), "{reasons:?}");
     for pod in neighbours {
         assert_eq!(view.get(&pod.key).map(|now| now.revision), Some(pod.revision), "{} is untouched", pod.key);
     }

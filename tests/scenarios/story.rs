@@ -229,7 +229,7 @@ impl Scenario {
 
     /// Records the agent's snapshots and responses.
     fn hear(&mut self) {
-        for (at, effect) in self.machine.take_told() {
+        for (at, effect) in self.machine.take_effects() {
             match effect {
                 Effect::Publish(view) => self.changes(at, &view),
                 Effect::Answer { result: Ok(_), .. } => self.record.push("answer: done".into()),

@@ -184,14 +184,14 @@ fn a_new_leader_tells_pods_another_reason_bit_by_bit() {
     crowd.machine.crash(0);
     crowd.machine.start();
 
-    let told = |crowd: &Crowd| {
+    let updated = |crowd: &Crowd| {
         let view = crowd.machine.view();
         let reasons =
             view.list(&kinds::POD, None).map(|pod| pod.value()["status"]["conditions"][0]["message"].to_string());
         reasons.filter(|reason| reason.contains("were unschedulable")).count()
     };
     crowd.machine.run(Duration::from_secs(2));
-    assert!((1..PODS).contains(&told(&crowd)), "{} are updated", told(&crowd));
+    assert!((1..PODS).contains(&updated(&crowd)), "{} are updated", updated(&crowd));
     crowd.machine.run(Duration::from_secs(90));
-    assert_eq!(told(&crowd), PODS);
+    assert_eq!(updated(&crowd), PODS);
 }

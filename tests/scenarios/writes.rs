@@ -96,8 +96,8 @@ pub fn deployment(replicas: u64) -> Value {
 fn while_the_disk_refuses_writes_are_refused_and_the_node_says_so() {
     let mut bench = Bench::new();
     let answers = |bench: &mut Bench| -> Vec<Result<(), Rejected>> {
-        let told = bench.machine.take_told().into_iter();
-        told.filter_map(|(_, effect)| match effect {
+        let effects = bench.machine.take_effects().into_iter();
+        effects.filter_map(|(_, effect)| match effect {
             Effect::Answer { result, .. } => Some(result.map(drop)),
             _ => None,
         })

@@ -170,7 +170,7 @@ fn a_caretaker_decides_nothing_more_once_it_follows_a_leader() {
 
 #[test]
 fn a_rollout_waits_for_a_leader_unless_told_otherwise() {
-    for (told, moves) in [(false, false), (true, true)] {
+    for (annotated, moves) in [(false, false), (true, true)] {
         let mut world = world(2);
         apply(&mut world, 0, "web", 2);
         pass(&mut world, 10);
@@ -178,7 +178,7 @@ fn a_rollout_waits_for_a_leader_unless_told_otherwise() {
         kill(&mut world, 1 - survivor);
         pass(&mut world, 20);
         edit(&mut world, survivor, "web", |object| {
-            if told {
+            if annotated {
                 object["metadata"]["annotations"]["skein.dev/partition"] = "run".into();
             }
             object["spec"]["template"]["metadata"]["labels"]["tier"] = "gold".into();

@@ -12,7 +12,7 @@ use skein_object::{hold, kinds};
 use skein_state::store::Snapshot;
 
 use crate::invariants;
-use crate::users::Told;
+use crate::users::WriteOutcome;
 use crate::world::{Bug, Due, OURS, World};
 
 /// Latency of webhooks.
@@ -56,11 +56,11 @@ impl World {
                         self.ledger.made.insert(entry.uid, entry.key.clone());
                     }
                     let host = &mut self.hosts[index];
-                    let told = host.users.told(id, &result).or_else(|| host.crowd.told(id, &result));
-                    if let Some(told) = told {
+                    let outcome = host.users.on_response(id, &result).or_else(|| host.crowd.on_response(id, &result));
+                    if let Some(outcome) = outcome {
                         self.line(format!("n{} answers {id}: {}", index + 1, result.is_ok()));
                         self.note_answer(index, result.is_ok());
-                        if matches!(told, Told::Acknowledged) {
+                        if matches!(outcome, WriteOutcome::Acknowledged) {
                             self.trace.count("acknowledged writes");
                         }
                     }

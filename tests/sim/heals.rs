@@ -34,7 +34,7 @@ fn split(world: &mut World, one: &[usize]) {
     world.network.cut(ways.collect());
 }
 
-fn told(world: &World, host: usize) -> &Partition {
+fn last_partition(world: &World, host: usize) -> &Partition {
     world.hosts[host].partitions.last().expect("a partition was recorded")
 }
 
@@ -71,7 +71,7 @@ fn each_side_tells_what_both_have_done() {
     }
     ask(&mut world, 2, Change::Delete { key: map("old"), options: DeleteOptions::default() });
     pass(&mut world, 20);
-    let lasting = told(&world, 3);
+    let lasting = last_partition(&world, 3);
     assert_eq!((lasting.healed.as_deref(), &*lasting.there), (None, &["n1".to_owned(), "n2".to_owned()][..]));
     assert_eq!(
         (lasting.done_here.made, lasting.done_here.changed, lasting.done_here.deleted),
@@ -83,7 +83,7 @@ fn each_side_tells_what_both_have_done() {
     world.heal();
     pass(&mut world, 30);
     for host in 0..4 {
-        let healed = told(&world, host);
+        let healed = last_partition(&world, host);
         assert!(healed.settled && (35..50).contains(&healed.seconds), "{healed:?}");
         let [here, there] = if host < 2 { [["n1", "n2"], ["n3", "n4"]] } else { [["n3", "n4"], ["n1", "n2"]] };
         assert_eq!(
@@ -126,7 +126,7 @@ fn a_short_silence_is_not_told_and_a_long_one_is_by_whoever_saw_it() {
         pass(&mut world, 20);
         for host in 0..3 {
             assert_eq!(world.hosts[host].partitions.len(), round.min(8), "the last few");
-            assert!(told(&world, host).settled);
+            assert!(last_partition(&world, host).settled);
         }
     }
 }

@@ -39,10 +39,10 @@ fn refusals(world: &World, host: usize) -> Vec<(String, u64)> {
     let events =
         world.hosts[host].view.list(&kinds::EVENT, Some("default")).map(|entry: &std::sync::Arc<Entry>| entry.value());
     let refused = events.filter(|event| event["reason"] == "FailedCreate");
-    let told = |event: &Value| {
+    let summary = |event: &Value| {
         (event["message"].as_str().unwrap_or_default().to_owned(), event["count"].as_u64().unwrap_or(1))
     };
-    refused.map(|event| told(&event)).collect()
+    refused.map(|event| summary(&event)).collect()
 }
 
 #[test]
@@ -71,9 +71,9 @@ fn a_refused_pod_is_told_of_and_tried_again_ever_more_rarely() {
     ask_for_pods(&mut world);
     pass(&mut world, 60);
     assert!(pods(&world, 0).is_empty());
-    let told = refusals(&world, 0);
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert_eq!(told[0].0, "Error creating: admission webhook \"looks.test.dev\" denied the request: no");
+    let summary = refusals(&world, 0);
+    assert_eq!(summary.len(), 1, "{summary:?}");
+    assert_eq!(summary[0].0, "Error creating: admission webhook \"looks.test.dev\" denied the request: no");
     let asked = world.counts()["reviews"];
     assert!((9..=60).contains(&asked), "{asked} questions in a minute");
     world.webhook = |change| Some(Ok(change));

@@ -47,7 +47,7 @@ pub struct Users {
 }
 
 /// The outcome of a request.
-pub enum Told {
+pub enum WriteOutcome {
     /// The write was applied.
     Acknowledged,
     /// The write was rejected and changed nothing.
@@ -92,7 +92,7 @@ impl Users {
     }
 
     /// Records a response. Returns `None` if the request is not tracked.
-    pub fn told(&mut self, id: RequestId, result: &Result<Committed, Rejected>) -> Option<Told> {
+    pub fn on_response(&mut self, id: RequestId, result: &Result<Committed, Rejected>) -> Option<WriteOutcome> {
         let (key, wish) = self.in_flight.remove(&id)?;
         let known = self.known.entry(key).or_default();
         match result {
@@ -101,9 +101,9 @@ impl Users {
                 if committed.removed {
                     self.dead.insert(committed.entry.uid);
                 }
-                Some(Told::Acknowledged)
+                Some(WriteOutcome::Acknowledged)
             }
-            Err(_) => Some(Told::Refused),
+            Err(_) => Some(WriteOutcome::Refused),
         }
     }
 

@@ -223,7 +223,7 @@ impl Scenario {
                 Ok(committed) if committed.removed => self.count("deletions"),
                 Ok(committed) => {
                     self.count("writes");
-                    self.seats[host].truth.told(&committed.entry.value())?;
+                    self.seats[host].truth.observe(&committed.entry.value())?;
                 }
                 Err(_) => self.count("refused writes"),
             }

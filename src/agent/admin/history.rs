@@ -113,7 +113,7 @@ pub fn read(dir: &Path, key: &Key) -> anyhow::Result<History> {
         user: user(edit),
         node: node(edit),
         created: edit.birth,
-        fields: edit.fields.iter().filter(|field| !field.is_order()).map(|f| told(key.kind, f)).collect(),
+        fields: edit.fields.iter().filter(|field| !field.is_order()).map(|f| redacted_field(key.kind, f)).collect(),
     };
     let cut = !edits.iter().any(|edit| edit.birth);
     Ok(History { object: key.to_string(), cut, changes: edits.iter().map(change).collect() })
@@ -138,7 +138,7 @@ fn user(edit: &Edit) -> String {
 }
 
 /// Converts a field edit for display. Hides a Secret's values, including kubectl's last-applied copy of them.
-fn told(kind: &Kind, edit: &FieldEdit) -> Field {
+fn redacted_field(kind: &Kind, edit: &FieldEdit) -> Field {
     let field = edit.field();
     let open = *kind != kinds::SECRET || OPEN_IN_SECRETS.iter().any(|open| field.starts_with(open));
     let shown = |value: Option<Value>| value.map(|value| if open { value } else { HIDDEN.into() });

@@ -230,8 +230,8 @@ impl Driver {
             && self.node.trust_state().members.is_trusted(from)
         {
             for message in messages {
-                if let Message::Clock(told) = message {
-                    clock::hear(*told);
+                if let Message::Clock(time) = message {
+                    clock::hear(*time);
                 }
             }
         }

@@ -124,10 +124,10 @@ mod tests {
     #[test]
     fn a_turn_of_ten_seconds_is_no_reason_and_one_of_a_minute_is() {
         let mut count = Count { every: 15, ..Count::default() };
-        let told = |count: &mut Count, turns: u64| (0..60).filter(|n| count.check(turns + n) == Finding::Turns).count();
-        assert_eq!(told(&mut count, 1), 4);
+        let pings = |count: &mut Count, turns: u64| (0..60).filter(|n| count.check(turns + n) == Finding::Turns).count();
+        assert_eq!(pings(&mut count, 1), 4);
         assert!((0..10).all(|_| count.check(60) == Finding::Nothing), "no ping while the loop is stalled");
-        assert_eq!(told(&mut count, 61), 4);
+        assert_eq!(pings(&mut count, 61), 4);
         let stuck = (1..=60).find(|_| count.check(120) == Finding::Stuck);
         assert_eq!(stuck, Some(MAX_STALLED_CHECKS));
     }

@@ -58,15 +58,15 @@ fn guess(time: Wall) {
 
 /// Handles a time reported by a trusted member. While the local clock is an estimate it adopts the latest time, since
 /// every estimate is too early.
-pub fn hear(told: Wall) {
+pub fn hear(reported: Wall) {
     let (mut guess, now) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
     guess.take_if(|guess| {
         now.mono > *guess.until.get_or_insert(now.mono + LISTENING)
             || Duration::from_micros(guess.zero.abs_diff(zero())) > STEP
     });
-    if let Some(guess) = guess.as_mut().filter(|_| told > now.wall + STEP) {
-        guess.zero = set(told);
-        tracing::info!("set the clock to {told}, as reported by a member");
+    if let Some(guess) = guess.as_mut().filter(|_| reported > now.wall + STEP) {
+        guess.zero = set(reported);
+        tracing::info!("set the clock to {reported}, as reported by a member");
     }
 }
 

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reconciles the node's static pods until `shutdown`. Without a directory, the node has none.
 pub async fn keep(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: CancellationToken) {
-    let mut told = BTreeMap::new();
+    let mut logged = BTreeMap::new();
     while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         let troubles = match dir.clone() {
             None => carry_out(&handle, &node, Manifests::new()).await,
@@ -32,10 +32,10 @@ pub async fn keep(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: 
                 }
             }
         };
-        for (file, why) in troubles.iter().filter(|(file, why)| told.get(*file) != Some(*why)) {
+        for (file, why) in troubles.iter().filter(|(file, why)| logged.get(*file) != Some(*why)) {
             tracing::warn!(?file, ?why, "failed to create a static pod from this manifest");
         }
-        told = troubles;
+        logged = troubles;
     }
 }
 

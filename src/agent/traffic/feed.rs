@@ -115,7 +115,7 @@ impl Feed {
             (self.web.value.clone(), self.policy.value.clone(), self.machine.value.clone());
         let (mut writers, mut generations) = (self.writers.value.clone(), self.generations.value.clone());
         let (mut trust_states, mut connected) = (self.handle.trust_states(), self.connected.subscribe());
-        let (mut told, mut known, mut trusted) = (None, Arc::default(), BTreeSet::new());
+        let (mut sent, mut known, mut trusted) = (None, Arc::default(), BTreeSet::new());
         let mut standby = Standby::new(self.routing.clone());
         // Until the node has computed routes, keep those that the data path already has.
         services.changed().await.ok();
@@ -143,8 +143,8 @@ impl Feed {
                 let usable = latest(&mut connected).intersection(&machine.fencing_peers).cloned().collect();
                 let mut routes = Routes { web, policy, machine, writers, generations, ..of_services };
                 standby.apply(&mut routes, &view, &usable);
-                let delta = Delta::between(told.as_ref().unwrap_or(&Routes::default()), &routes);
-                if told.replace(routes).is_none() || delta != Delta::default() {
+                let delta = Delta::between(sent.as_ref().unwrap_or(&Routes::default()), &routes);
+                if sent.replace(routes).is_none() || delta != Delta::default() {
                     send(&mut writer, &Order::Routes(Box::new(delta))).await?;
                     applied.notified().await;
                 }

@@ -129,14 +129,14 @@ pub fn event(outside: &Outside, trace: &Trace, code: u16, now: Wall) -> Value {
 }
 
 fn user(user: &User) -> Value {
-    let mut told = json!({"username": user.name, "groups": user.groups});
+    let mut fields = json!({"username": user.name, "groups": user.groups});
     if !user.uid.is_empty() {
-        told["uid"] = user.uid.clone().into();
+        fields["uid"] = user.uid.clone().into();
     }
     if !user.extra.is_empty() {
-        told["extra"] = json!(user.extra);
+        fields["extra"] = json!(user.extra);
     }
-    told
+    fields
 }
 
 fn object(asked: &Asked) -> Value {

@@ -88,14 +88,14 @@ impl Audit {
     pub(super) fn record(&self, outside: &Outside, trace: &Trace, code: u16, now: Wall) {
         let event = || event(outside, trace, code, now);
         let is_unauthenticated = trace.user.as_ref().is_none_or(User::is_anonymous);
-        let told = if is_unauthenticated && !trace.allowed {
+        let to_write = if is_unauthenticated && !trace.allowed {
             lock(&self.refused).count(outside.from, now, event)
         } else if let Some(bucket) = unprivileged::bucket(trace) {
             lock(&self.unprivileged).count(bucket, now, event)
         } else {
             Some(event())
         };
-        if let Some(event) = told {
+        if let Some(event) = to_write {
             self.write(event);
         }
     }

@@ -44,9 +44,9 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
     for (at, port) in (0_u8..).step_by(2).zip(ports) {
         let number = port.to_le_bytes();
         let head = [message(at, &number), message(at + 1, &number)];
-        let (say, told) = mpsc::channel(WAITING);
+        let (say, input_rx) = mpsc::channel(WAITING);
         inputs.push(say);
-        tasks.spawn(carry(target.clone(), port, (at, head), told, out.clone()));
+        tasks.spawn(carry(target.clone(), port, (at, head), input_rx, out.clone()));
     }
     drop(out);
     let listening = async {
@@ -84,13 +84,13 @@ async fn carry(
     target: Target,
     port: u16,
     (channel, head): (u8, [Message; 2]),
-    told: mpsc::Receiver<Frame>,
+    input_rx: mpsc::Receiver<Frame>,
     out: mpsc::Sender<Message>,
 ) {
     for first in head {
         let _ = out.send(first).await;
     }
-    let carried = target.carry(port, told, &out, |bytes| message(channel, bytes)).await;
+    let carried = target.carry(port, input_rx, &out, |bytes| message(channel, bytes)).await;
     if let Err(Failed::Unreached(why) | Failed::Broken(why)) = carried {
         let _ = out.send(message(channel + 1, why.as_bytes())).await;
     }

@@ -58,7 +58,7 @@ impl Target {
     pub async fn carry<T>(
         &self,
         port: u16,
-        mut told: mpsc::Receiver<Frame>,
+        mut input: mpsc::Receiver<Frame>,
         out: &mpsc::Sender<T>,
         wrap: impl Fn(&[u8]) -> T,
     ) -> Result<(), Failed> {
@@ -66,7 +66,7 @@ impl Target {
         let begun = self.containers.begin(&self.node, session).await;
         let Talk { say, mut hear } = begun.map_err(|why| Failed::Unreached(self.failed(port, &why)))?;
         let up = async {
-            while let Some(frame) = told.recv().await {
+            while let Some(frame) = input.recv().await {
                 if say.send(frame).await.is_err() {
                     // The pod closed the connection, but its last output may still be in transit.
                     std::future::pending::<()>().await;

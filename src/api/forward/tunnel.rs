@@ -118,13 +118,13 @@ impl Session<'_> {
     }
 
     fn connect(&mut self, stream: u32, error: Option<u32>, port: &str) {
-        let (say, told) = mpsc::channel(WAITING);
+        let (say, input_rx) = mpsc::channel(WAITING);
         self.inputs.insert(stream, say);
         let (target, out, port) = (self.target.clone(), self.out.clone(), port.to_owned());
         self.tasks.spawn(async move {
             let failed = match port.parse() {
                 Ok(port) => {
-                    match target.carry(port, told, &out, |bytes| spdy::data(stream, bytes, false)).await {
+                    match target.carry(port, input_rx, &out, |bytes| spdy::data(stream, bytes, false)).await {
                         Err(Failed::Unreached(why)) => why,
                         // kubectl aborts the whole session on any error message. A broken connection, such as one reset
                         // by the server, says nothing about the next one, so just close it.
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     /// Connects to `port`, sends some data, and returns the content of the error stream.
-    async fn told_of(session: &mut Session<'_>, frames: &mut mpsc::Receiver<Bytes>, id: u32, port: &str) -> String {
+    async fn error_of(session: &mut Session<'_>, frames: &mut mpsc::Receiver<Bytes>, id: u32, port: &str) -> String {
         let mut writer = Writer::new();
         let (error, data, request) = (4 * id + 1, 4 * id + 3, id.to_string());
         for (stream, kind) in [(error, "error"), (data, "data")] {
@@ -195,7 +195,7 @@ mod tests {
             (2, "81", "error forwarding port 81 to pod web, uid u: dial tcp 127.0.0.1:81: connection refused"),
             (3, "http", "unable to parse \"http\" as a port"),
         ] {
-            assert_eq!(told_of(&mut session, &mut frames, id, port).await, expected);
+            assert_eq!(error_of(&mut session, &mut frames, id, port).await, expected);
         }
     }
 }

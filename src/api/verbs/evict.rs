@@ -54,8 +54,8 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
         };
         match spent {
             Ok(()) => {
-                let told = if options.dry_run { None } else { mark_disrupted(api, pod).await? };
-                let options = told.map_or_else(|| options.clone(), |told| options.after(&told));
+                let marked = if options.dry_run { None } else { mark_disrupted(api, pod).await? };
+                let options = marked.map_or_else(|| options.clone(), |marked| options.after(&marked));
                 let (_, warnings) = delete::commit(api, key, &options, &call.who).await?;
                 let created = answer::with_type(StatusCode::CREATED, "application/json", status::created());
                 return Ok(answer::warn(created, &[admitted.warnings, warnings].concat()));
@@ -70,7 +70,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
 
 /// Sets the pod's `DisruptionTarget` condition, which a Job's failure policy may match. Returns the updated pod.
 async fn mark_disrupted(api: &Api, pod: &Entry) -> Result<Option<Arc<Entry>>, Status> {
-    let Some(status) = Disruption::Eviction.told(&pod.value(), now()) else { return Ok(None) };
+    let Some(status) = Disruption::Eviction.updated_status(&pod.value(), now()) else { return Ok(None) };
     let change = Change::Status { key: pod.key.clone(), status, when: Precondition::same(pod) };
     Ok(Some(api.handle.commit(change, false).await?.entry))
 }

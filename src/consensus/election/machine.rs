@@ -12,7 +12,7 @@ use skein_base::time::Mono;
 use super::lead::Leader;
 use super::message::Message;
 use super::pace::Pace;
-use super::recall::{Recall, Told};
+use super::recall::{Recall, AckedState};
 use super::register::{Holding, MAX_ALL, MAX_STATE, Registers, Stamp, size};
 use super::rule::Rule;
 use super::save::{Durable, Saver};
@@ -58,7 +58,7 @@ pub struct Election {
     pub(super) saver: Saver,
     pub(super) recall: Recall,
     /// The durable state that each peer has reported since this node started.
-    pub(super) told: BTreeMap<NodeId, Told>,
+    pub(super) peer_acks: BTreeMap<NodeId, AckedState>,
     pub(super) rng: StdRng,
     pub(super) shown: Role,
     pub(super) out: Vec<Output>,
@@ -131,7 +131,7 @@ impl Election {
             part: Part::Follower(Follower::default()),
             saver: Saver::new(durable),
             recall: Recall::default(),
-            told: BTreeMap::new(),
+            peer_acks: BTreeMap::new(),
             rng: StdRng::seed_from_u64(seed),
             out: Vec::new(),
             #[cfg(test)]
@@ -152,7 +152,7 @@ impl Election {
                 self.witnesses = witnesses;
                 self.members = all;
                 self.most = most;
-                self.told.retain(|node, _| self.members.contains(node));
+                self.peer_acks.retain(|node, _| self.members.contains(node));
                 self.reachable = reachable;
                 self.members_changed();
             }
@@ -248,10 +248,10 @@ impl Election {
         if self.is_led_by_another(from) {
             self.pace.lives(self.now, from);
         }
-        self.note_told(from, &message);
+        self.record_peer_ack(from, &message);
         match message {
             Message::Recall { held, .. } => return self.on_recall(from, held),
-            Message::Recalled { told, registers, .. } => return self.on_recalled(from, told, registers),
+            Message::Recalled { acked, registers, .. } => return self.on_recalled(from, acked, registers),
             _ => {}
         }
         let (theirs, mine) = (message.term(), self.ballot.term);
@@ -311,7 +311,7 @@ impl Election {
 
     /// Runs the timers that are due.
     fn pass_time(&mut self) {
-        self.ask_what_was_told();
+        self.send_recalls();
         match &self.part {
             Part::Follower(Follower { deadline: None, .. }) => {
                 let deadline = Some(self.now + self.wait(None));

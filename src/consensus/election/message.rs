@@ -4,7 +4,7 @@ use minicbor::{Decode, Encode};
 
 use skein_base::ids::Term;
 
-use super::recall::Told;
+use super::recall::AckedState;
 use super::register::{MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, Registers, Stamp, size};
 use super::transfer::{LARGE_PAYLOAD, payload};
 use super::voters::{Voters, VotersId};
@@ -160,7 +160,7 @@ pub enum Message {
         term: Term,
         /// The newest state that the requester has acknowledged to the sender, if any.
         #[n(1)]
-        told: Option<Told>,
+        acked: Option<AckedState>,
         /// All of the sender's registers if the requester is the only voter and has an older state; otherwise empty.
         #[n(2)]
         registers: Registers,
@@ -250,8 +250,8 @@ impl Message {
             }
             Self::Held { registers, .. } => check_registers(registers),
             Self::Recall { held, .. } => check_stamp(*held),
-            Self::Recalled { told, registers, .. } => {
-                let Told { term, voters, held, .. } = told.unwrap_or_default();
+            Self::Recalled { acked, registers, .. } => {
+                let AckedState { term, voters, held, .. } = acked.unwrap_or_default();
                 within("told", term.0.max(voters.term.0).max(voters.version))?;
                 check_stamp(held).and_then(|()| check_registers(registers))
             }

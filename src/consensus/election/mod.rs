@@ -71,7 +71,7 @@ use skein_base::ids::{NodeId, Term};
 
 pub use machine::Election;
 pub use message::{BadMessage, MAX_MESSAGE, Message};
-pub use recall::Told;
+pub use recall::AckedState;
 pub use recover::{Generation, RECOVERY};
 pub use register::{MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, OVERHEAD, Register, Registers, Stamp};
 pub use register::{paired, settle, settled, settled_name};

@@ -27,7 +27,7 @@ const LATER: Duration = Duration::from_secs(1);
 /// The newest durable state that a peer has reported to this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct Told {
+pub struct AckedState {
     /// The peer's voter incarnation.
     #[n(0)]
     pub seat: u64,
@@ -64,7 +64,7 @@ impl Election {
     }
 
     /// Sends the request to each reachable member that has not responded.
-    pub(super) fn ask_what_was_told(&mut self) {
+    pub(super) fn send_recalls(&mut self) {
         // The deadline starts once there is a voter to ask. For a sole voter it starts at once.
         let others = self.reachable.iter().any(|node| *node != self.me && self.ballot.voters.members.contains(node));
         if others || self.is_sole() {
@@ -83,50 +83,50 @@ impl Election {
     }
 
     /// Records the durable state that a member's message reports.
-    pub(super) fn note_told(&mut self, from: NodeId, message: &Message) {
-        let told = match message {
+    pub(super) fn record_peer_ack(&mut self, from: NodeId, message: &Message) {
+        let acked = match message {
             Message::Voted { term, held, seat } => {
-                Told { seat: *seat, term: *term, voters: VotersId::default(), held: *held }
+                AckedState { seat: *seat, term: *term, voters: VotersId::default(), held: *held }
             }
             Message::Ack { term, voters, held, seat } => {
-                Told { seat: *seat, term: *term, voters: *voters, held: *held }
+                AckedState { seat: *seat, term: *term, voters: *voters, held: *held }
             }
             Message::Heartbeat { term, voters, .. } => {
-                Told { seat: voters.seat(&from), term: *term, voters: voters.id(), held: Stamp::default() }
+                AckedState { seat: voters.seat(&from), term: *term, voters: voters.id(), held: Stamp::default() }
             }
             _ => return,
         };
         if !self.members.contains(&from) && !self.ballot.voters.members.contains(&from) {
             return;
         }
-        let known = self.told.entry(from).or_default();
-        *known = if known.seat == told.seat { known.with(told) } else { told };
+        let known = self.peer_acks.entry(from).or_default();
+        *known = if known.seat == acked.seat { known.with(acked) } else { acked };
     }
 
     pub(super) fn on_recall(&mut self, from: NodeId, held: Stamp) {
-        let told = self.told.get(&from).copied();
+        let acked = self.peer_acks.get(&from).copied();
         let lacks = self.ballot.voters.only(&from) && held < self.holding.stamp();
         if lacks && !self.may_send_state(from) {
             return;
         }
         let registers = if lacks { self.holding.all().clone() } else { Registers::new() };
-        self.send(from, Message::Recalled { term: self.ballot.term, told, registers });
+        self.send(from, Message::Recalled { term: self.ballot.term, acked, registers });
     }
 
-    pub(super) fn on_recalled(&mut self, from: NodeId, told: Option<Told>, registers: Registers) {
+    pub(super) fn on_recalled(&mut self, from: NodeId, acked: Option<AckedState>, registers: Registers) {
         self.recall.heard.insert(from);
         self.take_back(registers);
         let durable = self.saver.durable();
-        let forgotten = |told: Told| {
-            told.seat == self.ballot.seat
-                && (told.term > durable.term || told.voters > durable.voters || told.held > durable.held)
+        let forgotten = |acked: AckedState| {
+            acked.seat == self.ballot.seat
+                && (acked.term > durable.term || acked.voters > durable.voters || acked.held > durable.held)
         };
-        let Some(told) = told.filter(|told| forgotten(*told) && self.obeys(Rule::RecallFirst)) else { return };
-        if !self.is_sole() || told.voters.version > durable.voters.version {
+        let Some(acked) = acked.filter(|acked| forgotten(*acked) && self.obeys(Rule::RecallFirst)) else { return };
+        if !self.is_sole() || acked.voters.version > durable.voters.version {
             self.leave_seat();
-        } else if told.term > self.ballot.term {
+        } else if acked.term > self.ballot.term {
             // No other node could add it as a voter again, so it continues above every term that it may have used.
-            self.observe(told.term);
+            self.observe(acked.term);
         }
     }
 
@@ -150,7 +150,7 @@ impl Election {
         self.ballot.seat = self.draw_seat();
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
-        self.told.clear();
+        self.peer_acks.clear();
         if !matches!(self.part, Part::Follower(_)) {
             self.step_down();
         }
@@ -158,7 +158,7 @@ impl Election {
     }
 }
 
-impl Told {
+impl AckedState {
     fn with(self, other: Self) -> Self {
         Self {
             seat: self.seat,

@@ -52,7 +52,7 @@ impl Election {
         }
         // Queued messages and acknowledgments of the former generation no longer apply.
         self.saver.forget_what_waits();
-        self.told.clear();
+        self.peer_acks.clear();
         self.recall = Recall::default();
         if first != self.me {
             self.holding.reset_stamps();

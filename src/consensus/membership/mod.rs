@@ -247,7 +247,7 @@ impl Membership {
                 self.relays.ask(now, from, number, about, probe).into_iter().collect()
             }
             Message::Ask { .. } => Vec::new(),
-            Message::Told { number, answers } => self.told(now, from, number, answers),
+            Message::Told { number, answers } => self.on_indirect_ack(now, from, number, answers),
             Message::News(rumours) => self.swim.heard(now, from, rumours, &self.config),
         }
     }
@@ -257,8 +257,8 @@ impl Membership {
     }
 
     fn answered(&mut self, now: Mono, from: NodeId, number: u64) -> Vec<Output> {
-        if let Some(told) = self.relays.answered(from, number) {
-            return vec![told];
+        if let Some(reply) = self.relays.answered(from, number) {
+            return vec![reply];
         }
         let Some(peer) = self.peers.get_mut(&from) else {
             self.swim.answered(from, number);
@@ -276,7 +276,7 @@ impl Membership {
         changed(id, peer, now, &self.config).into_iter().collect()
     }
 
-    fn told(&mut self, now: Mono, from: NodeId, number: u64, answers: bool) -> Vec<Output> {
+    fn on_indirect_ack(&mut self, now: Mono, from: NodeId, number: u64, answers: bool) -> Vec<Output> {
         let mut out = Vec::new();
         match self.peers.iter_mut().find(|(_, peer)| peer.is_asked(number)) {
             Some((id, peer)) if answers => {
@@ -284,7 +284,7 @@ impl Membership {
                 out.extend(changed(*id, peer, now, &self.config));
             }
             Some(_) => {}
-            None => self.swim.told(now, from, number, answers, &mut out),
+            None => self.swim.on_indirect_ack(now, from, number, answers, &mut out),
         }
         out
     }

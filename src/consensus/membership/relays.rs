@@ -44,7 +44,7 @@ impl Relays {
         if self.waiting.get(&probe).is_none_or(|relay| relay.about != from) {
             return None;
         }
-        self.waiting.remove(&probe).map(|relay| relay.told(true))
+        self.waiting.remove(&probe).map(|relay| relay.reply(true))
     }
 
     /// Returns negative replies for the relayed probes that have timed out.
@@ -55,7 +55,7 @@ impl Relays {
             .filter(|(_, relay)| now.since(relay.since) >= ACK_TIMEOUT)
             .map(|(probe, _)| *probe)
             .collect();
-        late.iter().filter_map(|probe| self.waiting.remove(probe)).map(|relay| relay.told(false)).collect()
+        late.iter().filter_map(|probe| self.waiting.remove(probe)).map(|relay| relay.reply(false)).collect()
     }
 
     /// Moves all timers forward by `missed`, the time for which this node was stalled.
@@ -65,7 +65,7 @@ impl Relays {
 }
 
 impl Relay {
-    fn told(&self, answers: bool) -> Output {
+    fn reply(&self, answers: bool) -> Output {
         Output::Send { to: self.asker, message: Message::Told { number: self.number, answers } }
     }
 }

@@ -152,7 +152,7 @@ impl Standing {
 
     /// Returns the time of the last change if the record should be gossiped: while the member is suspected, and for
     /// `ttl` after the last change.
-    pub fn told(&self, now: Mono, most: Duration) -> Option<Mono> {
+    pub fn gossip_time(&self, now: Mono, most: Duration) -> Option<Mono> {
         let news = self.news.or(self.accused)?;
         (!self.is_well() || now.since(news) < most).then_some(news)
     }

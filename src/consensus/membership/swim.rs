@@ -32,7 +32,7 @@ const FANOUT: usize = 4;
 /// Average number of trusted members from which a worker should receive each rumor. It does not trust other workers.
 const SOURCES_PER_WORKER: usize = 3;
 /// Time for which a change is piggybacked on probes and acks.
-const TOLD: Duration = Duration::from_secs(10);
+const PIGGYBACK_TTL: Duration = Duration::from_secs(10);
 /// Maximum local health score.
 const ILLEST: u32 = 4;
 
@@ -235,15 +235,15 @@ impl Swim {
     }
 
     /// Handles a helper's result of an indirect probe.
-    pub fn told(&mut self, now: Mono, from: NodeId, number: u64, answers: bool, out: &mut Vec<Output>) {
+    pub fn on_indirect_ack(&mut self, now: Mono, from: NodeId, number: u64, answers: bool, out: &mut Vec<Output>) {
         let Some(at) = self.trials.iter().position(|trial| trial.number == number) else { return };
         if !self.trials[at].helpers.remove(&from) {
             return;
         }
-        let all_told = self.trials[at].helpers.is_empty();
+        let all_replied = self.trials[at].helpers.is_empty();
         if answers {
             self.trials.swap_remove(at);
-        } else if all_told {
+        } else if all_replied {
             let trial = self.trials.swap_remove(at);
             self.accuse(now, trial.peer, out);
         }
@@ -341,9 +341,9 @@ impl Swim {
     /// the newest.
     pub fn news_for(&self, now: Mono, to: NodeId) -> Option<Output> {
         let standings = self.standings.iter();
-        let mut news: Vec<_> = standings.filter_map(|(id, s)| s.told(now, TOLD).map(|at| (at, *id, s))).collect();
+        let mut news: Vec<_> = standings.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
         news.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
-        let own = self.refuted.filter(|at| now.since(*at) < TOLD).map(|_| self.own());
+        let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own());
         let rest = news.iter().map(|(_, id, standing)| standing.rumour(*id));
         let rumours: Vec<Rumour> = own.into_iter().chain(rest).take(MOST_RUMOURS).collect();
         (!rumours.is_empty()).then(|| self.said(to, rumours))

@@ -65,7 +65,7 @@ fn drop_if_empty(object: &mut Value, field: &str) {
 
 /// Returns the change that sets the pod's `DisruptionTarget` condition, unless it is already set.
 pub fn disrupted(pod: &Entry, why: Disruption, now: Wall) -> Option<Change> {
-    let status = why.told(&pod.value(), now)?;
+    let status = why.updated_status(&pod.value(), now)?;
     Some(Change::Status { key: pod.key.clone(), status, when: Precondition::same(pod) })
 }
 

@@ -94,8 +94,8 @@ fn lost_node(entry: &Arc<Entry>, now: Now) -> Plan {
         Ok(left) if left > 0 => plan.requeue_after(Duration::from_micros(left)),
         _ => {
             let end = end(entry);
-            let told = edit::disrupted(entry, Disruption::Orphaned, now.wall).filter(|_| !end.is_empty());
-            plan.changes.extend(told.into_iter().chain(end));
+            let status_change = edit::disrupted(entry, Disruption::Orphaned, now.wall).filter(|_| !end.is_empty());
+            plan.changes.extend(status_change.into_iter().chain(end));
         }
     }
     plan

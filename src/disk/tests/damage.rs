@@ -84,7 +84,7 @@ fn a_segment_that_is_gone_is_told() {
     let (pristine, all) = log();
     let mut names = segments(&pristine);
     names.pop();
-    let (count, mut told) = (names.len(), 0);
+    let (count, mut reported) = (names.len(), 0);
     for (name, _) in names {
         let mut files = pristine.copy();
         files.remove(&name).expect("was there");
@@ -92,10 +92,10 @@ fn a_segment_that_is_gone_is_told() {
         // Each run's last records were rewritten by the next run, so some segments are redundant.
         if is_sound(&found, all, &name) > 0 {
             assert!(found.damage.iter().any(|d| d.what.contains("missing")), "{found:?}");
-            told += 1;
+            reported += 1;
         }
     }
-    assert!(told + 2 >= count && told > 2, "{told} of {count}");
+    assert!(reported + 2 >= count && reported > 2, "{reported} of {count}");
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(super) struct Daemon {
     /// Attempts that were started again after being reported to an agent.
     pub repeats: Vec<String>,
     /// Attempts that were reported to an agent.
-    pub told: BTreeSet<(Uid, String, u32)>,
+    pub reported: BTreeSet<(Uid, String, u32)>,
 }
 
 /// A recorded container start.
@@ -92,7 +92,7 @@ impl Daemon {
         let (at, started) = now;
         let start = Start { pod: pod.uid, container: spec.name.clone(), attempt: spec.attempt, at };
         let full = format!("{}/{} {} attempt {}", pod.namespace, pod.name, spec.name, spec.attempt);
-        if self.told.contains(&(pod.uid, spec.name.clone(), spec.attempt)) {
+        if self.reported.contains(&(pod.uid, spec.name.clone(), spec.attempt)) {
             self.repeats.push(format!("{full} started again"));
         }
         self.starts.push(start);

@@ -162,20 +162,20 @@ impl FakeRuntime {
             self.happen(due, turn);
         }
         self.now = now;
-        let told: Vec<Observation> = self.ready.drain(..).collect();
-        told.iter().for_each(|observation| self.remember(observation));
-        told
+        let observations: Vec<Observation> = self.ready.drain(..).collect();
+        observations.iter().for_each(|observation| self.remember(observation));
+        observations
     }
 
     /// Records which attempts have been reported to the agent.
     fn remember(&mut self, observation: &Observation) {
         match observation {
             Observation::Pod { pod, event: PodEvent::ContainerStarted { name, attempt, .. } } => {
-                self.daemon.told.insert((pod.uid, name.clone(), *attempt));
+                self.daemon.reported.insert((pod.uid, name.clone(), *attempt));
             }
             Observation::Listed { pods, .. } => {
                 for (uid, c) in pods.iter().flat_map(|p| p.containers.iter().map(|c| (p.pod.uid, c))) {
-                    self.daemon.told.insert((uid, c.name.clone(), c.attempt));
+                    self.daemon.reported.insert((uid, c.name.clone(), c.attempt));
                 }
             }
             _ => {}

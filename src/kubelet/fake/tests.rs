@@ -14,7 +14,7 @@ use super::{FakeRuntime, Image, Knobs, Life};
 struct FakeDriver {
     fake: FakeRuntime,
     now: Now,
-    told: VecDeque<Observation>,
+    pending: VecDeque<Observation>,
     programs: u32,
     addresses: u8,
 }
@@ -22,7 +22,7 @@ struct FakeDriver {
 impl FakeDriver {
     fn new(seed: u64, knobs: Knobs) -> Self {
         let now = Now { mono: Mono(Duration::from_secs(1)), wall: Wall::from_secs(1_763_882_730) };
-        Self { fake: FakeRuntime::new(seed, knobs), now, told: VecDeque::new(), programs: 0, addresses: 1 }
+        Self { fake: FakeRuntime::new(seed, knobs), now, pending: VecDeque::new(), programs: 0, addresses: 1 }
     }
 
     fn wait(&mut self, until: Mono) {
@@ -39,8 +39,8 @@ impl Driver for FakeDriver {
     fn next(&mut self, timeout: Duration) -> Option<Observation> {
         let end = self.now.mono + timeout;
         loop {
-            self.told.extend(self.fake.poll(self.now));
-            if let Some(observation) = self.told.pop_front() {
+            self.pending.extend(self.fake.poll(self.now));
+            if let Some(observation) = self.pending.pop_front() {
                 return Some(observation);
             }
             let next = self.fake.next_due().filter(|at| *at <= end);
@@ -82,7 +82,7 @@ impl Driver for FakeDriver {
     }
 
     fn restart_agent(&mut self) {
-        self.told.clear();
+        self.pending.clear();
         self.fake.restart_agent(self.now);
     }
 }
@@ -111,8 +111,8 @@ fn the_same_seed_tells_the_same_story() {
         for _ in 0..20 {
             driver.act(Action { pod: pod.clone(), step: pull.clone() });
         }
-        let told: Vec<_> = std::iter::from_fn(|| driver.next(Duration::from_secs(60))).collect();
-        (told, driver.now)
+        let observations: Vec<_> = std::iter::from_fn(|| driver.next(Duration::from_secs(60))).collect();
+        (observations, driver.now)
     };
     assert_eq!(scenario(1), scenario(1));
     assert_ne!(scenario(1), scenario(2));

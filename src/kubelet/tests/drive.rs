@@ -218,7 +218,7 @@ impl Drive {
     }
 
     /// Returns the reason and message of each Event about a pod.
-    pub fn told(&self, name: &str) -> Vec<String> {
+    pub fn events(&self, name: &str) -> Vec<String> {
         let own = self.notes.iter().filter(|(_, n)| n.regarding.name == name);
         own.map(|(_, n)| format!("{}: {}", n.reason, n.message)).collect()
     }

@@ -16,7 +16,7 @@ fn a_deleted_pod_is_not_ready_at_once_and_gone_after_its_grace() {
     drive.secs(2);
     drive.delete("web", 5);
     assert_eq!(drive.condition("web", "Ready")["status"], "False");
-    assert_eq!(drive.told("web").last().unwrap(), "Killing: Stopping container web");
+    assert_eq!(drive.events("web").last().unwrap(), "Killing: Stopping container web");
     drive.secs(4);
     assert_eq!(drive.finished, [""; 0]);
     drive.secs(2);
@@ -213,6 +213,6 @@ fn hooks_run_and_count_against_the_grace() {
         "postStart": {"exec": {"command": ["hello"]}}}}]}),
     );
     drive.secs(3);
-    assert!(drive.told("sick").contains(&"FailedPostStartHook: PostStartHook failed".to_owned()));
+    assert!(drive.events("sick").contains(&"FailedPostStartHook: PostStartHook failed".to_owned()));
     assert!(drive.fake.starts().iter().filter(|s| s.attempt == 1).count() == 1, "restarted");
 }

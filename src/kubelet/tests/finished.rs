@@ -150,7 +150,7 @@ fn a_node_without_a_free_address_says_so_while_it_has_none() {
     assert_eq!(condition["message"], "no free address in 10.240.1.0/24: 253 pods have one");
     assert_eq!(drive.status("late")["phase"], "Pending");
     let why = "FailedCreatePodSandBox: Failed to create pod sandbox: no free address in 10.240.1.0/24";
-    assert!(drive.told("late").iter().any(|t| t == why), "{:?}", drive.told("late"));
+    assert!(drive.events("late").iter().any(|t| t == why), "{:?}", drive.events("late"));
     drive.delete("web-7", 1);
     drive.secs(2);
     assert_eq!(drive.status("late")["phase"], "Running", "the pod does not wait for its backoff");

@@ -19,11 +19,11 @@ fn an_absent_image_is_pulled_and_that_is_told_in_time() {
     drive.fake.set_image("web:1", absent(None));
     drive.pod("web", web());
     drive.run(Duration::from_millis(700));
-    assert_eq!(drive.told("web"), ["Pulling: Pulling image \"web:1\""]);
+    assert_eq!(drive.events("web"), ["Pulling: Pulling image \"web:1\""]);
     drive.secs(3);
     let pulled =
         "Pulled: Successfully pulled image \"web:1\" in 1.2s (1.2s including waiting). Image size: 10600000 bytes.";
-    assert_eq!(drive.told("web")[1], pulled);
+    assert_eq!(drive.events("web")[1], pulled);
     assert_eq!(drive.status("web")["phase"], "Running");
 }
 
@@ -39,7 +39,7 @@ fn a_pull_that_fails_is_retried_with_growing_pauses() {
     let message = "Back-off pulling image \"web:1\": ErrImagePull: manifest unknown";
     assert_eq!(waiting(&drive), json!({"reason": "ImagePullBackOff", "message": message}));
     assert_eq!(
-        drive.told("web"),
+        drive.events("web"),
         [
             "Pulling: Pulling image \"web:1\"",
             "Failed: Failed to pull image \"web:1\": manifest unknown",
@@ -93,7 +93,7 @@ fn policies_and_names_that_cannot_work_say_so() {
         drive.secs(5);
         let waiting = drive.container("web")["state"]["waiting"].clone();
         assert_eq!(waiting, json!({"reason": reason, "message": message}));
-        assert!(drive.told("web").contains(&format!("Failed: Error: {reason}")), "{:?}", drive.told("web"));
+        assert!(drive.events("web").contains(&format!("Failed: Error: {reason}")), "{:?}", drive.events("web"));
     }
 }
 
@@ -102,7 +102,7 @@ fn always_asks_the_registry_even_for_a_local_image() {
     let mut drive = Drive::new();
     drive.pod("web", json!({"containers": [{"name": "web", "image": "web:1", "imagePullPolicy": "Always"}]}));
     drive.secs(3);
-    assert!(drive.told("web")[1].starts_with("Pulled: Successfully pulled image"), "{:?}", drive.told("web"));
+    assert!(drive.events("web")[1].starts_with("Pulled: Successfully pulled image"), "{:?}", drive.events("web"));
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn a_container_that_cannot_start_is_told_from_one_that_cannot_be_made() {
     let last = &web["lastState"]["terminated"];
     assert_eq!((&last["exitCode"], &last["reason"]), (&json!(128), &json!("StartError")));
     assert_eq!(last["message"], "exec: no such file or directory");
-    assert!(drive.told("web").contains(&"Failed: Error: exec: no such file or directory".to_owned()));
+    assert!(drive.events("web").contains(&"Failed: Error: exec: no such file or directory".to_owned()));
     drive.secs(60);
     assert!(drive.container("web")["restartCount"].as_i64().unwrap() >= 3);
 }
@@ -144,7 +144,7 @@ fn an_image_that_would_run_as_root_waits_for_a_better_one() {
     assert_eq!(waiting["reason"], "CreateContainerConfigError");
     let message = waiting["message"].as_str().unwrap();
     assert!(message.starts_with("container has runAsNonRoot and image will run as root (pod: \"web_default("));
-    assert!(drive.told("web").contains(&format!("Failed: Error: {message}")), "{:?}", drive.told("web"));
+    assert!(drive.events("web").contains(&format!("Failed: Error: {message}")), "{:?}", drive.events("web"));
     assert_eq!(drive.fake.starts().len(), 0);
     drive.fake.set_image("web:1", Image { user: Some("1000".into()), ..Image::default() });
     drive.secs(30);

@@ -23,7 +23,7 @@ fn a_pod_runs_and_says_so_as_kubernetes_does() {
     drive.pod("web", web());
     drive.secs(2);
     assert_eq!(
-        drive.told("web"),
+        drive.events("web"),
         [
             "Pulled: Container image \"web:1\" already present on machine",
             "Created: Created container: web",
@@ -93,7 +93,7 @@ fn a_crashing_container_is_restarted_with_growing_pauses() {
         assert!((expected..=expected + 1).contains(gap), "{gaps:?}");
     }
     let back_off = format!("BackOff: Back-off restarting failed container web in pod web_default({uid})");
-    assert_eq!(drive.told("web").iter().filter(|t| **t == back_off).count(), drive.starts().len() - 1);
+    assert_eq!(drive.events("web").iter().filter(|t| **t == back_off).count(), drive.starts().len() - 1);
     // The last run and the one before are kept for `logs --previous`.
     assert_eq!(drive.fake.listed()[0].containers.len(), 2);
     assert_eq!((drive.fake.overlaps(), drive.fake.repeats()), (&[][..], &[][..]));
@@ -212,7 +212,7 @@ fn a_changed_image_replaces_the_container_in_place() {
     assert_ne!(drive.id("web"), before);
     let web = drive.container("web");
     assert_eq!((&web["image"], &web["restartCount"]), (&json!("web:2"), &json!(1)));
-    assert!(drive.told("web").contains(&"Killing: Container web definition changed, will be restarted".to_owned()));
+    assert!(drive.events("web").contains(&"Killing: Container web definition changed, will be restarted".to_owned()));
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn what_does_not_fit_is_refused() {
     let why = "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000";
     assert_eq!(b["message"], format!("Pod was rejected: {why}"));
     assert_eq!((&b["containerStatuses"], &b["podIP"]), (&Value::Null, &Value::Null), "kubectl shows the reason");
-    assert_eq!(drive.told("b"), [format!("OutOfcpu: {why}")]);
+    assert_eq!(drive.events("b"), [format!("OutOfcpu: {why}")]);
     drive.edit("a", |_| {});
     drive.crash(Duration::from_secs(1));
     drive.secs(2);

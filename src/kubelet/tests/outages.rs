@@ -315,7 +315,7 @@ fn a_sandbox_that_fails_is_tried_again() {
     drive.secs(10);
     assert_eq!(drive.status("web")["phase"], "Pending");
     let failed = "FailedCreatePodSandBox: Failed to create pod sandbox: something went wrong";
-    assert!(drive.told("web").len() >= 2 && drive.told("web").iter().all(|t| t == failed), "{:?}", drive.told("web"));
+    assert!(drive.events("web").len() >= 2 && drive.events("web").iter().all(|t| t == failed), "{:?}", drive.events("web"));
 }
 
 #[test]

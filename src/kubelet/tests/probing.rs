@@ -29,7 +29,7 @@ fn readiness_follows_its_probe_there_and_back() {
     assert_eq!(drive.container("web")["ready"], false);
     assert_eq!(drive.condition("web", "Ready")["status"], "False");
     let unhealthy = "Unhealthy: Readiness probe failed: HTTP probe failed with statuscode: 500".to_owned();
-    assert!(drive.told("web").contains(&unhealthy));
+    assert!(drive.events("web").contains(&unhealthy));
     for (healthy, wait, ready) in [(true, 3, true), (false, 1, true), (false, 4, false), (true, 3, true)] {
         drive.fake.set_healthy("app:1", healthy);
         drive.secs(wait);
@@ -52,7 +52,7 @@ fn liveness_restarts_and_says_why() {
     drive.secs(5);
     assert_eq!(drive.container("web")["restartCount"], 1);
     assert_eq!(drive.count("web", "Unhealthy"), 2);
-    assert!(drive.told("web").contains(&"Killing: Container web failed liveness probe, will be restarted".to_owned()));
+    assert!(drive.events("web").contains(&"Killing: Container web failed liveness probe, will be restarted".to_owned()));
     drive.secs(60);
     assert_eq!(drive.container("web")["restartCount"], 1);
 }
@@ -69,7 +69,7 @@ fn a_startup_probe_gives_time_and_then_kills() {
     assert_eq!((&web["started"], &web["ready"], &web["restartCount"]), (&json!(false), &json!(false), &json!(0)));
     drive.secs(4);
     assert_eq!(drive.container("web")["restartCount"], 1);
-    assert!(drive.told("web").contains(&"Killing: Container web failed startup probe, will be restarted".to_owned()));
+    assert!(drive.events("web").contains(&"Killing: Container web failed startup probe, will be restarted".to_owned()));
     drive.fake.set_healthy("app:1", true);
     drive.secs(3);
     let web = drive.container("web");
@@ -83,7 +83,7 @@ fn a_grpc_server_is_ready_when_it_says_so() {
     drive.pod("web", probed("readinessProbe", &probe));
     drive.secs(5);
     let unhealthy = "Unhealthy: Readiness probe failed: service unhealthy (responded with \"NOT_SERVING\")";
-    assert!(drive.told("web").iter().any(|t| t == unhealthy), "{:?}", drive.told("web"));
+    assert!(drive.events("web").iter().any(|t| t == unhealthy), "{:?}", drive.events("web"));
     assert_eq!(drive.container("web")["ready"], false);
     drive.fake.set_healthy("app:1", true);
     drive.secs(3);
@@ -96,7 +96,7 @@ fn exec_probes_and_unknown_ports_are_told_apart() {
     drive.pod("web", probed("readinessProbe", &json!({"exec": {"command": ["ok"]}, "periodSeconds": 2})));
     drive.pod("odd", probed("readinessProbe", &json!({"tcpSocket": {"port": "nope"}, "periodSeconds": 60})));
     drive.secs(3);
-    assert!(drive.told("web").contains(&"Unhealthy: Readiness probe failed: exit status 1".to_owned()));
-    assert!(drive.told("odd").contains(&"Unhealthy: Readiness probe errored: couldn't find port: \"nope\"".to_owned()));
+    assert!(drive.events("web").contains(&"Unhealthy: Readiness probe failed: exit status 1".to_owned()));
+    assert!(drive.events("odd").contains(&"Unhealthy: Readiness probe errored: couldn't find port: \"nope\"".to_owned()));
     assert_eq!(drive.container("odd")["ready"], false);
 }

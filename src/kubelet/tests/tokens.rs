@@ -55,7 +55,7 @@ fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
     drive.secs(5);
     let why = "FailedMount: MountVolume.SetUp failed for volume \"access\" : failed to fetch token: serviceaccounts \
                \"default\" not found";
-    assert_eq!(drive.told("web")[0], why);
+    assert_eq!(drive.events("web")[0], why);
     drive.apply(account(1));
     drive.secs(1);
     assert_eq!(drive.status("web")["phase"], "Running");

@@ -25,7 +25,7 @@ fn a_pod_waits_for_its_config_map_and_starts_when_it_comes() {
     drive.secs(20);
     assert_eq!(drive.container("web")["state"]["waiting"]["reason"], "ContainerCreating");
     assert_eq!(
-        drive.told("web")[0],
+        drive.events("web")[0],
         "FailedMount: MountVolume.SetUp failed for volume \"conf\" : configmap \"c\" not found"
     );
     assert!(drive.count("web", "FailedMount") >= 2, "it is tried again");
@@ -89,7 +89,7 @@ fn a_missing_key_in_the_environment_holds_the_container_until_it_comes() {
     drive.secs(2);
     let waiting = drive.container("web")["state"]["waiting"].clone();
     assert_eq!(waiting, json!({"reason": "CreateContainerConfigError", "message": "configmap \"c\" not found"}));
-    assert!(drive.told("web").contains(&"Failed: Error: configmap \"c\" not found".to_owned()));
+    assert!(drive.events("web").contains(&"Failed: Error: configmap \"c\" not found".to_owned()));
     drive.apply(config("hello"));
     drive.secs(1);
     assert_eq!(drive.status("web")["phase"], "Running");

@@ -123,14 +123,14 @@ impl Session {
             }
         };
         let write_reports = async {
-            let (mut applied, mut told) = (self.applied.clone(), None);
+            let (mut applied, mut reported) = (self.applied.clone(), None);
             let mut connected: Option<BTreeSet<String>> = None;
             loop {
                 let troubles =
-                    async { applied.wait_for(|(_, now)| Some(now) != told.as_ref()).await.map(|now| now.1.clone()) };
+                    async { applied.wait_for(|(_, now)| Some(now) != reported.as_ref()).await.map(|now| now.1.clone()) };
                 let report = tokio::select! {
                     Some(report) = reports.recv() => report,
-                    Ok(troubles) = troubles => Report::Troubles(told.insert(troubles).clone()),
+                    Ok(troubles) = troubles => Report::Troubles(reported.insert(troubles).clone()),
                     nodes = self.trunks.connected(connected.as_ref()) => Report::Connected(nodes),
                 };
                 if let Report::Connected(nodes) = &report {

@@ -24,7 +24,7 @@ use super::{Cluster, removals};
 /// record gets an iteration of its own.
 const SLICE: u64 = 10_000;
 /// Maximum number of rejections per author reported as Events within [`REPORT_WINDOW`]. The rest are only counted.
-const TOLD: u32 = 10;
+const MAX_REPORTS: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of authors that the rate limit tracks.
 const AUTHORS: usize = 256;
@@ -38,7 +38,7 @@ pub(super) struct Arrivals {
     /// Whether any record of the current delivery was rejected.
     any_rejected: bool,
     /// Start of each author's rate-limit window, and the number of rejections in it.
-    told: BTreeMap<NodeId, (Mono, u32)>,
+    reported: BTreeMap<NodeId, (Mono, u32)>,
 }
 
 /// An item of the merge queue, in the order in which gossip delivered it.
@@ -73,18 +73,18 @@ impl Arrivals {
     }
 
     pub(super) fn may_report(&mut self, now: Mono, author: NodeId) -> bool {
-        if self.told.len() >= AUTHORS {
-            self.told.retain(|_, (began, _)| now.since(*began) < WINDOW);
+        if self.reported.len() >= AUTHORS {
+            self.reported.retain(|_, (began, _)| now.since(*began) < WINDOW);
         }
-        if self.told.len() >= AUTHORS && !self.told.contains_key(&author) {
+        if self.reported.len() >= AUTHORS && !self.reported.contains_key(&author) {
             return false;
         }
-        let (began, told) = self.told.entry(author).or_insert((now, 0));
+        let (began, count) = self.reported.entry(author).or_insert((now, 0));
         if now.since(*began) >= WINDOW {
-            (*began, *told) = (now, 0);
+            (*began, *count) = (now, 0);
         }
-        *told += 1;
-        *told <= TOLD
+        *count += 1;
+        *count <= MAX_REPORTS
     }
 
     /// Queues records received from a peer.

@@ -40,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Clock {
     /// Offset samples of each peer. An offset is the wall time, in microseconds, at which this node's monotonic clock
     /// was zero.
-    told: BTreeMap<NodeId, Told>,
+    peers: BTreeMap<NodeId, ClockSamples>,
     /// Offset of the local wall clock at the last check.
     own: i64,
     /// Time of the last check.
@@ -55,7 +55,7 @@ pub(super) struct Clock {
 
 /// Clock samples from one member.
 #[derive(Default)]
-struct Told {
+struct ClockSamples {
     /// Arrival time and offset of each sample.
     zeros: VecDeque<(Mono, i64)>,
     last: Mono,
@@ -64,22 +64,22 @@ struct Told {
 impl Clock {
     /// Drops the samples of former members.
     pub fn retain(&mut self, others: &BTreeSet<NodeId>) {
-        self.told.retain(|id, _| others.contains(id));
+        self.peers.retain(|id, _| others.contains(id));
         self.next_check = Mono::default();
     }
 
     /// Records a member's current wall time.
     pub fn heard(&mut self, from: NodeId, wall: Wall, now: Now) {
-        let told = self.told.entry(from).or_default();
+        let samples = self.peers.entry(from).or_default();
         let zero = zero(now, wall);
-        match told.zeros.back_mut() {
+        match samples.zeros.back_mut() {
             Some((at, quickest)) if now.mono.since(*at) < SPACE => *quickest = zero.max(*quickest),
-            _ => told.zeros.push_back((now.mono, zero)),
+            _ => samples.zeros.push_back((now.mono, zero)),
         }
-        if told.zeros.len() > KEPT {
-            told.zeros.pop_front();
+        if samples.zeros.len() > KEPT {
+            samples.zeros.pop_front();
         }
-        told.last = now.mono;
+        samples.last = now.mono;
         self.next_check = self.next_check.min(Mono(self.looked.0.saturating_add(SPACE)));
     }
 
@@ -90,7 +90,7 @@ impl Clock {
             self.own = own;
             self.looked = now.mono;
             self.next_check = Mono(now.mono.0.saturating_add(CHECK_INTERVAL));
-            self.told.retain(|_, told| now.mono.since(told.last) < FORGOTTEN);
+            self.peers.retain(|_, samples| now.mono.since(samples.last) < FORGOTTEN);
             let ahead = self.disagreement();
             let limit = if self.ahead == 0 { WRONG } else { RIGHT };
             self.ahead = if ahead.saturating_abs() >= limit { ahead } else { 0 };
@@ -100,10 +100,10 @@ impl Clock {
 
     /// Returns the distance of the local clock from the median of all clocks, including itself.
     fn disagreement(&self) -> i64 {
-        if self.told.len() < ENOUGH {
+        if self.peers.len() < ENOUGH {
             return 0;
         }
-        let quickest = self.told.values().filter_map(|told| told.zeros.iter().map(|(_, zero)| *zero).max());
+        let quickest = self.peers.values().filter_map(|samples| samples.zeros.iter().map(|(_, zero)| *zero).max());
         let mut all: Vec<i64> = quickest.chain([self.own]).collect();
         all.sort_unstable();
         // With an even number of clocks, anything between the middle two counts as correct.
@@ -156,7 +156,7 @@ mod tests {
         Now { mono, wall: Wall(1_800_000_000_000_000 + i64::try_from(seconds).unwrap() * 1_000_000 + ahead) }
     }
 
-    fn told(others: &[i64]) -> Clock {
+    fn with_peers(others: &[i64]) -> Clock {
         let mut clock = Clock::default();
         for (number, ahead) in (2..).zip(others) {
             clock.heard(NodeId([number; 32]), at(10, *ahead).wall, at(10, 0));
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_wrong_gives_way_to_the_median_and_counts_again_when_it_is_set() {
-        let mut clock = told(&[0, 2_000_000]);
+        let mut clock = with_peers(&[0, 2_000_000]);
         assert_eq!(clock.agreed(at(11, 0)), at(11, 0));
         assert_eq!(clock.news(), None);
         assert_eq!(clock.agreed(at(12, HOUR)), at(12, 2_000_000), "a step is detected at once");
@@ -181,15 +181,15 @@ mod tests {
 
     #[test]
     fn two_clocks_agree_to_differ_and_so_does_an_even_split() {
-        assert_eq!(told(&[HOUR]).agreed(at(11, 0)), at(11, 0));
-        assert_eq!(told(&[0, HOUR, HOUR]).agreed(at(11, 0)), at(11, 0));
-        assert_eq!(told(&[HOUR, HOUR, HOUR]).agreed(at(11, 0)), at(11, HOUR));
-        assert_eq!(told(&[0, HOUR]).agreed(at(11, 0)), at(11, 0), "one wrong clock does not affect the others");
+        assert_eq!(with_peers(&[HOUR]).agreed(at(11, 0)), at(11, 0));
+        assert_eq!(with_peers(&[0, HOUR, HOUR]).agreed(at(11, 0)), at(11, 0));
+        assert_eq!(with_peers(&[HOUR, HOUR, HOUR]).agreed(at(11, 0)), at(11, HOUR));
+        assert_eq!(with_peers(&[0, HOUR]).agreed(at(11, 0)), at(11, 0), "one wrong clock does not affect the others");
     }
 
     #[test]
     fn a_node_that_was_held_up_blames_no_clock() {
-        let mut clock = told(&[0, 0]);
+        let mut clock = with_peers(&[0, 0]);
         assert_eq!(clock.agreed(at(11, 0)), at(11, 0));
         // Samples sent once a second are all read half a minute late.
         for seconds in 12..26 {
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_alone_goes_by_its_own_clock_after_an_hour() {
-        let mut clock = told(&[0, 0]);
+        let mut clock = with_peers(&[0, 0]);
         assert_eq!(clock.agreed(at(3_600, HOUR)), at(3_600, 0));
         assert_eq!(clock.agreed(at(3_680, HOUR)), at(3_680, HOUR));
     }

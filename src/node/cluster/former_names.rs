@@ -70,7 +70,7 @@ fn refers_to(entry: &Entry, name: &str) -> bool {
     pins(&object["spec"], name)
         // A volume snapshot's content has only this label.
         || entry.key.namespace.is_empty() && entry.labels.get(PRIMARY).is_some_and(|primary| primary == name)
-        || is_claim && copies::told(&object).iter().any(|replica| replica.node == name)
+        || is_claim && copies::from_json(&object).iter().any(|replica| replica.node == name)
         || selects(&object["metadata"]["annotations"]["skein.dev/copies-on"])
         || selects(&object["parameters"]["copies-on"])
 }

@@ -38,7 +38,7 @@ const ASKING: Duration = Duration::from_secs(1);
 pub(crate) struct Watermarks {
     pub(super) pace: Pace,
     connected: BTreeSet<NodeId>,
-    told: BTreeMap<NodeId, Told>,
+    reported: BTreeMap<NodeId, PeerProgress>,
     /// The progress last broadcast by this node, and when.
     said: (Said, Mono),
     asked: BTreeMap<NodeId, Mono>,
@@ -61,7 +61,7 @@ pub struct Said {
 
 /// The last report received from a member.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct PeerProgress {
     said: Said,
     /// The time at which this report was first received.
     since: Mono,
@@ -92,22 +92,22 @@ impl Watermarks {
 
     /// Returns the progress that `peer` has reported.
     pub fn standing(&self, peer: &NodeId) -> WatermarkProgress {
-        self.told.get(peer).map(|told| told.said.standing).unwrap_or_default()
+        self.reported.get(peer).map(|peer_state| peer_state.said.standing).unwrap_or_default()
     }
 
     /// Returns the watermark that `peer` had acked when an anti-entropy session `began`, or `None` if the peer is
     /// blank.
     fn acked_at(&self, peer: &NodeId, began: Mono) -> Option<u64> {
-        let Some(told) = self.told.get(peer) else { return Some(0) };
-        (!told.said.blank).then_some(if told.since <= began { told.said.standing.acked } else { told.before })
+        let Some(peer_state) = self.reported.get(peer) else { return Some(0) };
+        (!peer_state.said.blank).then_some(if peer_state.since <= began { peer_state.said.standing.acked } else { peer_state.before })
     }
 
     /// Handles a lost connection. The member's next message may come from a new run.
     fn not_connected(&mut self, peer: NodeId) {
         self.connected.remove(&peer);
-        if let Some(told) = self.told.get_mut(&peer) {
+        if let Some(peer_state) = self.reported.get_mut(&peer) {
             // Its ack stays valid for the leader's count, but it must report again before its records are accepted.
-            told.said.blank = true;
+            peer_state.said.blank = true;
         }
     }
 
@@ -130,13 +130,13 @@ impl Watermarks {
     }
 
     /// Handles a member's progress report.
-    pub(super) fn standing_told(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, said: Said, ask: bool) {
-        let known = self.told.get(&from).copied();
-        let told = match known {
+    pub(super) fn on_progress(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, said: Said, ask: bool) {
+        let known = self.reported.get(&from).copied();
+        let peer_state = match known {
             Some(known) if known.said == said => known,
-            _ => Told { said, since: now.mono, before: known.map_or(0, |known| known.said.standing.acked) },
+            _ => PeerProgress { said, since: now.mono, before: known.map_or(0, |known| known.said.standing.acked) },
         };
-        self.told.insert(from, told);
+        self.reported.insert(from, peer_state);
         if ask {
             ledger.out.say(from, Message::Standing { said: self.own_standing(&ledger.store), ask: false });
         }
@@ -154,15 +154,15 @@ impl Watermarks {
         if own == WatermarkProgress::default() {
             return true;
         }
-        let told = self.told.get(&from).map(|told| told.said).unwrap_or_default();
-        let young = told.standing.acked >= own.floor && told.standing.cleared >= own.cleared;
+        let peer_state = self.reported.get(&from).map(|peer_state| peer_state.said).unwrap_or_default();
+        let young = peer_state.standing.acked >= own.floor && peer_state.standing.cleared >= own.cleared;
         let exchange = matches!(message, gossip::Message::Exchange { .. });
-        let listens = match (self.shadow.is_some(), told.blank) {
+        let listens = match (self.shadow.is_some(), peer_state.blank) {
             (false, false) => young,
             // A blank peer only receives. Records that a peer sent before a disconnect may concern objects that this
             // node has collected since.
             (false, true) => exchange && !message.has_records(),
-            (true, false) => exchange && may_be_taken(told.standing, own),
+            (true, false) => exchange && may_be_taken(peer_state.standing, own),
             (true, true) => false,
         };
         let quiet = self.asked.get(&from).is_none_or(|at| now.mono.since(*at) >= ASKING);
@@ -251,8 +251,8 @@ impl Cluster {
         // A worker may have omitted any record.
         let (is_blank, is_trusted) = (self.watermarks.shadow.is_some(), self.peers.members.is_trusted(&peer));
         if is_blank {
-            let told = self.watermarks.standing(&peer);
-            if !is_trusted || !may_be_taken(WatermarkProgress { acked, ..told }, ledger.store.required_progress()) {
+            let peer_state = self.watermarks.standing(&peer);
+            if !is_trusted || !may_be_taken(WatermarkProgress { acked, ..peer_state }, ledger.store.required_progress()) {
                 return false;
             }
             self.rejoin(now, ledger, peer);

@@ -17,7 +17,7 @@ pub(super) struct Levels {
     /// This node's level.
     pub own: u32,
     /// The level that each member last reported since this agent started.
-    told: BTreeMap<NodeId, u32>,
+    reported: BTreeMap<NodeId, u32>,
     /// Members whose outdated level has already been logged.
     refused: BTreeSet<NodeId>,
     /// The level increase that is being committed.
@@ -26,7 +26,7 @@ pub(super) struct Levels {
 
 impl Levels {
     pub fn new(own: u32) -> Self {
-        Self { own, told: BTreeMap::new(), refused: BTreeSet::new(), deciding: None }
+        Self { own, reported: BTreeMap::new(), refused: BTreeSet::new(), deciding: None }
     }
 
     /// Returns the minimum level for a new member: the cluster's `level`, or the proposed one if that is higher.
@@ -42,15 +42,15 @@ impl Levels {
     /// Records a member's level and returns whether it is at least `ours`. Every membership message comes with a level,
     /// so a build that sends none has the first level.
     pub fn understands(&mut self, ours: u32, peers: &Peers, from: NodeId, messages: &[Message]) -> bool {
-        let told = messages.iter().find_map(|message| match message {
+        let reported = messages.iter().find_map(|message| match message {
             Message::Level(level) => Some(*level),
             _ => None,
         });
         let alive = messages.iter().any(|message| matches!(message, Message::Membership(..)));
-        if let Some(level) = told.or(alive.then_some(features::FIRST)) {
-            self.told.insert(from, level);
+        if let Some(level) = reported.or(alive.then_some(features::FIRST)) {
+            self.reported.insert(from, level);
         }
-        let theirs = self.told.get(&from).copied();
+        let theirs = self.reported.get(&from).copied();
         let refused = theirs.filter(|theirs| *theirs < ours);
         match refused {
             Some(theirs) if self.refused.insert(from) => {
@@ -77,7 +77,7 @@ impl Levels {
             self.deciding = None;
             return None;
         }
-        let level = |id: &NodeId| if *id == me { Some(self.own) } else { self.told.get(id).copied() };
+        let level = |id: &NodeId| if *id == me { Some(self.own) } else { self.reported.get(id).copied() };
         let lowest: Option<u32> = members.iter().map(|member| level(&member.id)).min().flatten();
         // A node that is joining now was checked against the current level.
         let idle = self.deciding.is_none() && nobody_joins;

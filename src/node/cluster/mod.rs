@@ -205,7 +205,7 @@ impl Node {
                     }
                 }
                 Message::Standing { said, ask } => {
-                    self.cluster.watermarks.standing_told(now, &mut self.ledger, from, said, ask);
+                    self.cluster.watermarks.on_progress(now, &mut self.ledger, from, said, ask);
                 }
                 Message::Ask { id, ask } => {
                     if self.cluster.asked_as_leader(now, &mut self.ledger, from, id, ask) {

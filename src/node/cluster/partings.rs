@@ -64,7 +64,7 @@ struct Open {
     pods: BTreeMap<Uid, bool>,
     by_caretakers: BTreeSet<Uid>,
     /// Events that have been counted.
-    told: BTreeSet<Key>,
+    counted: BTreeSet<Key>,
     displaced: Names,
     dropped: Names,
     moved: Names,
@@ -209,7 +209,7 @@ impl PartitionHistory {
         if new.key.kind == &kinds::POD && event.old.is_none() && is_made_by_caretaker(new) {
             open.by_caretakers.insert(new.uid);
             self.changed = true;
-        } else if new.key.kind == &kinds::EVENT && open.told.len() < MOST {
+        } else if new.key.kind == &kinds::EVENT && open.counted.len() < MOST {
             self.changed |= open.hear(&new.key, &new.value());
         }
     }
@@ -281,13 +281,13 @@ impl Open {
             Some("SuccessfulDelete") if about["kind"] == "ReplicaSet" => {
                 let (message, namespace) = (text(&event["message"]), text(&about["namespace"]));
                 let pod = format!("{namespace}/{}", message.rsplit(' ').next().unwrap_or_default());
-                self.told.insert(key.clone());
+                self.counted.insert(key.clone());
                 self.stopped.insert(key.clone(), (text(&event["lastTimestamp"]), pod));
                 return true;
             }
             _ => return false,
         };
-        if self.told.insert(key.clone()) {
+        if self.counted.insert(key.clone()) {
             names.add(object);
         }
         true

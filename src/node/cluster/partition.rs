@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use skein_object::Key;
 
 /// Maximum number of names listed per category. The rest are only counted.
-const TOLD: usize = 5;
+const MAX_LISTED: usize = 5;
 
 /// A network partition as one node observed it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,14 +138,14 @@ impl Partition {
         if self.healed.is_some() {
             lines.push(format!("from there: {}", self.done_there.words()));
         }
-        let told = [
+        let categories = [
             (&self.both, "changed on both sides and merged"),
             (&self.displaced, "displaced by an older one (a copy is kept where anybody would miss it)"),
             (&self.dropped, "edits dropped, the other side's stand"),
             (&self.moved, "Services with another address or port now"),
         ];
-        let told = told.iter().filter(|(names, _)| names.count > 0);
-        lines.extend(told.map(|(names, what)| format!("{what}: {}{}", names.count, named(&names.first, names.count))));
+        let categories = categories.iter().filter(|(names, _)| names.count > 0);
+        lines.extend(categories.map(|(names, what)| format!("{what}: {}{}", names.count, named(&names.first, names.count))));
         lines.extend(self.pods.words());
         lines
     }
@@ -173,7 +173,7 @@ pub fn name(key: &Key) -> String {
 }
 
 fn remember(first: &mut Vec<String>, name: String) {
-    if first.len() < TOLD && !first.contains(&name) {
+    if first.len() < MAX_LISTED && !first.contains(&name) {
         first.push(name);
     }
 }
@@ -183,13 +183,13 @@ fn named(first: &[String], count: u64) -> String {
         return String::new();
     }
     // One object may be counted several times.
-    let more = if first.len() == TOLD && count > TOLD as u64 { ", ..." } else { "" };
+    let more = if first.len() == MAX_LISTED && count > MAX_LISTED as u64 { ", ..." } else { "" };
     format!(" ({}{more})", first.join(", "))
 }
 
 fn list(names: &[String]) -> String {
-    let shown = names.iter().take(TOLD).cloned().collect::<Vec<_>>().join(", ");
-    if names.len() > TOLD { format!("{shown} and {} more", names.len() - TOLD) } else { shown }
+    let shown = names.iter().take(MAX_LISTED).cloned().collect::<Vec<_>>().join(", ");
+    if names.len() > MAX_LISTED { format!("{shown} and {} more", names.len() - MAX_LISTED) } else { shown }
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub(super) struct Telling {
     /// The batch numbers, and the time of their last change.
     numbers: (Numbers, Mono),
     /// The time at which the numbers were last sent to each peer.
-    told: BTreeMap<NodeId, Mono>,
+    sent: BTreeMap<NodeId, Mono>,
 }
 
 /// The record set used for anti-entropy: the store's, or the staged one during a full resync.
@@ -77,7 +77,7 @@ impl Telling {
             seed,
             held: VecDeque::new(),
             numbers: Default::default(),
-            told: BTreeMap::new(),
+            sent: BTreeMap::new(),
         }
     }
 
@@ -99,16 +99,16 @@ impl Telling {
         if *self.gossip.numbers() != self.numbers.0 {
             self.numbers = (self.gossip.numbers().clone(), now);
         }
-        if self.told.get(&peer).is_some_and(|at| *at > self.numbers.1 + FRESH && now.since(*at) < AGAIN) {
+        if self.sent.get(&peer).is_some_and(|at| *at > self.numbers.1 + FRESH && now.since(*at) < AGAIN) {
             return Numbers::new();
         }
-        self.told.insert(peer, now);
+        self.sent.insert(peer, now);
         self.numbers.0.clone()
     }
 
     /// Drops the state of all peers not in `peers`.
     pub fn retain(&mut self, peers: &BTreeSet<NodeId>) {
-        self.told.retain(|peer, _| peers.contains(peer));
+        self.sent.retain(|peer, _| peers.contains(peer));
     }
 }
 

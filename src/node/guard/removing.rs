@@ -66,10 +66,10 @@ impl Node {
         };
         // Last, so that a removal is never committed without the keys that lock the member out.
         writes.push((register, removal.sign(&record, &self.guard.key)));
-        let told =
+        let message =
             format!("Node {name} is being removed from the cluster{}{held}", if is_lost { ", as lost" } else { "" });
-        tracing::warn!("{told}");
-        self.ledger.note_about_itself(now, NoteType::Normal, "agent", "MemberRemoved", told);
+        tracing::warn!("{message}");
+        self.ledger.note_about_itself(now, NoteType::Normal, "agent", "MemberRemoved", message);
         Ok((writes, text))
     }
 

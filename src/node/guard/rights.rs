@@ -21,7 +21,7 @@ use super::ForwardedWrite;
 
 /// The annotations that a worker may set on its Node. It may only remove those in [`CLUSTER_ANNOTATIONS`], which
 /// configure the whole cluster.
-const TOLD: [&str; 4] = [MESH_ADDRESS, members::DATA_PATH, members::CLOSED_PORTS, disk::CAPACITY];
+const WORKER_ANNOTATIONS: [&str; 4] = [MESH_ADDRESS, members::DATA_PATH, members::CLOSED_PORTS, disk::CAPACITY];
 const SETTINGS: [&str; 3] = [members::LAN_ADDRESSES, members::ACME, members::CLOUD_PROVIDER];
 /// Maximum size of a forwarded write, in bytes.
 const LARGEST: usize = 32 << 10;
@@ -124,7 +124,7 @@ fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<C
         !entry.labels.contains_key(label) && view.list(&kinds::CSI_DRIVER, None).any(|driver| is_of(&driver.key.name))
     };
     let metadata = |part: &str, map: &Value| match part {
-        "annotations" => all(map, &|name, value| TOLD.contains(&name) || value.is_null() && SETTINGS.contains(&name)),
+        "annotations" => all(map, &|name, value| WORKER_ANNOTATIONS.contains(&name) || value.is_null() && SETTINGS.contains(&name)),
         "labels" => all(map, &|name, _| is_topology(name)),
         _ => false,
     };

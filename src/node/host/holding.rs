@@ -47,7 +47,7 @@ pub(super) struct Holding {
     /// Whether the kubelet has been set to require leases.
     begun: bool,
     /// The deadlines last emitted in [`Effect::Deadlines`].
-    told: BTreeMap<Uid, Mono>,
+    published: BTreeMap<Uid, Mono>,
 }
 
 impl Holding {
@@ -173,8 +173,8 @@ impl Host {
             return None;
         }
         let deadlines = self.kubelet.deadlines();
-        (self.holding.told != deadlines).then(|| {
-            self.holding.told = deadlines.clone();
+        (self.holding.published != deadlines).then(|| {
+            self.holding.published = deadlines.clone();
             Effect::Deadlines(deadlines)
         })
     }

@@ -71,7 +71,7 @@ struct Stuck {
     /// A hash of the pod's requirements, if they alone decide where it fits.
     needs: Option<u64>,
     /// A hash of the last reported reason.
-    told: u64,
+    reason_hash: u64,
     /// The time of the last report.
     at: Mono,
 }
@@ -298,7 +298,7 @@ impl LeaderTasks {
             if known.is_some_and(|stuck| {
                 let found = stuck.needs.and_then(|needs| turn.misfits.get(&needs));
                 let has_no_news =
-                    found.is_some_and(|found| *found == stuck.told || !self.placement.has_corrections_left(now.mono));
+                    found.is_some_and(|found| *found == stuck.reason_hash || !self.placement.has_corrections_left(now.mono));
                 has_no_news && now.mono.since(stuck.at) < REMINDER
             }) {
                 continue;
@@ -374,13 +374,13 @@ impl LeaderTasks {
     /// Reports why a pod is unschedulable, unless that is already reported.
     fn report_unschedulable(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, verdict: Verdict) {
         let Verdict { reason, needs, node, moved } = verdict;
-        let told = hash(&reason);
+        let reason_hash = hash(&reason);
         let place = self.placement.place_of(&entry.key);
         let before = self.placement.stuck.get_mut(&place);
         let is_first = before.is_none();
         if let Some(before) = before {
             before.needs = needs;
-            let is_new = before.told != told;
+            let is_new = before.reason_hash != reason_hash;
             let is_due = now.mono.since(before.at) >= REMINDER;
             if !(is_due || moved || is_new && self.placement.may_correct(now.mono)) {
                 return;
@@ -391,7 +391,7 @@ impl LeaderTasks {
         // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
         let is_correction = is_first && !known && !moved && status["conditions"][0]["reason"] == "Unschedulable";
         let has_to_wait = is_correction && !self.placement.may_correct(now.mono);
-        self.placement.stuck.insert(place, Stuck { needs, told: if has_to_wait { 0 } else { told }, at: now.mono });
+        self.placement.stuck.insert(place, Stuck { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
         if has_to_wait {
             return;
         }

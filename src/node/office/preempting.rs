@@ -59,7 +59,7 @@ impl LeaderTasks {
 
     fn preempt(&mut self, now: Now, ledger: &mut Ledger, victim: &Entry, pod: &Pod, node: &str) {
         let (key, when) = (victim.key.clone(), Precondition::same(victim));
-        if let Some(status) = Disruption::Preemption.told(&victim.value(), now.wall)
+        if let Some(status) = Disruption::Preemption.updated_status(&victim.value(), now.wall)
             && let Err(rejected) = ledger.write(now, Author::Leader, Change::Status { key: key.clone(), status, when })
         {
             tracing::debug!(%key, %rejected, "failed to update the pod's status");

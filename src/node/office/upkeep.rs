@@ -74,9 +74,9 @@ impl Upkeep {
         if is_trusted {
             ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
         }
-        let told = say_where_the_mesh_is(now, ledger, machine);
+        let result = say_where_the_mesh_is(now, ledger, machine);
         let knows = cluster.leading.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
-        if securing.raise_default(now, ledger, knows) || !told {
+        if securing.raise_default(now, ledger, knows) || !result {
             self.next = now.mono + SOON;
         }
         for member in cluster.peers.here(ledger.store.node_id()) {
@@ -103,12 +103,12 @@ fn say_where_the_mesh_is(now: Now, ledger: &mut Ledger, machine: &Machine) -> bo
     }
     object["metadata"]["annotations"][MESH_ADDRESS] = place.into();
     let change = Change::Update { key: key.clone(), object, when: Precondition::same(entry) };
-    let told = ledger.write(now, Author::Client, change);
-    if let Err(rejected) = &told {
+    let result = ledger.write(now, Author::Client, change);
+    if let Err(rejected) = &result {
         // Another write to the Node is in flight. The next pass checks again.
         tracing::debug!(%key, %rejected, "failed to publish the mesh address; will retry");
     }
-    told.is_ok()
+    result.is_ok()
 }
 
 fn ensure(now: Now, ledger: &mut Ledger, key: &Key, mut object: Value) {

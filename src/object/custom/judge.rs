@@ -269,7 +269,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(schema: &Value, old: Option<&Value>, new: &Value) -> Vec<String> {
+    fn messages(schema: &Value, old: Option<&Value>, new: &Value) -> Vec<String> {
         let schema = json!({"type": "object", "properties": {"spec": schema}});
         let old = old.map(|old| json!({"spec": old}));
         let found = judge(&json!({"spec": new}), old.as_ref(), &Schema::of(&schema), &[]);
@@ -306,9 +306,9 @@ mod tests {
                 "spec: Invalid value: \"object\": no such key: other evaluating rule: m",
             ),
         ] {
-            assert_eq!(told(&ruled(&rule), None, &bad), [fault]);
+            assert_eq!(messages(&ruled(&rule), None, &bad), [fault]);
         }
-        assert!(told(&ruled(&json!({"rule": "self.min <= self.max"})), None, &json!({"min": 1, "max": 2})).is_empty());
+        assert!(messages(&ruled(&json!({"rule": "self.min <= self.max"})), None, &json!({"min": 1, "max": 2})).is_empty());
     }
 
     #[test]
@@ -316,7 +316,7 @@ mod tests {
         let port = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 0"}]});
         let schema = json!({"type": "object", "properties": {"ports": {"type": "array", "items": port}},
             "additionalProperties": {"type": "object", "additionalProperties": port}});
-        let found = told(&schema, None, &json!({"ports": [1, 0], "a": {"b": -1}}));
+        let found = messages(&schema, None, &json!({"ports": [1, 0], "a": {"b": -1}}));
         let why = "Invalid value: \"integer\": failed rule: self > 0";
         assert_eq!(found, [format!("spec[a][b]: {why}"), format!("spec.ports[1]: {why}")]);
     }
@@ -325,11 +325,11 @@ mod tests {
     fn a_rule_about_a_change_is_asked_of_changes_only() {
         let schema = ruled(&json!({"rule": "self.min >= oldSelf.min", "message": "may only grow"}));
         let (one, two) = (json!({"min": 1}), json!({"min": 2}));
-        assert!(told(&schema, None, &one).is_empty() && told(&schema, Some(&one), &two).is_empty());
-        assert_eq!(told(&schema, Some(&two), &one), ["spec: Invalid value: \"object\": may only grow"]);
+        assert!(messages(&schema, None, &one).is_empty() && messages(&schema, Some(&one), &two).is_empty());
+        assert_eq!(messages(&schema, Some(&two), &one), ["spec: Invalid value: \"object\": may only grow"]);
         let always = ruled(&json!({"rule": "oldSelf.hasValue() || self.min == 1", "optionalOldSelf": true}));
-        assert!(told(&always, Some(&one), &two).is_empty() && told(&always, None, &one).is_empty());
-        assert_eq!(told(&always, None, &two).len(), 1);
+        assert!(messages(&always, Some(&one), &two).is_empty() && messages(&always, None, &one).is_empty());
+        assert_eq!(messages(&always, None, &two).len(), 1);
     }
 
     #[test]
@@ -339,15 +339,15 @@ mod tests {
         let schema = json!({"type": "array", "items": item, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]});
         let old = json!([{"name": "a", "size": 1}, {"name": "b", "size": 2}]);
         let new = json!([{"name": "b", "size": 2}, {"name": "a", "size": 9}, {"name": "c", "size": 3}]);
-        assert_eq!(told(&schema, Some(&old), &new), ["spec[1]: Invalid value: \"object\": size stays"]);
+        assert_eq!(messages(&schema, Some(&old), &new), ["spec[1]: Invalid value: \"object\": size stays"]);
     }
 
     #[test]
     fn what_was_wrong_before_may_stay_until_it_is_touched() {
         let schema = json!({"type": "object", "properties": {"a": ruled(&json!({"rule": "self.min > 5"})), "b": {"type": "string"}}});
         let old = json!({"a": {"min": 1}, "b": "x"});
-        assert!(told(&schema, Some(&old), &json!({"a": {"min": 1}, "b": "y"})).is_empty());
-        assert_eq!(told(&schema, Some(&old), &json!({"a": {"min": 2}, "b": "x"})).len(), 1);
+        assert!(messages(&schema, Some(&old), &json!({"a": {"min": 1}, "b": "y"})).is_empty());
+        assert_eq!(messages(&schema, Some(&old), &json!({"a": {"min": 2}, "b": "x"})).len(), 1);
     }
 
     #[test]
@@ -355,7 +355,7 @@ mod tests {
         let list = json!({"type": "array", "items": {"type": "integer"}});
         let schema = json!({"type": "object", "properties": {"l": list}, "x-kubernetes-validations": [
             {"rule": "self.l.all(a, self.l.all(b, self.l.all(c, a + b + c >= 0)))", "message": "m"}, {"rule": "false"}]});
-        let found = told(&schema, None, &json!({"l": vec![1; 1_000]}));
+        let found = messages(&schema, None, &json!({"l": vec![1; 1_000]}));
         assert_eq!(found.len(), 1, "no further rule must run: {found:?}");
         assert!(found[0].ends_with("call cost exceeds limit for rule: m"), "{found:?}");
     }

@@ -60,14 +60,14 @@ impl Survey {
                 "existing pods in namespace {namespace:?} violate the new PodSecurity enforce level \"{standard}\""
             ));
         }
-        let told = self.found.into_iter().map(|(reasons, (first, others))| match others {
+        let summaries = self.found.into_iter().map(|(reasons, (first, others))| match others {
             0 => format!("{first}: {reasons}"),
             1 => format!("{first} (and 1 other pod): {reasons}"),
             _ => format!("{first} (and {others} other pods): {reasons}"),
         });
-        let mut told = Vec::from_iter(told);
-        told.sort();
-        warnings.extend(told);
+        let mut summaries = Vec::from_iter(summaries);
+        summaries.sort();
+        warnings.extend(summaries);
         warnings
     }
 }

@@ -104,11 +104,11 @@ fn pods_that_are_there_are_told_of_by_their_faults() {
     }
     survey.check_pod("e", &pod(&json!({"containers": []})));
     survey.check_pod("a", &pod(&json!({"hostPID": true, "volumes": [{"name": "v", "hostPath": {"path": "/"}}]})));
-    let told = [
+    let expected = [
         "new PodSecurity enforce level only checked against the first 5 of 9 existing pods",
         "existing pods in namespace \"shop\" violate the new PodSecurity enforce level \"baseline:latest\"",
         "a: host namespaces, hostPath volumes",
         "b (and 2 other pods): host namespaces",
     ];
-    assert_eq!(survey.warnings("shop", 9), told);
+    assert_eq!(survey.warnings("shop", 9), expected);
 }

@@ -58,7 +58,7 @@ mod tests {
 
     use crate::{kinds, validation};
 
-    fn told(edit: fn(&mut Value)) -> Vec<String> {
+    fn errors(edit: fn(&mut Value)) -> Vec<String> {
         let rule = json!({"operations": ["CREATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"], "scope": "*"});
         let mut spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.spec.replicas <= 5"}]});
         edit(&mut spec);
@@ -68,15 +68,15 @@ mod tests {
 
     #[test]
     fn a_policy_that_makes_no_sense_is_refused() {
-        assert_eq!(told(|_| {}), Vec::<String>::new());
+        assert_eq!(errors(|_| {}), Vec::<String>::new());
         assert_eq!(
-            told(|spec| spec["matchConstraints"] = json!({})),
+            errors(|spec| spec["matchConstraints"] = json!({})),
             ["spec.matchConstraints.resourceRules: Required value"]
         );
-        let wrong = told(|spec| spec["validations"][0]["expression"] = json!("self.x"));
+        let wrong = errors(|spec| spec["validations"][0]["expression"] = json!("self.x"));
         let begin = "spec.validations[0].expression: Invalid value: \"self.x\": compilation failed: ERROR: <input>:1:1: undeclared";
         assert!(wrong[0].starts_with(begin), "{wrong:?}");
-        let authorizer = told(|spec| spec["variables"] = json!([{"name": "a", "expression": "authorizer.path('/')"}]));
+        let authorizer = errors(|spec| spec["variables"] = json!([{"name": "a", "expression": "authorizer.path('/')"}]));
         assert!(authorizer[0].ends_with("'authorizer' is not supported by this server"), "{authorizer:?}");
     }
 

@@ -97,9 +97,9 @@ mod tests {
     fn who_asks_a_stateful_set_for_an_endless_history_is_warned() {
         let set =
             json!({"spec": {"revisionHistoryLimit": -1, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
-        let told = warnings(&kinds::STATEFUL_SET, &set);
-        assert_eq!(told.len(), 1, "claim templates are supported and need no warning");
-        assert!(told[0].starts_with("spec.revisionHistoryLimit: a negative value retains"), "{told:?}");
+        let found = warnings(&kinds::STATEFUL_SET, &set);
+        assert_eq!(found.len(), 1, "claim templates are supported and need no warning");
+        assert!(found[0].starts_with("spec.revisionHistoryLimit: a negative value retains"), "{found:?}");
         assert!(warnings(&kinds::STATEFUL_SET, &json!({"spec": {"revisionHistoryLimit": 0}})).is_empty());
     }
 }

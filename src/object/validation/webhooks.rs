@@ -181,7 +181,7 @@ mod tests {
     /// A mutation that a test applies to a valid webhook.
     type Edit = fn(&mut Value);
 
-    fn told(edit: impl Fn(&mut Value)) -> Vec<String> {
+    fn errors(edit: impl Fn(&mut Value)) -> Vec<String> {
         let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
         let mut hook = json!({"name": "a.test.dev", "admissionReviewVersions": ["v1"], "sideEffects": "None",
             "clientConfig": {"url": "https://test.dev"}, "rules": [rule]});
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn what_could_not_be_asked_is_refused() {
-        assert_eq!(told(|_| {}), Vec::<String>::new());
+        assert_eq!(errors(|_| {}), Vec::<String>::new());
         let table: &[(Edit, &str)] = &[
             (
                 |h| h["name"] = json!("a"),
@@ -234,22 +234,22 @@ mod tests {
             ),
         ];
         for (edit, fault) in table {
-            assert_eq!(told(edit), [*fault]);
+            assert_eq!(errors(edit), [*fault]);
         }
     }
 
     #[test]
     fn conditions_are_read_when_a_client_writes_them() {
-        let told = |conditions: Value| {
+        let validate = |conditions: Value| {
             let object = json!({"webhooks": [{"name": "a.test.dev", "matchConditions": conditions}]});
             let causes = validation::on_birth(&kinds::VALIDATING_WEBHOOK_CONFIGURATION, &object);
             causes.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         let condition = |expression: &str| json!([{"name": "x", "expression": expression}]);
-        assert!(told(condition("object.metadata.namespace != 'a' && request.operation == 'CREATE'")).is_empty());
+        assert!(validate(condition("object.metadata.namespace != 'a' && request.operation == 'CREATE'")).is_empty());
         let at = "webhooks[0].matchConditions[0].expression: Invalid value";
         for (expression, why) in [("self.x", "undeclared reference to 'self'"), ("'x'", "must evaluate to a bool")] {
-            let faults = told(condition(expression));
+            let faults = validate(condition(expression));
             assert!(faults[0].starts_with(at) && faults[0].contains(why), "{faults:?}");
         }
     }

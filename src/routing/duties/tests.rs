@@ -30,12 +30,12 @@ fn addresses_are_kept_shared_and_given_again() {
     ] {
         show(&mut view, late);
     }
-    let told = [
+    let warnings = [
         "a: all addresses in --lan-addresses are taken",
         "b: port 80/TCP of 192.0.2.2 is taken by Service shop/o",
         "d: the address \"x\" is neither a node address nor within --lan-addresses",
     ];
-    assert_eq!(settle(&mut view, 0), told);
+    assert_eq!(settle(&mut view, 0), warnings);
     assert_eq!(["m", "o", "c"].map(|name| shown(&view, name)), ["192.0.2.3", "192.0.2.2", "192.0.2.2"]);
     remove(&mut view, &service_key("m"));
     settle(&mut view, 0);

@@ -220,14 +220,14 @@ fn no_object_takes_all_memory() {
         assert_eq!(faults(&named(&view, "r")["status"]["parents"][0]), expected);
     }
     let paths = list(1_100, &|n| format!("{{path: /{n}, backend: {{service: {{name: web, port: {{number: 80}}}}}}}}"));
-    for (name, value, told) in
+    for (name, value, warnings) in
         [("use-regex", "false".into(), 0), ("use-regex", "true".into(), 1), ("upstream-vhost", "x".repeat(65_000), 1)]
     {
         let mut ingress = thing("Ingress", "i", &format!("rules: [{{http: {{paths: [{paths}]}}}}]"));
         ingress["metadata"]["annotations"] = json!({format!("nginx.ingress.kubernetes.io/{name}"): value});
         assert_eq!(
             settle(&mut cluster([ingress]), 0),
-            vec!["i: the Ingress has too many paths and is not served; split it"; told]
+            vec!["i: the Ingress has too many paths and is not served; split it"; warnings]
         );
     }
 }

@@ -63,13 +63,13 @@ async fn follow_for_ever(engine: &Engine) {
 #[derive(Debug, Default)]
 struct Outage {
     /// The last reported cause; `None` while the daemon is up.
-    told: Option<String>,
+    reported: Option<String>,
 }
 
 impl Outage {
     /// Records that the daemon is down, and logs it once. Returns whether the outage or its cause is new.
     fn goes_on(&mut self, why: &str) -> bool {
-        let before = self.told.replace(why.to_owned());
+        let before = self.reported.replace(why.to_owned());
         if before.is_none() {
             tracing::warn!("container runtime is down: {why}");
         }
@@ -78,7 +78,7 @@ impl Outage {
 
     /// Records that the daemon is up.
     fn ends(&mut self, version: &str) {
-        if self.told.take().is_some() {
+        if self.reported.take().is_some() {
             tracing::info!("container runtime is up again: {version}");
         }
     }

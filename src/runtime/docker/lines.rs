@@ -15,11 +15,11 @@ const STAMP: usize = 36;
 pub struct Lines {
     with_times: bool,
     /// State of stdout and stderr, in that order.
-    streams: [Told; 2],
+    streams: [StreamState; 2],
 }
 
 #[derive(Default)]
-struct Told {
+struct StreamState {
     last: Option<jiff::Timestamp>,
     is_within_a_line: bool,
     is_repeating: bool,
@@ -32,16 +32,16 @@ impl Lines {
 
     /// Returns the part of a chunk to output.
     pub fn take(&mut self, piece: LogOutput, now: Wall) -> Bytes {
-        let told = &mut self.streams[usize::from(matches!(piece, LogOutput::StdErr { .. }))];
+        let state = &mut self.streams[usize::from(matches!(piece, LogOutput::StdErr { .. }))];
         // Terminal output is unframed and arrives up to the end of a line.
         let most = if matches!(piece, LogOutput::Console { .. }) { PIECE } else { usize::MAX };
         let (piece, mut shown) = (piece.into_bytes(), Vec::new());
         let mut rest = &piece[..];
         while let Some((time, length)) = stamp(rest) {
             let (whole, more) = rest.split_at(length.saturating_add(most).min(rest.len()));
-            if !told.repeats(time, now) {
-                shown.extend(if self.with_times && !told.is_within_a_line { whole } else { &whole[length..] });
-                told.is_within_a_line = !whole.ends_with(b"\n");
+            if !state.repeats(time, now) {
+                shown.extend(if self.with_times && !state.is_within_a_line { whole } else { &whole[length..] });
+                state.is_within_a_line = !whole.ends_with(b"\n");
             }
             rest = more;
         }
@@ -50,7 +50,7 @@ impl Lines {
     }
 }
 
-impl Told {
+impl StreamState {
     /// Returns whether a chunk is a repeat. Timestamps also go backwards when the clock is set back; then the previous
     /// line is in the future or over a minute old.
     fn repeats(&mut self, time: jiff::Timestamp, now: Wall) -> bool {

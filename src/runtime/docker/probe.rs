@@ -153,7 +153,7 @@ mod tests {
     async fn ports_are_asked_without_a_daemon_and_commands_are_not_answered() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (out, mut told) = mpsc::channel(4);
+        let (out, mut observations) = mpsc::channel(4);
         let config = Config {
             most_processes: None,
             socket: "/nonexistent/docker.sock".into(),
@@ -168,7 +168,7 @@ mod tests {
             let id = ProbeId { container: "web".into(), attempt: 0, probe };
             let spec = ProbeSpec { id, container: "c1".into(), handler, timeout: SOON };
             run(docker.engine.clone(), pod.clone(), spec).await;
-            match told.try_recv().ok()? {
+            match observations.try_recv().ok()? {
                 Observation::Pod { event: PodEvent::Probed { ok, .. }, .. } => Some(ok),
                 other => panic!("{other:?}"),
             }

@@ -238,12 +238,12 @@ impl AntiEntropy {
         let before = session.outcome();
         session.step(from, step, cx);
         if let (None, Some(outcome)) = (before, session.outcome()) {
-            let (began, told) = (session.began, std::mem::take(&mut session.told));
+            let (began, peer_numbers) = (session.began, std::mem::take(&mut session.peer_numbers));
             match outcome {
                 Outcome::Complete => {
                     state.failures.succeed();
                     state.wish = state.wish.filter(|wish| wish.asked > began);
-                    cx.learnt.push(told);
+                    cx.learnt.push(peer_numbers);
                     cx.out.push(Output::Exchanged { peer: from, began });
                 }
                 Outcome::Partial => state.again(cx.now, cx.now),

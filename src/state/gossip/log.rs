@@ -35,7 +35,7 @@ pub(super) struct Log {
     kept: BTreeMap<u64, Raws>,
     kept_bytes: usize,
     /// The number up to which each connected peer has all batches, for peers that are ahead of this node.
-    told: BTreeMap<NodeId, u64>,
+    peer_upto: BTreeMap<NodeId, u64>,
     /// The time at which the current gap was first noticed.
     missing_since: Option<Mono>,
     /// The time of the last pull, and the highest number requested.
@@ -63,7 +63,7 @@ impl Log {
             held: BTreeSet::new(),
             kept: BTreeMap::new(),
             kept_bytes: 0,
-            told: BTreeMap::new(),
+            peer_upto: BTreeMap::new(),
             missing_since: None,
             pulled: None,
             turn: 0,
@@ -140,20 +140,20 @@ impl Log {
             self.upto = self.held.pop_first().map_or(self.upto, |number| number.max(self.upto));
         }
         // Drop peers that are no longer ahead. Otherwise a large cluster would store every peer for every origin.
-        self.told.retain(|_, told| *told > self.upto);
+        self.peer_upto.retain(|_, reported| *reported > self.upto);
     }
 
     /// Records that a connected peer has all batches up to `number`.
-    pub fn told(&mut self, peer: NodeId, number: u64) {
+    pub fn peer_has(&mut self, peer: NodeId, number: u64) {
         if number > self.upto {
-            let told = self.told.entry(peer).or_default();
-            *told = number.max(*told);
+            let reported = self.peer_upto.entry(peer).or_default();
+            *reported = number.max(*reported);
         }
     }
 
     /// Forgets what a peer has reported.
     pub fn forget(&mut self, peer: &NodeId) {
-        self.told.remove(peer);
+        self.peer_upto.remove(peer);
     }
 
     /// Records that a peer no longer has any of the pulled batches.
@@ -165,10 +165,10 @@ impl Log {
     /// whether a session with a peer is running.
     pub fn remedy(&mut self, now: Mono, first: Option<NodeId>, busy: impl Fn(NodeId) -> bool) -> Option<Remedy> {
         let ahead = self.held.last().copied().unwrap_or(0);
-        let mut holders: BTreeMap<NodeId, u64> = self.told.clone();
+        let mut holders: BTreeMap<NodeId, u64> = self.peer_upto.clone();
         // The origin has its own batches, whatever it has reported.
         if let Some(origin) = first {
-            holders.entry(origin).and_modify(|told| *told = ahead.max(*told)).or_insert(ahead);
+            holders.entry(origin).and_modify(|reported| *reported = ahead.max(*reported)).or_insert(ahead);
         }
         holders.retain(|_, number| *number > self.upto);
         if holders.is_empty() {
@@ -237,7 +237,7 @@ mod tests {
         let mut log = Log::new(1, at(0));
         log.take(1);
         log.take(3);
-        log.told(B, 4);
+        log.peer_has(B, 4);
         let idle = |_| false;
         assert_eq!(log.remedy(at(0), Some(A), idle), None);
         assert_eq!(log.remedy(at(100), Some(A), idle), None);
@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn what_is_too_much_to_pull_is_exchanged() {
         let mut log = Log::new(1, at(0));
-        log.told(B, u64::MAX);
+        log.peer_has(B, u64::MAX);
         assert_eq!(log.remedy(at(0), None, |_| false), None);
         assert_eq!(log.remedy(at(300), None, |_| true), None, "an exchange is going on");
         assert_eq!(log.remedy(at(300), None, |_| false), Some(Remedy::Exchange(B)));

@@ -20,7 +20,7 @@ const ORIGINS: std::ops::RangeInclusive<usize> = 16..=2_048;
 const KEPT_BYTES: usize = 1 << 20;
 const KEPT_BYTES_OF_ALL: usize = 16 << 20;
 /// Maximum number of origins in the version vector. The most recently active ones are included.
-const TOLD: usize = 64;
+const MAX_ADVERTISED_ORIGINS: usize = 64;
 
 /// An action needed to obtain missing batches.
 #[derive(Debug)]
@@ -120,7 +120,7 @@ impl Logs {
         // Forward a batch only if it is complete.
         let whole = whole.then(|| records.iter().map(|record| Arc::clone(&record.record().raw)).collect::<Raws>());
         if from == origin.node && connected.contains(&from) {
-            log.told(from, number.max(log.upto()));
+            log.peer_has(from, number.max(log.upto()));
         }
         self.note(origin.node);
         Taken { records, whole }
@@ -140,7 +140,7 @@ impl Logs {
         for (node, (incarnation, number)) in numbers {
             let origin = Origin { node: *node, incarnation: *incarnation };
             if let Some(log) = self.log(now, origin, connected) {
-                log.told(from, *number);
+                log.peer_has(from, *number);
             }
         }
     }
@@ -251,7 +251,7 @@ impl Logs {
         }
         self.recent.retain(|recent| *recent != node);
         self.recent.push_back(node);
-        if self.recent.len() > TOLD
+        if self.recent.len() > MAX_ADVERTISED_ORIGINS
             && let Some(oldest) = self.recent.pop_front()
         {
             self.numbers.remove(&oldest);

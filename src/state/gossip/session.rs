@@ -70,7 +70,7 @@ pub(super) struct Session {
     /// The time of the peer's last message.
     heard: Mono,
     /// The version vector that the peer vouches for.
-    pub told: Numbers,
+    pub peer_numbers: Numbers,
     stage: Stage,
     list: List,
     /// Whether more differs than is listed.
@@ -93,21 +93,21 @@ impl Session {
     }
 
     /// Accepts a session as the responder.
-    pub fn answer(id: SessionId, peer: NodeId, fingerprint: Fingerprint, told: Numbers, cx: &mut Context<'_>) -> Self {
-        let mut session = Self::new(id, false, Stage::Ids, told, cx.now);
+    pub fn answer(id: SessionId, peer: NodeId, fingerprint: Fingerprint, peer_numbers: Numbers, cx: &mut Context<'_>) -> Self {
+        let mut session = Self::new(id, false, Stage::Ids, peer_numbers, cx.now);
         session.watch = Some(Watch::new(cx.holdings));
         let buckets = (Fingerprint::of(cx.holdings) != fingerprint).then(|| Buckets::of(cx.holdings));
         session.say(peer, Step::Reply { buckets, numbers: cx.numbers.clone() }, cx);
         session
     }
 
-    fn new(id: SessionId, mine: bool, stage: Stage, told: Numbers, now: Mono) -> Self {
+    fn new(id: SessionId, mine: bool, stage: Stage, peer_numbers: Numbers, now: Mono) -> Self {
         Self {
             id,
             mine,
             began: now,
             heard: now,
-            told,
+            peer_numbers,
             stage,
             list: List::default(),
             rest: false,
@@ -191,12 +191,12 @@ impl Session {
     }
 
     /// Initiator: compares the buckets and starts searching those that differ.
-    fn compare(&mut self, peer: NodeId, theirs: Option<&Buckets>, told: Numbers, cx: &mut Context<'_>) {
+    fn compare(&mut self, peer: NodeId, theirs: Option<&Buckets>, peer_numbers: Numbers, cx: &mut Context<'_>) {
         let Stage::Reply(_, at_beginning) = &self.stage else { return };
         let theirs = theirs.unwrap_or(at_beginning);
         // Compare with the current set, so that records received since the start count too.
         let found = theirs.differing(cx.holdings);
-        self.told = told;
+        self.peer_numbers = peer_numbers;
         self.search(peer, RangeSearch::new(&found, cx.holdings), cx);
         if found.is_empty() {
             self.outgoing = Some(Outgoing::default());

@@ -12,9 +12,9 @@ use super::message::Malformed;
 const MOST_NUMBERS: u64 = 64;
 
 /// Encodes a version vector.
-pub fn numbers_to_bytes(told: &Numbers) -> Vec<u8> {
+pub fn numbers_to_bytes(vector: &Numbers) -> Vec<u8> {
     let mut encoder = Encoder::new(Vec::new());
-    numbers::encode(told, &mut encoder, &mut ()).expect("writing to a Vec cannot fail");
+    numbers::encode(vector, &mut encoder, &mut ()).expect("writing to a Vec cannot fail");
     encoder.into_writer()
 }
 

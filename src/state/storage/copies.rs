@@ -42,11 +42,11 @@ pub struct ReplicaStatus {
 
 /// Lists the replicas in a claim's conditions, newest first.
 pub fn known(claim: &Claim) -> Vec<ReplicaStatus> {
-    told(&claim.object)
+    from_json(&claim.object)
 }
 
 /// Lists the replicas of a claim given as JSON, newest first.
-pub fn told(claim: &Value) -> Vec<ReplicaStatus> {
+pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
     let read = |condition: &Value| {
         let node = text(&condition["type"]).strip_prefix(COPY_ON)?.to_owned();
         let of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));

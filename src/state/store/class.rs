@@ -60,7 +60,7 @@ pub enum StatusClass {
     /// Written by the leader or a caretaker.
     Decision,
     /// Written by an API client: layered below decisions and observations.
-    Told,
+    Client,
 }
 
 /// A subtree of an object that merges as a single value, because it is immutable or has only one writer.
@@ -99,11 +99,11 @@ pub fn is_projection(key: &Key, managed_by: Option<&str>) -> bool {
 /// Returns the class of a status write, or `None` if `author` may not write it.
 pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
     match author {
-        Author::Client => Some(StatusClass::Told),
+        Author::Client => Some(StatusClass::Client),
         // As upstream, a client's write is visible until the usage is recomputed.
-        Author::Leader | Author::Caretaker if *kind == kinds::RESOURCE_QUOTA => Some(StatusClass::Told),
+        Author::Leader | Author::Caretaker if *kind == kinds::RESOURCE_QUOTA => Some(StatusClass::Client),
         // Nodes and storage drivers write their own fields next to the leader's.
-        Author::Leader | Author::Caretaker if is_kept_whole(kind) => Some(StatusClass::Told),
+        Author::Leader | Author::Caretaker if is_kept_whole(kind) => Some(StatusClass::Client),
         Author::Leader | Author::Caretaker => Some(StatusClass::Decision),
         Author::Kubelet => has_kubelet_status(kind).then_some(StatusClass::Observation),
     }
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(of_status(&kinds::POD, Author::Kubelet), Some(StatusClass::Observation));
         assert_eq!(of_status(&kinds::DEPLOYMENT, Author::Kubelet), None);
         assert_eq!(of_status(&kinds::DEPLOYMENT, Author::Leader), Some(StatusClass::Decision));
-        assert_eq!(of_status(&kinds::POD, Author::Client), Some(StatusClass::Told));
-        assert_eq!(of_status(&kinds::RESOURCE_QUOTA, Author::Leader), Some(StatusClass::Told));
+        assert_eq!(of_status(&kinds::POD, Author::Client), Some(StatusClass::Client));
+        assert_eq!(of_status(&kinds::RESOURCE_QUOTA, Author::Leader), Some(StatusClass::Client));
     }
 }

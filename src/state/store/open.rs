@@ -15,7 +15,7 @@ use skein_object::Key;
 use super::conflicts::settle;
 use super::document::{DocumentError, Shape, inflate};
 use super::epoch::{Epoch, Found, NoImage, assemble};
-use super::intake::{merge_mark, merge_told};
+use super::intake::{merge_mark, merge_client_status};
 use super::parts::{Object, Parts, Register, Slot, Stamp, to_json};
 use super::record::{Body, Record, RecordError, bounds};
 use super::secrets::Keys;
@@ -256,7 +256,7 @@ impl Store {
             }
             Body::Told { time, fields, .. } => {
                 self.clock.heard(*time, self.now.wall);
-                merge_told(parts, record, *time, fields);
+                merge_client_status(parts, record, *time, fields);
             }
             Body::Mark { mark, .. } => {
                 merge_mark(parts, mark);

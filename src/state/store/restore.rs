@@ -66,9 +66,9 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
             restored.term = restored.term.max(Term(stamp.0));
             restored.records.push(record_writer.write(Draft::Register(*uid, *slot, stamp, register.value())).to_vec());
         }
-        for (part, told) in object.working.told.iter().filter(|_| !pod) {
-            let fields = [(part.clone(), told.value.clone())];
-            restored.records.push(record_writer.write(Draft::Told(*uid, told.stamp.major, &fields)).to_vec());
+        for (part, field) in object.working.client_status.iter().filter(|_| !pod) {
+            let fields = [(part.clone(), field.value.clone())];
+            restored.records.push(record_writer.write(Draft::Told(*uid, field.stamp.major, &fields)).to_vec());
         }
         restored.kept.push(key);
     }

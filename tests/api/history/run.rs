@@ -78,7 +78,7 @@ impl Run {
         let mut machine = Machine::new();
         machine.forgets_ceilings = bug == Some(Bug::ForgottenCeiling);
         machine.run(Duration::from_secs(1));
-        machine.take_told();
+        machine.take_effects();
         let (handle, door) = channel(machine.view());
         let mut run = Self {
             random: StdRng::seed_from_u64(seed),
@@ -146,7 +146,7 @@ impl Run {
     }
 
     fn execute(&mut self) -> Result<(), Broken> {
-        for (_, effect) in self.machine.take_told() {
+        for (_, effect) in self.machine.take_effects() {
             match effect {
                 Effect::Publish(view) => {
                     self.truth.published(&view)?;
@@ -172,7 +172,7 @@ impl Run {
                 _ => return Err(format!("{method} answers {code}: {answer}")),
             }
             if code < 300 && method != Method::DELETE {
-                self.truth.told(&answer)?;
+                self.truth.observe(&answer)?;
             }
         }
         Ok(())
@@ -227,7 +227,7 @@ impl Run {
     async fn read(&mut self) -> Result<(), Broken> {
         let which = self.random.random_range(0..4);
         let object = get(&self.api, &format!("/api/v1/namespaces/default/configmaps/c{which}")).await?;
-        if object["kind"] == "ConfigMap" { self.truth.told(&object) } else { Ok(()) }
+        if object["kind"] == "ConfigMap" { self.truth.observe(&object) } else { Ok(()) }
     }
 
     async fn wake_a_watcher(&mut self) -> Result<(), Broken> {
@@ -318,7 +318,7 @@ impl Run {
         for _ in 0..times {
             self.machine.crash(self.random.next_u32() as usize % 40);
             self.machine.start();
-            self.machine.take_told();
+            self.machine.take_effects();
         }
         self.waiting.clear();
         // Responses sent before the crash count even if they are not checked yet.

@@ -22,7 +22,7 @@ pub struct Truth {
     /// The object at each resource version.
     versions: BTreeMap<u64, Value>,
     /// The newest version of each UID that any client has seen.
-    told: BTreeMap<String, u64>,
+    observed: BTreeMap<String, u64>,
     /// The contents of each snapshot of the current process.
     shown: BTreeMap<u64, Arc<Objects>>,
     /// The entries of the newest snapshot.
@@ -79,10 +79,10 @@ impl Truth {
     }
 
     /// Records that a client has seen `object` as current, and checks that its version has not gone back.
-    pub fn told(&mut self, object: &Value) -> Result<(), Broken> {
+    pub fn observe(&mut self, object: &Value) -> Result<(), Broken> {
         self.is_version(object)?;
         let (uid, now) = (object["metadata"]["uid"].to_string(), version(object));
-        let before = self.told.entry(uid).or_default();
+        let before = self.observed.entry(uid).or_default();
         if now < *before {
             return Err(format!("an object goes back from {before}: {object}"));
         }

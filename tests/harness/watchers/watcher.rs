@@ -136,7 +136,7 @@ impl Watcher {
             for mut item in list["items"].as_array().cloned().unwrap_or_default() {
                 item["apiVersion"] = "v1".into();
                 item["kind"] = "ConfigMap".into();
-                truth.told(&item)?;
+                truth.observe(&item)?;
                 held.insert(name(&item), item);
             }
             token = list["metadata"]["continue"].as_str().unwrap_or_default().to_owned();

@@ -329,7 +329,7 @@ fn a_status_or_event_that_clients_could_not_decode_is_refused() {
     send_event(&mut world, &event, Uid([7; 16]), Some(&json!({"count": "many"})));
     assert_eq!(revisions(&world), before);
     assert_eq!(showing(&world, &event, &[0, 1, 2]), [0; 0]);
-    assert!(is_told(&world, 0, "PodStatus"));
+    assert!(has_event(&world, 0, "PodStatus"));
 }
 
 #[test]

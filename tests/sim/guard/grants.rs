@@ -114,7 +114,7 @@ fn at_level_7_an_envelope_that_does_not_fit_blocks_neither_removal_nor_rotation(
     pass(&mut world, 10);
     order(&mut world, 0, &remove(2, true)).unwrap();
     rotate(&mut world);
-    assert!(is_told(&world, 0, "do not fit"));
+    assert!(has_event(&world, 0, "do not fit"));
     assert!(runs(&world, "small") && !runs(&world, "a-pod-with-very-many-secrets"));
 }
 
@@ -191,7 +191,7 @@ fn the_secrets_of_a_worker_that_left_by_itself_are_listed() {
     for is_lost in [false, true] {
         assert_eq!(listed(&order(&mut world, 0, &remove(WORKER, is_lost)).unwrap()), ["default/past-0"]);
     }
-    assert!(is_told(&world, 0, "default/past-0"));
+    assert!(has_event(&world, 0, "default/past-0"));
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
         skein_state::store::Change::Delete { key: pod("mine"), options: Default::default() },
     );
     pass(&mut world, 60);
-    assert!(world.hosts[0].view.get(&pod("mine")).is_none() && !is_told(&world, 0, "is refused"));
+    assert!(world.hosts[0].view.get(&pod("mine")).is_none() && !has_event(&world, 0, "is refused"));
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn state(world: &World) -> Vec<String> {
 }
 
 /// Counts the Events about n4 that contain `text`.
-fn told(world: &World, text: &str) -> u64 {
+fn event_count(world: &World, text: &str) -> u64 {
     let events = world.hosts[0].view.list(&kinds::EVENT, None).map(|event| event.value());
     let saying =
         events.filter(|event| event["message"].as_str().is_some_and(|said| said.contains(text) && said.contains("n4")));
@@ -151,10 +151,10 @@ fn each_attempt_is_refused_and_named_in_an_event() {
     let before = state(&world);
     for number in 0..attempts(&world).len() {
         let (message, text) = attempts(&world).swap_remove(number);
-        let so_far = told(&world, text);
+        let so_far = event_count(&world, text);
         (0..WORKER).for_each(|host| say(&mut world, host, message.clone()));
         pass(&mut world, 30);
-        assert!(told(&world, text) > so_far, "attempt {number} is not named");
+        assert!(event_count(&world, text) > so_far, "attempt {number} is not named");
         assert_eq!(state(&world), before, "attempt {number}");
     }
 }
@@ -182,7 +182,7 @@ fn one_that_floods_is_cut_off_for_a_minute_and_others_go_on() {
     make(&mut world, leader, &secret("new"), json!({"data": {"word": WORD}}));
     pass(&mut world, 1);
     assert!(!world.hosts[leader].peers.contains(&worker) && word(&world, (leader + 1) % 3, "new").is_some());
-    assert!(is_told(&world, leader, "cuts it off for a minute"));
+    assert!(has_event(&world, leader, "cuts it off for a minute"));
     pass(&mut world, 61);
     assert!(world.hosts[leader].peers.contains(&worker));
 }
@@ -195,7 +195,7 @@ fn calls_that_it_may_not_make_are_told_of_a_few_times_and_do_not_cut_it_off() {
         world.give(0, Input::Overstepped { worker, what }).expect("invariants hold");
     }
     pass(&mut world, 30);
-    assert!((1..=10).contains(&told(&world, "a worker may not upgrade other nodes")));
+    assert!((1..=10).contains(&event_count(&world, "a worker may not upgrade other nodes")));
     assert!(world.hosts[0].peers.contains(&worker));
 }
 

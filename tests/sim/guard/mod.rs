@@ -78,7 +78,7 @@ fn order(world: &mut World, host: usize, order: &Order) -> Result<String, String
 }
 
 /// Returns whether `host` has an Event whose message contains `text`.
-fn is_told(world: &World, host: usize, text: &str) -> bool {
+fn has_event(world: &World, host: usize, text: &str) -> bool {
     let mut events = world.hosts[host].view.list(&kinds::EVENT, None);
     events.any(|event| event.value()["message"].as_str().is_some_and(|message| message.contains(text)))
 }

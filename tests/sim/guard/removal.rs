@@ -48,8 +48,8 @@ fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
         .network
         .cut([0, 1].into_iter().flat_map(|a| [2, 3].into_iter().flat_map(move |b| [(a, b), (b, a)])).collect());
     pass(&mut world, 10);
-    let told = order(&mut world, 0, &remove(lost, true)).unwrap();
-    assert!(told.ends_with("  default/mine\n  default/other"), "{told}");
+    let report = order(&mut world, 0, &remove(lost, true)).unwrap();
+    assert!(report.ends_with("  default/mine\n  default/other"), "{report}");
     make(&mut world, lost, &planted, json!({}));
     pass(&mut world, 5);
     assert!(world.hosts[WORKER].view.get(&planted).is_some());

@@ -119,9 +119,9 @@ fn a_history_and_its_node_survive_a_restore_and_secrets_are_never_told() {
     let (file, _) = backup(&old);
     restore(config(&fresh.path().join("data"), "m1"), &file, None).unwrap();
     for dir in [old.path().to_owned(), fresh.path().join("data")] {
-        let told = history::read(&dir, &settings_map()).unwrap();
-        let last = told.changes.last().unwrap();
-        assert_eq!((last.user.as_str(), last.node.as_str(), told.changes.len()), ("ann", "n1", 2));
+        let recorded = history::read(&dir, &settings_map()).unwrap();
+        let last = recorded.changes.last().unwrap();
+        assert_eq!((last.user.as_str(), last.node.as_str(), recorded.changes.len()), ("ann", "n1", 2));
         let field = &last.fields[0];
         assert_eq!(
             (field.field.as_str(), &field.old, &field.new),

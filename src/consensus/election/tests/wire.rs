@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use skein_base::ids::Term;
 
-use crate::election::{MAX_VALUE, Message, Register, Registers, Stamp, Told, Voters, VotersId};
+use crate::election::{MAX_VALUE, Message, Register, Registers, Stamp, AckedState, Voters, VotersId};
 
 use super::world::{node, nodes};
 
@@ -27,10 +27,10 @@ fn samples() -> Vec<Message> {
         Message::Newer { term },
         Message::HandOver { term },
         Message::Recall { term, held },
-        Message::Recalled { term, told: None, registers: registers.clone() },
+        Message::Recalled { term, acked: None, registers: registers.clone() },
         Message::Recalled {
             term,
-            told: Some(Told { seat: 5, term, voters: VotersId { term, version: 1 }, held }),
+            acked: Some(AckedState { seat: 5, term, voters: VotersId { term, version: 1 }, held }),
             registers: Registers::new(),
         },
     ]

@@ -498,10 +498,10 @@ impl World {
     /// Returns whether the leader knows everything that node `n` has acknowledged.
     pub fn leader_knows(&self, n: u8) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let (at, told) = (&self.nodes[&node(n)], self.machine(leader).told.get(&node(n)));
+        let (at, acked) = (&self.nodes[&node(n)], self.machine(leader).peer_acks.get(&node(n)));
         let held = crate::election::register::Holding::of_disk(at.registers.clone()).stamp();
-        told.is_some_and(|told| {
-            (told.seat, told.term, told.voters, told.held)
+        acked.is_some_and(|acked| {
+            (acked.seat, acked.term, acked.voters, acked.held)
                 == (at.ballot.seat, at.ballot.term, at.ballot.voters.id(), held)
         })
     }

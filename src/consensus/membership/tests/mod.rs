@@ -298,7 +298,7 @@ fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
     let mut rig = Rig::new(20);
     rig.run(ms(1_000));
     rig.answering.remove(&id(7));
-    let (mut asked, mut told) = (Vec::new(), Vec::new());
+    let (mut asked, mut notified) = (Vec::new(), Vec::new());
     for _ in 0..60 {
         rig.now = rig.now + TICK;
         for output in rig.machine.handle(rig.now, Input::Tick) {
@@ -310,25 +310,25 @@ fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
             asked.push(to);
             let answers = reached && asked.len().is_multiple_of(3);
             let input = Input::Received { from: to, message: Message::Told { number, answers } };
-            told.extend(rig.machine.handle(rig.now, input).into_iter().filter_map(|output| match output {
+            notified.extend(rig.machine.handle(rig.now, input).into_iter().filter_map(|output| match output {
                 Output::Send { to, message: Message::News(_) } => Some(to),
                 _ => None,
             }));
         }
     }
-    (asked, told)
+    (asked, notified)
 }
 
 #[test]
 fn who_does_not_answer_is_asked_about_and_accused_only_if_others_do_not_reach_it_either() {
-    let (asked, told) = silence(true);
+    let (asked, notified) = silence(true);
     assert!(asked.len() >= 6 && asked.len().is_multiple_of(3), "{asked:?}");
-    assert_eq!(told, []);
-    let (asked, told) = silence(false);
+    assert_eq!(notified, []);
+    let (asked, notified) = silence(false);
     let helpers: BTreeSet<_> = asked.into_iter().take(3).collect();
     assert!(helpers.len() == 3 && !helpers.contains(&id(7)), "{helpers:?}");
-    let told: BTreeSet<_> = told.into_iter().collect();
-    assert!(told.len() == 5 && told.contains(&id(7)), "four others and itself: {told:?}");
+    let notified: BTreeSet<_> = notified.into_iter().collect();
+    assert!(notified.len() == 5 && notified.contains(&id(7)), "four others and itself: {notified:?}");
 }
 
 #[test]
@@ -383,8 +383,8 @@ fn messages_survive_the_wire_and_garbage_is_refused() {
         assert!(message.to_bytes().len() <= 12);
     }
     let longest = vec![Rumour { about: id(1), incarnation: u64::MAX, accusers: vec![id(2); 3] }; 32];
-    let told = Message::Told { number: 7, answers: true };
-    for message in [Message::Ask { number: 7, about: id(1) }, told, Message::News(longest)] {
+    let notified = Message::Told { number: 7, answers: true };
+    for message in [Message::Ask { number: 7, about: id(1) }, notified, Message::News(longest)] {
         assert_eq!(Message::of_bytes(&message.to_bytes()), Ok(message));
     }
     let too_many = Rumour { about: id(1), incarnation: 0, accusers: vec![id(2); 4] };

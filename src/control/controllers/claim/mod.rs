@@ -93,6 +93,6 @@ fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     }
     let mut object = volume.object.clone();
     object["spec"]["capacity"]["storage"] = asked.clone();
-    let told = telling(&claim.entry, Normal, "VolumeResizeSuccessful", "Resize volume succeeded");
-    Plan { changes: vec![edit::update(&volume.entry, object)], ..told }
+    let event = telling(&claim.entry, Normal, "VolumeResizeSuccessful", "Resize volume succeeded");
+    Plan { changes: vec![edit::update(&volume.entry, object)], ..event }
 }

@@ -26,7 +26,7 @@ pub use adapters::{Answer, Question};
 pub use pace::Memory;
 
 use adapters::Metric;
-use status::Told;
+use status::StatusBuilder;
 use target::Target;
 
 /// Source component of this controller's Events.
@@ -95,39 +95,39 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &Measured, memory: &mut Memory
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
     let Some(scaler) = entry.typed::<HorizontalPodAutoscaler>() else { return Plan::default() };
     let Some(spec) = &scaler.spec else { return Plan::default() };
-    let mut told = Told::of(entry, now);
+    let mut status_builder = StatusBuilder::of(entry, now);
     let mut plan = Plan::default();
     match Target::of(view, &key.namespace, &spec.scale_target_ref) {
         Err(why) => {
             let why = format!("the HPA controller was unable to get the target's current scale: {why}");
-            told.warn(&mut plan, "AbleToScale", "FailedGetScale", why);
+            status_builder.warn(&mut plan, "AbleToScale", "FailedGetScale", why);
         }
         Ok(target) if measured.rivals.contains_key(key) => {
             let (selector, rival) = (&target.selector, &measured.rivals[key]);
             let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{} {rival}]", key.name);
-            told.warn(&mut plan, "ScalingActive", "AmbiguousSelector", why);
+            status_builder.warn(&mut plan, "ScalingActive", "AmbiguousSelector", why);
         }
         Ok(target) => {
-            told.say(
+            status_builder.say(
                 "AbleToScale",
                 true,
                 "SucceededGetScale",
                 "the HPA controller was able to get the target's current scale",
             );
-            let (desired, reason) = decide(view, spec, &target, measured, memory, &mut told, &mut plan);
-            told.replicas(target.there, desired);
+            let (desired, reason) = decide(view, spec, &target, measured, memory, &mut status_builder, &mut plan);
+            status_builder.replicas(target.there, desired);
             if desired != target.wanted {
                 plan.changes.push(target.scaled(desired));
                 let message = format!("New size: {desired}; reason: {reason}");
                 plan.notes.push(note(entry, NoteType::Normal, COMPONENT, "SuccessfulRescale", message));
                 let message = format!("the HPA controller was able to update the target scale to {desired}");
-                told.say("AbleToScale", true, "SucceededRescale", message);
-                told.rescaled();
+                status_builder.say("AbleToScale", true, "SucceededRescale", message);
+                status_builder.rescaled();
                 memory.note_change(now.mono, i64::from(desired) - i64::from(target.wanted));
             }
         }
     }
-    plan.changes.extend(told.change(entry));
+    plan.changes.extend(status_builder.change(entry));
     plan
 }
 
@@ -138,13 +138,13 @@ fn decide(
     target: &Target,
     measured: &Measured,
     memory: &mut Memory,
-    told: &mut Told<'_>,
+    status_builder: &mut StatusBuilder<'_>,
     plan: &mut Plan,
 ) -> (i32, String) {
     let (least, most) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
     let current = target.wanted;
     if current == 0 && least != 0 {
-        told.say(
+        status_builder.say(
             "ScalingActive",
             false,
             "ScalingDisabled",
@@ -158,13 +158,13 @@ fn decide(
     if current < least {
         return (least, "Current number of replicas below Spec.MinReplicas".into());
     }
-    let pods = usage::Pods::of(target.pods(view).into_iter(), measured, told.now());
+    let pods = usage::Pods::of(target.pods(view).into_iter(), measured, status_builder.now());
     let wanted = spec.metrics.iter().flatten().map(|metric| match Metric::of(metric) {
         Some(metric) => metric.wanted(view, target, &pods, &measured.answers),
         None => usage::wanted(metric, &pods, current),
     });
     let wanted: Vec<_> = wanted.collect();
-    told.metrics(wanted.iter().filter_map(|wanted| Some(wanted.as_ref().ok()?.status.clone())).collect());
+    status_builder.metrics(wanted.iter().filter_map(|wanted| Some(wanted.as_ref().ok()?.status.clone())).collect());
     let failed = wanted.iter().find_map(|wanted| wanted.as_ref().err());
     let most_wanted = wanted
         .iter()
@@ -175,13 +175,13 @@ fn decide(
     let Some(known) = known else {
         if let Some((reason, why)) = failed {
             let message = format!("the HPA was unable to compute the replica count: {why}");
-            told.warn(plan, "ScalingActive", reason, message);
+            status_builder.warn(plan, "ScalingActive", reason, message);
         }
         return (current, String::new());
     };
     let message = format!("the HPA was able to successfully calculate a replica count from {}", known.name);
-    told.say("ScalingActive", true, "ValidMetricFound", message);
-    let desired = memory.pace(told.now().mono, spec.behavior.as_ref(), current, known.replicas, (least, most), told);
+    status_builder.say("ScalingActive", true, "ValidMetricFound", message);
+    let desired = memory.pace(status_builder.now().mono, spec.behavior.as_ref(), current, known.replicas, (least, most), status_builder);
     let reason =
         if desired > current { format!("{} above target", known.name) } else { "All metrics below target".into() };
     (desired, reason)

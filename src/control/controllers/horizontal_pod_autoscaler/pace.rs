@@ -7,7 +7,7 @@ use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler
 
 use skein_base::time::Mono;
 
-use super::status::Told;
+use super::status::StatusBuilder;
 
 /// Default scale-down stabilization window, as upstream.
 const DOWN_WINDOW: Duration = Duration::from_secs(300);
@@ -42,7 +42,7 @@ impl Memory {
         current: i32,
         wanted: i32,
         bounds: (i32, i32),
-        told: &mut Told<'_>,
+        status_builder: &mut StatusBuilder<'_>,
     ) -> i32 {
         let old = |at: Mono| now.since(at) > LONGEST;
         while self.wanted.pop_front_if(|(at, _)| old(*at)).is_some() {}
@@ -55,15 +55,15 @@ impl Memory {
         let steady = self.steady(now, [up, down], current, wanted);
         if steady < wanted {
             let why = "recent recommendations were lower than current one, applying the lowest recent recommendation";
-            told.say("AbleToScale", true, "ScaleUpStabilized", why);
+            status_builder.say("AbleToScale", true, "ScaleUpStabilized", why);
         } else if steady > wanted {
             let why = "recent recommendations were higher than current one, applying the highest recent recommendation";
-            told.say("AbleToScale", true, "ScaleDownStabilized", why);
+            status_builder.say("AbleToScale", true, "ScaleDownStabilized", why);
         } else {
-            told.say("AbleToScale", true, "ReadyForNewScale", "recommended size matches current size");
+            status_builder.say("AbleToScale", true, "ReadyForNewScale", "recommended size matches current size");
         }
         self.wanted.push_back((now, wanted));
-        self.limited(now, [up, down], current, steady, bounds, told)
+        self.limited(now, [up, down], current, steady, bounds, status_builder)
     }
 
     /// Scales up only to the lowest recommendation in the scale-up window, and down only to the highest in the
@@ -95,7 +95,7 @@ impl Memory {
         current: i32,
         wanted: i32,
         (least, most): (i32, i32),
-        told: &mut Told<'_>,
+        status_builder: &mut StatusBuilder<'_>,
     ) -> i32 {
         if wanted > current {
             let limit = self.limit(now, Way::Up, up, current).max(current);
@@ -105,7 +105,7 @@ impl Memory {
                 } else {
                     ("TooManyReplicas", "the desired replica count is more than the maximum replica count")
                 };
-                told.say("ScalingLimited", true, reason, why);
+                status_builder.say("ScalingLimited", true, reason, why);
                 return most.min(limit);
             }
         } else if wanted < current {
@@ -116,11 +116,11 @@ impl Memory {
                 } else {
                     ("TooFewReplicas", "the desired replica count is less than the minimum replica count")
                 };
-                told.say("ScalingLimited", true, reason, why);
+                status_builder.say("ScalingLimited", true, reason, why);
                 return least.max(limit);
             }
         }
-        told.say("ScalingLimited", false, "DesiredWithinRange", "the desired count is within the acceptable range");
+        status_builder.say("ScalingLimited", false, "DesiredWithinRange", "the desired count is within the acceptable range");
         wanted
     }
 

@@ -9,14 +9,14 @@ use skein_state::store::{Change, Entry, Precondition};
 use super::{COMPONENT, Plan, note};
 
 /// An autoscaler status under construction.
-pub(super) struct Told<'a> {
+pub(super) struct StatusBuilder<'a> {
     entry: &'a Entry,
     old: Value,
     new: Value,
     now: Now,
 }
 
-impl<'a> Told<'a> {
+impl<'a> StatusBuilder<'a> {
     pub fn of(entry: &'a Entry, now: Now) -> Self {
         let old = entry.value()["status"].take();
         let mut new = if old.is_object() { old.clone() } else { json!({}) };

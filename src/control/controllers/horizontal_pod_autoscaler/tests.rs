@@ -15,7 +15,7 @@ use skein_object::{Key, Quantity};
 use skein_state::store::Entry;
 
 use super::pace::Memory;
-use super::status::Told;
+use super::status::StatusBuilder;
 use super::usage::{Pods, wanted};
 use super::{Measured, PodUse};
 
@@ -137,7 +137,7 @@ fn paced(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64,
     let (mut memory, entry, mut all) = (Memory::default(), scaler(), Vec::new());
     for (second, wanted) in wanted {
         let now = at(*second);
-        let next = memory.pace(now.mono, behavior.as_ref(), current, *wanted, bounds, &mut Told::of(&entry, now));
+        let next = memory.pace(now.mono, behavior.as_ref(), current, *wanted, bounds, &mut StatusBuilder::of(&entry, now));
         if next != current {
             memory.note_change(now.mono, i64::from(next - current));
         }

@@ -83,8 +83,8 @@ fn conditions(
 /// Returns the error of a recently rejected pod create. It is read from the set's Events, because a reconcile does not
 /// learn the outcome of its plan.
 fn refusal(view: &Snapshot, set: &Entry, now: Now) -> Option<String> {
-    let told = view.events_about(set.uid).filter_map(|event| event.typed::<Event>());
-    let recent = told.filter(|event| event.reason.as_deref() == Some(pod::FAILED_CREATE)).filter_map(|event| {
+    let events = view.events_about(set.uid).filter_map(|event| event.typed::<Event>());
+    let recent = events.filter(|event| event.reason.as_deref() == Some(pod::FAILED_CREATE)).filter_map(|event| {
         let at = Wall::of(event.last_timestamp.as_ref()?);
         let why = event.message?.strip_prefix(pod::ERROR_CREATING)?.to_owned();
         (at + RECENT > now.wall).then_some((at, why))

@@ -30,13 +30,13 @@ fn a_pod_that_does_not_tolerate_it_is_deleted_and_told() {
     taint(&mut c, json!([{"key": "drain", "effect": "NoSchedule"}]));
     c.settle();
     assert!(c.exists(&plain), "another effect");
-    let told = std::cell::Cell::new(false);
+    let saw_condition = std::cell::Cell::new(false);
     taint(&mut c, json!([{"key": "drain", "value": "now", "effect": "NoExecute"}]));
     c.settle_and(|c| {
         let reason = |pod: &Key| c.exists(pod).then(|| c.value(pod)["status"]["conditions"].to_string());
-        told.set(told.get() || reason(&plain).is_some_and(|text| text.contains("DeletionByTaintManager")));
+        saw_condition.set(saw_condition.get() || reason(&plain).is_some_and(|text| text.contains("DeletionByTaintManager")));
     });
-    assert!(told.get(), "the pod gets a disruption condition");
+    assert!(saw_condition.get(), "the pod gets a disruption condition");
     assert!(!c.exists(&plain) && c.exists(&tough));
     let notes: Vec<_> = c.notes.iter().filter(|n| n.reason == "TaintManagerEviction").collect();
     assert_eq!(notes.len(), 1);

@@ -204,7 +204,7 @@ impl Passage<'_> {
         (head.method, head.uri) = (Method::GET, self.expand(&auth.path).parse().ok()?);
         headers::strip(&mut head.headers);
         head.headers.remove(header::CONTENT_LENGTH);
-        let told = [
+        let templates = [
             ("host", auth.host.as_str()),
             ("x-original-url", "$scheme://$http_host$request_uri"),
             ("x-original-method", "$request_method"),
@@ -213,7 +213,7 @@ impl Passage<'_> {
             ("x-forwarded-uri", "$request_uri"),
             ("x-auth-request-redirect", "$request_uri"),
         ];
-        for (name, template) in told {
+        for (name, template) in templates {
             head.headers.insert(name, self.expand(template).parse().ok()?);
         }
         Some(head)

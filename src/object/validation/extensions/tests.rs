@@ -15,7 +15,7 @@ fn definition() -> Value {
                 "type": "object", "properties": {"spec": {"type": "object", "properties": {"size": {"type": "integer"}}}}}}}]}})
 }
 
-fn told(edit: impl Fn(&mut Value)) -> Vec<String> {
+fn errors(edit: impl Fn(&mut Value)) -> Vec<String> {
     let mut crd = definition();
     edit(&mut crd);
     defaults::apply(&kinds::CUSTOM_RESOURCE_DEFINITION, &mut crd);
@@ -23,7 +23,7 @@ fn told(edit: impl Fn(&mut Value)) -> Vec<String> {
 }
 
 fn of_schema(schema: &Value) -> Vec<String> {
-    told(|crd| {
+    errors(|crd| {
         crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["size"] =
             schema.clone();
     })
@@ -31,7 +31,7 @@ fn of_schema(schema: &Value) -> Vec<String> {
 
 #[test]
 fn a_plain_definition_is_valid_and_completed() {
-    assert_eq!(told(|_| {}), Vec::<String>::new());
+    assert_eq!(errors(|_| {}), Vec::<String>::new());
     let mut crd = definition();
     defaults::apply(&kinds::CUSTOM_RESOURCE_DEFINITION, &mut crd);
     let names = json!({"plural": "widgets", "kind": "Widget", "singular": "widget", "listKind": "WidgetList"});
@@ -87,14 +87,14 @@ fn names_and_versions_are_looked_at() {
         ),
     ];
     for (edit, fault) in table {
-        assert_eq!(told(edit), [*fault]);
+        assert_eq!(errors(edit), [*fault]);
     }
-    let own = told(|c| {
+    let own = errors(|c| {
         c["metadata"]["name"] = json!("widgets.policy");
         c["spec"]["group"] = json!("policy");
     });
     assert_eq!(own, ["spec.group: Invalid value: \"policy\": should be a domain with at least one dot"]);
-    let protected = told(|c| {
+    let protected = errors(|c| {
         c["metadata"]["name"] = json!("widgets.my.k8s.io");
         c["spec"]["group"] = json!("my.k8s.io");
     });

@@ -19,7 +19,7 @@ const NANOSECONDS_A_BYTE: u64 = 80;
 
 enum Event {
     Arrives { from: usize, to: usize, message: Message },
-    Told { from: usize, to: usize, numbers: Numbers },
+    Heard { from: usize, to: usize, numbers: Numbers },
 }
 
 struct Member {
@@ -167,7 +167,7 @@ impl Cluster {
                         let from = self.members[from].id;
                         self.input(to, Input::Received { from, message });
                     }
-                    Event::Told { from, to, numbers } => {
+                    Event::Heard { from, to, numbers } => {
                         let from = self.members[from].id;
                         self.input(to, Input::Heard { from, numbers });
                     }
@@ -186,7 +186,7 @@ impl Cluster {
                 if to != at && !self.random.random_ratio(1, 100) {
                     let numbers = self.members[at].gossip.numbers().clone();
                     let arrives = self.now + self.link(at, to);
-                    self.post(arrives, Event::Told { from: at, to, numbers });
+                    self.post(arrives, Event::Heard { from: at, to, numbers });
                 }
             }
         }

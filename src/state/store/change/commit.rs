@@ -214,10 +214,10 @@ impl Store {
             Write::ClientStatus(stamp, fields) => {
                 self.clock.said(stamp.major);
                 let record = self.record_writer.write(Draft::Told(uid, stamp.major, &fields));
-                let told = Arc::make_mut(&mut after.told);
+                let client_status = Arc::make_mut(&mut after.client_status);
                 for (part, _) in fields {
-                    if let Some(told) = told.get_mut(&part) {
-                        told.record = Some(Arc::clone(&record));
+                    if let Some(client_status) = client_status.get_mut(&part) {
+                        client_status.record = Some(Arc::clone(&record));
                     }
                 }
                 self.save_and_announce(record);

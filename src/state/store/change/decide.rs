@@ -10,7 +10,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::class::{self, StatusClass};
 use crate::store::parts::{
-    Layer, Object, Register, Slot, Stamp, Told, by_part, joined, novel, observation, render, to_json,
+    Layer, Object, Register, Slot, Stamp, ClientField, by_part, joined, novel, observation, render, to_json,
 };
 use crate::store::record::{Body, MAX_FIELDS, Record};
 use crate::store::state::Store;
@@ -50,7 +50,7 @@ impl Store {
                 let taken_back = is_recounted && self.take_back_fields(&mut plan);
                 decided || taken_back
             }
-            StatusClass::Told => {
+            StatusClass::Client => {
                 let given = Value::Object(given);
                 check_size(&plan.key, &given)?;
                 let given = given.as_object().expect("the status was just wrapped in an object");
@@ -165,8 +165,8 @@ impl Store {
 
     fn plan_client_status(&self, plan: &mut Plan, found: &Object, given: &Map<String, Value>) -> bool {
         let intent = found.working.intent();
-        let adds = novel(Layer::Told, given, &found.working, &intent, observation(found));
-        let old = &found.working.told;
+        let adds = novel(Layer::Client, given, &found.working, &intent, observation(found));
+        let old = &found.working.client_status;
         let mut fields: BTreeMap<String, Option<Arc<[u8]>>> =
             adds.iter().map(|(part, value)| (part.clone(), Some(to_json(value)))).collect();
         fields.retain(|part, value| old.get(part).is_none_or(|old| old.value != *value));
@@ -181,14 +181,14 @@ impl Store {
         if fields.is_empty() {
             return false;
         }
-        let old = &plan.after.told;
+        let old = &plan.after.client_status;
         // Outrank the existing stamps, so that an acknowledged write is visible even if another node's clock is ahead.
-        let known = fields.keys().filter_map(|part| old.get(part)).map(|told| told.stamp.major).max().unwrap_or(0);
+        let known = fields.keys().filter_map(|part| old.get(part)).map(|client_status| client_status.stamp.major).max().unwrap_or(0);
         let major = self.clock.time(self.now.wall).max(known.saturating_add(1));
         let stamp = Stamp { major, minor: 0, author: self.record_writer.node };
-        let told = Arc::make_mut(&mut plan.after.told);
+        let client_status = Arc::make_mut(&mut plan.after.client_status);
         for (part, value) in &fields {
-            told.insert(part.clone(), Told { stamp, value: value.clone(), record: None });
+            client_status.insert(part.clone(), ClientField { stamp, value: value.clone(), record: None });
         }
         let fields: Vec<_> = fields.into_iter().collect();
         plan.writes.extend(fields.chunks(MAX_FIELDS).map(|some| Write::ClientStatus(stamp, some.to_vec())));

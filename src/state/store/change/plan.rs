@@ -64,7 +64,7 @@ impl Planned {
     fn with_status(self, other: Self) -> Self {
         match (self, other) {
             (Self::Do(mut plan), Self::Do(other)) => {
-                plan.after.told = other.after.told;
+                plan.after.client_status = other.after.client_status;
                 plan.after.registers = other.after.registers;
                 plan.observed = other.observed;
                 // Status writes go first, so that a tombstone is always the object's last record.
@@ -95,8 +95,8 @@ impl Store {
             Change::Update { key, object, when } => self.plan_update(term, key, object, &when),
             Change::Status { key, status, when } => self.plan_status(author, term, key, status, &when),
             Change::Whole { key, object, status, when } => {
-                let told = self.plan_status(author, term, key.clone(), status, &when)?;
-                Ok(self.plan_update(term, key, object, &when)?.with_status(told))
+                let status_plan = self.plan_status(author, term, key.clone(), status, &when)?;
+                Ok(self.plan_update(term, key, object, &when)?.with_status(status_plan))
             }
             Change::Bind { key, when, node } => self.plan_bind(author, term, key, &when, &node),
             Change::Delete { key, options } => self.plan_delete(key, &options),

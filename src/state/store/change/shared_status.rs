@@ -42,8 +42,8 @@ impl Store {
 
     /// Plans to clear the status fields added by clients. Returns whether there are any.
     pub(super) fn take_back_fields(&self, plan: &mut Plan) -> bool {
-        let told = plan.after.told.iter().filter(|(part, told)| told.value.is_some() && is_field(part));
-        let fields = told.map(|(part, _)| (part.clone(), None)).collect();
+        let client_status = plan.after.client_status.iter().filter(|(part, client_status)| client_status.value.is_some() && is_field(part));
+        let fields = client_status.map(|(part, _)| (part.clone(), None)).collect();
         self.plan_client_fields(plan, fields)
     }
 }
@@ -51,13 +51,13 @@ impl Store {
 /// Removes the conditions that merely repeat a client's from a controller's status. The controller read the published
 /// state, which may lag behind the working state, so both are checked.
 pub(super) fn without_clients_conditions(found: &Object, mut given: Fields) -> Fields {
-    let is_told = |condition: &Value| {
+    let is_from_client = |condition: &Value| {
         let part = part_of_condition(condition["type"].as_str().unwrap_or_default());
-        let said = found.shown.iter().chain([&found.working]).filter_map(|parts| parts.told.get(&part)?.value.as_ref());
+        let said = found.shown.iter().chain([&found.working]).filter_map(|parts| parts.client_status.get(&part)?.value.as_ref());
         said.filter_map(|json| serde_json::from_slice::<Value>(json).ok()).any(|said| said == *condition)
     };
-    if !found.working.told.is_empty() {
-        retain_conditions(&mut given, |condition| !is_told(condition));
+    if !found.working.client_status.is_empty() {
+        retain_conditions(&mut given, |condition| !is_from_client(condition));
     }
     given
 }

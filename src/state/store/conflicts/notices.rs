@@ -52,8 +52,8 @@ impl Store {
             return;
         }
         let ours = self.own_actors(uid);
-        let told = before.0.rivals();
-        let rivals = after.0.rivals().into_iter().filter(|rival| ours.contains(&rival.loser) && !told.contains(rival));
+        let reported = before.0.rivals();
+        let rivals = after.0.rivals().into_iter().filter(|rival| ours.contains(&rival.loser) && !reported.contains(rival));
         let gave_way = rivals.map(|rival| (rival.path.clone(), "MergeConflict", conflict(key, &rival)));
         let shape = self.shape(key);
         let homeless = after.1.strays.difference(&before.1.strays);

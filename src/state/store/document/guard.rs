@@ -29,10 +29,10 @@ pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
 fn hush() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let told = take_hook();
+        let previous = take_hook();
         set_hook(Box::new(move |panic| {
             if DEPTH.get() == 0 {
-                told(panic);
+                previous(panic);
             }
         }));
     });

@@ -19,7 +19,7 @@ use skein_object::Key;
 use crate::store::conflicts::settle;
 use crate::store::document::DocumentError;
 use crate::store::epoch::{Found, Place};
-use crate::store::parts::{Birth, Mark, Object, Parts, Register, Slot, Stamp, Told, to_json};
+use crate::store::parts::{Birth, Mark, Object, Parts, Register, Slot, Stamp, ClientField, to_json};
 use crate::store::record::{Body, Record, Verified, bounds};
 use crate::store::state::Store;
 use crate::store::tombstones::Tombstone;
@@ -335,7 +335,7 @@ impl Store {
             }
             Body::Told { time, fields, .. } => {
                 self.clock.heard(*time, self.now.wall);
-                if !merge_told(&mut after, record, *time, fields) {
+                if !merge_client_status(&mut after, record, *time, fields) {
                     return false;
                 }
             }
@@ -407,7 +407,7 @@ impl Body {
 }
 
 /// Merges client status field by field. Returns whether any field changed.
-pub(in crate::store) fn merge_told(
+pub(in crate::store) fn merge_client_status(
     after: &mut Parts,
     record: &Record,
     time: u64,
@@ -416,9 +416,9 @@ pub(in crate::store) fn merge_told(
     let stamp = Stamp { major: time, minor: 0, author: record.author };
     let mut new = false;
     for (part, value) in fields {
-        let told = Told { stamp, value: value.clone(), record: Some(Arc::clone(&record.raw)) };
-        if told.wins_over(after.told.get(part)) {
-            Arc::make_mut(&mut after.told).insert(part.clone(), told);
+        let field = ClientField { stamp, value: value.clone(), record: Some(Arc::clone(&record.raw)) };
+        if field.wins_over(after.client_status.get(part)) {
+            Arc::make_mut(&mut after.client_status).insert(part.clone(), field);
             new = true;
         }
     }

@@ -23,6 +23,6 @@ pub(super) use names::Names;
 pub use object::{Birth, Mark};
 pub(super) use object::{Image, Kept, Object, Parts, spec_changes, to_json};
 pub use register::Slot;
-pub(super) use register::{Register, Stamp, Told};
+pub(super) use register::{Register, Stamp, ClientField};
 pub(super) use render::{intent_of, observation, phase, render};
 pub(super) use status::{Layer, by_part, joined, novel};

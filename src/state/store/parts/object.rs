@@ -14,7 +14,7 @@ use crate::store::document::Hash;
 use crate::store::epoch::{Epoch, Serial};
 use crate::store::record::Record;
 
-use super::register::{Register, Slot, Told};
+use super::register::{Register, Slot, ClientField};
 use super::small::SmallMap;
 
 /// An object's creation metadata, called its *birth*. If one uid has two births, the earlier one wins.
@@ -89,7 +89,7 @@ pub struct Parts {
     /// The decision registers.
     pub registers: Arc<SmallMap<Slot, Register>>,
     /// The status written by clients, by field or condition type.
-    pub told: Arc<SmallMap<String, Told>>,
+    pub client_status: Arc<SmallMap<String, ClientField>>,
     /// Whether the object has a tombstone.
     pub gone: bool,
 }
@@ -103,7 +103,7 @@ impl Parts {
             spec_changes: 0,
             mark: None,
             registers: Arc::default(),
-            told: Arc::default(),
+            client_status: Arc::default(),
             gone: false,
         }
     }

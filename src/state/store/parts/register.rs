@@ -91,7 +91,7 @@ impl Register {
 
 /// One status field or condition written by a client.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct ClientField {
     /// The stamp of the write.
     pub stamp: Stamp,
     /// The value as JSON, or `None` if it was cleared.
@@ -100,7 +100,7 @@ pub struct Told {
     pub record: Option<Arc<[u8]>>,
 }
 
-impl Told {
+impl ClientField {
     /// Returns whether this value replaces `other`.
     pub fn wins_over(&self, other: Option<&Self>) -> bool {
         other.is_none_or(|other| (self.stamp, &self.value, &self.record) > (other.stamp, &other.value, &other.record))

@@ -13,7 +13,7 @@ use skein_object::{Kind, custom, kinds};
 use crate::store::class;
 
 use super::object::Parts;
-use super::register::{Register, Told};
+use super::register::{Register, ClientField};
 use super::small::SmallMap;
 
 type Fields = Map<String, Value>;
@@ -24,7 +24,7 @@ pub enum Layer {
     /// The status before any write.
     First,
     /// Status written by clients.
-    Told,
+    Client,
     /// Status written by the leader or a caretaker.
     Decided,
     /// The `PodScheduled` condition implied by a binding.
@@ -53,16 +53,16 @@ pub fn compose(
         lay(Layer::First, Some(custom::status(spec, &[], &parts.birth.created.to_string())));
     }
     lay(Layer::First, intent.get("status").cloned());
-    lay(Layer::Told, (!parts.told.is_empty()).then(|| told_fields(&parts.told)));
+    lay(Layer::Client, (!parts.client_status.is_empty()).then(|| client_fields(&parts.client_status)));
     lay(Layer::Decided, parts.decided_status().and_then(|json| serde_json::from_slice(&json).ok()));
     lay(Layer::Bound, parts.binding(intent).and_then(|(_, at)| at).map(|at| scheduled(&at)));
     lay(Layer::Observed, observed.and_then(read));
     if let Some(status) =
-        status.as_mut().filter(|_| wanted(Layer::Told) && observed.is_some() && !parts.told.is_empty())
+        status.as_mut().filter(|_| wanted(Layer::Client) && observed.is_some() && !parts.client_status.is_empty())
     {
-        shine_through(parts.birth.key.kind, &told_fields(&parts.told), status);
+        shine_through(parts.birth.key.kind, &client_fields(&parts.client_status), status);
     }
-    if let Some(status) = status.as_mut().filter(|_| *parts.birth.key.kind == kinds::SERVICE && wanted(Layer::Told))
+    if let Some(status) = status.as_mut().filter(|_| *parts.birth.key.kind == kinds::SERVICE && wanted(Layer::Client))
         && intent.get("spec").is_some_and(|spec| spec["type"] != "LoadBalancer")
     {
         forget_balancer(status);
@@ -72,13 +72,13 @@ pub fn compose(
 
 /// Applies the client values that override the kubelet: a pod's `Failed` phase, which makes its node stop it, and a
 /// Node's extended resources that the kubelet does not report.
-fn shine_through(kind: &Kind, told: &Value, status: &mut Fields) {
-    if *kind == kinds::POD && told["phase"] == "Failed" {
+fn shine_through(kind: &Kind, client: &Value, status: &mut Fields) {
+    if *kind == kinds::POD && client["phase"] == "Failed" {
         status.insert("phase".into(), "Failed".into());
     } else if *kind == kinds::NODE {
         for field in ["capacity", "allocatable"] {
             let Some(amounts) = status.get_mut(field) else { continue };
-            let more = extended(&told["capacity"], amounts);
+            let more = extended(&client["capacity"], amounts);
             if let Some(amounts) = amounts.as_object_mut() {
                 amounts.extend(more);
             }
@@ -120,7 +120,7 @@ pub fn novel(
     let adds = |(part, value): (String, Value)| {
         let value = match above.get(&part) {
             None => Some(value).filter(|value| others.get(&part) != Some(value)),
-            Some(above) => shining(parts.birth.key.kind, &part, value, above).filter(|_| own == Layer::Told),
+            Some(above) => shining(parts.birth.key.kind, &part, value, above).filter(|_| own == Layer::Client),
         };
         Some((part, value?))
     };
@@ -163,7 +163,7 @@ pub fn by_part(fields: &Fields) -> BTreeMap<String, Value> {
     let mut parts = BTreeMap::new();
     for (field, value) in fields {
         match value {
-            Value::Array(conditions) if field == "conditions" && are_told_apart(conditions) => {
+            Value::Array(conditions) if field == "conditions" && have_unique_types(conditions) => {
                 let named = conditions.iter().filter_map(|c| Some((c["type"].as_str()?, c)));
                 parts.extend(named.map(|(name, c)| (part_of_condition(name), c.clone())));
             }
@@ -177,14 +177,14 @@ pub fn by_part(fields: &Fields) -> BTreeMap<String, Value> {
 
 /// Returns whether every condition has a distinct type. A custom resource may have anything in a list named
 /// `conditions`.
-fn are_told_apart(conditions: &[Value]) -> bool {
+fn have_unique_types(conditions: &[Value]) -> bool {
     let types: BTreeSet<&str> = conditions.iter().filter_map(|c| c["type"].as_str()).collect();
     types.len() == conditions.len() && !types.is_empty()
 }
 
-fn told_fields(told: &SmallMap<String, Told>) -> Value {
-    let value = |told: &Told| serde_json::from_slice(told.value.as_deref()?).ok();
-    Value::Object(joined(told.iter().filter_map(|(part, told)| Some((part.clone(), value(told)?)))))
+fn client_fields(client: &SmallMap<String, ClientField>) -> Value {
+    let value = |client: &ClientField| serde_json::from_slice(client.value.as_deref()?).ok();
+    Value::Object(joined(client.iter().filter_map(|(part, client)| Some((part.clone(), value(client)?)))))
 }
 
 /// Clears the load balancer status of a Service that has changed to another type.

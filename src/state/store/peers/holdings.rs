@@ -116,7 +116,7 @@ impl Store {
 
     /// Removes from the index the register and client status records that are in `before` but not in `now`.
     pub(in crate::store) fn release_replaced(&mut self, before: &Parts, now: &Parts) {
-        if Arc::ptr_eq(&before.registers, &now.registers) && Arc::ptr_eq(&before.told, &now.told) {
+        if Arc::ptr_eq(&before.registers, &now.registers) && Arc::ptr_eq(&before.client_status, &now.client_status) {
             return;
         }
         let mut still: BTreeSet<_> = BTreeSet::new();
@@ -197,11 +197,11 @@ pub(in crate::store) fn visit_documents(object: &Object, visit: &mut dyn FnMut(&
 /// Visits the records of an object's decision registers and client status.
 pub(in crate::store) fn visit_parts(parts: &Parts, visit: &mut dyn FnMut(&Arc<[u8]>)) {
     parts.registers.values().filter_map(|register| register.record.as_ref()).for_each(&mut *visit);
-    let mut told: Vec<&Arc<[u8]>> = Vec::new();
-    for record in parts.told.values().filter_map(|told| told.record.as_ref()) {
+    let mut client_records: Vec<&Arc<[u8]>> = Vec::new();
+    for record in parts.client_status.values().filter_map(|client_records| client_records.record.as_ref()) {
         // One record may hold several fields.
-        if !told.iter().any(|known| Arc::ptr_eq(known, record)) {
-            told.push(record);
+        if !client_records.iter().any(|known| Arc::ptr_eq(known, record)) {
+            client_records.push(record);
             visit(record);
         }
     }

@@ -142,18 +142,18 @@ struct RegisterBody<'a> {
 
 #[derive(Encode, Decode)]
 #[cbor(map)]
-struct ToldBody {
+struct ClientStatusBody {
     #[cbor(n(0), with = "minicbor::bytes")]
     uid: [u8; 16],
     #[n(1)]
     time: u64,
     #[n(2)]
-    fields: Vec<ToldField>,
+    fields: Vec<ClientFieldBody>,
 }
 
 #[derive(Encode, Decode)]
 #[cbor(map)]
-struct ToldField {
+struct ClientFieldBody {
     #[n(0)]
     field: String,
     #[cbor(n(1), with = "minicbor::bytes")]
@@ -268,11 +268,11 @@ pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Credit, serial: Serial
             (2, to_cbor(&RegisterBody { uid: uid.0, slot: slot.number(), major, minor, value }))
         }
         Draft::Told(uid, time, fields) => {
-            let field = |(field, value): &(String, Option<Arc<[u8]>>)| ToldField {
+            let field = |(field, value): &(String, Option<Arc<[u8]>>)| ClientFieldBody {
                 field: field.clone(),
                 value: value.as_ref().map(|v| v.to_vec()),
             };
-            (3, to_cbor(&ToldBody { uid: uid.0, time, fields: fields.iter().map(field).collect() }))
+            (3, to_cbor(&ClientStatusBody { uid: uid.0, time, fields: fields.iter().map(field).collect() }))
         }
         Draft::Mark(uid, mark) => {
             let finalizers = mark.finalizers.iter().cloned().collect();
@@ -332,7 +332,7 @@ pub(in crate::store) fn decode(
             Body::Register { uid: Uid(b.uid), slot, stamp: (b.major, b.minor), value: place(b.value) }
         }
         3 => {
-            let b: ToldBody = of_cbor(body)?;
+            let b: ClientStatusBody = of_cbor(body)?;
             let fields = b.fields.into_iter().map(|f| (f.field, f.value.map(Arc::from))).collect();
             Body::Told { uid: Uid(b.uid), time: b.time, fields }
         }

@@ -153,7 +153,7 @@ pub(super) fn is_all_encrypted(intent: &mut Map<String, Value>, all_annotations:
 
 /// Returns the wrapped key with this `id` that is stored in a Secret.
 pub(super) fn carried(id: &str, parts: &Parts) -> Option<String> {
-    serde_json::from_slice(parts.told.get(&format!("{CARRIED}{id}"))?.value.as_deref()?).ok()
+    serde_json::from_slice(parts.client_status.get(&format!("{CARRIED}{id}"))?.value.as_deref()?).ok()
 }
 
 /// Lists the ids of the keys that a Secret's values are encrypted with.

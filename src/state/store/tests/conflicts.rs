@@ -90,8 +90,8 @@ fn a_secrets_value_is_in_no_event() {
     edit(&mut b, &key, |o| o["data"]["password"] = "YmJi".into());
     let notes = meet(&mut a, &mut b);
     assert_eq!(notes.len(), 1);
-    let told = format!("{notes:?}");
-    assert!(told.contains("data.password") && !told.contains("YWFh") && !told.contains("YmJi"), "{told}");
+    let text = format!("{notes:?}");
+    assert!(text.contains("data.password") && !text.contains("YWFh") && !text.contains("YmJi"), "{text}");
 }
 
 #[test]

@@ -68,8 +68,8 @@ fn versions_are_one_object_and_it_goes_with_all_of_them() {
 fn a_status_apart_is_told_and_one_within_is_a_field() {
     let mut a = Rig::new(1);
     made(&mut a, json!({"size": 1}));
-    let told = a.done(status(&key(), json!({"ready": true}))).unwrap().entry.value();
-    assert_eq!((&told["status"], &told["metadata"]["generation"]), (&json!({"ready": true}), &json!(1)));
+    let written = a.done(status(&key(), json!({"ready": true}))).unwrap().entry.value();
+    assert_eq!((&written["status"], &written["metadata"]["generation"]), (&json!({"ready": true}), &json!(1)));
     // A controller writes back the object that it read, including the status.
     let mut read = a.get(&key()).unwrap();
     read["metadata"]["labels"] = json!({"a": "b"});

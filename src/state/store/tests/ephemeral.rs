@@ -34,7 +34,7 @@ fn events_are_shown_at_once_and_never_written() {
 }
 
 /// Takes the records that a node broadcasts immediately.
-fn told(rig: &mut Rig) -> Vec<Verified> {
+fn take_immediate(rig: &mut Rig) -> Vec<Verified> {
     rig.store.take_news().into_iter().filter(|news| news.after.is_none()).flat_map(|news| news.records).collect()
 }
 
@@ -47,16 +47,16 @@ fn deliver(rig: &mut Rig, records: &[Verified]) {
 #[test]
 fn events_are_told_once_and_shown_by_peers_alike() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
-    told(&mut a);
-    told(&mut b);
+    take_immediate(&mut a);
+    take_immediate(&mut b);
     a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
     a.try_as(Author::Kubelet, update(event("e", 2))).unwrap();
-    let first = told(&mut a);
+    let first = take_immediate(&mut a);
     assert_eq!(first.len(), 1, "the newest only");
-    assert!(told(&mut a).is_empty());
+    assert!(take_immediate(&mut a).is_empty());
     a.wait(Duration::from_secs(2));
     a.try_as(Author::Kubelet, update(event("e", 3))).unwrap();
-    let second = told(&mut a);
+    let second = take_immediate(&mut a);
     b.wait(Duration::from_secs(2));
     deliver(&mut b, &second);
     assert_eq!(b.store.merge(b.now, first[0].clone()).unwrap(), Merged::Known);
@@ -66,14 +66,14 @@ fn events_are_told_once_and_shown_by_peers_alike() {
         value
     };
     assert_eq!(same(a.get(&key("e"))), same(b.get(&key("e"))));
-    assert!(told(&mut b).is_empty(), "records from peers are not rebroadcast");
+    assert!(take_immediate(&mut b).is_empty(), "records from peers are not rebroadcast");
     let event_ids: Vec<RecordId> = first.iter().chain(&second).map(Verified::id).collect();
     assert!(b.store.record_ids().iter().all(|id| !event_ids.contains(id)));
     b.flush();
     assert!(b.disk.iter().all(|raw| !event_ids.contains(&RecordId::of(raw))));
     // The other node continues to update the Event.
     b.try_as(Author::Kubelet, update(event("e", 4))).unwrap();
-    let third = told(&mut b);
+    let third = take_immediate(&mut b);
     deliver(&mut a, &third);
     assert_eq!(a.get(&key("e")).unwrap()["count"], 4);
 }
@@ -81,35 +81,35 @@ fn events_are_told_once_and_shown_by_peers_alike() {
 #[test]
 fn a_deleted_event_stays_deleted_everywhere() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
-    told(&mut a);
-    told(&mut b);
+    take_immediate(&mut a);
+    take_immediate(&mut b);
     a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
-    let made = told(&mut a);
+    let made = take_immediate(&mut a);
     deliver(&mut b, &made);
     b.try_as(Author::Client, delete(&key("e"))).unwrap();
-    let deleted = told(&mut b);
+    let deleted = take_immediate(&mut b);
     deliver(&mut a, &deleted);
     assert_eq!((a.get(&key("e")), b.get(&key("e"))), (None, None));
     assert_eq!(b.store.merge(b.now, made[0].clone()).unwrap(), Merged::Known);
     a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
-    deliver(&mut b, &told(&mut a));
+    deliver(&mut b, &take_immediate(&mut a));
     assert!(b.get(&key("e")).is_some(), "the Event was re-created");
 }
 
 #[test]
 fn what_peers_say_is_bounded_too() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
-    told(&mut a);
+    take_immediate(&mut a);
     for i in 0..5_003 {
         a.try_as(Author::Kubelet, create(event(&format!("e{i:04}"), 1))).unwrap();
         if i % 1_000 == 0 {
-            deliver(&mut b, &told(&mut a));
+            deliver(&mut b, &take_immediate(&mut a));
         }
     }
-    deliver(&mut b, &told(&mut a));
+    deliver(&mut b, &take_immediate(&mut a));
     assert_eq!(b.store.snapshot().list(&kinds::EVENT, None).count(), 5_000);
     a.try_as(Author::Kubelet, update(event("e4000", 2))).unwrap();
-    let late = told(&mut a);
+    let late = take_immediate(&mut a);
     b.wait(Duration::from_secs(3_601));
     b.store.tick(b.now);
     assert_eq!(b.store.snapshot().list(&kinds::EVENT, None).count(), 0);

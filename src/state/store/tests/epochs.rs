@@ -552,12 +552,12 @@ fn what_is_told_of_a_history_begins_with_its_epoch() {
     assert_eq!(a.store.history(&map_key("x")).unwrap(), []);
     set(&mut a, "x", "k", "2");
     give(&b, &mut a);
-    let told: Vec<_> = a.store.history(&map_key("x")).unwrap();
-    let fields: Vec<_> = told.iter().map(|edit| (edit.birth, edit.fields[0].field(), edit.fields[0].was())).collect();
+    let edits: Vec<_> = a.store.history(&map_key("x")).unwrap();
+    let fields: Vec<_> = edits.iter().map(|edit| (edit.birth, edit.fields[0].field(), edit.fields[0].was())).collect();
     assert_eq!(fields, [(false, "data.k".into(), Some(json!("1"))), (false, "data.late".into(), None)]);
     // A late change keeps its name in the history.
     let before = b.store.history(&map_key("x")).unwrap();
-    assert_eq!(before.last().unwrap().name(), told[1].name());
+    assert_eq!(before.last().unwrap().name(), edits[1].name());
 }
 
 #[test]

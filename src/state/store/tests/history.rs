@@ -60,7 +60,7 @@ fn a_history_tells_who_changed_which_field_when() {
     rig.crash();
     let edits = history(&mut rig);
     assert!(edits[0].birth && edits[0].fields.iter().any(|f| f.field() == "metadata.labels[app.kubernetes.io/name]"));
-    let told: Vec<_> = edits[1..]
+    let listed: Vec<_> = edits[1..]
         .iter()
         .flat_map(|edit| {
             edit.fields.iter().map(|f| (edit.credit.user.clone().unwrap(), f.field(), f.was(), f.became()))
@@ -68,7 +68,7 @@ fn a_history_tells_who_changed_which_field_when() {
         .collect();
     let image = "spec.template.spec.containers[web].image".to_owned();
     assert_eq!(
-        told,
+        listed,
         [
             (ANN.to_owned(), image, Some(json!("web:1")), Some(json!("web:2"))),
             ("bob".to_owned(), "spec.replicas".to_owned(), Some(json!(1)), Some(json!(5))),
@@ -171,8 +171,8 @@ fn what_a_newer_build_says_besides_survives_untouched() {
     other.flush();
     assert_eq!(other.store.snapshot().get(&web()).unwrap().value()["spec"]["replicas"], 5);
     assert!(other.disk.contains(&bytes) && other.store.records().any(|kept| kept == bytes));
-    let told = other.store.records_of(&other.store.record_ids().into_iter().collect());
-    assert!(told.iter().any(|kept| **kept == *bytes));
+    let listed = other.store.records_of(&other.store.record_ids().into_iter().collect());
+    assert!(listed.iter().any(|kept| **kept == *bytes));
     assert_eq!(other.store.history(&web()).unwrap().last().unwrap().credit, Credit::default());
 }
 
@@ -227,9 +227,9 @@ fn a_restored_cluster_has_the_objects_and_histories_but_no_machines_of_the_old_o
     let bare = store.snapshot().get(&key("bare")).unwrap().value();
     assert_eq!((&bare["spec"]["nodeName"], &bare["status"]["phase"]), (&Value::Null, &json!("Pending")));
     let edits = store.history(&web()).unwrap();
-    let told: Vec<_> = edits.iter().map(|e| (e.node, e.credit.node.as_deref(), e.credit.user.as_deref())).collect();
+    let listed: Vec<_> = edits.iter().map(|e| (e.node, e.credit.node.as_deref(), e.credit.user.as_deref())).collect();
     let new = config(9, 1).node;
-    assert_eq!(told, [(new, Some("n1"), None), (new, Some("n1"), Some(ANN)), (new, Some("n1"), Some("bob"))]);
+    assert_eq!(listed, [(new, Some("n1"), None), (new, Some("n1"), Some(ANN)), (new, Some("n1"), Some("bob"))]);
 
     // A node that joins the new cluster accepts all records, because a member signed them.
     let mut joiner = Rig::bare(8);

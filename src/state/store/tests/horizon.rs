@@ -455,8 +455,8 @@ fn what_a_history_was_cut_to_meanwhile_is_nothing_that_the_sleeper_alone_had() {
     let ids = awake.store.record_ids().into_iter().collect();
     let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
     let displaced = sleeper.store.rejoin(sleeper.now, cluster);
-    let told: Vec<_> = displaced.iter().filter(|d| d.how != How::Deleted).map(|d| d.key.name.as_str()).collect();
-    assert_eq!(told, ["z"], "the cluster has the changes that the decision covers");
+    let names: Vec<_> = displaced.iter().filter(|d| d.how != How::Deleted).map(|d| d.key.name.as_str()).collect();
+    assert_eq!(names, ["z"], "the cluster has the changes that the decision covers");
 }
 
 #[test]

@@ -112,9 +112,9 @@ fn a_refused_record_is_named_and_not_asked_for_again() {
     assert!(rig.store.is_refused(id));
     assert_eq!(rig.merge(&misnamed), Ok(Merged::Known));
     assert_eq!(rig.store.refusals()[&config(3, 1).node], 1);
-    let told = rig.store.take_refused();
-    assert_eq!(told.len(), 1);
-    assert_eq!((told[0].id, told[0].author, told[0].uid), (id, config(3, 1).node, Some(uid)));
+    let reported = rig.store.take_refused();
+    assert_eq!(reported.len(), 1);
+    assert_eq!((reported[0].id, reported[0].author, reported[0].uid), (id, config(3, 1).node, Some(uid)));
     assert!(rig.store.take_refused().is_empty());
     rig.merge(&mad.sign(uid, Some(&birth), &first)).unwrap();
     // A change that depends on a refused one is refused too, in either arrival order.
@@ -232,8 +232,8 @@ fn a_value_that_is_nested_too_deep_to_be_read_again_is_refused() {
         let status = mad.record_writer.write(Draft::Register(uid, Slot::Status, (depth as u64, 1), value.as_bytes()));
         assert_eq!(rig.merge(&status).is_ok(), depth <= 100, "{depth}");
         let said = [("condition/Ready".to_owned(), Some(Arc::from(value.as_bytes())))];
-        let told = mad.record_writer.write(Draft::Told(uid, depth as u64, &said));
-        assert_eq!(rig.merge(&told).is_ok(), depth <= 100, "{depth}");
+        let reported = mad.record_writer.write(Draft::Told(uid, depth as u64, &said));
+        assert_eq!(rig.merge(&reported).is_ok(), depth <= 100, "{depth}");
         rig.flush();
         rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).value();
     }

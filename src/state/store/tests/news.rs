@@ -58,15 +58,15 @@ fn every_kind_of_own_record_is_told_but_ceilings() {
     rig.done_as(Author::Kubelet, remove(&pod_key("a"))).unwrap();
     rig.create(config_map("x", json!({})));
     rig.flush();
-    let told: BTreeSet<Vec<u8>> = raws(&rig.store.take_news()).into_iter().collect();
-    let unsaid: Vec<_> = rig.disk.iter().filter(|raw| !told.contains(*raw)).collect();
+    let sent: BTreeSet<Vec<u8>> = raws(&rig.store.take_news()).into_iter().collect();
+    let unsaid: Vec<_> = rig.disk.iter().filter(|raw| !sent.contains(*raw)).collect();
     let body = |raw: &[u8]| Verified::read(raw.to_vec()).unwrap().record().body.clone();
     use super::super::record::Body;
     assert!(unsaid.iter().all(|raw| matches!(
         body(raw),
         Body::Ceiling { .. } | Body::Register { slot: super::super::parts::Slot::Observation, .. }
     )));
-    assert!(told.len() >= 7);
+    assert!(sent.len() >= 7);
 }
 
 #[test]
@@ -193,9 +193,9 @@ proptest! {
             }
             rig.check_index();
             rig.flush();
-            let told = rig.store.take_news();
+            let sent = rig.store.take_news();
             rig.check_index();
-            for news in told {
+            for news in sent {
                 prop_assert_eq!(news.after, None, "all is durable");
                 for (to, queue) in underway.iter_mut().enumerate().filter(|(to, _)| to != at) {
                     prop_assert!(to < 3);

@@ -88,12 +88,12 @@ fn the_leaders_and_a_kubelets_word_on_what_is_gone_are_answered() {
     b.take_all(&a);
     a.done(remove(&pod_key("p"))).unwrap();
     let bound = ticket(b.try_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap());
-    let told = ticket(b.try_as(Author::Client, status(&pod_key("p"), json!({"message": "hm"}))).unwrap());
+    let client_status = ticket(b.try_as(Author::Client, status(&pod_key("p"), json!({"message": "hm"}))).unwrap());
     b.try_as(Author::Kubelet, status(&pod_key("p"), json!({"phase": "Running"}))).unwrap();
     for record in a.disk.clone() {
         b.merge(&record).unwrap();
     }
-    let given = answers(&mut b, &[bound, told]);
+    let given = answers(&mut b, &[bound, client_status]);
     assert_eq!(given[0].entry.value()["spec"]["nodeName"], "n1");
     assert_eq!(given[1].entry.value()["status"]["message"], "hm");
 }

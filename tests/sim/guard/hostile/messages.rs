@@ -8,7 +8,7 @@ use skein_auth::trust::ring::Private;
 use skein_auth::trust::{Credential, Declined, Member, Removal, Ring};
 use skein_base::ids::Term;
 use skein_base::time::Wall;
-use skein_consensus::election::{self, Register, Registers, Stamp, Told, Voters};
+use skein_consensus::election::{self, Register, Registers, Stamp, AckedState, Voters};
 use skein_consensus::membership::{self, Rumour};
 use skein_node::leases::record;
 use skein_node::message::{Ask, Heartbeat, Held, LeaseWrite, Leased, Message, Refusal, Said};
@@ -162,8 +162,8 @@ impl Attacker {
             ElectionKind::HandOver => election::Message::HandOver { term },
             ElectionKind::Recall => election::Message::Recall { term, held },
             ElectionKind::Recalled => {
-                let told = Some(Told { seat: 0, term, voters: voters.id(), held });
-                election::Message::Recalled { term, told, registers }
+                let acked = Some(AckedState { seat: 0, term, voters: voters.id(), held });
+                election::Message::Recalled { term, acked, registers }
             }
         };
         assert_eq!(ElectionKind::of(&message), kind);

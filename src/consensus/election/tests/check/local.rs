@@ -119,7 +119,7 @@ impl Local {
             part: from.part.clone(),
             saver: from.saver.clone(),
             recall: from.recall.clone(),
-            told: from.told.clone(),
+            peer_acks: from.peer_acks.clone(),
             rng: StdRng::seed_from_u64(0),
             shown: from.shown,
             out: Vec::new(),
@@ -226,7 +226,7 @@ impl Local {
         let machine = &mut self.machine;
         machine.now = NOW;
         machine.rng = StdRng::seed_from_u64(0);
-        machine.told.clear();
+        machine.peer_acks.clear();
         machine.pace = Pace::default();
         machine.recall = recalled();
         machine.saver.renumber();

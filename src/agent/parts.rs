@@ -166,7 +166,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         writer,
         votes,
         damage,
-        troubles: BTreeMap::new(),
+        disk_errors: BTreeMap::new(),
         reports,
         observations,
         runtime,

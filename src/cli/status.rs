@@ -113,8 +113,8 @@ fn print(report: &Report) {
             (false, reach) => paint(&format!("{reach}: {}", node.reason), 31),
         };
         println!("Node     {} {} {} {state}", node.name, node.address, node.runtime);
-        for trouble in &node.disk {
-            println!("Disk     {} {}", node.name, paint(trouble, 31));
+        for problem in &node.disk {
+            println!("Disk     {} {}", node.name, paint(problem, 31));
         }
         if !node.clock.is_empty() {
             println!("Clock    {} {}", node.name, paint(&node.clock, 31));

@@ -138,22 +138,22 @@ impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
 
     /// Retries a write until it succeeds. Returns `false` if the agent shuts down first.
     fn insist(&mut self, vote: bool, registry: bool) -> bool {
-        let mut trouble = None;
+        let mut last_error = None;
         loop {
             match self.write(vote, registry) {
                 Ok(()) => break,
                 Err(_) if self.queue.lock().closed => return false,
                 Err(error) => {
                     let message = format!("failed to write the vote: {error}");
-                    if trouble.as_ref() != Some(&message) {
-                        trouble = Some(message.clone());
-                        (self.report)(Report::Trouble(Place::Votes, message));
+                    if last_error.as_ref() != Some(&message) {
+                        last_error = Some(message.clone());
+                        (self.report)(Report::Failed(Place::Votes, message));
                     }
                     std::thread::sleep(RETRY);
                 }
             }
         }
-        if trouble.is_some() {
+        if last_error.is_some() {
             (self.report)(Report::Recovered(Place::Votes));
         }
         true
@@ -252,7 +252,7 @@ mod tests {
         let (votes, seen) = start(&files);
         files.fail_after(0);
         votes.save(SaveId(1), Some(ballot(1)), None);
-        assert!(matches!(seen.recv().expect("a report"), Report::Trouble(Place::Votes, _)));
+        assert!(matches!(seen.recv().expect("a report"), Report::Failed(Place::Votes, _)));
         files.repair();
         assert_eq!(seen.recv().expect("a report"), Report::Recovered(Place::Votes));
         assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(1)));
@@ -266,7 +266,7 @@ mod tests {
         let (reports, seen) = channel();
         let owed = Vote { incarnation: 9, ballot: Some(ballot(3)), ..Vote::default() };
         let votes = Votes::spawn(files.clone(), owed.clone(), Registers::new(), true, move |r| drop(reports.send(r)));
-        assert!(matches!(seen.recv().expect("a report"), Report::Trouble(Place::Votes, _)), "reported immediately");
+        assert!(matches!(seen.recv().expect("a report"), Report::Failed(Place::Votes, _)), "reported immediately");
         votes.save(SaveId(1), None, Some(registers(1)));
         files.repair();
         assert_eq!(seen.recv().expect("a report"), Report::Recovered(Place::Votes));

@@ -60,7 +60,7 @@ pub enum Report {
     /// Requests a compaction, because the WAL has grown far beyond its live records or the backlog was dropped.
     Grown,
     /// A write failed, and the writer keeps retrying. Sent once for each distinct error message.
-    Trouble(Place, String),
+    Failed(Place, String),
     /// The disk works again.
     Recovered(Place),
 }
@@ -126,7 +126,7 @@ pub(super) struct State<F, R> {
     last: Option<PersistId>,
     /// The time of the next sync or retry.
     due: Option<Instant>,
-    trouble: Option<String>,
+    last_error: Option<String>,
     /// The WAL size that triggers a compaction.
     limit: u64,
     asked: bool,
@@ -136,8 +136,8 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
     pub(super) fn new(log: Log<F>, report: R) -> Self {
         let limit = COMPACT_BYTES;
         let (unsynced, appended, bytes) = (Vec::new(), 0, 0);
-        let (forgotten, trouble, asked) = (false, None, false);
-        Self { log, report, unsynced, appended, bytes, forgotten, last: None, due: None, trouble, limit, asked }
+        let (forgotten, last_error, asked) = (false, None, false);
+        Self { log, report, unsynced, appended, bytes, forgotten, last: None, due: None, last_error, limit, asked }
     }
 
     fn run(mut self, inbox: &Receiver<Job>) {
@@ -184,7 +184,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
         }
         self.bytes += records.iter().map(Vec::len).sum::<usize>();
         self.unsynced.extend(records);
-        if self.trouble.is_some() && self.bytes > BACKLOG {
+        if self.last_error.is_some() && self.bytes > BACKLOG {
             self.forgotten = true;
             self.forget();
         }
@@ -208,7 +208,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
             // Recovery is not complete until the compaction.
             Ok(()) if self.forgotten => {}
             Ok(()) => {
-                if self.trouble.take().is_some() {
+                if self.last_error.take().is_some() {
                     (self.report)(Report::Recovered(Place::Log));
                 }
             }
@@ -216,9 +216,9 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
                 self.appended = 0;
                 self.due = Some(Instant::now() + RETRY);
                 let message = format!("failed to write the log: {error}");
-                if self.trouble.as_ref() != Some(&message) {
-                    self.trouble = Some(message.clone());
-                    (self.report)(Report::Trouble(Place::Log, message));
+                if self.last_error.as_ref() != Some(&message) {
+                    self.last_error = Some(message.clone());
+                    (self.report)(Report::Failed(Place::Log, message));
                 }
             }
         }
@@ -317,7 +317,7 @@ mod tests {
         let writer = Writer::spawn(log, move |r| drop(reports.send(r)));
         files.fail_after(0);
         writer.write(append(1, true));
-        assert!(matches!(seen.recv().expect("a report"), Report::Trouble(Place::Log, _)));
+        assert!(matches!(seen.recv().expect("a report"), Report::Failed(Place::Log, _)));
         files.repair();
         assert_eq!(seen.recv().expect("a report"), Report::Persisted(PersistId(1)));
         assert_eq!(seen.recv().expect("a report"), Report::Recovered(Place::Log));
@@ -337,7 +337,7 @@ mod tests {
             state.flush();
             assert!(state.bytes <= BACKLOG + (1 << 20) && state.unsynced.len() <= 17, "{} bytes", state.bytes);
         }
-        assert!(matches!(seen.try_recv(), Ok(Report::Trouble(Place::Log, _))));
+        assert!(matches!(seen.try_recv(), Ok(Report::Failed(Place::Log, _))));
         state.hurry();
         state.flush();
         assert!(seen.try_recv().is_err(), "reported once, and no compaction is requested while the disk is full");

@@ -134,7 +134,7 @@ pub struct Machine {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
     /// The write error, if the disk is not writable.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
     /// One message per piece of lost data.
     pub lost: Vec<String>,
 }
@@ -246,8 +246,8 @@ impl Kubelet {
     }
 
     /// Sets or clears the clock skew message. Published with the next input.
-    pub fn set_clock(&mut self, trouble: Option<String>) {
-        self.report.clock = trouble;
+    pub fn set_clock(&mut self, problem: Option<String>) {
+        self.report.clock = problem;
         self.report.refresh();
     }
 

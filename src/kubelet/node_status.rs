@@ -205,7 +205,7 @@ impl NodeReport {
             Runtime::Down(why) => ("False", "KubeletNotReady", format!("{RUNTIME_DOWN}: {why}")),
             _ => ("True", "KubeletReady", "kubelet is posting ready status".into()),
         };
-        let pressure = match &self.disk.trouble {
+        let pressure = match &self.disk.error {
             Some(why) => ("DiskPressure", "True", LOG_UNWRITABLE, why.clone()),
             None if self.gauged.short.1 => {
                 ("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure".into())

@@ -70,7 +70,7 @@ pub enum Input {
     /// The disk started failing writes, or accepts them again.
     Disk {
         /// The write error, or `None` if the disk is writable.
-        trouble: Option<String>,
+        error: Option<String>,
     },
     /// The names of all volumes that cannot be used on this node.
     DamagedVolumes(std::collections::BTreeSet<String>),

@@ -214,7 +214,7 @@ impl Node {
             Input::Resolver(dns) => self.host.set_resolver(dns),
             Input::Observed(observation) => self.host.observed(now, &mut self.ledger, observation),
             Input::Tick => self.tick(now),
-            Input::Disk { trouble } => self.disk_changed(now, trouble),
+            Input::Disk { error } => self.disk_changed(now, error),
             Input::DamagedVolumes(volumes) => self.host.set_damaged_volumes(now, &mut self.ledger, volumes),
             Input::Shutdown(time) => self.host.wake(now, &mut self.ledger, kubelet::Input::Shutdown(time)),
             Input::Leave => self.leave(now),

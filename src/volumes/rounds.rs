@@ -107,7 +107,7 @@ impl Replicator {
         };
         course.last = Some((Instant::now(), cost * RESPITE));
         course.failures = if sent.is_ok() { 0 } else { course.failures + 1 };
-        let is_in_trouble = course.failures > 1;
+        let is_failing = course.failures > 1;
         let reported = report(volume_manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_reported =
@@ -116,7 +116,7 @@ impl Replicator {
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
                 copies::copied(claim, node, of, &message).filter(|_| done.changed || !is_reported)
             }
-            Err(why) => copies::behind(claim, node, copies::BEHIND, &why.to_string(), now).filter(|_| is_in_trouble),
+            Err(why) => copies::behind(claim, node, copies::BEHIND, &why.to_string(), now).filter(|_| is_failing),
         });
         reported.await?;
         sent.map(drop)

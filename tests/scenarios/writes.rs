@@ -117,13 +117,13 @@ fn while_the_disk_refuses_writes_are_refused_and_the_node_says_so() {
     answers(&mut bench);
     // One write is in flight when the disk fails, and one comes later.
     bench.ask(map("on-its-way"));
-    bench.machine.give(Input::Disk { trouble: Some("it is full".into()) });
+    bench.machine.give(Input::Disk { error: Some("it is full".into()) });
     bench.ask(map("later"));
     let refused = answers(&mut bench);
     let full = |r: &Result<(), Rejected>| matches!(r, Err(Rejected::Unavailable { message }) if message.contains("it is full"));
     assert!(refused.len() == 2 && refused.iter().all(full), "{refused:?}");
     assert_eq!(pressure(&bench), Some("True".into()));
-    bench.machine.give(Input::Disk { trouble: None });
+    bench.machine.give(Input::Disk { error: None });
     bench.ask(map("afterwards"));
     bench.machine.run(Duration::from_secs(3));
     assert_eq!(answers(&mut bench).len(), 1);

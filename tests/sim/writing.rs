@@ -65,7 +65,7 @@ impl World {
         if let (false, Some((id, _))) = (full, self.hosts[index].disk.pending.back()) {
             self.disk_done(index, self.hosts[index].incarnation, *id)?;
         }
-        self.give(index, Input::Disk { trouble: full.then(|| "it is full".to_owned()) })
+        self.give(index, Input::Disk { error: full.then(|| "it is full".to_owned()) })
     }
 
     pub fn disk_done(&mut self, index: usize, incarnation: u64, id: PersistId) -> Result<(), String> {

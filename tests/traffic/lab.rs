@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_base::transport::Protocol;
 use skein_io::{Call, Calls, Stream};
-use skein_net::proxy::{Config, Exit, Namespace, NamespaceConfig, Proxy, Troubles};
+use skein_net::proxy::{Config, Exit, Namespace, NamespaceConfig, Proxy, ApplyErrors};
 use skein_routing::Routes;
 use skein_routing::routes::{Backends, Endpoint, Listen};
 
@@ -352,7 +352,7 @@ pub struct Traffic {
     pub namespace: Namespace,
     pub shutdown: CancellationToken,
     pub running: JoinHandle<()>,
-    pub applied: watch::Receiver<(Arc<Routes>, Troubles)>,
+    pub applied: watch::Receiver<(Arc<Routes>, ApplyErrors)>,
     routes: watch::Sender<Arc<Routes>>,
 }
 

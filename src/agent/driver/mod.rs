@@ -69,7 +69,7 @@ pub struct Driver {
     /// What the log has lost.
     pub damage: Damage,
     /// What of the disk cannot be written, and why.
-    pub troubles: BTreeMap<Place, String>,
+    pub disk_errors: BTreeMap<Place, String>,
     /// What the runtime says.
     pub observations: mpsc::Receiver<Observation>,
     /// Where actions go.
@@ -242,15 +242,15 @@ impl Driver {
             Report::Persisted(id) => return Some(Input::Persisted(id)),
             Report::Saved(id) => return Some(Input::Saved(id)),
             Report::Grown => self.writer.write(Job::Compact(self.node.records())),
-            Report::Trouble(place, message) => {
+            Report::Failed(place, message) => {
                 tracing::error!("{message}: going on from memory, and refusing writes");
-                self.troubles.insert(place, message);
+                self.disk_errors.insert(place, message);
                 return Some(self.disk());
             }
             Report::Recovered(place) => {
-                self.troubles.remove(&place);
+                self.disk_errors.remove(&place);
                 self.displaced_files.try_again();
-                if self.troubles.is_empty() {
+                if self.disk_errors.is_empty() {
                     tracing::info!("the disk can be written again");
                 }
                 return Some(self.disk());
@@ -260,7 +260,7 @@ impl Driver {
     }
 
     fn disk(&self) -> Input {
-        Input::Disk { trouble: self.troubles.values().next().cloned() }
+        Input::Disk { error: self.disk_errors.values().next().cloned() }
     }
 
     /// Ends the time of doubt after a damage: once the node has all, or somebody has given up what is lost.

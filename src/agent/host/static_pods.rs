@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub async fn keep(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: CancellationToken) {
     let mut logged = BTreeMap::new();
     while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
-        let troubles = match dir.clone() {
+        let errors = match dir.clone() {
             None => carry_out(&handle, &node, Manifests::new()).await,
             Some(dir) => {
                 let (name, place) = (node.clone(), dir.display().to_string());
@@ -32,10 +32,10 @@ pub async fn keep(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: 
                 }
             }
         };
-        for (file, why) in troubles.iter().filter(|(file, why)| logged.get(*file) != Some(*why)) {
+        for (file, why) in errors.iter().filter(|(file, why)| logged.get(*file) != Some(*why)) {
             tracing::warn!(?file, ?why, "failed to create a static pod from this manifest");
         }
-        logged = troubles;
+        logged = errors;
     }
 }
 
@@ -44,7 +44,7 @@ async fn carry_out(handle: &Handle, node: &str, manifests: Manifests) -> BTreeMa
     let view = handle.snapshot();
     let node = view.get(&Key::cluster(&kinds::NODE, node));
     let changes = node.map(|node| static_pods::plan(&view, node, &manifests)).unwrap_or_default();
-    let mut troubles: BTreeMap<_, _> =
+    let mut errors: BTreeMap<_, _> =
         manifests.into_iter().filter_map(|(file, read)| Some((file, read.err()?))).collect();
     for (file, mut change) in changes {
         let done = async {
@@ -53,9 +53,9 @@ async fn carry_out(handle: &Handle, node: &str, manifests: Manifests) -> BTreeMa
             }
             handle.commit(change, false).await.map_err(|refused| refused.to_string())
         };
-        troubles.extend(done.await.err().map(|why| (file, why)));
+        errors.extend(done.await.err().map(|why| (file, why)));
     }
-    troubles
+    errors
 }
 
 /// Reads all manifests, skipping hidden files and the backups that editors and package managers leave.

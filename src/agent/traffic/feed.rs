@@ -178,7 +178,7 @@ impl Feed {
             match receive(&mut reader).await? {
                 Report::Applied => applied.notify_one(),
                 Report::Tunnel(has) => status_writer.state.send_modify(|(tunnel, _)| *tunnel = Some(has)),
-                Report::Troubles(new) => status_writer.state.send_modify(|(_, troubles)| *troubles = new),
+                Report::Errors(new) => status_writer.state.send_modify(|(_, troubles)| *troubles = new),
                 Report::Demand(services) => status_writer.demand.send_modify(|all| all.extend(services)),
                 Report::Connected(nodes) => drop(self.connected.send_replace(nodes)),
                 Report::Fenced(node, volumes) => self.fenced.send_modify(|all| drop(all.insert(node, volumes))),

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use skein_base::ids::Uid;
 use skein_handle::Handle;
-use skein_net::proxy::Troubles;
+use skein_net::proxy::ApplyErrors;
 use skein_node::leads;
 use skein_object::{Key, Note, kinds};
 use skein_routing::duties::{self, warning};
@@ -33,7 +33,7 @@ const MOST_CLOSED: usize = 64;
 
 pub struct StatusWriter {
     /// Whether the data path has a tunnel, and its current errors.
-    pub(super) state: watch::Sender<(Option<bool>, Troubles)>,
+    pub(super) state: watch::Sender<(Option<bool>, ApplyErrors)>,
     pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
     handle: Handle,
     node: String,
@@ -73,18 +73,18 @@ impl StatusWriter {
         let (mut state, mut said) = (self.state.subscribe(), Said::default());
         let key = Key::cluster(&kinds::NODE, &self.node);
         loop {
-            let ((tunnel, troubles), node) =
+            let ((tunnel, errors), node) =
                 (state.borrow_and_update().clone(), self.handle.snapshot().get(&key).cloned());
             let mut wait = REMINDER;
             if let (Some(node), Some(tunnel)) = (&node, tunnel) {
                 let closed: Vec<_> =
-                    troubles.closed.iter().take(MOST_CLOSED).map(|(listen, _)| listen.to_string()).collect();
+                    errors.closed.iter().take(MOST_CLOSED).map(|(listen, _)| listen.to_string()).collect();
                 let carries = if tunnel { "trunks,packets" } else { "trunks" };
                 let takes = (members::DATA_PATH, format!("{carries},{}", members::FENCING));
                 let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
                 said.only(
                     &self.handle,
-                    [complaints(node, &troubles), refusals(&self.handle.snapshot(), &troubles)].concat(),
+                    [complaints(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat(),
                 );
                 if !self.commit(members::annotate(node, &all).into_iter().collect()).await {
                     wait = RETRY;
@@ -137,20 +137,20 @@ impl StatusWriter {
     }
 }
 
-fn complaints(node: &Entry, troubles: &Troubles) -> Vec<Note> {
-    let closed = troubles.closed.iter().take(MOST_CLOSED);
+fn complaints(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
+    let closed = errors.closed.iter().take(MOST_CLOSED);
     let closed =
         closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("failed to open {listen}: {why}")));
-    closed.chain(troubles.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
+    closed.chain(errors.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
 }
 
 /// Returns an Event for each Ingress whose backend or `auth-url` the data path has refused to dial.
-fn refusals(view: &Snapshot, troubles: &Troubles) -> Vec<Note> {
+fn refusals(view: &Snapshot, errors: &ApplyErrors) -> Vec<Note> {
     let note = |(source, why): (&String, &String)| {
         let (namespace, name) = source.strip_prefix("Ingress ")?.split_once('/')?;
         Some(warning(view.get(&Key::new(&kinds::INGRESS, namespace, name))?, "BackendNotPermitted", why.clone()))
     };
-    troubles.refused.iter().filter_map(note).collect()
+    errors.refused.iter().filter_map(note).collect()
 }
 
 /// The Events recorded so far and their times, for deduplication.

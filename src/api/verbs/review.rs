@@ -139,10 +139,10 @@ fn what(api: &Api, user: &User, namespace: &str) -> Value {
     let mut status = json!({
         "resourceRules": resources.iter().map(resource).collect::<Vec<_>>(),
         "nonResourceRules": paths.iter().map(path).collect::<Vec<_>>(),
-        "incomplete": !listed.trouble.is_empty(),
+        "incomplete": !listed.errors.is_empty(),
     });
-    if !listed.trouble.is_empty() {
-        status["evaluationError"] = listed.trouble.into();
+    if !listed.errors.is_empty() {
+        status["evaluationError"] = listed.errors.into();
     }
     status
 }

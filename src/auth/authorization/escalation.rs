@@ -105,9 +105,9 @@ fn confirm(rules: &Rules, user: &User, namespace: &str, wanted: &[PolicyRule]) -
         groups.join(" "),
         lines.join("\n")
     );
-    if !listed.trouble.is_empty() {
+    if !listed.errors.is_empty() {
         text.push_str("; resolution errors: ");
-        text.push_str(&listed.trouble);
+        text.push_str(&listed.errors);
     }
     Err(Refused::Escalation(text))
 }

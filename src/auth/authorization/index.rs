@@ -66,7 +66,7 @@ pub struct Listed {
     /// The rules.
     pub rules: Vec<PolicyRule>,
     /// The errors in resolving bindings; empty if there are none.
-    pub trouble: String,
+    pub errors: String,
 }
 
 impl Rules {
@@ -134,7 +134,7 @@ impl Rules {
                 None => missing.push(grant.missing()),
             }
         }
-        Decision { allowed: false, reason: trouble(missing) }
+        Decision { allowed: false, reason: resolution_errors(missing) }
     }
 
     /// Lists the rules that apply to `user` in `namespace`, including non-resource rules.
@@ -154,7 +154,7 @@ impl Rules {
                 None => missing.push(grant.missing()),
             }
         }
-        listed.trouble = trouble(missing);
+        listed.errors = resolution_errors(missing);
         listed
     }
 
@@ -182,7 +182,7 @@ impl Grant {
     }
 }
 
-fn trouble(mut missing: Vec<String>) -> String {
+fn resolution_errors(mut missing: Vec<String>) -> String {
     missing.sort();
     missing.dedup();
     match missing.as_slice() {

@@ -13,7 +13,7 @@ use skein_base::ids::NodeId;
 use skein_routing::Routes;
 
 use crate::mesh::trunk::Trunks;
-use crate::proxy::Troubles;
+use crate::proxy::ApplyErrors;
 
 use super::fencer::Fencer;
 use super::wire::{Order, Report, receive, send};
@@ -65,7 +65,7 @@ pub(super) struct Session {
     pub voice: Voice,
     pub trunks: Arc<Trunks>,
     pub routes: watch::Sender<Arc<Routes>>,
-    pub applied: watch::Receiver<(Arc<Routes>, Troubles)>,
+    pub applied: watch::Receiver<(Arc<Routes>, ApplyErrors)>,
     /// Whether the packet tunnel is available.
     pub takes_packets: bool,
     pub fencer: Arc<Fencer>,
@@ -126,11 +126,11 @@ impl Session {
             let (mut applied, mut reported) = (self.applied.clone(), None);
             let mut connected: Option<BTreeSet<String>> = None;
             loop {
-                let troubles =
+                let errors =
                     async { applied.wait_for(|(_, now)| Some(now) != reported.as_ref()).await.map(|now| now.1.clone()) };
                 let report = tokio::select! {
                     Some(report) = reports.recv() => report,
-                    Ok(troubles) = troubles => Report::Troubles(reported.insert(troubles).clone()),
+                    Ok(errors) = errors => Report::Errors(reported.insert(errors).clone()),
                     nodes = self.trunks.connected(connected.as_ref()) => Report::Connected(nodes),
                 };
                 if let Report::Connected(nodes) = &report {

@@ -26,7 +26,7 @@ use skein_routing::writers::Generations;
 
 use crate::firewall;
 use crate::mesh::Directory;
-use crate::proxy::{self, NamespaceConfig, Troubles};
+use crate::proxy::{self, NamespaceConfig, ApplyErrors};
 
 /// Messages of at least this many bytes are parsed on a blocking thread.
 const SMALL: usize = 64 * 1024;
@@ -102,7 +102,8 @@ pub enum Report {
     /// The latest routes have been applied.
     Applied,
     /// The parts of the routes that could not be applied.
-    Troubles(Troubles),
+    #[serde(rename = "Troubles")]
+Errors(ApplyErrors),
     /// The scale-to-zero Services that have clients.
     Demand(BTreeSet<(String, String)>),
     /// The nodes to which a tunnel connection is open.

@@ -50,7 +50,7 @@ pub use exit::Exit;
 pub use http::system_roots;
 pub use namespace::{Namespace, NamespaceConfig, NamespaceError};
 pub use packets::Tunnel;
-pub use server::{Proxy, Troubles};
+pub use server::{Proxy, ApplyErrors};
 pub use shared::Config;
 pub use sockets::{Lent, Sockets};
 pub use target::now;

@@ -43,7 +43,7 @@ const DEMAND: Duration = Duration::from_secs(1);
 
 /// The parts of the routes that could not be applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Troubles {
+pub struct ApplyErrors {
     /// Listeners that failed to open, with the error.
     pub closed: Vec<(Listen, String)>,
     /// The error from applying the firewall rules, if any.
@@ -65,7 +65,7 @@ pub struct Proxy {
     open: BTreeMap<Listen, Open>,
     /// Ports that failed to open, with the attempt count and the error.
     failing: BTreeMap<Listen, (u32, String)>,
-    applied: watch::Sender<(Arc<Routes>, Troubles)>,
+    applied: watch::Sender<(Arc<Routes>, ApplyErrors)>,
     /// The pod addresses that the firewall must block (`fenced`), and those that it currently blocks (`blocked`).
     fenced: watch::Receiver<BTreeSet<Ipv4Addr>>,
     blocked: watch::Sender<BTreeSet<Ipv4Addr>>,
@@ -125,7 +125,7 @@ impl Proxy {
     }
 
     /// Subscribes to the routes that have been applied, with their errors.
-    pub fn applied(&self) -> watch::Receiver<(Arc<Routes>, Troubles)> {
+    pub fn applied(&self) -> watch::Receiver<(Arc<Routes>, ApplyErrors)> {
         self.applied.subscribe()
     }
 
@@ -218,7 +218,7 @@ impl Proxy {
             .filter(|(_, (attempts, _))| *attempts > 1)
             .map(|(listen, (_, why))| (*listen, why.clone()));
         let refused = self.shared.gateway.refusals.current();
-        self.applied.send_replace((routes, Troubles { closed: closed.collect(), firewall, refused }));
+        self.applied.send_replace((routes, ApplyErrors { closed: closed.collect(), firewall, refused }));
     }
 
     async fn write_firewall(&mut self, routes: &Arc<Routes>) -> Result<(), String> {

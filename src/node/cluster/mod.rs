@@ -164,12 +164,12 @@ impl Node {
     /// Returns the time that this node should use, and reports it when the local clock is wrong.
     pub(super) fn agreed_time(&mut self, now: Now) -> Now {
         let now = self.cluster.clock.agreed(now);
-        if let Some(trouble) = self.cluster.clock.news() {
-            match &trouble {
-                Some(trouble) => tracing::warn!("this node: {trouble}"),
+        if let Some(problem) = self.cluster.clock.news() {
+            match &problem {
+                Some(problem) => tracing::warn!("this node: {problem}"),
                 None => tracing::info!("this node's clock agrees with the other members' again"),
             }
-            self.host.set_clock(now, &mut self.ledger, trouble);
+            self.host.set_clock(now, &mut self.ledger, problem);
         }
         now
     }

@@ -33,7 +33,7 @@ const MOST_BYTES: usize = 16 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// The write error, while the disk is failing.
-    trouble: Option<String>,
+    error: Option<String>,
     /// Whether peers' records were dropped during the failure.
     missed: bool,
     /// Descriptions of the lost data.
@@ -50,7 +50,7 @@ impl Health {
 
     /// Returns whether the disk accepts writes.
     pub fn is_writable(&self) -> bool {
-        self.trouble.is_none()
+        self.error.is_none()
     }
 
     /// Returns whether peers' records were dropped since the disk started failing.
@@ -63,15 +63,15 @@ impl Health {
     /// # Errors
     /// If the disk of this node, called `name`, is not writable.
     pub fn check(&self, name: &str) -> Result<(), Rejected> {
-        let Some(trouble) = &self.trouble else { return Ok(()) };
-        Err(Rejected::Unavailable { message: format!("the disk of node {name} takes no writes: {trouble}") })
+        let Some(error) = &self.error else { return Ok(()) };
+        Err(Rejected::Unavailable { message: format!("the disk of node {name} takes no writes: {error}") })
     }
 
     /// Returns whether the backlog of a failing disk has reached its memory limit, and if so records that data is
     /// dropped.
     pub fn must_let_go(&mut self, store: &Store) -> bool {
         let (records, bytes) = store.unsaved();
-        let must = self.trouble.is_some() && (records >= MOST_RECORDS || bytes >= MOST_BYTES);
+        let must = self.error.is_some() && (records >= MOST_RECORDS || bytes >= MOST_BYTES);
         self.missed |= must;
         must
     }
@@ -95,7 +95,7 @@ impl Health {
     }
 
     fn show(&self, kubelet: &mut Kubelet) {
-        kubelet.set_disk(kubelet::Disk { trouble: self.trouble.clone(), lost: self.lost.clone() });
+        kubelet.set_disk(kubelet::Disk { error: self.error.clone(), lost: self.lost.clone() });
     }
 }
 
@@ -118,8 +118,8 @@ impl Host {
 
     /// Handles the disk failing writes, or accepting them again. Returns whether peers' records were dropped in the
     /// meantime and must be fetched now.
-    pub fn disk_changed(&mut self, now: Now, ledger: &mut Ledger, trouble: Option<String>) -> bool {
-        self.health.trouble = trouble;
+    pub fn disk_changed(&mut self, now: Now, ledger: &mut Ledger, error: Option<String>) -> bool {
+        self.health.error = error;
         self.health.show(&mut self.kubelet);
         self.wake(now, ledger, kubelet::Input::Changed);
         if let Err(refused) = self.health.check(&ledger.name) {

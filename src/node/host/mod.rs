@@ -138,8 +138,8 @@ impl Host {
     }
 
     /// Reports a problem with the local clock, or clears it.
-    pub fn set_clock(&mut self, now: Now, ledger: &mut Ledger, trouble: Option<String>) {
-        self.kubelet.set_clock(trouble);
+    pub fn set_clock(&mut self, now: Now, ledger: &mut Ledger, error: Option<String>) {
+        self.kubelet.set_clock(error);
         self.wake(now, ledger, kubelet::Input::Changed);
     }
 }
@@ -189,8 +189,8 @@ impl Node {
     }
 
     /// Handles the disk failing writes, or accepting them again.
-    pub(super) fn disk_changed(&mut self, now: Now, trouble: Option<String>) {
-        if self.host.disk_changed(now, &mut self.ledger, trouble) {
+    pub(super) fn disk_changed(&mut self, now: Now, error: Option<String>) {
+        if self.host.disk_changed(now, &mut self.ledger, error) {
             let all = self.cluster.peers.members.iter().map(|member| member.id);
             let answering: Vec<NodeId> = all.filter(|id| self.cluster.peers.answers(id)).collect();
             answering.into_iter().for_each(|peer| self.cluster.exchange(now, &mut self.ledger, peer));

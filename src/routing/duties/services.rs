@@ -70,7 +70,7 @@ pub fn write_status(
     members: &[Member],
     (wish, granted): (&Wish, Result<Granted, String>),
 ) {
-    let (reason, (addresses, trouble)) = match granted {
+    let (reason, (addresses, problem)) = match granted {
         Err(why) => ("AllocationFailed", (Vec::new(), Some(why))),
         Ok(Granted::Lan(address)) => ("LanAddress", (vec![address], None)),
         Ok(Granted::Nodes) => {
@@ -80,11 +80,11 @@ pub fn write_status(
             (ON_NODES, reached_at(Granted::Nodes, &wish.ports, members))
         }
     };
-    if let Some(why) = &trouble {
+    if let Some(why) = &problem {
         plan.warn(&service.entry, "SyncLoadBalancerFailed", why.clone());
     }
     let condition =
-        Condition { name: BALANCED, holds: !addresses.is_empty(), reason, message: trouble.unwrap_or_default() };
+        Condition { name: BALANCED, holds: !addresses.is_empty(), reason, message: problem.unwrap_or_default() };
     let conditions = plan.conditions(service, &service.value["status"]["conditions"], &[condition]);
     let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
     let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };

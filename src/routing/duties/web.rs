@@ -98,12 +98,12 @@ pub fn write_statuses<'a>(
         write_gateway_status(plan, gateway, members, wish, &granted);
     }
     if let Some((wish, granted)) = answers.next() {
-        let (addresses, trouble) = reached_at(granted.unwrap_or(Granted::Nodes), &wish.ports, members.iter());
+        let (addresses, problem) = reached_at(granted.unwrap_or(Granted::Nodes), &wish.ports, members.iter());
         let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
         let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
         for ingress in &report.ingresses {
             plan.show(ingress, [("loadBalancer", balancer.clone())]);
-            trouble.iter().for_each(|why| plan.warn(&ingress.entry, "PortUnavailable", why.clone()));
+            problem.iter().for_each(|why| plan.warn(&ingress.entry, "PortUnavailable", why.clone()));
         }
     }
     for (route, parents) in &report.routes {
@@ -127,7 +127,7 @@ fn write_gateway_status(
         Ok(granted) => reached_at(*granted, ports, members.iter().filter(|member| wish.takes(member))),
         Err(why) => (Vec::new(), Some(why.clone())),
     };
-    let (addresses, trouble) = reach(&wish.ports);
+    let (addresses, problem) = reach(&wish.ports);
     let served = match (accepted.holds, addresses.is_empty()) {
         (false, _) => Err(("Invalid", "the Gateway is not accepted".to_owned())),
         (true, true) => Err(("Pending", "the Gateway has no address".to_owned())),
@@ -159,7 +159,7 @@ fn write_gateway_status(
         (true, true) => (false, "AddressNotAssigned"),
         (true, false) => (true, "Programmed"),
     };
-    let programmed = Condition { name: "Programmed", holds, reason, message: trouble.unwrap_or_default() };
+    let programmed = Condition { name: "Programmed", holds, reason, message: problem.unwrap_or_default() };
     let conditions = plan.conditions(object, &before["conditions"], &[accepted.clone(), programmed]);
     let addresses = addresses.iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
     plan.show(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);

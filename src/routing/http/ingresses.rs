@@ -359,24 +359,24 @@ impl Adding<'_, '_> {
     /// Adds a match on all ports. With a `claimant`, an older rule with the same match fails closed unless it has the
     /// same guards.
     pub fn everywhere(&mut self, host: &str, choice: &Choice, claimant: Option<&Object>) -> Result<(), String> {
-        let (mut trouble, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
+        let (mut conflict, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
         for (listen, tls) in &self.places {
             match self.builder.site(*listen, *tls, Mode::Http, host) {
                 // A redirect to HTTPS must not lead to a failed handshake.
                 Ok(site) => site.default_certificate |= *tls && redirects,
                 Err((_, why)) => {
-                    trouble = Some(why);
+                    conflict = Some(why);
                     continue;
                 }
             }
             if let Some(rival) = self.builder.choice(*listen, host, host, choice.clone()) {
-                trouble = Some(self.builder.rivalry(rival, host));
+                conflict = Some(self.builder.rivalry(rival, host));
                 if let Some(ingress) = claimant {
                     self.builder.enforce_guards(ingress, choice.rule, rival);
                 }
             }
         }
-        trouble.map_or(Ok(()), Err)
+        conflict.map_or(Ok(()), Err)
     }
 }
 

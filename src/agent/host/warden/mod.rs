@@ -50,7 +50,7 @@ pub struct Board {
     boot: String,
     child: Option<Child>,
     /// The last error logged, to avoid repeating it.
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
 /// Returns a data directory's runtime directory under `/run`, which does not survive a reboot.
@@ -69,7 +69,7 @@ pub(crate) fn forget(data: &Path) {
 impl Board {
     /// Creates the deadline file handle for a data directory.
     pub fn new(data: &Path) -> Self {
-        Self { dir: runtime_dir(data), boot: boot_id(), child: None, trouble: None }
+        Self { dir: runtime_dir(data), boot: boot_id(), child: None, last_error: None }
     }
 
     /// Reads the deadlines last written by an earlier agent during this boot.
@@ -80,13 +80,13 @@ impl Board {
     /// Writes each pod's deadline, and ensures that a fencer is running if there are any.
     pub fn write(&mut self, deadlines: &BTreeMap<Uid, Mono>) {
         let written = self.try_write(deadlines).err().map(|error| error.to_string());
-        if let Some(error) = written.as_ref().filter(|_| written != self.trouble) {
+        if let Some(error) = written.as_ref().filter(|_| written != self.last_error) {
             tracing::error!(
                 dir = %self.dir.display(), error,
                 "failed to set up pod fencing; if this agent dies, pods that must never run twice keep running"
             );
         }
-        self.trouble = written;
+        self.last_error = written;
     }
 
     fn try_write(&mut self, deadlines: &BTreeMap<Uid, Mono>) -> std::io::Result<()> {
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     fn board(dir: &Path, boot: &str) -> Board {
-        Board { dir: dir.to_owned(), boot: boot.to_owned(), child: None, trouble: None }
+        Board { dir: dir.to_owned(), boot: boot.to_owned(), child: None, last_error: None }
     }
 
     #[test]

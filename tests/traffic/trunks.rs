@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use skein_base::ids::NodeId;
 use skein_io::{Call, Stream};
 use skein_net::mesh::Peer;
-use skein_net::mesh::trunk::Trunks;
+use skein_net::mesh::trunk::TunnelConns;
 use skein_net::proxy::Tunnel;
 use skein_routing::Routes;
 
@@ -21,11 +21,11 @@ use crate::lab::{SOON, machine, run};
 const AT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7443);
 
 /// Creates the tunnel connections of the node with key `own`, which knows the key `other` as member `far`.
-fn trunks(own: u8, other: u8) -> Arc<Trunks> {
-    let trunks = Trunks::new(&SigningKey::from([own; 32])).expect("a key");
+fn tunnel_conns(own: u8, other: u8) -> Arc<TunnelConns> {
+    let tunnel_conns = TunnelConns::new(&SigningKey::from([own; 32])).expect("a key");
     let other = NodeId(SigningKey::from([other; 32]).verifying_key().to_bytes());
-    trunks.set_directory(Arc::new([(other, Peer { name: "far".into(), addresses: vec![AT] })].into()));
-    Arc::new(trunks)
+    tunnel_conns.set_directory(Arc::new([(other, Peer { name: "far".into(), addresses: vec![AT] })].into()));
+    Arc::new(tunnel_conns)
 }
 
 /// Serves node 2 as node 1, and returns each stream after writing its first byte.
@@ -37,19 +37,19 @@ async fn serve() -> mpsc::Receiver<Stream> {
     };
     tokio::spawn(async move {
         while let (Ok((socket, _)), greet) = (listener.accept().await, greet.clone()) {
-            tokio::spawn(async move { trunks(1, 2).serve(socket, &CancellationToken::new(), greet).await });
+            tokio::spawn(async move { tunnel_conns(1, 2).serve(socket, &CancellationToken::new(), greet).await });
         }
     });
     streams
 }
 
 /// Calls `far`, retrying once, because the first call does not wait long for its connection.
-async fn call(trunks: &Trunks) -> Option<Stream> {
-    if let Some(stream) = trunks.call("far", &Call::Packets).await {
+async fn call(tunnel_conns: &TunnelConns) -> Option<Stream> {
+    if let Some(stream) = tunnel_conns.call("far", &Call::Packets).await {
         return Some(stream);
     }
     tokio::time::sleep(SOON).await;
-    trunks.call("far", &Call::Packets).await
+    tunnel_conns.call("far", &Call::Packets).await
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn both_ends_have_to_be_who_the_other_expects() {
     machine(|| async {
         let _streams = serve().await;
         for (own, other, expected) in [(3, 1, false), (2, 3, false), (2, 1, true)] {
-            assert_eq!(call(&trunks(own, other)).await.is_some(), expected, "{own} to {other}");
+            assert_eq!(call(&tunnel_conns(own, other)).await.is_some(), expected, "{own} to {other}");
         }
     });
 }
@@ -65,9 +65,9 @@ fn both_ends_have_to_be_who_the_other_expects() {
 #[test]
 fn what_was_finished_arrives_though_its_sender_is_gone_and_what_was_not_is_an_error() {
     machine(|| async {
-        let (mut streams, trunks) = (serve().await, trunks(2, 1));
+        let (mut streams, tunnel_conns) = (serve().await, tunnel_conns(2, 1));
         for finishes in [true, false] {
-            let (mut near, mut far) = (call(&trunks).await.expect("a trunk"), streams.recv().await.expect("a call"));
+            let (mut near, mut far) = (call(&tunnel_conns).await.expect("a trunk"), streams.recv().await.expect("a call"));
             tokio::spawn(async move {
                 near.read_u8().await?;
                 near.write_all(&vec![7; 5_000_000]).await?;

@@ -63,8 +63,8 @@ pub async fn run(
                 bulk.send((from, frame)).await.ok();
                 None
             }
-            Some(Event::Trunk(socket)) => {
-                callee.trunk(socket);
+            Some(Event::TunnelConn(socket)) => {
+                callee.accept_tunnel(socket);
                 None
             }
             Some(Event::Call { from, address, call, stream }) => {

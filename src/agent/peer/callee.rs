@@ -114,8 +114,8 @@ impl Callee {
     }
 
     /// Hands an incoming tunnel connection to the data path.
-    pub fn trunk(&self, socket: tokio::net::TcpStream) {
-        self.0.exit.trunk(socket);
+    pub fn accept_tunnel(&self, socket: tokio::net::TcpStream) {
+        self.0.exit.tunnel_conn(socket);
     }
 
     /// Serves a call in its own task. A call that cannot be served is dropped, which the caller sees as a closed

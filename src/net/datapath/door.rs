@@ -69,9 +69,9 @@ impl DataPathClient {
     }
 
     /// Hands over an accepted socket for a tunnel connection.
-    pub fn trunk(&self, socket: TcpStream) {
+    pub fn tunnel_conn(&self, socket: TcpStream) {
         let client = self.clone();
-        self.spawn(async move { send_file(&client.open(&Hello::Trunk).await?, &socket).await });
+        self.spawn(async move { send_file(&client.open(&Hello::TunnelConn).await?, &socket).await });
     }
 
     /// Relays an incoming traffic call to the data path.

@@ -174,7 +174,7 @@ impl Fencer {
         let mut link = Link::new(if has_agent {
             ways.call(member, Call::Fence).await?
         } else {
-            ways.trunks.call(member, &Call::Fence).await.ok_or(io::ErrorKind::NotConnected)?
+            ways.tunnel_conns.call(member, &Call::Fence).await.ok_or(io::ErrorKind::NotConnected)?
         });
         query.mark_changed();
         loop {
@@ -199,7 +199,7 @@ impl Fencer {
         stream: Stream,
         until: impl Future<Output = ()> + Send + 'static,
     ) {
-        let Some(member) = session.trunks.name_of(from) else { return };
+        let Some(member) = session.tunnel_conns.name_of(from) else { return };
         let task = tokio::spawn(async move {
             tokio::select! {
                 _ = answer(&session, &member, Link::new(stream)) => {}

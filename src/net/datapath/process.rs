@@ -21,7 +21,7 @@ use skein_routing::routes::Listen;
 
 use crate::dns;
 use crate::firewall::Firewall;
-use crate::mesh::trunk::Trunks;
+use crate::mesh::trunk::TunnelConns;
 use crate::proxy::{Exit, Proxy};
 
 use super::estate::{HostResources, Will};
@@ -70,8 +70,8 @@ pub async fn run(setup: Setup, voice: Voice) -> io::Result<()> {
 
 async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<HostResources>)> {
     let (host_resources, predecessor) = HostResources::acquire(&setup).await?;
-    let trunks = Arc::new(Trunks::new(&setup.key.into())?);
-    let ways = Arc::new(Ways { trunks: Arc::clone(&trunks), agent: Arc::new(setup.agent_socket()) });
+    let tunnel_conns = Arc::new(TunnelConns::new(&setup.key.into())?);
+    let ways = Arc::new(Ways { tunnel_conns: Arc::clone(&tunnel_conns), agent: Arc::new(setup.agent_socket()) });
     let (routes, mut first) = watch::channel(Arc::default());
     let proxy = Proxy::new(setup.proxy.clone(), host_resources.namespace.clone(), routes.subscribe(), ways.clone());
     let proxy = proxy.with(Firewall::new(setup.firewall.clone()), Arc::clone(&host_resources.sockets)).await;
@@ -83,7 +83,7 @@ async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<Host
     );
     let session = Arc::new(Session {
         voice,
-        trunks,
+        tunnel_conns,
         routes,
         applied: proxy.applied(),
         takes_packets: host_resources.tunnel.is_some(),
@@ -123,7 +123,7 @@ impl Process {
         let blocked = proxy.fence(fencer.addresses.subscribe());
         let fencing = fencer.run(Arc::clone(&self.session), Arc::clone(&self.ways), blocked, name);
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(fencing));
-        let offering = Arc::clone(self).offer_trunks(Arc::downgrade(&host_resources));
+        let offering = Arc::clone(self).offer_tunnel_conns(Arc::downgrade(&host_resources));
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(offering));
         self.tasks.spawn(proxy.run(self.retired.clone()));
         let (process, lan, watched) = (Arc::clone(self), Arc::clone(&host_resources), routes.clone());
@@ -139,7 +139,7 @@ impl Process {
     }
 
     /// Keeps a reverse tunnel connection open to every other node while the agent, and so the mesh port, is down.
-    async fn offer_trunks(self: Arc<Self>, host_resources: Weak<HostResources>) {
+    async fn offer_tunnel_conns(self: Arc<Self>, host_resources: Weak<HostResources>) {
         let mut offered: BTreeMap<String, CancellationToken> = BTreeMap::new();
         loop {
             timeout(REDIAL_INTERVAL, self.session.detached.notified()).await.ok();
@@ -161,7 +161,7 @@ impl Process {
     async fn offer(self: Arc<Self>, node: String, released: CancellationToken, host_resources: Weak<HostResources>) {
         let callee = |from, call: Call, stream| self.answer(&host_resources, from, &call, stream);
         // Errors are not logged: one per second would push everything else out of the report queue for the agent.
-        self.ways.trunks.offer(&node, &self.retired, &released, callee).await.ok();
+        self.ways.tunnel_conns.offer(&node, &self.retired, &released, callee).await.ok();
         released.cancel();
     }
 
@@ -187,7 +187,7 @@ impl Process {
                     drop(tokio::spawn(async move { process.session.run(stream).await }));
                 }
                 Hello::Attach(_) => drop(send(&mut stream, &false).await),
-                Hello::Trunk => drop(self.tasks.spawn(async move { process.trunk(stream, weak).await })),
+                Hello::TunnelConn => drop(self.tasks.spawn(async move { process.tunnel_conn(stream, weak).await })),
                 Hello::Call(from, call) => drop(tokio::spawn(async move {
                     process.serving.cancelled().await;
                     process.answer(&weak, from, &call, Box::new(stream));
@@ -228,12 +228,12 @@ impl Process {
         !is_gone && self.serving.is_cancelled()
     }
 
-    async fn trunk(&self, agent: UnixStream, host_resources: Weak<HostResources>) -> io::Result<()> {
+    async fn tunnel_conn(&self, agent: UnixStream, host_resources: Weak<HostResources>) -> io::Result<()> {
         let socket = TcpStream::from_std(receive_file(&agent).await?.into())?;
         drop(agent);
         self.serving.cancelled().await;
         self.ways
-            .trunks
+            .tunnel_conns
             .serve(socket, &self.retired, |from, call, stream| self.answer(&host_resources, from, &call, stream))
             .await
     }
@@ -245,9 +245,9 @@ impl Process {
             return self.session.fencer.serve(Arc::clone(&self.session), from, stream, retired);
         }
         if *call != Call::Packets {
-            return self.exit.serve_from(self.ways.trunks.name_of(from).as_deref(), call, stream);
+            return self.exit.serve_from(self.ways.tunnel_conns.name_of(from).as_deref(), call, stream);
         }
-        let (Some(resources), Some(node)) = (resources.upgrade(), self.ways.trunks.name_of(from)) else { return };
+        let (Some(resources), Some(node)) = (resources.upgrade(), self.ways.tunnel_conns.name_of(from)) else { return };
         let routes = self.session.routes.subscribe();
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(async move {
             if let Some(tunnel) = &resources.tunnel {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use skein_base::ids::NodeId;
 use skein_routing::Routes;
 
-use crate::mesh::trunk::Trunks;
+use crate::mesh::trunk::TunnelConns;
 use crate::proxy::ApplyErrors;
 
 use super::fencer::Fencer;
@@ -63,7 +63,7 @@ impl io::Write for Voice {
 
 pub(super) struct Session {
     pub voice: Voice,
-    pub trunks: Arc<Trunks>,
+    pub tunnel_conns: Arc<TunnelConns>,
     pub routes: watch::Sender<Arc<Routes>>,
     pub applied: watch::Receiver<(Arc<Routes>, ApplyErrors)>,
     /// Whether the packet tunnel is available.
@@ -83,7 +83,7 @@ impl Session {
 
     /// Returns the names of the other members that are not workers.
     pub fn trusted_names(&self) -> BTreeSet<String> {
-        self.trusted.borrow().iter().filter_map(|member| self.trunks.name_of(*member)).collect()
+        self.trusted.borrow().iter().filter_map(|member| self.tunnel_conns.name_of(*member)).collect()
     }
 
     /// Serves an attached agent until it disconnects.
@@ -106,7 +106,7 @@ impl Session {
                 match order {
                     Order::Heartbeat => {}
                     Order::Trusted(members) => drop(self.trusted.send_replace(members)),
-                    Order::Members(directory) => self.trunks.set_directory(directory),
+                    Order::Members(directory) => self.tunnel_conns.set_directory(directory),
                     Order::Routes(delta) => {
                         routes = delta.apply(routes);
                         self.fencer.follow(&routes);
@@ -131,7 +131,7 @@ impl Session {
                 let report = tokio::select! {
                     Some(report) = reports.recv() => report,
                     Ok(errors) = errors => Report::Errors(reported.insert(errors).clone()),
-                    nodes = self.trunks.connected(connected.as_ref()) => Report::Connected(nodes),
+                    nodes = self.tunnel_conns.connected(connected.as_ref()) => Report::Connected(nodes),
                 };
                 if let Report::Connected(nodes) = &report {
                     connected = Some(nodes.clone());

@@ -10,22 +10,22 @@ use tokio::net::UnixStream;
 
 use skein_io::{Call, Calls, Stream};
 
-use crate::mesh::trunk::Trunks;
+use crate::mesh::trunk::TunnelConns;
 
 use super::wire::{receive, send};
 
 #[derive(Clone)]
 pub(super) struct Ways {
-    pub trunks: Arc<Trunks>,
+    pub tunnel_conns: Arc<TunnelConns>,
     pub agent: Arc<PathBuf>,
 }
 
 impl Calls for Ways {
     fn call(&self, node: &str, call: Call) -> BoxFuture<'static, io::Result<Stream>> {
-        let (Self { trunks, agent }, node) = (self.clone(), node.to_owned());
+        let (Self { tunnel_conns, agent }, node) = (self.clone(), node.to_owned());
         async move {
             if matches!(call, Call::For { .. } | Call::Packets | Call::Fence)
-                && let Some(stream) = trunks.call(&node, &call).await
+                && let Some(stream) = tunnel_conns.call(&node, &call).await
             {
                 return Ok(stream);
             }

@@ -76,7 +76,8 @@ pub(super) enum Hello {
     /// A new data path requests a handover, naming the namespace settings that it wants.
     Succeed(NamespaceConfig),
     /// A socket accepted on the mesh port follows.
-    Trunk,
+    #[serde(rename = "Trunk")]
+TunnelConn,
     /// A call that arrived through the agents' mesh. Its stream follows.
     Call(NodeId, Call),
 }

@@ -121,7 +121,7 @@ pub enum Event {
         frame: Bytes,
     },
     /// An incoming [`tunnel`] connection on the mesh port. Nothing has been read or authenticated yet.
-    Trunk(tokio::net::TcpStream),
+    TunnelConn(tokio::net::TcpStream),
     /// A call from a member or, for [`Call::Join`], from an unknown peer.
     Call {
         /// The caller, authenticated by the connection.

@@ -48,7 +48,7 @@ async fn sort_out(
     if !is_incoming || stream.0.peek(&mut first).await? == 0 || first[0] != trunk::FIRST_BYTE {
         return Ok(stream);
     }
-    events.try_send(Event::Trunk(stream.0)).ok();
+    events.try_send(Event::TunnelConn(stream.0)).ok();
     Err(io::Error::other("diverted as a tunnel connection"))
 }
 

@@ -138,7 +138,7 @@ pub fn name(event: &Event) -> String {
     match event {
         Event::Connected { peer } => format!("Connected {peer:?}"),
         Event::Gone { peer, reset } => format!("Gone {peer:?} reset={reset}"),
-        Event::Trunk(_) => "Trunk".into(),
+        Event::TunnelConn(_) => "Trunk".into(),
         Event::Refused { peer } => format!("Refused {peer:?}"),
         Event::Frame { from, frame, .. } => format!("Frame of {} bytes from {from:?}", frame.len()),
         Event::Call { from, call, .. } => format!("Call {call:?} from {from:?}"),

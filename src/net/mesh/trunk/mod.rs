@@ -55,21 +55,21 @@ const WAIT: Duration = Duration::from_millis(200);
 type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
 type DialledStream = tokio_rustls::client::TlsStream<BufReader<TcpStream>>;
 /// The number of open tunnel connections over which each member can be called.
-type OpenTrunks = watch::Sender<BTreeMap<NodeId, usize>>;
+type OpenTunnelConns = watch::Sender<BTreeMap<NodeId, usize>>;
 
 /// All tunnel connections of a node.
-pub struct Trunks {
+pub struct TunnelConns {
     client: TlsConnector,
     reverse_client: TlsConnector,
     server: TlsAcceptor,
-    open: OpenTrunks,
+    open: OpenTunnelConns,
     directory: watch::Sender<Arc<Directory>>,
-    dialled: Mutex<BTreeMap<String, Trunk>>,
+    dialled: Mutex<BTreeMap<String, TunnelConn>>,
     handshakes: Semaphore,
 }
 
 #[derive(Clone)]
-struct Trunk {
+struct TunnelConn {
     since: Instant,
     /// Maximum time for calls to wait. Zero if the last dial of this node failed.
     wait: Duration,
@@ -78,7 +78,7 @@ struct Trunk {
     _release: Option<Arc<AbortOnDropHandle<Option<()>>>>,
 }
 
-impl Trunks {
+impl TunnelConns {
     /// Creates an empty pool that authenticates with `key`.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl Trunks {
             client: client.into(),
             reverse_client: reverse_client.into(),
             server: server.into(),
-            open: OpenTrunks::default(),
+            open: OpenTunnelConns::default(),
             directory,
             dialled,
             handshakes: Semaphore::new(limits::PENDING),
@@ -128,7 +128,7 @@ impl Trunks {
     pub async fn call(&self, node: &str, call: &Call) -> Option<Stream> {
         // The remote process may be retiring, in which case its successor takes the second attempt.
         for _ in 0..2 {
-            let Trunk { since, wait, sender, .. } = self.trunk(node)?;
+            let TunnelConn { since, wait, sender, .. } = self.tunnel_conn(node)?;
             let request = hyper::Request::post("https://trunk/")
                 .header("call", serde_json::to_string(call).ok()?)
                 .body(())
@@ -152,12 +152,12 @@ impl Trunks {
         async move { drop(directory.wait_for(|members| !members.contains_key(&node)).await) }
     }
 
-    fn trunk(&self, node: &str) -> Option<Trunk> {
+    fn tunnel_conn(&self, node: &str) -> Option<TunnelConn> {
         let mut all = self.dialled.lock().unwrap_or_else(PoisonError::into_inner);
-        let wait = match all.get(node).map(|trunk| (trunk, trunk.sender.peek())) {
+        let wait = match all.get(node).map(|tunnel_conn| (tunnel_conn, tunnel_conn.sender.peek())) {
             Some((_, Some(Some(sender)))) if matches!(sender.clone().ready().now_or_never(), Some(Err(_))) => WAIT,
-            Some((trunk, Some(None))) if trunk.since.elapsed() > limits::REDIAL => Duration::ZERO,
-            Some((trunk, _)) => return Some(trunk.clone()),
+            Some((tunnel_conn, Some(None))) if tunnel_conn.since.elapsed() > limits::REDIAL => Duration::ZERO,
+            Some((tunnel_conn, _)) => return Some(tunnel_conn.clone()),
             None => WAIT,
         };
         let (id, addresses) = self.find(node)?;
@@ -170,7 +170,7 @@ impl Trunks {
             .boxed()
             .shared();
         tokio::spawn(sender.clone());
-        all.insert(node.to_owned(), Trunk { since: Instant::now(), wait, sender, _release: None });
+        all.insert(node.to_owned(), TunnelConn { since: Instant::now(), wait, sender, _release: None });
         all.get(node).cloned()
     }
 
@@ -240,8 +240,8 @@ impl Trunks {
             answer.await.ok().map(drop)
         };
         let release = Some(Arc::new(AbortOnDropHandle::new(tokio::spawn(release))));
-        let trunk = Trunk { since: Instant::now(), wait: WAIT, sender, _release: release };
-        self.dialled.lock().unwrap_or_else(PoisonError::into_inner).insert(name, trunk);
+        let tunnel_conn = TunnelConn { since: Instant::now(), wait: WAIT, sender, _release: release };
+        self.dialled.lock().unwrap_or_else(PoisonError::into_inner).insert(name, tunnel_conn);
     }
 
     async fn accept(
@@ -295,7 +295,7 @@ async fn start_client(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     node: NodeId,
     removed: impl Future<Output = ()> + Send + 'static,
-    open: OpenTrunks,
+    open: OpenTunnelConns,
 ) -> io::Result<SendRequest<Bytes>> {
     let mut settings = h2::client::Builder::new();
     settings.initial_window_size(WINDOW).initial_connection_window_size(ALL_WINDOWS).max_frame_size(FRAME);

@@ -126,7 +126,7 @@ struct NamespaceQueue {
     waiting: Mutex<Vec<(Wish, oneshot::Sender<Answer>)>>,
     /// Charges whose objects were not created after all.
     void: Mutex<BTreeSet<Uid>>,
-    turn: tokio::sync::Mutex<Notes>,
+    state: tokio::sync::Mutex<Notes>,
 }
 
 /// This node's local state about charges.
@@ -165,7 +165,7 @@ impl Charges {
         loop {
             let (sender, mut answer) = oneshot::channel();
             lock(&queue.waiting).push((wish.clone(), sender));
-            let mut notes = queue.turn.lock().await;
+            let mut notes = queue.state.lock().await;
             // The previous lock holder may have processed this request too.
             match answer.try_recv() {
                 Ok(answer) => return answer,

@@ -33,15 +33,15 @@ struct Taken {
     known: usize,
     /// The shared pool by address, then by sequence number (oldest first). The token closes the connection.
     unauthenticated: BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>,
-    turn: u64,
+    last_seq: u64,
     /// Number of evicted connections that have not closed yet.
     leaving: usize,
 }
 
 impl Taken {
-    fn leave(&mut self, from: IpAddr, turn: u64) -> Option<CancellationToken> {
+    fn leave(&mut self, from: IpAddr, seq: u64) -> Option<CancellationToken> {
         let of_one = self.unauthenticated.get_mut(&from)?;
-        let left = of_one.remove(&turn);
+        let left = of_one.remove(&seq);
         if of_one.is_empty() {
             self.unauthenticated.remove(&from);
         }
@@ -68,19 +68,19 @@ impl Places {
     pub fn enter(self: &Arc<Self>, from: IpAddr) -> Arc<Place> {
         let (from, ended) = (host(from), CancellationToken::new());
         let mut taken = self.taken();
-        taken.turn += 1;
-        let turn = taken.turn;
+        taken.last_seq += 1;
+        let seq = taken.last_seq;
         let of_one = taken.unauthenticated.entry(from).or_default();
-        of_one.insert(turn, ended.clone());
+        of_one.insert(seq, ended.clone());
         let oldest = of_one.keys().next().filter(|_| of_one.len() > self.max_unauthenticated.div_ceil(2)).copied();
         let full = taken.unauthenticated.values().map(BTreeMap::len).sum::<usize>() > self.max_unauthenticated;
-        let goes = oldest.map(|turn| (from, turn)).or_else(|| taken.next_to_go().filter(|_| full));
-        if let Some(gone) = goes.and_then(|(from, turn)| taken.leave(from, turn)) {
+        let goes = oldest.map(|seq| (from, seq)).or_else(|| taken.next_to_go().filter(|_| full));
+        if let Some(gone) = goes.and_then(|(from, seq)| taken.leave(from, seq)) {
             gone.cancel();
             taken.leaving += 1;
         }
         drop(taken);
-        Arc::new(Place { places: Arc::clone(self), from, turn, ended })
+        Arc::new(Place { places: Arc::clone(self), from, seq, ended })
     }
 
     /// Waits until at most `MAX_CLOSING` evicted connections are still open.
@@ -109,7 +109,7 @@ pub fn host(from: IpAddr) -> IpAddr {
 pub struct Place {
     places: Arc<Places>,
     from: IpAddr,
-    turn: u64,
+    seq: u64,
     /// Cancelled when the connection must be closed.
     pub ended: CancellationToken,
 }
@@ -118,7 +118,7 @@ impl Place {
     /// Moves the connection to the authenticated pool, if that has room.
     pub fn keep(&self) {
         let mut taken = self.places.taken();
-        if taken.known < self.places.known && taken.leave(self.from, self.turn).is_some() {
+        if taken.known < self.places.known && taken.leave(self.from, self.seq).is_some() {
             taken.known += 1;
         }
     }
@@ -130,7 +130,7 @@ impl Drop for Place {
         if self.ended.is_cancelled() {
             taken.leaving -= 1;
             self.places.gone.notify_one();
-        } else if taken.leave(self.from, self.turn).is_none() {
+        } else if taken.leave(self.from, self.seq).is_none() {
             taken.known -= 1;
         }
     }

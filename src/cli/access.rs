@@ -55,7 +55,7 @@ impl From<Command> for Wish {
             Command::Revoke { user: Some(user), .. } => Self::Bar(user),
             Command::Revoke { serial, .. } => Self::Revoke(serial.unwrap_or_default()),
             Command::Rotate { overlap } => Self::Rotate(overlap),
-            Command::Turn => Self::Turn,
+            Command::Turn => Self::RotateSecretKey,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::Node;
 
 /// Target duration of an iteration.
-const TURN: Duration = Duration::from_millis(15);
+const TARGET_ITERATION: Duration = Duration::from_millis(15);
 /// The initial budget of an iteration, between [`MIN_BUDGET`] and [`MAX_BUDGET`]. The maximum matters because cheap
 /// work drives the budget up, and the next work may be expensive.
 const FIRST: usize = 64;
@@ -50,10 +50,10 @@ impl Slice {
 
     /// Adapts the budget to the duration of the last iteration.
     fn took(&mut self, time: Duration) {
-        if time > TURN {
+        if time > TARGET_ITERATION {
             // Whatever made the iteration slow, less work makes it shorter.
             self.size = (self.size / 2).max(LEAST);
-        } else if self.left == 0 && time < TURN / 2 {
+        } else if self.left == 0 && time < TARGET_ITERATION / 2 {
             self.size = (self.size + self.size / 4 + 1).min(MOST);
         }
     }
@@ -92,7 +92,7 @@ mod tests {
     fn turns_are_as_short_on_a_slow_machine_as_on_a_fast_one() {
         for micros in [100, 300, 1_000, 3_000] {
             let longest = settled(Duration::from_micros(micros));
-            assert!(longest > TURN / 4 && longest <= TURN * 3 / 2, "{micros} us a piece: {longest:?}");
+            assert!(longest > TARGET_ITERATION / 4 && longest <= TARGET_ITERATION * 3 / 2, "{micros} us a piece: {longest:?}");
         }
     }
 

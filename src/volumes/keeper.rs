@@ -42,7 +42,7 @@ pub struct VolumeManager {
     pub(super) clock: fn() -> Wall,
     pub(super) locks: Locks,
     /// Semaphores that limit concurrent syncs, by destination node.
-    pub(super) turns: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    pub(super) sync_permits: Mutex<BTreeMap<String, Arc<Semaphore>>>,
     /// Rate limiter state: the time by which the bytes sent so far fit the bandwidth limit.
     pub(super) paid: Mutex<Instant>,
     /// Notified when claims, volumes or bindings change.
@@ -69,7 +69,7 @@ impl VolumeManager {
             writers,
             clock,
             locks: Locks::default(),
-            turns: Mutex::default(),
+            sync_permits: Mutex::default(),
             paid: Mutex::new(Instant::now()),
             news: watch::Sender::new(()),
             damaged: Mutex::default(),

@@ -45,7 +45,7 @@ impl VolumeManager {
 
     /// Syncs a volume to its replica on another node.
     pub(super) async fn sync_to(&self, binding: &VolumeBinding, node: &str, index: Option<Arc<Index>>) -> io::Result<Report> {
-        let _turn = self.turn(binding, node).await;
+        let _permit = self.acquire_permit(binding, node).await;
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
         let holds = |now: &VolumeBinding| stands(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
         if !self.holds(binding, &holds) {
@@ -56,11 +56,11 @@ impl VolumeManager {
     }
 
     /// Waits for a sync permit. Stops waiting once the volume is to move, because a pod is then waiting for it.
-    async fn turn(&self, binding: &VolumeBinding, node: &str) -> Option<OwnedSemaphorePermit> {
+    async fn acquire_permit(&self, binding: &VolumeBinding, node: &str) -> Option<OwnedSemaphorePermit> {
         let new = || Arc::new(Semaphore::new(MAX_SYNCS_PER_NODE));
-        let turns = Arc::clone(self.turns.lock().await.entry(node.to_owned()).or_insert_with(new));
+        let permits = Arc::clone(self.sync_permits.lock().await.entry(node.to_owned()).or_insert_with(new));
         tokio::select! {
-            turn = turns.acquire_owned() => turn.ok(),
+            permit = permits.acquire_owned() => permit.ok(),
             () = self.as_long_as(binding, |now| stands(binding, now) && now.to.is_none()) => None,
         }
     }

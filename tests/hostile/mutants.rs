@@ -59,7 +59,7 @@ fn child() {
     assert_eq!(report.refused, [], "all live records load on restart");
     assert!(stages.reached * 2 >= stages.frames, "at least half reach a decoder");
     assert!(stages.scanned * 50 >= stages.changes, "some are good enough to be applied");
-    assert!(victim.counts.slowest_turn < MOST && victim.counts.slowest_decode < MOST);
+    assert!(victim.counts.slowest_iteration < MOST && victim.counts.slowest_decode < MOST);
     assert!(grown < GROWTH);
 }
 

@@ -26,9 +26,9 @@ fn child() {
     let mut worst: BTreeMap<&str, (usize, Duration)> = BTreeMap::new();
     for (name, lane, frame) in all() {
         let before = resident();
-        (victim.counts.slowest_turn, victim.counts.slowest_decode) = Default::default();
+        (victim.counts.slowest_iteration, victim.counts.slowest_decode) = Default::default();
         victim.frame(lane, &frame);
-        let (turn, decode) = (victim.counts.slowest_turn, victim.counts.slowest_decode);
+        let (turn, decode) = (victim.counts.slowest_iteration, victim.counts.slowest_decode);
         let grown = resident().saturating_sub(before);
         let (count, longest) = worst.entry(name).or_default();
         (*count, *longest) = (*count + 1, (*longest).max(turn).max(decode));

@@ -40,10 +40,10 @@ pub struct Counts {
     pub messages: u64,
     pub refused: u64,
     pub persisted: u64,
-    pub turns: u64,
+    pub iterations: u64,
     pub restarts: u64,
     pub slowest_decode: Duration,
-    pub slowest_turn: Duration,
+    pub slowest_iteration: Duration,
 }
 
 /// Returns the CPU time used by this thread.
@@ -74,7 +74,7 @@ impl Victim {
     fn begin(&mut self) {
         let effects = self.node.start(self.now);
         self.execute(effects);
-        self.turn(Input::Connected(id(MAD)));
+        self.run_input(Input::Connected(id(MAD)));
     }
 
     /// Decodes a frame as the reader thread would, then runs it through the node's event loop.
@@ -88,36 +88,36 @@ impl Victim {
         if let Ok(messages) = decoded {
             self.counts.decoded += 1;
             self.counts.messages += messages.len() as u64;
-            self.turn(Input::Received { from: id(MAD), messages });
+            self.run_input(Input::Received { from: id(MAD), messages });
             while self.node.is_busy() {
-                self.turn(Input::Continue);
+                self.run_input(Input::Continue);
             }
         }
         if self.counts.frames.is_multiple_of(100) {
-            self.turn(Input::Tick);
+            self.run_input(Input::Tick);
         }
     }
 
     /// Advances the clock and ticks the node.
     pub fn wait(&mut self, time: Duration) {
         self.now = Now { mono: Mono(self.now.mono.0 + time), wall: self.now.wall + time };
-        self.turn(Input::Tick);
+        self.run_input(Input::Tick);
     }
 
-    fn turn(&mut self, input: Input) {
+    fn run_input(&mut self, input: Input) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             let before = cpu();
             let effects = self.node.handle(self.now, input);
-            self.counts.slowest_turn = self.counts.slowest_turn.max(cpu() - before);
-            self.counts.turns += 1;
+            self.counts.slowest_iteration = self.counts.slowest_iteration.max(cpu() - before);
+            self.counts.iterations += 1;
             inputs.extend(self.carry_out(effects));
         }
     }
 
     fn execute(&mut self, effects: Vec<Effect>) {
         for input in self.carry_out(effects) {
-            self.turn(input);
+            self.run_input(input);
         }
     }
 

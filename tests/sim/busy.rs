@@ -21,8 +21,8 @@ fn slow(seed: u64, seconds: u64) -> u64 {
     let end = world.now + Duration::from_secs(seconds);
     while world.now < end {
         let host = world.random.random_range(0..world.hosts.len());
-        let turn = world.random.random_range(100..2_000);
-        world.stall(host, Duration::from_millis(turn));
+        let stall_ms = world.random.random_range(100..2_000);
+        world.stall(host, Duration::from_millis(stall_ms));
         let pause = world.random.random_range(10..3_000);
         pass(&mut world, pause);
     }

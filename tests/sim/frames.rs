@@ -31,7 +31,7 @@ impl World {
         let host = &mut self.hosts[index];
         host.longest_silence = host.longest_silence.max(self.now - host.said);
         host.said = self.now;
-        let frame = Frame { way: (index, to), connection, number: self.turn, messages };
+        let frame = Frame { way: (index, to), connection, number: self.sequence, messages };
         if self.random.random_range(0..1_000) < self.network.loss {
             self.trace.count("frames lost");
             return;

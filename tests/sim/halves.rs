@@ -149,10 +149,10 @@ fn heal(seed: u64) -> Cost {
     world.heal();
     let since = world.now;
     let mut cost = Cost::default();
-    for turn in 1..=1_500 {
-        world.run_until(since + POLL_INTERVAL * turn).expect("invariants hold");
+    for tick in 1..=1_500 {
+        world.run_until(since + POLL_INTERVAL * tick).expect("invariants hold");
         notice(&world, &mut seen);
-        if turn.is_multiple_of(COUNT) && running(&world).iter().any(|(app, pods)| pods.len() != wanted(&world, app)) {
+        if tick.is_multiple_of(COUNT) && running(&world).iter().any(|(app, pods)| pods.len() != wanted(&world, app)) {
             cost.exact = world.now - since;
         }
     }

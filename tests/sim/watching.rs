@@ -174,8 +174,8 @@ impl Scenario {
     fn slow_down(&mut self) {
         for host in 0..self.seats.len() {
             if self.random.random_bool(0.1) {
-                let turn = Duration::from_millis(self.random.random_range(100..2_000));
-                self.world.stall(host, turn);
+                let stall = Duration::from_millis(self.random.random_range(100..2_000));
+                self.world.stall(host, stall);
             }
         }
     }

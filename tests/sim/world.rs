@@ -118,7 +118,7 @@ pub struct World {
     pub load: i64,
     pub now: Duration,
     due: BTreeMap<(Duration, u64), Due>,
-    pub turn: u64,
+    pub sequence: u64,
     pub hosts: Vec<Host>,
     pub network: Network,
     pub ledger: Ledger,
@@ -181,7 +181,7 @@ impl World {
             random,
             now: Duration::ZERO,
             due: BTreeMap::new(),
-            turn: 0,
+            sequence: 0,
             hosts,
             network: Network::default(),
             ledger: Ledger::default(),
@@ -390,8 +390,8 @@ impl World {
 
     /// Schedules an event after `delay`.
     pub fn at(&mut self, delay: Duration, due: Due) {
-        self.turn += 1;
-        self.due.insert((self.now + delay, self.turn), due);
+        self.sequence += 1;
+        self.due.insert((self.now + delay, self.sequence), due);
     }
 
     /// Delivers an input to a host's agent, if it is running.

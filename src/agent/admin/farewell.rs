@@ -40,11 +40,11 @@ const ASKING: Duration = Duration::from_secs(3);
 /// Asks disconnected members, round-robin, whether this node has been removed. They never connect to a removed node on
 /// their own.
 pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
-    for turn in 0_usize.. {
+    for attempt in 0_usize.. {
         sleep(ASKING).await;
         let members = Arc::clone(&directory.borrow());
         let apart: Vec<_> = members.iter().filter(|(id, _)| !mesh.is_up(id)).collect();
-        let Some(&(&from, peer)) = apart.get(turn % apart.len().max(1)) else { continue };
+        let Some(&(&from, peer)) = apart.get(attempt % apart.len().max(1)) else { continue };
         let Ok((_, stream)) = mesh.call_address(&peer.addresses, Some(from), Call::Join, ASKING).await else {
             continue;
         };

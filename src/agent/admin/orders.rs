@@ -49,7 +49,8 @@ pub enum Wish {
     /// Rotates the CA, with the given overlap.
     Rotate(Duration),
     /// Rotates the encryption key for Secrets.
-    Turn,
+    #[serde(rename = "Turn")]
+RotateSecretKey,
     /// Turns the slow probe rate on or off, or reports it if `None`.
     Pace(Option<bool>),
     /// Lists certificates and keys.
@@ -158,7 +159,7 @@ impl AdminServer {
             Wish::Revoke(serial) => self.give(&|| Ok(Order::Revoke(serial.clone()))).await,
             Wish::Bar(user) => self.give(&|| Ok(Order::Bar(user.clone()))).await,
             Wish::Rotate(overlap) => self.give(&|| Ok(Order::Succeed { succession: succession()?, overlap })).await,
-            Wish::Turn => self.give(&|| Ok(Order::Turn)).await,
+            Wish::RotateSecretKey => self.give(&|| Ok(Order::RotateKey)).await,
         };
         wire::write(&mut stream, &answer).await
     }

@@ -81,7 +81,7 @@ pub async fn run(
 }
 
 async fn read_bulk(mut frames: mpsc::Receiver<(NodeId, Bytes)>, inlet: mpsc::Sender<Input>) {
-    let (mut reader, mut waiting) = (Reader::default(), Turns::default());
+    let (mut reader, mut waiting) = (Reader::default(), FairQueue::default());
     loop {
         let Some((from, frame)) = waiting.pop() else {
             let Some((from, frame)) = frames.recv().await else { return };
@@ -110,9 +110,9 @@ async fn read_bulk(mut frames: mpsc::Receiver<(NodeId, Bytes)>, inlet: mpsc::Sen
 
 /// A round-robin queue of undecoded frames, grouped by sender. The sender at the front is next.
 #[derive(Default)]
-struct Turns(VecDeque<(NodeId, VecDeque<Bytes>)>);
+struct FairQueue(VecDeque<(NodeId, VecDeque<Bytes>)>);
 
-impl Turns {
+impl FairQueue {
     /// Queues a frame. Beyond `BULK_QUEUE_CAPACITY` frames, drops the newest frame of the sender with the most.
     fn push(&mut self, from: NodeId, frame: Bytes) {
         match self.0.iter_mut().find(|(sender, _)| *sender == from) {
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_flood_costs_another_member_no_frame_and_one_turn() {
-        let (mut turns, flooder, other) = (Turns::default(), NodeId([1; 32]), NodeId([2; 32]));
+        let (mut turns, flooder, other) = (FairQueue::default(), NodeId([1; 32]), NodeId([2; 32]));
         for number in 0..1_000 {
             turns.push(if number % 400 == 399 { other } else { flooder }, Bytes::new());
         }

@@ -37,12 +37,12 @@ impl Watchdog {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub fn watch(&self, shutdown: CancellationToken) -> std::io::Result<()> {
-        let turns = Arc::clone(&self.0);
-        std::thread::Builder::new().name("pulse".into()).spawn(move || run(&turns, &shutdown)).map(drop)
+        let iterations = Arc::clone(&self.0);
+        std::thread::Builder::new().name("pulse".into()).spawn(move || run(&iterations, &shutdown)).map(drop)
     }
 }
 
-fn run(turns: &AtomicU64, shutdown: &CancellationToken) {
+fn run(iterations: &AtomicU64, shutdown: &CancellationToken) {
     let period = sd_notify::watchdog_enabled().unwrap_or_else(|| {
         // Units from older releases have no `WatchdogSec`.
         notify(NotifyState::WatchdogUsec(u32::try_from(WATCHDOG.as_micros()).unwrap_or(u32::MAX)));
@@ -50,8 +50,8 @@ fn run(turns: &AtomicU64, shutdown: &CancellationToken) {
     });
     let mut count = Count { every: checks_in(period / 4), ..Count::default() };
     while !shutdown.is_cancelled() {
-        match count.check(turns.load(Ordering::Relaxed)) {
-            Finding::Turns => notify(NotifyState::Watchdog),
+        match count.check(iterations.load(Ordering::Relaxed)) {
+            Finding::Ping => notify(NotifyState::Watchdog),
             Finding::Nothing => {}
             Finding::Stuck => restart(),
         }
@@ -86,7 +86,7 @@ fn restart() {
 #[derive(Debug, PartialEq, Eq)]
 enum Finding {
     /// The loop has progressed, and a systemd ping is due.
-    Turns,
+    Ping,
     Nothing,
     Stuck,
 }
@@ -97,23 +97,23 @@ struct Count {
     /// Number of checks between systemd pings.
     every: u32,
     untold: u32,
-    turns: u64,
+    iterations: u64,
     still: u32,
 }
 
 impl Count {
-    fn check(&mut self, turns: u64) -> Finding {
+    fn check(&mut self, iterations: u64) -> Finding {
         self.untold += 1;
-        if turns == self.turns {
+        if iterations == self.iterations {
             self.still += 1;
             return if self.still >= MAX_STALLED_CHECKS { Finding::Stuck } else { Finding::Nothing };
         }
-        (self.turns, self.still) = (turns, 0);
+        (self.iterations, self.still) = (iterations, 0);
         if self.untold < self.every {
             return Finding::Nothing;
         }
         self.untold = 0;
-        Finding::Turns
+        Finding::Ping
     }
 }
 
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn a_turn_of_ten_seconds_is_no_reason_and_one_of_a_minute_is() {
         let mut count = Count { every: 15, ..Count::default() };
-        let pings = |count: &mut Count, turns: u64| (0..60).filter(|n| count.check(turns + n) == Finding::Turns).count();
+        let pings = |count: &mut Count, iterations: u64| (0..60).filter(|n| count.check(iterations + n) == Finding::Ping).count();
         assert_eq!(pings(&mut count, 1), 4);
         assert!((0..10).all(|_| count.check(60) == Finding::Nothing), "no ping while the loop is stalled");
         assert_eq!(pings(&mut count, 61), 4);

@@ -95,10 +95,10 @@ pub fn line(event: &Value) -> String {
 /// Builds the audit event of a request.
 pub fn event(outside: &Outside, trace: &Trace, code: u16, now: Wall) -> Value {
     let asked = trace.asked.clone().unwrap_or_default();
-    let turn = [outside.received.0.to_be_bytes(), rand::random::<u64>().to_be_bytes()].concat();
+    let nonce = [outside.received.0.to_be_bytes(), rand::random::<u64>().to_be_bytes()].concat();
     let mut event = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata",
-        "auditID": Uid::derived(&[b"audit", &turn]).to_string(),
+        "auditID": Uid::derived(&[b"audit", &nonce]).to_string(),
         "stage": if trace.long { "ResponseStarted" } else { "ResponseComplete" },
         "requestURI": outside.uri,
         "verb": cut(&asked.verb, MAX_TEXT),

@@ -80,7 +80,7 @@ impl Leader {
 
     /// Returns whether a learner must wait for its copy of the full state. Voters come first during a takeover.
     fn is_link_busy(&self, now: Mono, term: Term) -> bool {
-        let is_active = |peer: &&Peer| peer.transfer.is_some_and(|transfer| transfer.holds_a_turn(now, peer.seq(term)));
+        let is_active = |peer: &&Peer| peer.transfer.is_some_and(|transfer| transfer.is_active(now, peer.seq(term)));
         self.peers.values().filter(is_active).count() >= if self.established { MAX_TRANSFERS } else { 1 }
     }
 }

@@ -142,7 +142,7 @@ impl Election {
     /// Handles one input and returns the outputs to execute, in order.
     pub fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
         self.now = self.now.max(now);
-        let stood_still = self.pace.turn(self.now);
+        let stood_still = self.pace.on_input(self.now);
         self.excuse(stood_still);
         match input {
             Input::Received { from, message } => self.receive(from, message),

@@ -36,7 +36,7 @@ pub(super) struct Pace {
 
 impl Pace {
     /// Records an input. Returns the time for which this node was stalled, and so could not receive anything.
-    pub fn turn(&mut self, now: Mono) -> Duration {
+    pub fn on_input(&mut self, now: Mono) -> Duration {
         let gap = self.last.map_or(Duration::ZERO, |last| now.since(last));
         self.last = Some(now);
         if gap <= TICK + STANDSTILL {
@@ -105,7 +105,7 @@ mod tests {
     fn who_takes_turns_in_time_is_as_impatient_as_told() {
         let mut pace = Pace::default();
         for tick in 0..1_000 {
-            assert_eq!(pace.turn(at(tick * 110)), Duration::ZERO);
+            assert_eq!(pace.on_input(at(tick * 110)), Duration::ZERO);
             pace.silence(at(tick * 110), Duration::from_millis(220));
         }
         assert_eq!(pace.get(LEAST), LEAST);
@@ -114,12 +114,12 @@ mod tests {
     #[test]
     fn a_long_turn_is_excused_and_remembered_for_an_hour() {
         let mut pace = Pace::default();
-        pace.turn(at(0));
-        assert_eq!(pace.turn(at(2_000)), Duration::from_millis(1_900));
+        pace.on_input(at(0));
+        assert_eq!(pace.on_input(at(2_000)), Duration::from_millis(1_900));
         assert_eq!(pace.get(LEAST), Duration::from_secs(3));
         let hour = 3_600_000;
         for millis in (2_100..2 * hour + 3_000).step_by(100) {
-            pace.turn(at(millis));
+            pace.on_input(at(millis));
             pace.silence(at(millis), Duration::ZERO);
             assert!(pace.get(LEAST) > LEAST || millis >= hour, "{millis}");
         }
@@ -129,8 +129,8 @@ mod tests {
     #[test]
     fn who_was_cut_off_or_suspended_was_not_busy() {
         let mut pace = Pace::default();
-        pace.turn(at(0));
-        assert_eq!(pace.turn(at(60_000)), Duration::from_millis(59_900));
+        pace.on_input(at(0));
+        assert_eq!(pace.on_input(at(60_000)), Duration::from_millis(59_900));
         pace.silence(at(60_000), Duration::from_secs(9));
         assert_eq!(pace.get(LEAST), LEAST);
     }

@@ -51,7 +51,7 @@ impl Transfer {
     }
 
     /// Returns whether the transfer counts toward [`MAX_TRANSFERS`].
-    pub fn holds_a_turn(&self, now: Mono, acked: u64) -> bool {
+    pub fn is_active(&self, now: Mono, acked: u64) -> bool {
         acked < self.upto && now < self.started + TURN_TIMEOUT
     }
 }

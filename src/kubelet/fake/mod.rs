@@ -40,7 +40,7 @@ pub struct FakeRuntime {
     queues: BTreeMap<Uid, Queue>,
     /// Scheduled events, ordered by time and sequence number.
     due: BTreeMap<(Mono, u64), Due>,
-    turn: u64,
+    seq: u64,
     /// Observations ready for delivery, in order.
     ready: VecDeque<Observation>,
     faults: Faults,
@@ -105,7 +105,7 @@ impl FakeRuntime {
             heard: true,
             queues: BTreeMap::new(),
             due: BTreeMap::new(),
-            turn: 0,
+            seq: 0,
             ready: VecDeque::new(),
             faults: Faults::new(),
             now: Now::default(),
@@ -152,14 +152,14 @@ impl FakeRuntime {
 
     /// Returns the observations that are due by `now`.
     pub fn poll(&mut self, now: Now) -> Vec<Observation> {
-        while let Some(((at, turn), due)) = self.due.pop_first() {
+        while let Some(((at, seq), due)) = self.due.pop_first() {
             if at > now.mono {
-                self.due.insert((at, turn), due);
+                self.due.insert((at, seq), due);
                 break;
             }
             let ago = i64::try_from(now.mono.since(at).as_micros()).unwrap_or(i64::MAX);
             self.now = Now { mono: at, wall: Wall(now.wall.0.saturating_sub(ago)) };
-            self.happen(due, turn);
+            self.happen(due, seq);
         }
         self.now = now;
         let observations: Vec<Observation> = self.ready.drain(..).collect();
@@ -229,9 +229,9 @@ impl FakeRuntime {
         }
     }
 
-    fn happen(&mut self, due: Due, turn: u64) {
+    fn happen(&mut self, due: Due, seq: u64) {
         match due {
-            Due::Step(uid) => self.step_done(uid, turn),
+            Due::Step(uid) => self.step_done(uid, seq),
             Due::Again(uid) => self.begin(uid),
             Due::Probe(pod, probe) => self.probed(pod, probe),
             Due::Deliver(observation) => self.ready.push_back(observation),
@@ -297,8 +297,8 @@ impl FakeRuntime {
     }
 
     fn at(&mut self, at: Mono, due: Due) {
-        self.turn += 1;
-        self.due.insert((at, self.turn), due);
+        self.seq += 1;
+        self.due.insert((at, self.seq), due);
     }
 
     fn wait(&self, latency: Duration) -> Mono {

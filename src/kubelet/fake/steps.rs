@@ -61,9 +61,9 @@ impl FakeRuntime {
 
     fn schedule(&mut self, uid: Uid, at: Mono, hanging: bool) {
         self.at(at, Due::Step(uid));
-        let turn = self.turn;
+        let seq = self.seq;
         if let Some(queue) = self.queues.get_mut(&uid) {
-            queue.until = Some((at, turn));
+            queue.until = Some((at, seq));
             queue.hanging = hanging;
         }
     }
@@ -82,8 +82,8 @@ impl FakeRuntime {
     }
 
     /// Completes the first step of a pod and starts the next.
-    pub(super) fn step_done(&mut self, uid: Uid, turn: u64) {
-        let Some(queue) = self.queues.get_mut(&uid).filter(|q| q.until.is_some_and(|(_, t)| t == turn)) else {
+    pub(super) fn step_done(&mut self, uid: Uid, seq: u64) {
+        let Some(queue) = self.queues.get_mut(&uid).filter(|q| q.until.is_some_and(|(_, t)| t == seq)) else {
             return;
         };
         queue.until = None;

@@ -25,7 +25,7 @@ pub(super) struct Member {
     pub(super) removed: CancellationToken,
     links: watch::Sender<Links>,
     connected: watch::Sender<bool>,
-    turn: Mutex<()>,
+    event_order: Mutex<()>,
     events: mpsc::Sender<Event>,
 }
 
@@ -49,7 +49,7 @@ impl Member {
             removed,
             links: watch::Sender::default(),
             connected: watch::Sender::default(),
-            turn: Mutex::default(),
+            event_order: Mutex::default(),
             events,
         })
     }
@@ -130,7 +130,7 @@ impl Member {
 
     /// Emits [`Event::Connected`], unless the member is already connected.
     pub(super) async fn up(&self) {
-        let _turn = self.turn.lock().await;
+        let _order = self.event_order.lock().await;
         if *self.connected.borrow() {
             return;
         }
@@ -141,7 +141,7 @@ impl Member {
     }
 
     async fn gone(&self, reset: bool) {
-        let _turn = self.turn.lock().await;
+        let _order = self.event_order.lock().await;
         if !self.connected.send_replace(false) {
             return;
         }
@@ -156,7 +156,7 @@ impl Member {
                 return false;
             }
             let _held_up = link.hold_up();
-            let _turn = self.turn.lock().await;
+            let _order = self.event_order.lock().await;
             if *self.connected.borrow() {
                 return self.events.send(Event::Frame { from: self.id, lane, frame }).await.is_ok();
             }

@@ -162,8 +162,8 @@ impl Node {
                     now.wall + overlap
                 )
             }
-            Order::Turn => {
-                self.guard.turn(&mut ring, now);
+            Order::RotateKey => {
+                self.guard.add_key(&mut ring, now);
                 "Secrets have a new key. The previous key is dropped once every trusted member has synced".into()
             }
         };

@@ -44,7 +44,8 @@ pub enum Order {
         overlap: Duration,
     },
     /// Rotates the encryption key for Secrets.
-    Turn,
+    #[serde(rename = "turn")]
+RotateKey,
     /// Switches the slow probe rate (`agent pace slow`) on or off.
     Pace {
         /// Whether to use the slow rate.

@@ -33,7 +33,7 @@ impl Node {
     /// This takes two steps, because any prefix of the writes may be all that is committed. No member encrypts with the
     /// key before it is in the register of every member that could lead next.
     pub(super) fn replace_key_now(&mut self, now: Now, mut ring: Ring, without: Option<NodeId>) -> Writes {
-        self.guard.turn(&mut ring, now);
+        self.guard.add_key(&mut ring, now);
         let mut writes = self.hand_out(ring.clone(), without);
         (ring.serial, ring.current) = (ring.serial + 1, ring.seals.last().map(EncryptionKey::id));
         writes.extend(self.hand_out(ring, without));

@@ -61,7 +61,7 @@ impl Node {
         let mut writes = if is_lost {
             self.replace_key_now(now, ring, Some(member.id))
         } else {
-            self.guard.turn(&mut ring, now);
+            self.guard.add_key(&mut ring, now);
             self.hand_out(ring, Some(member.id))
         };
         // Last, so that a removal is never committed without the keys that lock the member out.

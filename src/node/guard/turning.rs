@@ -54,7 +54,7 @@ impl Turning {
 
 impl Guard {
     /// Adds a new key to `ring`.
-    pub(super) fn turn(&mut self, ring: &mut Ring, now: Now) {
+    pub(super) fn add_key(&mut self, ring: &mut Ring, now: Now) {
         ring.seals.push(self.chance.of("a key"));
         ring.since = now.wall;
         // Ratchet the seed, so that later memory contents cannot reveal this key.
@@ -72,7 +72,7 @@ impl Node {
         {
             authorities.former.retain(|former| !ends(former));
         } else if newest.is_none() || ring.seals.len() == 1 && now.wall >= ring.since + LIFE {
-            self.guard.turn(&mut ring, now);
+            self.guard.add_key(&mut ring, now);
         } else if ring.current != newest {
             ring.current = newest.filter(|_| self.all_are_heard(now));
             ring.current.as_ref()?;
@@ -101,7 +101,7 @@ impl Node {
                 None => continue,
                 // The write-ahead logs are rewritten only when a key is dropped.
                 Some(Want::Sealing | Want::Cutting) if !is_turning => {
-                    self.guard.turn(&mut ring, now);
+                    self.guard.add_key(&mut ring, now);
                     return Some(ring);
                 }
                 Some(_) => self.ledger.store.tend_secret(now, self.ledger.term, uid),

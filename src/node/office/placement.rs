@@ -77,7 +77,7 @@ struct Stuck {
 }
 
 /// The context for scheduling pods in one iteration.
-pub(super) struct Turn {
+pub(super) struct SchedulingCycle {
     pub acting_as: ActingAs,
     pub view: View,
     /// Failure reason hashes by requirements hash, valid until the next pod is placed.
@@ -292,11 +292,11 @@ impl LeaderTasks {
         view.set_cautious(acting_as == ActingAs::Caretaker);
         let returns = cluster.returns.waits_for_others() || cluster.is_anyone_returning();
         let preempts = acting_as == ActingAs::Leader && !returns;
-        let mut turn = Turn { acting_as, view, misfits: BTreeMap::new(), preempts };
+        let mut cycle = SchedulingCycle { acting_as, view, misfits: BTreeMap::new(), preempts };
         for key in due {
             let known = self.placement.stuck.get(&self.placement.place_of(&key));
             if known.is_some_and(|stuck| {
-                let found = stuck.needs.and_then(|needs| turn.misfits.get(&needs));
+                let found = stuck.needs.and_then(|needs| cycle.misfits.get(&needs));
                 let has_no_news =
                     found.is_some_and(|found| *found == stuck.reason_hash || !self.placement.has_corrections_left(now.mono));
                 has_no_news && now.mono.since(stuck.at) < REMINDER
@@ -310,39 +310,39 @@ impl LeaderTasks {
             if cluster.returns.may_decide_about(ledger.store.snapshot(), &key)
                 && cluster.may_bind(now, ledger, acting_as, &entry)
             {
-                self.place(now, ledger, &mut turn, &entry);
+                self.place(now, ledger, &mut cycle, &entry);
             } else {
                 self.placement.put_off(&key, now.mono);
             }
         }
-        turn.view.rest();
-        self.placement.view = Some(turn.view);
+        cycle.view.rest();
+        self.placement.view = Some(cycle.view);
     }
 
-    fn place(&mut self, now: Now, ledger: &mut Ledger, turn: &mut Turn, entry: &Entry) {
+    fn place(&mut self, now: Now, ledger: &mut Ledger, cycle: &mut SchedulingCycle, entry: &Entry) {
         let Some(pod) = entry.typed::<Pod>() else { return };
         if !scheduler::is_waiting(&pod) {
             // The pod is gated or belongs to another scheduler. It is queued again when it changes.
             return self.placement.forget(&entry.key);
         }
-        match scheduler::schedule(&turn.view, &pod) {
+        match scheduler::schedule(&cycle.view, &pod) {
             Ok(node) => {
-                turn.misfits.clear();
-                if self.bind(now, ledger, turn.acting_as, entry, &node) {
-                    turn.view.assume(entry, &node);
+                cycle.misfits.clear();
+                if self.bind(now, ledger, cycle.acting_as, entry, &node) {
+                    cycle.view.assume(entry, &node);
                     if nominated(&pod).is_some() {
-                        end_nomination(now, ledger, turn.acting_as, entry);
+                        end_nomination(now, ledger, cycle.acting_as, entry);
                     }
                 }
             }
             Err(mut why) => {
-                let node = self.try_preemption(now, ledger, turn, &pod, &mut why);
+                let node = self.try_preemption(now, ledger, cycle, &pod, &mut why);
                 let reason = why.to_string();
                 // Do not cache the result: each pod with the same requirements needs its own preemption.
-                let needs = if node.is_none() { scheduler::needs(&turn.view, &pod) } else { None };
-                turn.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
+                let needs = if node.is_none() { scheduler::needs(&cycle.view, &pod) } else { None };
+                cycle.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
                 let moved = node != nominated(&pod);
-                self.report_unschedulable(now, ledger, turn.acting_as, entry, Verdict { reason, needs, node, moved });
+                self.report_unschedulable(now, ledger, cycle.acting_as, entry, Verdict { reason, needs, node, moved });
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::cluster::ActingAs;
 use crate::ledger::{Ledger, Waiter};
 
 use super::LeaderTasks;
-use super::placement::{Turn, note};
+use super::placement::{SchedulingCycle, note};
 
 /// Returns the pod's nominated node.
 pub(super) fn nominated(pod: &Pod) -> Option<String> {
@@ -30,17 +30,17 @@ impl LeaderTasks {
         &mut self,
         now: Now,
         ledger: &mut Ledger,
-        turn: &mut Turn,
+        cycle: &mut SchedulingCycle,
         pod: &Pod,
         why: &mut Unschedulable,
     ) -> Option<String> {
         let before = nominated(pod);
-        let found = if turn.preempts && why.nodes > 0 { Some(scheduler::preempt(&mut turn.view, pod)) } else { None };
+        let found = if cycle.preempts && why.nodes > 0 { Some(scheduler::preempt(&mut cycle.view, pod)) } else { None };
         let node = match found {
             None => before,
             Some(Ok(Preemption { node, victims })) => {
                 for victim in victims {
-                    turn.view.doom(victim.uid);
+                    cycle.view.doom(victim.uid);
                     self.preempt(now, ledger, &victim, pod, &node);
                 }
                 Some(node)
@@ -51,8 +51,8 @@ impl LeaderTasks {
             }
         };
         match &node {
-            Some(node) => turn.view.nominate(pod, node),
-            None => turn.view.withdraw(pod),
+            Some(node) => cycle.view.nominate(pod, node),
+            None => cycle.view.withdraw(pod),
         }
         node
     }

@@ -157,7 +157,7 @@ impl Session<'_> {
     /// Lists all pods and reports them. Worker reports are blocked meanwhile, because they are newer than the listing.
     async fn list(&mut self, client: &Client) -> Result<(), Error> {
         let engine = self.engine;
-        let _turn = engine.reporter.turn.lock().await;
+        let _order = engine.reporter.order.lock().await;
         let phases = engine.phases(client).await?;
         let pods = engine.pods(client, phases.keys().cloned().collect()).await?;
         remember(engine, &pods);

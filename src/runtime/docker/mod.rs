@@ -116,7 +116,7 @@ impl Docker {
         let engine = Engine {
             config: Config { dir, ..config },
             network,
-            reporter: Reporter { turn: tokio::sync::Mutex::new(()), out: observations },
+            reporter: Reporter { order: tokio::sync::Mutex::new(()), out: observations },
             shutdown,
             tasks: TaskTracker::new(),
             executor: tokio::runtime::Handle::current(),
@@ -269,7 +269,7 @@ impl Engine {
     }
 
     async fn report(&self, pod: &PodRef, event: PodEvent) {
-        let _turn = self.reporter.turn.lock().await;
+        let _order = self.reporter.order.lock().await;
         self.reporter.send(Observation::Pod { pod: pod.clone(), event }).await;
     }
 }
@@ -277,7 +277,7 @@ impl Engine {
 /// Sends observations in a consistent order.
 struct Reporter {
     /// Held during a listing, so that newer events cannot overtake it.
-    turn: tokio::sync::Mutex<()>,
+    order: tokio::sync::Mutex<()>,
     out: mpsc::Sender<Observation>,
 }
 

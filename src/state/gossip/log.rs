@@ -41,7 +41,7 @@ pub(super) struct Log {
     /// The time of the last pull, and the highest number requested.
     pulled: Option<(Mono, u64)>,
     /// The number of pulls so far, used to rotate through the peers.
-    turn: usize,
+    pull_count: usize,
 }
 
 /// The action needed to fill a gap.
@@ -66,7 +66,7 @@ impl Log {
             peer_upto: BTreeMap::new(),
             missing_since: None,
             pulled: None,
-            turn: 0,
+            pull_count: 0,
         }
     }
 
@@ -184,8 +184,8 @@ impl Log {
         }
         let mut order: Vec<_> = holders.into_iter().collect();
         order.sort_by_key(|(peer, _)| (Some(*peer) != first, *peer));
-        let (peer, number) = order[self.turn % order.len()];
-        self.turn = self.turn.wrapping_add(1);
+        let (peer, number) = order[self.pull_count % order.len()];
+        self.pull_count = self.pull_count.wrapping_add(1);
         if number - self.upto > WINDOW {
             self.pulled = Some((now, 0));
             return Some(Remedy::Exchange(peer));

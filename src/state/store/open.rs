@@ -153,7 +153,7 @@ impl Store {
         store.batches = sealed;
         store.manifests = manifests;
         report.tombstones = tombstones.count();
-        tombstones.recount_turns(std::iter::empty());
+        tombstones.recount_incarnations(std::iter::empty());
         tombstones.iter().for_each(|(uid, tombstone)| store.snapshot.set_gone(uid, tombstone.displaced));
         store.tombstones = tombstones;
         for (uid, pile) in piles {

@@ -113,7 +113,7 @@ impl Run {
             if burst && step == STEPS / 2 {
                 self.burst().await?;
             }
-            self.turn().await?;
+            self.settle().await?;
             self.read_watchers().await?;
         }
         // Finish the writes in flight and wake all watchers, which must then agree with the node.
@@ -122,7 +122,7 @@ impl Run {
         }
         for _ in 0..3 {
             self.machine.run(Duration::from_millis(50));
-            self.turn().await?;
+            self.settle().await?;
         }
         self.read_watchers().await
     }
@@ -132,7 +132,7 @@ impl Run {
     }
 
     /// Runs all tasks until they wait for the disk or the clock.
-    async fn turn(&mut self) -> Result<(), Broken> {
+    async fn settle(&mut self) -> Result<(), Broken> {
         for _ in 0..HOPS {
             tokio::task::yield_now().await;
             while let Ok((request, answer)) = self.door.requests.try_recv() {
@@ -296,13 +296,13 @@ impl Run {
             let body = json!({"data": {"round": round.to_string()}});
             self.send(Method::PATCH, &format!("{path}/burst"), &body, false);
             if round % 16 == 0 {
-                self.turn().await?;
+                self.settle().await?;
                 self.machine.run(Duration::from_millis(5));
             }
         }
         for _ in 0..200 {
             self.machine.run(Duration::from_millis(5));
-            self.turn().await?;
+            self.settle().await?;
         }
         self.count("bursts");
         for watcher in &mut self.watchers {

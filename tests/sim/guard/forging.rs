@@ -108,8 +108,8 @@ pub(super) fn send(world: &mut World, from: usize, to: usize, messages: Vec<Mess
 
 /// Sends records as the first batch of a new incarnation of their author.
 fn send_records(world: &mut World, from: usize, to: usize, records: Vec<Verified>) {
-    let origin = Origin { node: records[0].record().author, incarnation: 1_000 + world.turn };
-    world.turn += 1;
+    let origin = Origin { node: records[0].record().author, incarnation: 1_000 + world.sequence };
+    world.sequence += 1;
     send(world, from, to, vec![batch(origin, 1, records)]);
 }
 

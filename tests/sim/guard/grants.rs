@@ -63,7 +63,7 @@ fn set_word(world: &mut World, host: usize, name: &str) {
 fn rotate(world: &mut World) -> Vec<Grant> {
     let key_ids = |world: &World| node(world, leader(world)).trust_state().summary.seals.clone();
     let (before, mut grants) = (key_ids(world), Vec::new());
-    world.give(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::Turn) }).expect("no violation");
+    world.give(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) }).expect("no violation");
     for _ in 0..1_200 {
         world.run_until(world.now + Duration::from_millis(50)).expect("no violation");
         grants.extend(grants_on_disk(world));
@@ -146,7 +146,7 @@ fn an_envelope_of_level_7_migrates_without_a_restart_of_pods() {
             assert!(!is_up || word(&world, WORKER, "shop-0").is_some());
         }
     }
-    order(&mut world, 0, &Order::Turn).unwrap();
+    order(&mut world, 0, &Order::RotateKey).unwrap();
     pass(&mut world, 20);
     assert_eq!((node(&world, 0).level(), has_register(&world)), (LEVEL, false));
     assert_eq!(world.hosts[WORKER].docker.starts().len(), starts);

@@ -42,7 +42,7 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
         for round in 0..8 {
             let [asked, hit, writer] = [3, 4, 3].map(|hosts| world.random.random_range(0..hosts));
             world
-                .give(asked, Input::Order { id: RequestId(1), order: Box::new(Order::Turn) })
+                .give(asked, Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) })
                 .expect("invariants hold");
             let pause = world.pause(0, 1_500);
             world.run_until(world.now + pause).expect("invariants hold");
@@ -94,7 +94,7 @@ fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
     world.hosts[0].level = 6;
     pass(&mut world, 20);
     make(&mut world, 0, &secret("old"), json!({"data": {"word": WORD}}));
-    assert!(order(&mut world, 1, &Order::Turn).unwrap_err().contains("upgrade all members first"));
+    assert!(order(&mut world, 1, &Order::RotateKey).unwrap_err().contains("upgrade all members first"));
     let stands = |world: &World, host| {
         node(world, host).records().iter().any(|raw| raw.windows(WORD.len()).any(|window| window == WORD.as_bytes()))
     };

@@ -178,7 +178,7 @@ fn it_makes_no_member_and_removes_none_by_records() {
 fn one_that_floods_is_cut_off_for_a_minute_and_others_go_on() {
     let mut world = world(3);
     let (leader, worker) = (leader(&world), world.hosts[WORKER].id());
-    (0..100).for_each(|_| say(&mut world, leader, ordered(Order::Turn)));
+    (0..100).for_each(|_| say(&mut world, leader, ordered(Order::RotateKey)));
     make(&mut world, leader, &secret("new"), json!({"data": {"word": WORD}}));
     pass(&mut world, 1);
     assert!(!world.hosts[leader].peers.contains(&worker) && word(&world, (leader + 1) % 3, "new").is_some());

@@ -176,7 +176,7 @@ impl Store {
         if shared || birth.namespace.is_some_and(|namespace| self.tombstones.has(namespace)) {
             self.unsettle(&birth.key);
         }
-        self.tombstones.note_turn(birth);
+        self.tombstones.note_incarnation(birth);
     }
 
     /// Updates the ClusterIP and NodePort table for a Service whose state is about to become `after`.

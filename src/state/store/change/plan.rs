@@ -129,15 +129,15 @@ impl Store {
         let mut intent = intent_of(key.kind, object);
         self.close(&key, None, &mut intent)?;
         let origin = uid::origin(&key, &intent, namespace);
-        let turn = origin.map_or(0, |origin| self.tombstones.next_turn(&key, origin, self.batches.floor()));
-        let uid = origin.map_or(fresh, |origin| uid::of_turn(origin, turn));
+        let incarnation = origin.map_or(0, |origin| self.tombstones.next_incarnation(&key, origin, self.batches.floor()));
+        let uid = origin.map_or(fresh, |origin| uid::of_incarnation(origin, incarnation));
         if *key.kind == kinds::SERVICE {
             self.allocations.complete(&key, uid, &mut intent, None)?;
         }
         if *key.kind == kinds::JOB {
             defaults::name_pods(&mut intent, &key.name, uid);
         }
-        let birth = Birth { key: key.clone(), created: self.now.wall, turn, origin, namespace };
+        let birth = Birth { key: key.clone(), created: self.now.wall, incarnation, origin, namespace };
         let decided = class::has_decided_spec(key.kind).then(|| intent.remove("spec")).flatten();
         if key.kind.is_custom() && intent.get("status").is_some_and(Value::is_null) {
             intent.remove("status");

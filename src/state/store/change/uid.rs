@@ -68,8 +68,8 @@ pub fn is_by_name(kind: &Kind) -> bool {
 }
 
 /// Returns the uid of the given `incarnation` of `origin`.
-pub fn of_turn(origin: Uid, turn: u64) -> Uid {
-    Uid::derived(&[b"turn", &origin.0, &turn.to_be_bytes()])
+pub fn of_incarnation(origin: Uid, incarnation: u64) -> Uid {
+    Uid::derived(&[b"turn", &origin.0, &incarnation.to_be_bytes()])
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     fn copied(key: &Key, intent: &Value) -> Value {
-        let birth = Birth { key: key.clone(), created: Wall(0), turn: 0, origin: None, namespace: None };
+        let birth = Birth { key: key.clone(), created: Wall(0), incarnation: 0, origin: None, namespace: None };
         let uid = Uid([7; 16]);
         let at = copy_key(key, uid, &key.namespace);
         write::create_value(at.kind, &at.namespace, copy(key, uid, render(uid, &Parts::new(birth, intent), None), &at))

@@ -290,7 +290,7 @@ impl Store {
         if !self.tombstones.wants(uid, raw) {
             return Merged::Known;
         }
-        self.tombstones.note_turn(&birth);
+        self.tombstones.note_incarnation(&birth);
         self.unsettle_namespace(&birth.key, uid);
         let before = self.tombstones.insert(uid, Tombstone { birth, displaced, record: Arc::clone(raw) });
         self.held.remove_all(before.iter().map(|tombstone| &tombstone.record));
@@ -433,6 +433,6 @@ pub(in crate::store) fn merge_mark(after: &mut Parts, mark: &Mark) {
 
 /// Returns the winner of two births of one uid: the earlier one.
 pub(in crate::store) fn elder(one: &Birth, other: Birth) -> Birth {
-    let rank = |b: &Birth| (b.created, b.turn, b.origin, b.namespace);
+    let rank = |b: &Birth| (b.created, b.incarnation, b.origin, b.namespace);
     if rank(&other) < rank(one) { other } else { one.clone() }
 }

@@ -25,7 +25,7 @@ use crate::store::view::What;
 type Rank<'a> = (bool, Wall, u64, Option<Uid>, Option<Uid>, &'a Key);
 
 fn rank(uid: Uid, birth: &Birth) -> Rank<'_> {
-    (!derives(uid, birth), birth.created, birth.turn, birth.origin, birth.namespace, &birth.key)
+    (!derives(uid, birth), birth.created, birth.incarnation, birth.origin, birth.namespace, &birth.key)
 }
 
 /// Returns whether `uid` is derived from `birth`, as far as that can be checked from the birth alone.
@@ -33,7 +33,7 @@ fn derives(uid: Uid, birth: &Birth) -> bool {
     let named = uid::origin(&birth.key, &Map::new(), birth.namespace);
     birth
         .origin
-        .is_some_and(|origin| uid::of_turn(origin, birth.turn) == uid && named.is_none_or(|named| named == origin))
+        .is_some_and(|origin| uid::of_incarnation(origin, birth.incarnation) == uid && named.is_none_or(|named| named == origin))
 }
 
 /// Returns the winning birth, and the hashes of the changes that give the uid a different name.

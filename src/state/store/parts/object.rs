@@ -25,7 +25,7 @@ pub struct Birth {
     /// The creation time.
     pub created: Wall,
     /// The number of objects created with this origin so far, including this one. 0 if there is no origin.
-    pub turn: u64,
+    pub incarnation: u64,
     /// The value from which the uid is derived, together with `incarnation`. `None` for a random uid.
     pub origin: Option<Uid>,
     /// The uid of the object's namespace.

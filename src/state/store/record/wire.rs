@@ -112,7 +112,7 @@ struct BirthBody {
     #[n(4)]
     created: i64,
     #[n(5)]
-    turn: u64,
+    incarnation: u64,
     #[cbor(n(6), with = "minicbor::bytes")]
     origin: Option<[u8; 16]>,
     #[cbor(n(7), with = "minicbor::bytes")]
@@ -469,7 +469,7 @@ fn birth_body(birth: &Birth) -> BirthBody {
         namespace: birth.key.namespace.clone(),
         name: birth.key.name.clone(),
         created: birth.created.0,
-        turn: birth.turn,
+        incarnation: birth.incarnation,
         origin: birth.origin.map(|uid| uid.0),
         namespace_uid: birth.namespace.map(|uid| uid.0),
         kind: birth.key.kind.is_custom().then(|| birth.key.kind.kind.to_owned()),
@@ -481,7 +481,7 @@ fn birth(b: BirthBody) -> Result<Birth, RecordError> {
     Ok(Birth {
         key: Key::new(kind_of_birth(&b)?, b.namespace, b.name),
         created: Wall(b.created),
-        turn: b.turn,
+        incarnation: b.incarnation,
         origin: b.origin.map(Uid),
         namespace: b.namespace_uid.map(Uid),
     })

@@ -62,7 +62,7 @@ impl Mad {
 fn odd_birth(rig: &Rig) -> (Uid, Birth) {
     let namespace_uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     let key = Key::new(&kinds::CONFIG_MAP, "shop", "odd");
-    (Uid([5; 16]), Birth { key, created: Wall(7), turn: 0, origin: None, namespace: Some(namespace_uid) })
+    (Uid([5; 16]), Birth { key, created: Wall(7), incarnation: 0, origin: None, namespace: Some(namespace_uid) })
 }
 
 #[test]
@@ -348,8 +348,8 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
             let key = if kind.namespaced { Key::new(kind, "shop", name) } else { Key::cluster(kind, name) };
             let uid = Uid::derived(&[b"odd", &[u8::try_from(k).unwrap(), u8::try_from(i).unwrap()]]);
             let created = Wall(if i % 3 == 0 { i64::MIN } else { i64::MAX });
-            let (turn, origin) = (u64::MAX, Some(Uid([9; 16])));
-            let birth = Birth { key: key.clone(), created, turn, origin, namespace: Some(namespace_uid) };
+            let (incarnation, origin) = (u64::MAX, Some(Uid([9; 16])));
+            let birth = Birth { key: key.clone(), created, incarnation, origin, namespace: Some(namespace_uid) };
             let chunk = Document::default().write(&actor, vec![(path.into(), Some(leaf))]).unwrap().chunk;
             rig.merge(&record_writer.write(change(uid, Some(&birth), i % 2 == 0, &chunk))).unwrap();
             let value = ODD_VALUES[i % ODD_VALUES.len()].as_bytes();
@@ -477,7 +477,7 @@ fn a_namespace_does_not_lose_its_uid_to_an_older_birth_of_another_name() {
     let shop = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     let mut mad = Mad::new(2, 1);
     let key = Key::cluster(&kinds::NAMESPACE, "trap");
-    let birth = Birth { key, created: Wall(1), turn: 0, origin: None, namespace: None };
+    let birth = Birth { key, created: Wall(1), incarnation: 0, origin: None, namespace: None };
     let chunk = mad.write(&mut Document::default(), "/metadata/labels/a", "b");
     assert!(rig.merge(&mad.sign(shop, Some(&birth), &chunk)).is_err());
     rig.flush();

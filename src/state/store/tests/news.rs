@@ -139,7 +139,7 @@ fn what_another_lacks_is_given_in_an_order_that_merges() {
 
 /// An event on one of three nodes.
 #[derive(Clone, Debug)]
-enum Turn {
+enum NodeEvent {
     Act(Op),
     /// The node sets the reachability of n0 or n1.
     Reach(u8, Reach),
@@ -150,14 +150,14 @@ enum Turn {
     Crash,
 }
 
-fn any_turn() -> impl Strategy<Value = Turn> {
+fn any_event() -> impl Strategy<Value = NodeEvent> {
     let reach = prop::sample::select(vec![Reach::Reachable, Reach::Returning, Reach::Unreachable, Reach::Lost]);
     prop_oneof![
-        8 => any_op().prop_map(Turn::Act),
-        2 => (0..2_u8, reach).prop_map(|(node, reach)| Turn::Reach(node, reach)),
-        5 => any::<u8>().prop_map(Turn::Hear),
-        2 => any::<u8>().prop_map(Turn::Miss),
-        1 => Just(Turn::Crash),
+        8 => any_op().prop_map(NodeEvent::Act),
+        2 => (0..2_u8, reach).prop_map(|(node, reach)| NodeEvent::Reach(node, reach)),
+        5 => any::<u8>().prop_map(NodeEvent::Hear),
+        2 => any::<u8>().prop_map(NodeEvent::Miss),
+        1 => Just(NodeEvent::Crash),
     ]
 }
 
@@ -166,19 +166,19 @@ proptest! {
 
     #[test]
     fn stores_that_tell_news_and_repair_what_was_lost_converge(
-        turns in prop::collection::vec((0..3_usize, any_turn()), 1..60),
+        steps in prop::collection::vec((0..3_usize, any_event()), 1..60),
     ) {
         let mut rigs = [Rig::new(1), Rig::new(2), Rig::new(3)];
         let mut underway: [Vec<Verified>; 3] = Default::default();
-        for (at, turn) in &turns {
+        for (at, step) in &steps {
             for rig in &mut rigs {
                 rig.wait(Duration::from_millis(300));
             }
             let rig = &mut rigs[*at];
-            match turn {
-                Turn::Act(op) => act(rig, op),
-                Turn::Reach(node, reach) => rig.store.set_reach(rig.now, &format!("n{node}"), *reach),
-                Turn::Hear(n) => {
+            match step {
+                NodeEvent::Act(op) => act(rig, op),
+                NodeEvent::Reach(node, reach) => rig.store.set_reach(rig.now, &format!("n{node}"), *reach),
+                NodeEvent::Hear(n) => {
                     for i in 0..*n {
                         let left = underway[*at].len();
                         if left == 0 { break; }
@@ -186,8 +186,8 @@ proptest! {
                         rig.store.merge(rig.now, record).unwrap();
                     }
                 }
-                Turn::Miss(n) => underway[*at].truncate(usize::from(*n) / 2),
-                Turn::Crash => {
+                NodeEvent::Miss(n) => underway[*at].truncate(usize::from(*n) / 2),
+                NodeEvent::Crash => {
                     rig.crash();
                 }
             }

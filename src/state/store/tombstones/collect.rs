@@ -131,7 +131,7 @@ impl Store {
         let lives = |uid| self.objects.contains_key(&uid);
         let may_go = move |uid: &Uid, tombstone: &Tombstone| {
             !sealed.contains(uid)
-                && !self.tombstones.keeps_turn(&tombstone.birth, lives)
+                && !self.tombstones.pins_incarnation(&tombstone.birth, lives)
                 && self.is_durable(RecordId::of(&tombstone.record))
         };
         self.tombstones.iter().filter(move |(uid, tombstone)| may_go(uid, tombstone)).map(|(uid, _)| uid)

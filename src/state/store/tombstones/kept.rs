@@ -11,7 +11,7 @@ use crate::store::parts::Birth;
 
 /// Incarnations of an owned object start above `floor << INCARNATION_BITS`. So a uid is never reused, although the
 /// incarnations of dropped tombstones are not remembered.
-const TURN_BITS: u32 = 20;
+const INCARNATION_BITS: u32 = 20;
 
 /// The record of a deleted object.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct Tombstone {
 pub(in crate::store) struct Tombstones {
     by_uid: BTreeMap<Uid, Tombstone>,
     /// The highest incarnation of each origin.
-    turns: BTreeMap<Uid, u64>,
+    incarnations: BTreeMap<Uid, u64>,
 }
 
 impl Tombstones {
@@ -73,48 +73,48 @@ impl Tombstones {
     pub fn drop_collected(&mut self, uid: Uid, lives: impl Fn(Uid) -> bool) -> Option<Tombstone> {
         let tombstone = self.by_uid.remove(&uid)?;
         if let Some(origin) = tombstone.birth.origin {
-            let top = self.turns.get(&origin).map(|turn| uid::of_turn(origin, *turn));
+            let top = self.incarnations.get(&origin).map(|incarnation| uid::of_incarnation(origin, *incarnation));
             if top.is_some_and(|top| !lives(top) && !self.has(top)) {
-                self.turns.remove(&origin);
+                self.incarnations.remove(&origin);
             }
         }
         Some(tombstone)
     }
 
     /// Records the incarnation of a created object.
-    pub fn note_turn(&mut self, birth: &Birth) {
-        raise(&mut self.turns, birth);
+    pub fn note_incarnation(&mut self, birth: &Birth) {
+        raise(&mut self.incarnations, birth);
     }
 
     /// Recomputes the incarnation counters from the tombstones and the `alive` objects.
-    pub fn recount_turns<'a>(&mut self, alive: impl Iterator<Item = &'a Birth>) {
-        let mut turns = BTreeMap::new();
-        alive.for_each(|birth| raise(&mut turns, birth));
-        self.by_uid.values().for_each(|tombstone| raise(&mut turns, &tombstone.birth));
-        self.turns = turns;
+    pub fn recount_incarnations<'a>(&mut self, alive: impl Iterator<Item = &'a Birth>) {
+        let mut incarnations = BTreeMap::new();
+        alive.for_each(|birth| raise(&mut incarnations, birth));
+        self.by_uid.values().for_each(|tombstone| raise(&mut incarnations, &tombstone.birth));
+        self.incarnations = incarnations;
     }
 
     /// Returns the incarnation for the next object of `origin`, given that tombstones up to watermark `floor` are
     /// dropped.
-    pub fn next_turn(&self, key: &Key, origin: Uid, floor: u64) -> u64 {
-        let next = self.turns.get(&origin).copied().unwrap_or(0).saturating_add(1);
+    pub fn next_incarnation(&self, key: &Key, origin: Uid, floor: u64) -> u64 {
+        let next = self.incarnations.get(&origin).copied().unwrap_or(0).saturating_add(1);
         if uid::is_by_name(key.kind) {
             return next;
         }
-        next.max((floor << TURN_BITS) + 1)
+        next.max((floor << INCARNATION_BITS) + 1)
     }
 
     /// Returns whether a tombstone is what remembers the highest incarnation of a name. Such a tombstone is kept
     /// forever, or as long as its namespace exists.
-    pub fn keeps_turn(&self, birth: &Birth, lives: impl Fn(Uid) -> bool) -> bool {
-        let highest = |origin| self.turns.get(&origin) == Some(&birth.turn);
+    pub fn pins_incarnation(&self, birth: &Birth, lives: impl Fn(Uid) -> bool) -> bool {
+        let highest = |origin| self.incarnations.get(&origin) == Some(&birth.incarnation);
         uid::is_by_name(birth.key.kind) && birth.origin.is_some_and(highest) && birth.namespace.is_none_or(lives)
     }
 }
 
-fn raise(turns: &mut BTreeMap<Uid, u64>, birth: &Birth) {
+fn raise(incarnations: &mut BTreeMap<Uid, u64>, birth: &Birth) {
     if let Some(origin) = birth.origin {
-        let turn = turns.entry(origin).or_default();
-        *turn = birth.turn.max(*turn);
+        let incarnation = incarnations.entry(origin).or_default();
+        *incarnation = birth.incarnation.max(*incarnation);
     }
 }

@@ -133,7 +133,7 @@ impl Store {
         let seen = |uid: &Uid| Some((*uid, self.objects.get(uid)?.observed.get(&me)?.value().to_vec()));
         let seen: Vec<(Uid, Vec<u8>)> = affected.iter().filter_map(seen).collect();
         let keys: BTreeSet<Key> = affected.iter().filter_map(|uid| self.take_away(*uid)).collect();
-        self.tombstones.recount_turns(self.objects.values().map(|object| &*object.working.birth));
+        self.tombstones.recount_incarnations(self.objects.values().map(|object| &*object.working.birth));
         for record in cluster {
             // The other members hold this record even though it is refused here, and they report it themselves.
             if let Err(error) = self.merge(now, record) {

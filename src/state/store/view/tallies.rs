@@ -91,7 +91,7 @@ mod tests {
     fn the_kept_sum_is_what_counting_comes_to() {
         let mut random = StdRng::seed_from_u64(7);
         let mut view = Snapshot::starting_at(Revision(1));
-        for turn in 2..2_000 {
+        for step in 2..2_000 {
             let kinds = [&POD, &POD, &POD, &SERVICE, &CONFIG_MAP, &RESOURCE_QUOTA, &EVENT];
             let kind = kinds[random.random_range(0..kinds.len())];
             let (namespace, name) = (random.random_range(0..2), random.random_range(0..6));
@@ -103,14 +103,14 @@ mod tests {
                     "containers": [{"name": "a", "resources": {"requests": {"cpu": cpu}}}]},
                 "status": {"phase": if random.random_bool(0.2) { "Failed" } else { "Running" }},
             });
-            let entry = Arc::new(Entry::of(key.clone(), Revision(turn), &object));
-            view.show(&key, random.random_bool(0.7).then_some(entry), Revision(turn));
+            let entry = Arc::new(Entry::of(key.clone(), Revision(step), &object));
+            view.show(&key, random.random_bool(0.7).then_some(entry), Revision(step));
             for namespace in ["n0", "n1"] {
                 let has_quota = view.list(&RESOURCE_QUOTA, Some(namespace)).next().is_some();
                 assert_eq!(
                     view.tally(namespace).map(|t| (**t).clone()),
                     has_quota.then(|| view.counted_whole(namespace)),
-                    "{turn}"
+                    "{step}"
                 );
             }
         }

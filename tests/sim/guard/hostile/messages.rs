@@ -30,7 +30,7 @@ kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Heart
     Recalled);
 kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, Ask, Told, News);
 kinds_of!(GossipMessage as GossipKind: Batches, Pull, Lacking, Exchange);
-kinds_of!(Order as OrderKind: Remove, Revoke, Bar, Seen, Entrust, Succeed, Turn, Pace, ForwardedWrite);
+kinds_of!(Order as OrderKind: Remove, Revoke, Bar, Seen, Entrust, Succeed, RotateKey, Pace, ForwardedWrite);
 kinds_of!(ForwardedWrite as ForwardedWriteKind: Create, Edit, Report, Delete);
 
 impl Attacker {
@@ -220,7 +220,7 @@ impl Attacker {
             }
             OrderKind::Entrust => Order::Entrust { certificate: "own".into(), key },
             OrderKind::Succeed => Order::Succeed { succession, overlap: Duration::ZERO },
-            OrderKind::Turn => Order::Turn,
+            OrderKind::Turn => Order::RotateKey,
             OrderKind::Pace => Order::Pace { slow: true },
             OrderKind::ForwardedWrite => Order::ForwardedWrite(self.forwarded_write(world)),
         };

@@ -63,7 +63,7 @@ impl Attacker {
         let victim = self.victim(world);
         let (uid, number) = (victim.uid, self.number());
         let created = world.hosts[0].clock(Duration::ZERO).wall;
-        let birth = Birth { key: victim.key.clone(), created, turn: 0, origin: None, namespace: None };
+        let birth = Birth { key: victim.key.clone(), created, incarnation: 0, origin: None, namespace: None };
         let value = self.json(world, 3).to_string().into_bytes();
         let (change, chunk) = loop {
             let record = self.held_record();

@@ -95,7 +95,7 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::R
         systemctl(&["reset-failed", UNIT]).ok();
     }
     let data = config.data.clone();
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(vacate::vacate(config, force))?;
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(vacate::clean_up(config, force))?;
     if delete_volumes {
         skein_io::safe_fs::unless_gone(std::fs::remove_dir_all(&volumes))?;
         std::fs::remove_dir(data).ok();

@@ -43,7 +43,7 @@ pub fn is_alone(config: &Config) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Fails if an agent is running or something cannot be removed.
-pub async fn vacate(mut config: Config, anyway: bool) -> anyhow::Result<()> {
+pub async fn clean_up(mut config: Config, anyway: bool) -> anyhow::Result<()> {
     let has = |name| config.data.join(name).exists();
     let (is_member, was_member) = (has(IDENTITY), has(farewell::FILE));
     if is_member || was_member {
@@ -79,7 +79,7 @@ pub async fn vacate(mut config: Config, anyway: bool) -> anyhow::Result<()> {
 async fn of_a_member(config: &Config, dir: &DataDir, anyway: bool) -> anyhow::Result<()> {
     let genesis = genesis::load(&mut dir.files()?, config, clock::now().wall)?;
     let pods = settings::docker_config(config, &genesis);
-    docker::vacate(&pods, anyway || genesis.identity.witness)
+    docker::remove_all(&pods, anyway || genesis.identity.witness)
         .await
         .map_err(|why| anyhow!("{why}; pass --force to continue without Docker"))?;
     let setup = settings::data_path(config, &genesis)?;

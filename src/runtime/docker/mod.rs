@@ -44,7 +44,7 @@ mod weigh;
 mod worker;
 
 pub use network::remove_bridge;
-pub use vacate::{clear_up, vacate};
+pub use vacate::{clear_up, remove_all};
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

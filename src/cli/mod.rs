@@ -186,7 +186,7 @@ enum Command {
         place: Place,
     },
     #[command(hide = true, name = agent::host::warden::COMMAND)]
-    Warden {
+    PodFencer {
         /// The directory that holds the deadline file
         dir: PathBuf,
     },
@@ -343,7 +343,7 @@ pub fn main() -> ExitCode {
         Command::History { object, primary, output, place } => {
             resolve_data_dir(place, cli.config).and_then(|f| history::show(&f, &object, &primary, output))
         }
-        Command::Warden { dir } => {
+        Command::PodFencer { dir } => {
             agent::host::open_files::as_before();
             agent::host::warden::run(&dir)
         }

@@ -21,7 +21,7 @@ const REVIEW: Duration = Duration::from_millis(1_500);
 impl World {
     /// Simulates the pod fencer: kills pods whose run-lease has expired.
     pub fn enforce_run_leases(&mut self, index: usize) {
-        if self.plan.bug == Some(Bug::SleepingWarden) {
+        if self.plan.bug == Some(Bug::IdleFencer) {
             return;
         }
         let host = &mut self.hosts[index];

@@ -23,7 +23,7 @@ impl World {
         let pause = self.pause(300, self.respite);
         self.at(pause, Due::Fault);
         let host = self.random.random_range(0..self.hosts.len());
-        if self.plan.bug == Some(Bug::SleepingWarden) {
+        if self.plan.bug == Some(Bug::IdleFencer) {
             // Stall one host at a time and inject nothing else, so that the others carry on. It must run a pod with a
             // run-lease.
             let holds = (0..self.hosts.len()).find(|host| self.runs_what_holds(*host));

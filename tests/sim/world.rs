@@ -33,7 +33,7 @@ const CALM: Duration = Duration::from_secs(420);
 /// Time allowed for convergence with an injected bug.
 const SHORT_CALM: Duration = Duration::from_secs(60);
 /// Interval at which the pod fencers check run-leases.
-const WARDENS: Duration = Duration::from_millis(200);
+const FENCER_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between convergence checks. Two in a row must pass.
 const REST: Duration = Duration::from_secs(5);
 
@@ -76,7 +76,7 @@ pub enum Bug {
     /// A user deletes the copies of displaced objects.
     TidyUser,
     /// The pod fencers kill nothing.
-    SleepingWarden,
+    IdleFencer,
     /// The ceiling of resourceVersions does not reach the disk, and the wall clock stands still.
     ForgottenCeiling,
 }
@@ -92,7 +92,7 @@ pub enum Due {
     Links,
     /// A stalled agent resumes.
     Wake(usize),
-    Wardens,
+    Fencers,
     PeriodicCheck,
     User,
     Fault,
@@ -213,7 +213,7 @@ impl World {
             self.at(pause, if index == 0 { Due::Restart(0) } else { Due::Join(index) });
         }
         self.at(LINK_POLL_INTERVAL, Due::Links);
-        self.at(WARDENS, Due::Wardens);
+        self.at(FENCER_INTERVAL, Due::Fencers);
         self.at(Duration::from_secs(1), Due::PeriodicCheck);
         self.at(Duration::from_secs(2), Due::User);
         self.at(Duration::from_secs(4), Due::Fault);
@@ -345,8 +345,8 @@ impl World {
             Due::Frame(frame) => return self.arrive(*frame),
             Due::Links => return self.poll_links(),
             Due::Wake(host) => return self.wake(host),
-            Due::Wardens => {
-                self.at(WARDENS, Due::Wardens);
+            Due::Fencers => {
+                self.at(FENCER_INTERVAL, Due::Fencers);
                 (0..self.hosts.len()).for_each(|host| self.enforce_run_leases(host));
             }
             Due::PeriodicCheck => {

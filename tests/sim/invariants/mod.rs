@@ -28,7 +28,7 @@ use crate::world::Bug;
 
 /// Each injected bug, with the invariant that must catch it.
 pub const PLANTED: &[(Bug, &str)] = &[
-    (Bug::SleepingWarden, twice::NAME),
+    (Bug::IdleFencer, twice::NAME),
     (Bug::ForgottenBallots, leaders::NAME),
     (Bug::SecondScheduler, bound::NAME),
     (Bug::DeafNode, equal::NAME),

@@ -98,10 +98,10 @@ impl Board {
         let draft = self.dir.join(format!("{DEADLINES}.tmp"));
         std::fs::write(&draft, text)?;
         std::fs::rename(draft, self.dir.join(DEADLINES))?;
-        if deadlines.is_empty() { Ok(()) } else { self.ensure_warden() }
+        if deadlines.is_empty() { Ok(()) } else { self.ensure_pod_fencer() }
     }
 
-    fn ensure_warden(&mut self) -> std::io::Result<()> {
+    fn ensure_pod_fencer(&mut self) -> std::io::Result<()> {
         if let Some(child) = &mut self.child
             && child.try_wait()?.is_none()
         {

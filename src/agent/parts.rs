@@ -38,7 +38,7 @@ use super::admin::upgrade::{self, Upgrader};
 use super::admin::{farewell, orders};
 use super::bootstrap::genesis::{self, BootState};
 use super::bootstrap::settings;
-use super::bootstrap::welcome::Welcome;
+use super::bootstrap::welcome::JoinServer;
 use super::driver::damage::Damage;
 use super::driver::frames::{self, Inlets};
 use super::driver::keepsakes::DisplacedFiles;
@@ -395,7 +395,7 @@ impl Site<'_> {
 
     fn callee(&self, local: Local, keyholder: Keyholder, joins: Joins, watched: &Watched) -> Callee {
         let identity = &self.boot.identity;
-        let welcome = Welcome {
+        let join_server = JoinServer {
             chain: identity.chain.clone(),
             settings: self.boot.settings.clone(),
             authority: identity.authority.clone(),
@@ -404,7 +404,7 @@ impl Site<'_> {
             joins,
         };
         let places = watched.places.subscribe();
-        Callee::new(local, keyholder, welcome, places, self.tasks.clone(), self.shutdown.clone())
+        Callee::new(local, keyholder, join_server, places, self.tasks.clone(), self.shutdown.clone())
     }
 
     /// Starts the tasks that poll this host's address and store the address book.

@@ -17,7 +17,7 @@ use skein_net::datapath::DataPathClient;
 use crate::agent::admin::invite;
 use crate::agent::admin::upgrade::Upgrader;
 use crate::agent::bootstrap::genesis::BootState;
-use crate::agent::bootstrap::welcome::Welcome;
+use crate::agent::bootstrap::welcome::JoinServer;
 use crate::agent::driver::Verdict;
 use crate::agent::driver::frames::{self, Inlets};
 use crate::agent::host::clock;
@@ -104,7 +104,7 @@ impl Cluster {
         let handle = skein_handle::channel(Default::default()).0;
         let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.trust_states()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
-        let welcome = Welcome {
+        let welcome = JoinServer {
             chain: genesis.identity.chain.clone(),
             settings: genesis.settings.clone(),
             authority: genesis.identity.authority.clone(),

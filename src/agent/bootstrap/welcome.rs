@@ -94,7 +94,7 @@ pub struct Admitted {
 }
 
 /// The member's side of the join handshake.
-pub struct Welcome {
+pub struct JoinServer {
     /// This member's chain of membership records, in hexadecimal.
     pub chain: Vec<String>,
     /// The cluster's ranges.
@@ -109,7 +109,7 @@ pub struct Welcome {
     pub joins: mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>,
 }
 
-impl Welcome {
+impl JoinServer {
     /// Serves one join call. `addresses` are passed on to the new member.
     ///
     /// # Errors

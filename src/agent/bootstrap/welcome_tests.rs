@@ -59,7 +59,7 @@ async fn apply(
     let record = founder(n).sign(&key(n));
     let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
     let (authority, authority_key) = ("CERT".to_owned(), Some("KEY".to_owned()));
-    let welcome = Welcome {
+    let welcome = JoinServer {
         chain: vec![hex::encode(&record)],
         settings: settings(),
         authority,

@@ -20,7 +20,7 @@ use skein_state::storage::VolumeBinding;
 use skein_volumes::VolumeManager;
 
 use crate::agent::admin::upgrade::Upgrader;
-use crate::agent::bootstrap::welcome::Welcome;
+use crate::agent::bootstrap::welcome::JoinServer;
 use crate::agent::pki::authority::Keyholder;
 use crate::agent::pki::certificates;
 
@@ -70,7 +70,7 @@ struct Inner {
     upgrader: Arc<Upgrader>,
     relay_permits: Arc<Semaphore>,
     join_permits: Arc<Semaphore>,
-    welcome: Welcome,
+    join_server: JoinServer,
     places: watch::Receiver<Places>,
     log_permits: Arc<Semaphore>,
     session_permits: Arc<Semaphore>,
@@ -85,7 +85,7 @@ impl Callee {
     pub fn new(
         Local { exit, containers, volume_manager, handle, api, upgrader }: Local,
         keyholder: Keyholder,
-        welcome: Welcome,
+        join_server: JoinServer,
         places: watch::Receiver<Places>,
         tasks: TaskTracker,
         shutdown: CancellationToken,
@@ -103,7 +103,7 @@ impl Callee {
             upgrader,
             relay_permits: permits(MAX_RELAYED),
             join_permits: permits(MAX_OTHER_CALLS),
-            welcome,
+            join_server,
             places,
             log_permits,
             session_permits,
@@ -158,7 +158,7 @@ impl Callee {
             Call::Join => self.spawn(&self.0.join_permits, async move {
                 let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
                 let addresses = inner.places.borrow().all();
-                timeout(CALL_TIMEOUT, inner.welcome.serve(from, addresses, stream)).await?
+                timeout(CALL_TIMEOUT, inner.join_server.serve(from, addresses, stream)).await?
             }),
         }
     }

@@ -35,7 +35,7 @@ const SHOWN_EVERYWHERE: Duration = Duration::from_secs(3);
 
 /// A request to reserve quota for an object that is being created or enlarged.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct QuotaRequest {
     /// The object's key.
     pub key: Key,
     /// The object's uid, even if it does not exist yet.
@@ -78,12 +78,12 @@ impl Book {
     }
 
     /// Adds the request to the usage, or fails if it would exceed a quota.
-    fn take(&mut self, wish: &Wish) -> Result<(), Status> {
-        let mut quotas = self.0.iter().filter(|(quota, ..)| quota.counts(wish.cost.class.as_ref()));
-        if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&wish.more, used)) {
-            return Err(Status::forbidden(&wish.key, &why));
+    fn take(&mut self, request: &QuotaRequest) -> Result<(), Status> {
+        let mut quotas = self.0.iter().filter(|(quota, ..)| quota.counts(request.cost.class.as_ref()));
+        if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&request.more, used)) {
+            return Err(Status::forbidden(&request.key, &why));
         }
-        self.add(&wish.cost, &wish.more);
+        self.add(&request.cost, &request.more);
         Ok(())
     }
 
@@ -108,10 +108,10 @@ fn open(view: &Snapshot, charge: &Charge) -> Option<Resources> {
 ///
 /// # Errors
 /// 403 with upstream's message.
-pub fn try_on(view: &Snapshot, wish: &Wish) -> Result<(), Status> {
-    let ledger = view.get(&ledger_of(&wish.key.namespace)).map(|lease| Ledger::of(&lease.value(), now()));
-    let others = ledger.iter().flat_map(|ledger| &ledger.0).filter(|charge| charge.uid != wish.uid);
-    Book::of(view, &wish.key.namespace, others).take(wish)
+pub fn try_on(view: &Snapshot, request: &QuotaRequest) -> Result<(), Status> {
+    let ledger = view.get(&ledger_of(&request.key.namespace)).map(|lease| Ledger::of(&lease.value(), now()));
+    let others = ledger.iter().flat_map(|ledger| &ledger.0).filter(|charge| charge.uid != request.uid);
+    Book::of(view, &request.key.namespace, others).take(request)
 }
 
 type Answer = Result<(), Status>;
@@ -123,7 +123,7 @@ pub struct Charges(Mutex<BTreeMap<String, Arc<NamespaceQueue>>>);
 /// The pending requests of one namespace. The task that holds `state` processes all of them.
 #[derive(Default)]
 struct NamespaceQueue {
-    waiting: Mutex<Vec<(Wish, oneshot::Sender<Answer>)>>,
+    waiting: Mutex<Vec<(QuotaRequest, oneshot::Sender<Answer>)>>,
     /// Charges whose objects were not created after all.
     void: Mutex<BTreeSet<Uid>>,
     state: tokio::sync::Mutex<Notes>,
@@ -160,16 +160,16 @@ impl Charges {
     ///
     /// # Errors
     /// 403 with upstream's message if a quota is exceeded; 503 if the ledger is unavailable.
-    pub async fn charge(&self, handle: &Handle, wish: Wish) -> Answer {
-        let queue = self.queue(handle, &wish.key.namespace);
+    pub async fn charge(&self, handle: &Handle, request: QuotaRequest) -> Answer {
+        let queue = self.queue(handle, &request.key.namespace);
         loop {
             let (sender, mut answer) = oneshot::channel();
-            lock(&queue.waiting).push((wish.clone(), sender));
+            lock(&queue.waiting).push((request.clone(), sender));
             let mut notes = queue.state.lock().await;
             // The previous lock holder may have processed this request too.
             match answer.try_recv() {
                 Ok(answer) => return answer,
-                Err(oneshot::error::TryRecvError::Empty) => queue.work(&mut notes, handle, &wish.key.namespace).await,
+                Err(oneshot::error::TryRecvError::Empty) => queue.work(&mut notes, handle, &request.key.namespace).await,
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
             if let Ok(answer) = answer.try_recv() {
@@ -200,7 +200,7 @@ impl NamespaceQueue {
         let mut waiting = std::mem::take(&mut *lock(&self.waiting));
         waiting.retain(|(_, sender)| !sender.is_closed());
         // A write that is retried after a conflict requests the same charge again, so do not count it twice.
-        let asked: BTreeSet<Uid> = waiting.iter().map(|(wish, _)| wish.uid).collect();
+        let asked: BTreeSet<Uid> = waiting.iter().map(|(request, _)| request.uid).collect();
         let until = Instant::now() + RESERVE_TIMEOUT;
         let mut snapshots = handle.snapshots();
         loop {
@@ -208,7 +208,7 @@ impl NamespaceQueue {
             let charges = self.charges(notes, &view, namespace);
             let others = charges.0.iter().chain(&notes.own).filter(|charge| !asked.contains(&charge.uid));
             let mut book = Book::of(&view, namespace, others);
-            let judged: Vec<Answer> = waiting.iter().map(|(wish, _)| book.take(wish)).collect();
+            let judged: Vec<Answer> = waiting.iter().map(|(request, _)| book.take(request)).collect();
             let granted: Vec<Charge> = waiting
                 .iter()
                 .zip(&judged)
@@ -267,7 +267,7 @@ impl NamespaceQueue {
     }
 }
 
-fn answer(waiting: Vec<(Wish, oneshot::Sender<Answer>)>, judged: Vec<Answer>) {
+fn answer(waiting: Vec<(QuotaRequest, oneshot::Sender<Answer>)>, judged: Vec<Answer>) {
     for ((_, sender), answer) in waiting.into_iter().zip(judged) {
         // The requester may have disconnected.
         drop(sender.send(answer));
@@ -275,10 +275,10 @@ fn answer(waiting: Vec<(Wish, oneshot::Sender<Answer>)>, judged: Vec<Answer>) {
 }
 
 /// Builds the charge for a request, with only the resources that a quota limits.
-fn charge(book: &Book, wish: &Wish) -> Charge {
-    let mut cost = wish.cost.clone();
+fn charge(book: &Book, request: &QuotaRequest) -> Charge {
+    let mut cost = request.cost.clone();
     cost.takes.retain(|name, _| book.limits(name));
-    Charge { uid: wish.uid, key: wish.by_key.then(|| wish.key.stored()), at: now(), cost, grows: wish.grows }
+    Charge { uid: request.uid, key: request.by_key.then(|| request.key.stored()), at: now(), cost, grows: request.grows }
 }
 
 async fn write(

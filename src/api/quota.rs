@@ -15,7 +15,7 @@ use skein_object::{Key, limits};
 use skein_state::store::has_random_uid;
 
 use super::admission::{Objects, Proposed};
-use super::charges::{Wish, try_on};
+use super::charges::{QuotaRequest, try_on};
 use super::state::Api;
 use super::status::Status;
 
@@ -94,11 +94,11 @@ impl Api {
             false => objects.old["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok()),
         };
         let uid = known.map_or_else(fresh, Ok)?;
-        let wish = Wish { key: asked.key.clone(), uid, by_key, cost, more, grows };
+        let request = QuotaRequest { key: asked.key.clone(), uid, by_key, cost, more, grows };
         if asked.dry_run {
-            return try_on(&view, &wish).map(|()| None);
+            return try_on(&view, &request).map(|()| None);
         }
-        self.charges.charge(&self.handle, wish).await?;
+        self.charges.charge(&self.handle, request).await?;
         Ok((!grows && !by_key).then_some(uid))
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 
-use crate::agent::admin::orders::{self, Wish};
+use crate::agent::admin::orders::{self, AdminCommand};
 use crate::agent::admin::{farewell, invite};
 
 use super::token;
@@ -48,7 +48,7 @@ pub enum Pace {
     Slow,
 }
 
-impl From<Command> for Wish {
+impl From<Command> for AdminCommand {
     fn from(command: Command) -> Self {
         match command {
             Command::Ls => Self::List,
@@ -61,18 +61,18 @@ impl From<Command> for Wish {
 }
 
 /// Sends a command to the agent and prints its response.
-pub fn run(dir: &Path, wish: &Wish) -> anyhow::Result<()> {
+pub fn run(dir: &Path, command: &AdminCommand) -> anyhow::Result<()> {
     invite::trusted(dir)?;
-    println!("{}", orders::ask(dir, wish)?);
+    println!("{}", orders::ask(dir, command)?);
     Ok(())
 }
 
 /// Removes this machine from its cluster and waits until its agent has deleted its identity.
 pub fn leave(dir: &Path) -> anyhow::Result<()> {
     // Ask first, because a removed agent has no state left. Older builds do not support this request.
-    let held = orders::ask(dir, &Wish::HeldSecrets).unwrap_or_default();
+    let held = orders::ask(dir, &AdminCommand::HeldSecrets).unwrap_or_default();
     // The agent exits without responding if it learns of its removal first.
-    let asked = orders::ask(dir, &Wish::Remove { node: None, lost: false });
+    let asked = orders::ask(dir, &AdminCommand::Remove { node: None, lost: false });
     let is_refused = asked.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
     let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVING };
     while farewell::read(dir).is_none() || dir.join("identity").exists() {

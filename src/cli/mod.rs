@@ -25,7 +25,7 @@ use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use crate::agent;
-use crate::agent::admin::orders::Wish;
+use crate::agent::admin::orders::AdminCommand;
 use crate::config::{Config, Settings};
 
 /// Skein: a masterless container orchestrator. Every machine runs this one program.
@@ -329,7 +329,7 @@ pub fn main() -> ExitCode {
             complete(settings, cli.config).and_then(|c| backup::restore(c, &file, key.as_deref()))
         }
         Command::Remove { node, lost, place } => {
-            resolve_data_dir(place, cli.config).and_then(|f| access::run(&f, &Wish::Remove { node: Some(node), lost }))
+            resolve_data_dir(place, cli.config).and_then(|f| access::run(&f, &AdminCommand::Remove { node: Some(node), lost }))
         }
         Command::Leave { place } => resolve_data_dir(place, cli.config).and_then(|f| access::leave(&f)),
         Command::Access { command, data } => {
@@ -339,7 +339,7 @@ pub fn main() -> ExitCode {
             resolve_data_dir(Place { data }, cli.config).and_then(|f| settings::run(&f, &command))
         }
         Command::Pace { pace, place } => resolve_data_dir(place, cli.config)
-            .and_then(|f| access::run(&f, &Wish::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
+            .and_then(|f| access::run(&f, &AdminCommand::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
         Command::History { object, primary, output, place } => {
             resolve_data_dir(place, cli.config).and_then(|f| history::show(&f, &object, &primary, output))
         }

@@ -11,7 +11,7 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 use crate::agent::admin::invite;
-use crate::agent::admin::orders::{self, Wish};
+use crate::agent::admin::orders::{self, AdminCommand};
 use crate::agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, Standing, Step, signature, trial};
 use crate::agent::peer::wire;
 
@@ -37,7 +37,7 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
         None => Builds::of_files(to)?,
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (names, members) = (orders::send(dir, &Wish::Members).await?.0, invite::members(dir)?);
+        let (names, members) = (orders::send(dir, &AdminCommand::Members).await?.0, invite::members(dir)?);
         let nodes = names.lines().map(|name| Node { dir, name: name.into() });
         let (workers, trusted): (Vec<_>, Vec<_>) =
             nodes.partition(|node| members.workers().any(|worker| worker.name == node.name));
@@ -204,7 +204,7 @@ impl Node<'_> {
 
     async fn ask(&self, step: &Step) -> anyhow::Result<(Standing, UnixStream)> {
         let asked = async {
-            let (_, mut stream) = orders::send(self.dir, &Wish::Upgrade(self.name.clone())).await?;
+            let (_, mut stream) = orders::send(self.dir, &AdminCommand::Upgrade(self.name.clone())).await?;
             wire::write(&mut stream, step).await?;
             Ok((answer(&mut stream).await?, stream))
         };
@@ -238,7 +238,7 @@ mod tests {
     /// Fakes the agent and its workers: `liar` reports an unknown architecture, `refuser` rejects builds, and all
     /// others are up to date.
     async fn answer_once(mut stream: UnixStream) -> std::io::Result<()> {
-        let Wish::Upgrade(node) = wire::read(&mut stream).await? else { panic!("another command") };
+        let AdminCommand::Upgrade(node) = wire::read(&mut stream).await? else { panic!("another command") };
         wire::write(&mut stream, &Ok::<_, String>("")).await?;
         let build = match node.as_str() {
             "liar" => build("../toaster", "old"),

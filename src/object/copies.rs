@@ -18,7 +18,7 @@ pub const SETTINGS: [&str; 4] = ["copies", "copy-every", "copies-on", "when-lost
 
 /// The replication policy of one volume.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct ReplicaPolicy {
     /// Number of replicas on other nodes, 0 to 4.
     pub replicas: usize,
     /// Interval between syncs.
@@ -29,23 +29,23 @@ pub struct Wish {
     pub promote_after: Option<Duration>,
 }
 
-impl Default for Wish {
+impl Default for ReplicaPolicy {
     fn default() -> Self {
         Self { replicas: 0, every: Duration::from_secs(30), on: Selector::everything(), promote_after: None }
     }
 }
 
-impl Wish {
+impl ReplicaPolicy {
     /// Parses the policy. Claim annotations override class parameters, and invalid values are ignored.
     pub fn of(annotations: &Value, parameters: &Value) -> Self {
-        let mut wish = Self::default();
+        let mut policy = Self::default();
         for name in SETTINGS {
             let said = [&parameters[name], &annotations[format!("{PREFIX}{name}")]];
             for text in said.into_iter().filter_map(Value::as_str) {
-                wish.set(name, text).ok();
+                policy.set(name, text).ok();
             }
         }
-        wish
+        policy
     }
 
     /// Applies one setting.

@@ -42,7 +42,7 @@ pub fn holds(object: &Value) -> bool {
 
 /// Like [`holds`], for typed annotations.
 pub fn is_hold(annotations: Option<&BTreeMap<String, String>>) -> bool {
-    annotations.and_then(|all| all.get(PARTITION)).is_some_and(|wish| wish == HOLD)
+    annotations.and_then(|all| all.get(PARTITION)).is_some_and(|value| value == HOLD)
 }
 
 /// Returns the slot of a pod that must never run twice, or `None` for other pods.

@@ -65,7 +65,7 @@ impl Pool {
 
 /// A request for a load balancer address.
 #[derive(Debug, Default)]
-pub(super) struct Wish {
+pub(super) struct AddressRequest {
     pub who: String,
     /// The requested ports, expressed as node ports.
     pub ports: Vec<Listen>,
@@ -81,7 +81,7 @@ pub(super) struct Wish {
     pub is_web: bool,
 }
 
-impl Wish {
+impl AddressRequest {
     /// Returns whether the address of `member` satisfies the request.
     pub fn takes(&self, member: &Member) -> bool {
         self.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(member.address))
@@ -95,20 +95,20 @@ pub(super) enum Granted {
 }
 
 /// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
-pub(super) fn grant(wishes: &[Wish], members: &[Member]) -> Vec<Result<Granted, String>> {
+pub(super) fn grant(wishes: &[AddressRequest], members: &[Member]) -> Vec<Result<Granted, String>> {
     let mut ledger = Ledger { pool: Pool::of(members), members, given: BTreeMap::new() };
     let mut answers = vec![Ok(Granted::Nodes); wishes.len()];
     let mut rest = Vec::new();
-    for (wish, answer) in wishes.iter().zip(&mut answers) {
-        match ledger.kept(wish) {
-            Some(kept) => *answer = Ok(ledger.give(wish, kept)),
-            None => rest.push((wish, answer)),
+    for (request, answer) in wishes.iter().zip(&mut answers) {
+        match ledger.kept(request) {
+            Some(kept) => *answer = Ok(ledger.give(request, kept)),
+            None => rest.push((request, answer)),
         }
     }
     // Serve requests for a specific address first.
-    rest.sort_by_key(|(wish, _)| wish.asked.is_none());
-    for (wish, answer) in rest {
-        *answer = ledger.find(wish).map(|found| ledger.give(wish, found));
+    rest.sort_by_key(|(request, _)| request.asked.is_none());
+    for (request, answer) in rest {
+        *answer = ledger.find(request).map(|found| ledger.give(request, found));
     }
     answers
 }
@@ -116,44 +116,44 @@ pub(super) fn grant(wishes: &[Wish], members: &[Member]) -> Vec<Result<Granted, 
 struct Ledger<'a> {
     pool: Pool,
     members: &'a [Member],
-    given: BTreeMap<Granted, Vec<&'a Wish>>,
+    given: BTreeMap<Granted, Vec<&'a AddressRequest>>,
 }
 
 impl<'a> Ledger<'a> {
-    fn give(&mut self, wish: &'a Wish, place: Granted) -> Granted {
-        self.given.entry(place).or_default().push(wish);
+    fn give(&mut self, request: &'a AddressRequest, place: Granted) -> Granted {
+        self.given.entry(place).or_default().push(request);
         place
     }
 
-    fn kept(&self, wish: &Wish) -> Option<Granted> {
-        let is_right = match wish.has? {
-            Granted::Nodes => self.pool.0.is_empty() && wish.asked.is_none(),
+    fn kept(&self, request: &AddressRequest) -> Option<Granted> {
+        let is_right = match request.has? {
+            Granted::Nodes => self.pool.0.is_empty() && request.asked.is_none(),
             Granted::Lan(has) => {
-                self.is_usable(has) && wish.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(has))
+                self.is_usable(has) && request.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(has))
             }
         };
-        self.fits(wish, wish.has?).ok().filter(|_| is_right)
+        self.fits(request, request.has?).ok().filter(|_| is_right)
     }
 
-    fn find(&self, wish: &Wish) -> Result<Granted, String> {
-        if let Some(asked) = &wish.asked {
+    fn find(&self, request: &AddressRequest) -> Result<Granted, String> {
+        if let Some(asked) = &request.asked {
             return match asked.parse() {
-                Ok(address) if self.is_usable(address) => self.fits(wish, Granted::Lan(address)),
-                Ok(address) if self.is_node(address) => self.fits(wish, Granted::Nodes),
+                Ok(address) if self.is_usable(address) => self.fits(request, Granted::Lan(address)),
+                Ok(address) if self.is_node(address) => self.fits(request, Granted::Nodes),
                 _ if asked.contains(',') => Err(format!("only one of the addresses {asked:?} can be assigned")),
                 _ => Err(format!("the address {asked:?} is neither a node address nor within --lan-addresses")),
             };
         }
         if self.pool.0.is_empty() {
-            return self.fits(wish, Granted::Nodes);
+            return self.fits(request, Granted::Nodes);
         }
         let shared = self
             .given
             .iter()
-            .filter(|(_, all)| wish.sharing.is_some() && all.iter().any(|o| o.sharing == wish.sharing));
+            .filter(|(_, all)| request.sharing.is_some() && all.iter().any(|o| o.sharing == request.sharing));
         let free =
             self.pool.iter().filter(|a| self.is_usable(*a)).map(Granted::Lan).filter(|a| !self.given.contains_key(a));
-        let found = shared.map(|(place, _)| *place).chain(free).find_map(|place| self.fits(wish, place).ok());
+        let found = shared.map(|(place, _)| *place).chain(free).find_map(|place| self.fits(request, place).ok());
         found.ok_or_else(|| "all addresses in --lan-addresses are taken".to_owned())
     }
 
@@ -165,17 +165,17 @@ impl<'a> Ledger<'a> {
         self.pool.contains(address) && !self.is_node(address)
     }
 
-    fn fits(&self, wish: &Wish, place: Granted) -> Result<Granted, String> {
+    fn fits(&self, request: &AddressRequest, place: Granted) -> Result<Granted, String> {
         for other in self.given.get(&place).into_iter().flatten() {
             let at = match place {
-                Granted::Nodes if wish.is_web || other.is_web => continue,
+                Granted::Nodes if request.is_web || other.is_web => continue,
                 Granted::Nodes => "the nodes' addresses".to_owned(),
                 Granted::Lan(address) => address.to_string(),
             };
-            if let Some(port) = wish.ports.iter().find(|port| other.ports.contains(port)) {
+            if let Some(port) = request.ports.iter().find(|port| other.ports.contains(port)) {
                 return Err(format!("{port} of {at} is taken by {}", other.who));
             }
-            if place != Granted::Nodes && wish.needs_pods != other.needs_pods {
+            if place != Granted::Nodes && request.needs_pods != other.needs_pods {
                 return Err(format!(
                     "{at} is taken by {}: with externalTrafficPolicy Local, only Services that select the same \
                      pods can share an address",

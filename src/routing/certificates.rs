@@ -33,7 +33,7 @@ pub const GATEWAY_CA: &str = "skein-gateway-ca";
 pub const SERVED_API_NAMES: &str = "skein.dev/served-api-names";
 
 /// Ingress or Gateway annotation that selects the issuer: `acme`, `cluster` or `none`.
-const WISH: &str = "skein.dev/certificate";
+const ISSUER_ANNOTATION: &str = "skein.dev/certificate";
 /// Node annotation: additional API host names set by an administrator.
 const API_NAMES: &str = "skein.dev/api-names";
 /// Annotation on Secrets issued by Skein, recording the issuer and hosts.
@@ -53,21 +53,21 @@ pub(super) struct Need {
     by: Arc<Entry>,
     secret: Key,
     hosts: BTreeSet<String>,
-    wish: Option<String>,
+    issuer: Option<String>,
 }
 
 impl Need {
     /// Creates a request. Returns `None` if `secret` is empty or cert-manager is asked to fill it.
     pub fn of(object: &Object, secret: &str, hosts: impl Iterator<Item = String>) -> Option<Self> {
         let theirs = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer", "kubernetes.io/tls-acme"];
-        let wish = object.annotation(WISH).map(str::to_owned);
-        let is_ours = wish.is_some() || theirs.iter().all(|name| object.annotation(name).is_none());
+        let issuer = object.annotation(ISSUER_ANNOTATION).map(str::to_owned);
+        let is_ours = issuer.is_some() || theirs.iter().all(|name| object.annotation(name).is_none());
         let (by, hosts) = (Arc::clone(&object.entry), hosts.filter(|host| !host.is_empty()).collect());
         (is_ours && !secret.is_empty()).then(|| Self {
             by,
             secret: Key::new(&kinds::SECRET, object.namespace(), secret),
             hosts,
-            wish,
+            issuer,
         })
     }
 }
@@ -196,7 +196,7 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
     let mut merged: BTreeMap<Key, Need> = BTreeMap::new();
     for mut need in needs {
         if let Some(older) = merged.remove(&need.secret) {
-            need = Need { hosts: &older.hosts | &need.hosts, wish: older.wish.or(need.wish), ..older };
+            need = Need { hosts: &older.hosts | &need.hosts, issuer: older.issuer.or(need.issuer), ..older };
         }
         merged.insert(need.secret.clone(), need);
     }
@@ -257,12 +257,12 @@ fn is_ours(secret: &Value) -> bool {
 fn order(need: &Need, members: &[Member]) -> Result<Option<Order>, String> {
     let server = members.iter().find_map(|member| member.says(ACME));
     let is_public = |host: &String| host.rsplit_once('.').is_some_and(|(_, last)| !PRIVATE.contains(&last));
-    let acme = match (need.wish.as_deref(), server) {
+    let acme = match (need.issuer.as_deref(), server) {
         (Some("none"), _) | (None, None) => return Ok(None),
         (Some("cluster"), _) => None,
         (Some("acme"), _) => server.or(Some(LETS_ENCRYPT)),
         (None, Some(_)) => server.filter(|_| need.hosts.iter().all(is_public)),
-        (Some(other), _) => return Err(format!("{WISH} is {other:?}; expected acme, cluster or none")),
+        (Some(other), _) => return Err(format!("{ISSUER_ANNOTATION} is {other:?}; expected acme, cluster or none")),
     };
     // Wildcards would require a DNS-01 challenge.
     let hosts: Vec<_> = need.hosts.iter().filter(|host| acme.is_none() || !host.starts_with('*')).cloned().collect();

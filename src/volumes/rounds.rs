@@ -55,17 +55,17 @@ impl Replicator {
     /// Runs the syncs that are due and deletes surplus replicas. Returns the time until the next sync.
     pub async fn keep(&mut self, volume_manager: &VolumeManager, volume_dir: &VolumeDir, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
         let view = volume_manager.handle.snapshot();
-        let (wish, wanted) = (claim.wish(&view), copies::wanted(&view, claim, binding, (volume_manager.clock)()));
+        let (policy, wanted) = (claim.replica_policy(&view), copies::wanted(&view, claim, binding, (volume_manager.clock)()));
         let surplus = copies::surplus(&view, claim, &binding.primary, &wanted).into_iter();
         let surplus: Vec<_> =
             surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != binding.primary), node)).collect();
         drop(view);
-        if wanted.len() < wish.replicas && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
+        if wanted.len() < policy.replicas && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
             self.warned = Some(Instant::now());
             let message = format!(
                 "{} of {} replicas can be kept: no other node is reachable, schedulable and has enough capacity",
                 wanted.len(),
-                wish.replicas
+                policy.replicas
             );
             volume_manager.emit_event(&claim.entry, Warning, "TooFewCopies", message);
         }
@@ -80,11 +80,11 @@ impl Replicator {
         }
         let mut next = Duration::MAX;
         for node in wanted {
-            if self.replicas.entry(node.clone()).or_default().wait(wish.every).is_zero() {
+            if self.replicas.entry(node.clone()).or_default().wait(policy.every).is_zero() {
                 // A failure is reported in the claim.
                 self.make(volume_manager, volume_dir, binding, &node).await.ok();
             }
-            next = next.min(self.replicas[&node].wait(wish.every));
+            next = next.min(self.replicas[&node].wait(policy.every));
         }
         Ok(next)
     }

@@ -136,7 +136,7 @@ impl Contest {
         if level < Feature::Leases.level() && !self.counts.contains_key("acquisitions") {
             return Ok(());
         }
-        let Some((change, releases)) = self.wish(n) else { return Ok(()) };
+        let Some((change, releases)) = self.next_write(n) else { return Ok(()) };
         self.asks += 1;
         let id = RequestId(self.asks);
         let candidate = &mut self.candidates[n];
@@ -153,7 +153,7 @@ impl Contest {
     }
 
     /// Returns the write that client-go would make now, and whether it releases the Lease.
-    fn wish(&mut self, n: usize) -> Option<(Change, bool)> {
+    fn next_write(&mut self, n: usize) -> Option<(Change, bool)> {
         let now = self.world.now;
         let candidate = &mut self.candidates[n];
         let time = Wall(1_800_000_000_000_000 + i64::try_from(now.as_micros()).expect("short")).micro_time();

@@ -13,20 +13,20 @@ use skein_object::{Key, hold, kinds, write};
 use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected, Snapshot};
 
 /// The desired state of an object: a number (a ConfigMap's value or a Deployment's replicas), or `None` for absence.
-pub type Wish = Option<i64>;
+pub type DesiredValue = Option<i64>;
 
 /// The values that one object may have.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
     /// The last acknowledged value.
-    pub acknowledged: Wish,
+    pub acknowledged: DesiredValue,
     /// Later values whose requests got no response, and may or may not have been applied.
-    pub unanswered: Vec<Wish>,
+    pub unanswered: Vec<DesiredValue>,
 }
 
 impl Known {
     /// Returns whether the object may have the value `found`.
-    pub fn allows(&self, found: Wish) -> bool {
+    pub fn allows(&self, found: DesiredValue) -> bool {
         self.acknowledged == found || self.unanswered.contains(&found)
     }
 }
@@ -41,7 +41,7 @@ pub struct Users {
     /// Uids of objects whose deletion was acknowledged.
     pub dead: BTreeSet<Uid>,
     /// Requests that have no response yet.
-    pub in_flight: BTreeMap<RequestId, (Key, Wish)>,
+    pub in_flight: BTreeMap<RequestId, (Key, DesiredValue)>,
     /// The last request id used.
     pub next: RequestId,
 }
@@ -62,8 +62,8 @@ impl Users {
             return None;
         }
         let present = view.get(&key);
-        let wish: Wish = (random.random_range(0..4) > 0).then(|| random.random_range(0..4));
-        let change = match (present, wish) {
+        let desired: DesiredValue = (random.random_range(0..4) > 0).then(|| random.random_range(0..4));
+        let change = match (present, desired) {
             (None, None) => return None,
             (None, Some(n)) => create(&key, n),
             (Some(entry), Some(n)) => {
@@ -77,8 +77,8 @@ impl Users {
             }
         };
         self.next = self.next.next();
-        self.in_flight.insert(self.next, (key.clone(), wish));
-        Some((self.next, Request { change, dry_run: false, user: None }, format!("user: {key} = {wish:?}")))
+        self.in_flight.insert(self.next, (key.clone(), desired));
+        Some((self.next, Request { change, dry_run: false, user: None }, format!("user: {key} = {desired:?}")))
     }
 
     /// Generates a request to delete a random pod.
@@ -93,11 +93,11 @@ impl Users {
 
     /// Records a response. Returns `None` if the request is not tracked.
     pub fn on_response(&mut self, id: RequestId, result: &Result<Committed, Rejected>) -> Option<WriteOutcome> {
-        let (key, wish) = self.in_flight.remove(&id)?;
+        let (key, desired) = self.in_flight.remove(&id)?;
         let known = self.known.entry(key).or_default();
         match result {
             Ok(committed) => {
-                *known = Known { acknowledged: wish, unanswered: Vec::new() };
+                *known = Known { acknowledged: desired, unanswered: Vec::new() };
                 if committed.removed {
                     self.dead.insert(committed.entry.uid);
                 }
@@ -114,14 +114,14 @@ impl Users {
 
     /// Handles an agent crash: requests without a response may have been applied.
     pub fn agent_died(&mut self) {
-        for (_, (key, wish)) in std::mem::take(&mut self.in_flight) {
-            self.known.entry(key).or_default().unanswered.push(wish);
+        for (_, (key, desired)) in std::mem::take(&mut self.in_flight) {
+            self.known.entry(key).or_default().unanswered.push(desired);
         }
     }
 }
 
 /// Reads an object's current value.
-pub fn read_value(view: &Snapshot, key: &Key) -> Wish {
+pub fn read_value(view: &Snapshot, key: &Key) -> DesiredValue {
     let entry = view.get(key).filter(|e| !e.terminating)?;
     let Shown { spec, data } = serde_json::from_slice(&entry.json).ok()?;
     if key.kind == &kinds::DEPLOYMENT { spec.replicas } else { data.n?.parse().ok() }

@@ -34,7 +34,7 @@ const AGAIN: Duration = Duration::from_millis(200);
 
 /// A request from a CLI command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Wish {
+pub enum AdminCommand {
     /// Removes a member from the cluster.
     Remove {
         /// The member's name; `None` for this node.
@@ -85,19 +85,19 @@ fn socket(dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Fails if the agent is not running or refuses the command.
-pub fn ask(dir: &Path, wish: &Wish) -> anyhow::Result<String> {
+pub fn ask(dir: &Path, command: &AdminCommand) -> anyhow::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(send(dir, wish))?.0)
+    Ok(runtime.block_on(send(dir, command))?.0)
 }
 
 /// Sends a command, and returns the response together with the open connection.
 ///
 /// # Errors
 /// See [`request`].
-pub async fn send(dir: &Path, wish: &Wish) -> anyhow::Result<(String, UnixStream)> {
+pub async fn send(dir: &Path, command: &AdminCommand) -> anyhow::Result<(String, UnixStream)> {
     let nobody = || format!("no agent is running with the data directory {}, or you are not root", dir.display());
     let mut stream = UnixStream::connect(socket(dir)).await.with_context(nobody)?;
-    wire::write(&mut stream, wish).await?;
+    wire::write(&mut stream, command).await?;
     let answer: Result<String, String> = wire::read(&mut stream).await.context(Unanswered)?;
     Ok((answer.map_err(|why| anyhow!(why))?, stream))
 }
@@ -132,34 +132,34 @@ impl AdminServer {
     }
 
     async fn attend(&self, mut stream: UnixStream) -> io::Result<()> {
-        let (wish, trust_state) = (wire::read(&mut stream).await?, self.handle.trust_state());
+        let (command, trust_state) = (wire::read(&mut stream).await?, self.handle.trust_state());
         let succession = || self.keyholder.succession().map_err(|error| error.to_string());
-        let answer = match wish {
-            Wish::Upgrade(member) => return self.lead_to(&member, stream).await,
-            Wish::AwaitFence { node, volume } => {
+        let answer = match command {
+            AdminCommand::Upgrade(member) => return self.lead_to(&member, stream).await,
+            AdminCommand::AwaitFence { node, volume } => {
                 let unconfirmed = || format!("node {node} has not confirmed that its pod is fenced");
                 self.feed.await_fence(&node, &volume).await.then(String::new).ok_or_else(unconfirmed)
             }
-            Wish::Level => Ok(trust_state.level.to_string()),
-            Wish::List => Ok(list(&trust_state, clock::now().wall)),
-            Wish::Members => Ok(members(&trust_state, &self.node)),
-            Wish::HeldSecrets => {
+            AdminCommand::Level => Ok(trust_state.level.to_string()),
+            AdminCommand::List => Ok(list(&trust_state, clock::now().wall)),
+            AdminCommand::Members => Ok(members(&trust_state, &self.node)),
+            AdminCommand::HeldSecrets => {
                 let own = trust_state.members.workers().find(|worker| worker.name == self.node);
                 Ok(own.map(|own| skein_node::granted_report(&self.handle.snapshot(), &own.id)).unwrap_or_default())
             }
-            Wish::Pace(None) => Ok(format!("the cluster's pace is {}", if trust_state.slow { "slow" } else { "quick" })),
-            Wish::Pace(Some(slow)) => self.give(&|| Ok(Order::Pace { slow })).await,
-            Wish::Remove { node: Some(node), lost: true } if node == self.node => {
+            AdminCommand::Pace(None) => Ok(format!("the cluster's pace is {}", if trust_state.slow { "slow" } else { "quick" })),
+            AdminCommand::Pace(Some(slow)) => self.give(&|| Ok(Order::Pace { slow })).await,
+            AdminCommand::Remove { node: Some(node), lost: true } if node == self.node => {
                 Err(format!("node {node} is this machine: to remove it as lost, run the command on another node"))
             }
-            Wish::Remove { node, lost } => {
+            AdminCommand::Remove { node, lost } => {
                 let node = node.as_ref().unwrap_or(&self.node);
                 self.give(&|| Ok(Order::Remove { node: node.clone(), lost: lost.then(succession).transpose()? })).await
             }
-            Wish::Revoke(serial) => self.give(&|| Ok(Order::Revoke(serial.clone()))).await,
-            Wish::Bar(user) => self.give(&|| Ok(Order::Bar(user.clone()))).await,
-            Wish::Rotate(overlap) => self.give(&|| Ok(Order::Succeed { succession: succession()?, overlap })).await,
-            Wish::RotateSecretKey => self.give(&|| Ok(Order::RotateKey)).await,
+            AdminCommand::Revoke(serial) => self.give(&|| Ok(Order::Revoke(serial.clone()))).await,
+            AdminCommand::Bar(user) => self.give(&|| Ok(Order::Bar(user.clone()))).await,
+            AdminCommand::Rotate(overlap) => self.give(&|| Ok(Order::Succeed { succession: succession()?, overlap })).await,
+            AdminCommand::RotateSecretKey => self.give(&|| Ok(Order::RotateKey)).await,
         };
         wire::write(&mut stream, &answer).await
     }

@@ -167,9 +167,9 @@ pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), BootstrapErro
 
 /// Returns whether a node that asked for the name `requested` could have been given `name`. A numeric suffix is added
 /// if the name is taken.
-fn is_name_for(name: &str, wish: &str) -> bool {
-    let suffix = name.strip_prefix(wish);
-    name == wish || suffix.and_then(|s| s.strip_prefix('-')).is_some_and(|n| n.parse::<u32>().is_ok())
+fn is_name_for(name: &str, requested: &str) -> bool {
+    let suffix = name.strip_prefix(requested);
+    name == requested || suffix.and_then(|s| s.strip_prefix('-')).is_some_and(|n| n.parse::<u32>().is_ok())
 }
 
 /// Loads the node's identity, or creates a new cluster if there is none, and starts a new incarnation.

@@ -15,7 +15,7 @@ use skein_routing::reader::Reader;
 use skein_routing::settings::store_flags;
 
 use crate::agent::admin::invite;
-use crate::agent::admin::orders::{self, Wish};
+use crate::agent::admin::orders::{self, AdminCommand};
 
 pub use skein_routing::settings::{NAMESPACE, Setting};
 
@@ -29,7 +29,7 @@ const PASS_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// Fails if the agent does not respond.
 pub fn are_stored(dir: &Path) -> anyhow::Result<bool> {
-    Ok(Feature::ClusterSettings.is_in(orders::ask(dir, &Wish::Level)?.parse()?))
+    Ok(Feature::ClusterSettings.is_in(orders::ask(dir, &AdminCommand::Level)?.parse()?))
 }
 
 /// Checks that LAN addresses lie outside the cluster's own ranges.

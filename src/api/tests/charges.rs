@@ -15,7 +15,7 @@ use skein_object::kinds::{self, POD, RESOURCE_QUOTA};
 use skein_object::quota::{Cost, ledger_of};
 use skein_state::store::{Change, Committed, Entry, Precondition, Rejected, Snapshot};
 
-use crate::charges::{Charges, Wish};
+use crate::charges::{Charges, QuotaRequest};
 
 /// One node's view and quota state.
 struct Node {
@@ -97,8 +97,8 @@ async fn make(nodes: &[Node; 2], at: usize, number: u8) -> bool {
     let (key, uid) = (Key::new(&POD, "shop", format!("p{number}")), Uid::random([number; 16]));
     let pod = json!({"metadata": {"name": key.name, "uid": uid}, "spec": {"containers": [{"name": "a"}]}});
     let cost = Cost::of(&POD, &pod);
-    let wish = Wish { key: key.clone(), uid, by_key: false, more: cost.takes.clone(), cost, grows: false };
-    if let Err(status) = nodes[at].charges.charge(&nodes[at].handle, wish).await {
+    let quota_request = QuotaRequest { key: key.clone(), uid, by_key: false, more: cost.takes.clone(), cost, grows: false };
+    if let Err(status) = nodes[at].charges.charge(&nodes[at].handle, quota_request).await {
         assert_eq!(status.code, 403, "{status:?}");
         return false;
     }

@@ -224,14 +224,14 @@ impl Members {
     /// Returns `requested` if it is free, or else with the lowest free suffix from `-2` on, truncated to fit.
     ///
     /// A worker's suffix also skips the names of removed members, whose volumes and pods it could otherwise inherit.
-    fn free_name(&self, wish: &str, role: Role) -> Result<String, Refused> {
-        check_name(wish)?;
-        if self.named(wish).is_none() {
-            return Ok(wish.to_owned());
+    fn free_name(&self, requested: &str, role: Role) -> Result<String, Refused> {
+        check_name(requested)?;
+        if self.named(requested).is_none() {
+            return Ok(requested.to_owned());
         }
         let suffixed = |n: usize| {
             let suffix = format!("-{n}");
-            let stem = &wish[..wish.len().min(MAX_NAME - suffix.len())];
+            let stem = &requested[..requested.len().min(MAX_NAME - suffix.len())];
             format!("{}{suffix}", stem.trim_end_matches(['-', '.']))
         };
         let is_free = |name: &String| self.named(name).is_none() && !(role == Role::Worker && self.had_name(name));

@@ -159,9 +159,9 @@ fn a_token_gives_its_role_to_a_machine_in_its_range_only() {
 }
 
 /// Returns the request of key `n` through member `via`, with a version 3 worker token.
-fn proved(n: u8, wish: &str, assigned: Option<&str>, via: u8) -> JoinRequest {
+fn proved(n: u8, requested: &str, assigned: Option<&str>, via: u8) -> JoinRequest {
     let text = Invitation::issue(&Token { role: Role::Worker, ..token(2) }, assigned, &[], &key(1));
-    JoinRequest { token: Invitation::parse(&text).unwrap().present(&id(n), &id(via)), ..request(n, wish) }
+    JoinRequest { token: Invitation::parse(&text).unwrap().present(&id(n), &id(via)), ..request(n, requested) }
 }
 
 #[test]

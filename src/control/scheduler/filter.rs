@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use skein_object::fit::{self, Misfit, Usage, Wish};
+use skein_object::fit::{self, Misfit, Usage, PodRequirements};
 
 use super::affinity::Affinity;
 use super::spread::Spread;
@@ -14,7 +14,7 @@ use super::workers;
 pub(super) struct Filter<'a> {
     view: &'a View,
     pod: &'a Pod,
-    wish: Wish<'a>,
+    requirements: PodRequirements<'a>,
     spread: Spread<'a>,
     affinity: Affinity<'a>,
     kept: Vec<Kept<'a>>,
@@ -28,7 +28,7 @@ impl<'a> Filter<'a> {
         Self {
             view,
             pod,
-            wish: Wish::of(pod),
+            requirements: PodRequirements::of(pod),
             spread,
             affinity,
             kept: view.kept_from(pod),
@@ -69,17 +69,17 @@ impl<'a> Filter<'a> {
     /// Checks the pod against the node and its usage, including resources reserved for nominated pods.
     fn shortages(&self, node: &NodeView) -> Vec<Misfit> {
         let mut kept = self.kept.iter().filter(|kept| kept.node == node.name).peekable();
-        let misfits = if node.is_open { Wish::misfits_if_open } else { Wish::misfits };
+        let misfits = if node.is_open { PodRequirements::misfits_if_open } else { PodRequirements::misfits };
         if kept.peek().is_none() {
-            return misfits(&self.wish, &node.node, &node.allocatable, &node.usage);
+            return misfits(&self.requirements, &node.node, &node.allocatable, &node.usage);
         }
         let mut usage = node.usage.clone();
         kept.for_each(|kept| kept.count_in(&mut usage));
-        misfits(&self.wish, &node.node, &node.allocatable, &usage)
+        misfits(&self.requirements, &node.node, &node.allocatable, &usage)
     }
 }
 
 /// Returns whether the pod would not fit even if the node were empty.
-pub(super) fn is_hopeless(node: &NodeView, wish: &Wish<'_>) -> bool {
-    !wish.misfits(&node.node, &node.allocatable, &Usage::default()).is_empty()
+pub(super) fn is_hopeless(node: &NodeView, requirements: &PodRequirements<'_>) -> bool {
+    !requirements.misfits(&node.node, &node.allocatable, &Usage::default()).is_empty()
 }

@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use skein_base::time::Wall;
-use skein_object::fit::Wish;
+use skein_object::fit::PodRequirements;
 use skein_object::{Key, Selector, disruption};
 use skein_state::store::Entry;
 
@@ -112,12 +112,12 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, Refusal> {
 
 /// Returns the candidate nodes for preemption, and the counted reasons for excluding the others.
 fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) {
-    let (wish, priority) = (Wish::of(pod), priority(pod));
+    let (requirements, priority) = (PodRequirements::of(pod), priority(pod));
     // Without this check, every rollout would trigger useless dry runs for its terminating pods.
     let helps = view.nodes().any(|node| node.has_victims(priority));
     let (mut nodes, mut hopeless, mut spared) = (Vec::new(), 0, 0);
     for node in view.nodes() {
-        if is_hopeless(node, &wish) {
+        if is_hopeless(node, &requirements) {
             hopeless += 1;
         } else if helps && (node.has_victims(priority) || node.has_leaving()) {
             nodes.push(node.name.clone());
@@ -134,7 +134,7 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
 /// Returns whether pods preempted for `pod` are still terminating.
 fn is_awaited(view: &View, pod: &Pod) -> bool {
     let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
-    let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| !is_hopeless(node, &Wish::of(pod)))
+    let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| !is_hopeless(node, &PodRequirements::of(pod)))
     else {
         return false;
     };

@@ -95,7 +95,7 @@ impl Volumes {
         let cluster = view.cluster();
         let is_drained = Disk::of(cluster, &binding.primary).is_some_and(|primary| primary.is_cordoned() && primary.answers());
         let is_idle = claim.users(cluster).next().is_none();
-        if is_drained && is_idle && !view.is_cautious() && claim.wish(cluster).replicas > 0 {
+        if is_drained && is_idle && !view.is_cautious() && claim.replica_policy(cluster).replicas > 0 {
             self.moving = self.moving.saturating_add(claim.size());
             self.replicas.extend(copies::known(claim));
         } else {

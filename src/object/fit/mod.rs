@@ -124,7 +124,7 @@ impl fmt::Display for Misfit {
 /// Returns the reasons why `pod` does not fit `node` given its `usage`; empty if it fits. As upstream, only the first
 /// failing predicate is reported, but it may give several reasons.
 pub fn misfits(pod: &Pod, node: &Node, usage: &Usage) -> Vec<Misfit> {
-    Wish::of(pod).misfits(node, &allocatable(node), usage)
+    PodRequirements::of(pod).misfits(node, &allocatable(node), usage)
 }
 
 /// Returns the node's allocatable resources.
@@ -134,13 +134,13 @@ pub fn allocatable(node: &Node) -> Resources {
 
 /// A pod's scheduling requirements, computed once and checked against many nodes.
 #[derive(Debug)]
-pub struct Wish<'a> {
+pub struct PodRequirements<'a> {
     spec: Option<&'a PodSpec>,
     requests: Resources,
     ports: BTreeSet<HostPort>,
 }
 
-impl<'a> Wish<'a> {
+impl<'a> PodRequirements<'a> {
     /// Computes the requirements of `pod`.
     pub fn of(pod: &'a Pod) -> Self {
         let spec = pod.spec.as_ref();

@@ -108,9 +108,9 @@ pub(super) fn annotations(annotations: &Field<'_>, causes: &mut Causes) {
 /// Checks a workload's `skein.dev/partition` annotation.
 pub(super) fn partition(root: &Field<'_>, causes: &mut Causes) {
     let annotations = root.child("metadata").child("annotations");
-    let wish = annotations.key(hold::PARTITION);
-    if wish.is_set() {
-        causes.one_of(&wish, &[hold::HOLD, hold::RUN]);
+    let annotation = annotations.key(hold::PARTITION);
+    if annotation.is_set() {
+        causes.one_of(&annotation, &[hold::HOLD, hold::RUN]);
     }
 }
 

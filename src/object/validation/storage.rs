@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::Quantity;
-use crate::copies::{self, Wish};
+use crate::copies::{self, ReplicaPolicy};
 
 use super::field::{Causes, Field, same};
 use super::{names, selector};
@@ -103,7 +103,7 @@ pub(super) fn claim(root: &Field<'_>, causes: &mut Causes) {
 
 /// Checks a replication setting. An unnoticed typo would leave the user believing that the data is replicated.
 fn setting(name: &str, field: &Field<'_>, causes: &mut Causes) {
-    if let Some(Err(why)) = field.value.as_str().map(|text| Wish::default().set(name, text)) {
+    if let Some(Err(why)) = field.value.as_str().map(|text| ReplicaPolicy::default().set(name, text)) {
         causes.invalid(field, why);
     }
 }

@@ -44,13 +44,13 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
     plan.notes = certificates::plan(reader, std::mem::take(&mut report.needs)).1;
     plan.notes.extend(settings::warnings(reader));
     let balanced = services::ours(reader, &members);
-    let wishes: Vec<_> = balanced.iter().map(services::wish).chain(web::wishes(&report)).collect();
+    let wishes: Vec<_> = balanced.iter().map(services::address_request).chain(web::wishes(&report)).collect();
     let mut answers = wishes.iter().zip(addresses::grant(&wishes, &members));
-    for (service, (wish, granted)) in balanced.iter().zip(&mut answers) {
+    for (service, (request, granted)) in balanced.iter().zip(&mut answers) {
         if granted == Ok(Granted::Nodes) {
-            web::give_way(&mut report, wish);
+            web::give_way(&mut report, request);
         }
-        services::write_status(reader, &mut plan, service, &members, (wish, granted));
+        services::write_status(reader, &mut plan, service, &members, (request, granted));
     }
     web::write_statuses(&mut plan, report, &members, answers);
     web::classes(reader, &mut plan);

@@ -8,7 +8,7 @@ use skein_base::transport::Protocol;
 use skein_object::{Selector, kinds};
 use skein_state::store::class::BALANCED;
 
-use crate::addresses::{Granted, ON_NODES, Wish};
+use crate::addresses::{Granted, ON_NODES, AddressRequest};
 use crate::http::Condition;
 use crate::members::{CLOUD_PROVIDER, Member};
 use crate::reader::{Object, Reader, items, number, text};
@@ -41,14 +41,14 @@ fn points(service: &Object) -> &Value {
     &service.value["status"]["loadBalancer"]["ingress"]
 }
 
-pub fn wish(service: &Object) -> Wish {
+pub fn address_request(service: &Object) -> AddressRequest {
     let spec = service.spec();
     let annotation = |name| PREFIXES.iter().find_map(|prefix| service.annotation(&format!("{prefix}/{name}")));
     let listed = annotation("loadBalancerIPs").and_then(|all| all.split(',').find(|address| !address.contains(':')));
     let port = |port: &Value| {
         Some(Listen::Node { protocol: Protocol::of(port["protocol"].as_str())?, port: number(&port["port"])? })
     };
-    Wish {
+    AddressRequest {
         who: service.title(),
         ports: items(&spec["ports"]).filter_map(port).collect(),
         asked: listed.or(spec["loadBalancerIP"].as_str()).map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned),
@@ -68,16 +68,16 @@ pub fn write_status(
     plan: &mut StatusPlan,
     service: &Object,
     members: &[Member],
-    (wish, granted): (&Wish, Result<Granted, String>),
+    (request, granted): (&AddressRequest, Result<Granted, String>),
 ) {
     let (reason, (addresses, problem)) = match granted {
         Err(why) => ("AllocationFailed", (Vec::new(), Some(why))),
         Ok(Granted::Lan(address)) => ("LanAddress", (vec![address], None)),
         Ok(Granted::Nodes) => {
-            let with_pods = wish.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
+            let with_pods = request.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
             let has_pods = |member: &Member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name));
-            let members = members.iter().filter(|member| wish.takes(member) && has_pods(member));
-            (ON_NODES, reached_at(Granted::Nodes, &wish.ports, members))
+            let members = members.iter().filter(|member| request.takes(member) && has_pods(member));
+            (ON_NODES, reached_at(Granted::Nodes, &request.ports, members))
         }
     };
     if let Some(why) = &problem {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_base::transport::Protocol;
 use skein_object::{Key, gateway, kinds};
 
-use crate::addresses::{Granted, Wish};
+use crate::addresses::{Granted, AddressRequest};
 use crate::http::{self, CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report};
 use crate::members::Member;
 use crate::reader::{Object, Reader, items};
@@ -45,27 +45,27 @@ pub fn classes(reader: &Reader, plan: &mut StatusPlan) {
 }
 
 /// Returns one address request per Gateway, followed by one shared by all Ingresses.
-pub fn wishes(report: &Report) -> Vec<Wish> {
-    let gateways = report.gateways.iter().map(|gateway| Wish {
+pub fn wishes(report: &Report) -> Vec<AddressRequest> {
+    let gateways = report.gateways.iter().map(|gateway| AddressRequest {
         who: gateway.object.title(),
         ports: gateway.listeners.iter().map(|listener| listener.at(None)).collect(),
         asked: gateway.asked.clone(),
         has: gateway.address.map(Granted::Lan),
         is_web: true,
-        ..Wish::default()
+        ..AddressRequest::default()
     });
-    let ingresses = report.ingresses.first().map(|_| Wish {
+    let ingresses = report.ingresses.first().map(|_| AddressRequest {
         who: "the Ingresses".into(),
         ports: INGRESS_PORTS.into(),
         has: report.ingress_address.map(Granted::Lan),
         is_web: true,
-        ..Wish::default()
+        ..AddressRequest::default()
     });
     gateways.chain(ingresses).collect()
 }
 
 /// Marks listeners and Ingresses as unavailable on the node ports that `service` occupies.
-pub fn give_way(report: &mut Report, service: &Wish) {
+pub fn give_way(report: &mut Report, service: &AddressRequest) {
     for port in &service.ports {
         let why = format!("{port} of the nodes' addresses is taken by {}", service.who);
         let listeners = report
@@ -86,7 +86,7 @@ pub fn write_statuses<'a>(
     plan: &mut StatusPlan,
     report: Report,
     members: &[Member],
-    mut answers: impl Iterator<Item = (&'a Wish, Result<Granted, String>)>,
+    mut answers: impl Iterator<Item = (&'a AddressRequest, Result<Granted, String>)>,
 ) {
     plan.notes.extend(report.notes);
     for (class, accepted) in report.classes {
@@ -94,11 +94,11 @@ pub fn write_statuses<'a>(
         let features = FEATURES.split_whitespace().map(|name| json!({"name": name})).collect();
         plan.show(&class, [("conditions", conditions), ("supportedFeatures", features)]);
     }
-    for (gateway, (wish, granted)) in report.gateways.iter().zip(&mut answers) {
-        write_gateway_status(plan, gateway, members, wish, &granted);
+    for (gateway, (request, granted)) in report.gateways.iter().zip(&mut answers) {
+        write_gateway_status(plan, gateway, members, request, &granted);
     }
-    if let Some((wish, granted)) = answers.next() {
-        let (addresses, problem) = reached_at(granted.unwrap_or(Granted::Nodes), &wish.ports, members.iter());
+    if let Some((request, granted)) = answers.next() {
+        let (addresses, problem) = reached_at(granted.unwrap_or(Granted::Nodes), &request.ports, members.iter());
         let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
         let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
         for ingress in &report.ingresses {
@@ -118,16 +118,16 @@ fn write_gateway_status(
     plan: &mut StatusPlan,
     gateway: &Gateway,
     members: &[Member],
-    wish: &Wish,
+    request: &AddressRequest,
     granted: &Result<Granted, String>,
 ) {
     let Gateway { object, accepted, listeners, .. } = gateway;
     let before = &object.value["status"];
     let reach = |ports: &[Listen]| match granted {
-        Ok(granted) => reached_at(*granted, ports, members.iter().filter(|member| wish.takes(member))),
+        Ok(granted) => reached_at(*granted, ports, members.iter().filter(|member| request.takes(member))),
         Err(why) => (Vec::new(), Some(why.clone())),
     };
-    let (addresses, problem) = reach(&wish.ports);
+    let (addresses, problem) = reach(&request.ports);
     let served = match (accepted.holds, addresses.is_empty()) {
         (false, _) => Err(("Invalid", "the Gateway is not accepted".to_owned())),
         (true, true) => Err(("Pending", "the Gateway has no address".to_owned())),
@@ -155,7 +155,7 @@ fn write_gateway_status(
     let listeners: Value = listeners.collect();
     let (holds, reason) = match (accepted.holds, addresses.is_empty()) {
         (false, _) => (false, "Invalid"),
-        (true, true) if wish.asked.is_some() => (false, "AddressNotUsable"),
+        (true, true) if request.asked.is_some() => (false, "AddressNotUsable"),
         (true, true) => (false, "AddressNotAssigned"),
         (true, false) => (true, "Programmed"),
     };

@@ -46,7 +46,7 @@ pub(super) struct AntiEntropy {
 #[derive(Debug)]
 struct Peer {
     connected: bool,
-    wish: Option<Wish>,
+    request: Option<SessionRequest>,
     session: Option<Session>,
     /// The newest session that the peer initiated. Older ones are stale.
     newest: SessionId,
@@ -61,7 +61,7 @@ struct Peer {
 
 /// A pending request for a session.
 #[derive(Clone, Copy, Debug)]
-struct Wish {
+struct SessionRequest {
     /// The time of the request. A session that started earlier does not satisfy it.
     asked: Mono,
     /// The earliest time at which the session may start.
@@ -73,7 +73,7 @@ impl Default for Peer {
         let (ms, s) = (Duration::from_millis, Duration::from_secs);
         Self {
             connected: false,
-            wish: None,
+            request: None,
             session: None,
             newest: SessionId::default(),
             they_began: None,
@@ -87,14 +87,14 @@ impl Default for Peer {
 
 impl Peer {
     /// Requests a session that starts after `requested_at` and not before `from`. Does not delay an earlier request.
-    fn wish(&mut self, asked: Mono, from: Mono) {
-        let from = self.wish.map_or(from, |wish| wish.from.min(from));
-        self.wish = Some(Wish { asked, from });
+    fn request_session(&mut self, asked: Mono, from: Mono) {
+        let from = self.request.map_or(from, |request| request.from.min(from));
+        self.request = Some(SessionRequest { asked, from });
     }
 
     /// Requests another session, not before `from`.
     fn again(&mut self, asked: Mono, from: Mono) {
-        self.wish = Some(Wish { asked: self.wish.map_or(asked, |wish| wish.asked.max(asked)), from });
+        self.request = Some(SessionRequest { asked: self.request.map_or(asked, |request| request.asked.max(asked)), from });
     }
 }
 
@@ -139,23 +139,23 @@ impl AntiEntropy {
     /// Requests a session now, or as soon as the peer connects.
     pub fn ask(&mut self, peer: NodeId, cx: &mut Context<'_>) {
         self.forget_some();
-        self.peers.entry(peer).or_default().wish(cx.now, cx.now);
+        self.peers.entry(peer).or_default().request_session(cx.now, cx.now);
         self.begin_wished(cx);
     }
 
     /// Requests a session for a gap that no pull can fill, backing off if the gap persists.
     pub fn gap(&mut self, now: Mono, peer: NodeId) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
-        if state.session.is_none() && state.wish.is_none() {
+        if state.session.is_none() && state.request.is_none() {
             let from = state.gaps_from.max(now);
-            state.wish(now, from);
+            state.request_session(now, from);
             state.gaps_from = from + state.gaps.fail(from);
         }
     }
 
     /// Returns whether a session with `peer` is running or requested.
     pub fn is_busy(&self, peer: NodeId) -> bool {
-        self.peers.get(&peer).is_some_and(|state| state.session.is_some() || state.wish.is_some())
+        self.peers.get(&peer).is_some_and(|state| state.session.is_some() || state.request.is_some())
     }
 
     /// Aborts stuck sessions and starts those that are due.
@@ -180,14 +180,14 @@ impl AntiEntropy {
         let after = connected().find(|peer| self.last.is_none_or(|last| *peer > last));
         self.last = after.or_else(|| connected().next());
         if let Some(state) = self.last.and_then(|peer| self.peers.get_mut(&peer)) {
-            state.wish(now, now);
+            state.request_session(now, now);
         }
     }
 
     fn begin_wished(&mut self, cx: &mut Context<'_>) {
         let mut running = self.running();
         for (peer, state) in &mut self.peers {
-            let due = state.wish.is_some_and(|wish| wish.from <= cx.now);
+            let due = state.request.is_some_and(|request| request.from <= cx.now);
             let spaced = state.we_began.is_none_or(|at| cx.now.since(at) >= SPACING);
             if running == AT_A_TIME || !due || !spaced || !state.connected || state.session.is_some() {
                 continue;
@@ -242,7 +242,7 @@ impl AntiEntropy {
             match outcome {
                 Outcome::Complete => {
                     state.failures.succeed();
-                    state.wish = state.wish.filter(|wish| wish.asked > began);
+                    state.request = state.request.filter(|request| request.asked > began);
                     cx.learnt.push(peer_numbers);
                     cx.out.push(Output::Exchanged { peer: from, began });
                 }

@@ -24,7 +24,7 @@ const MAX_ADVERTISED_ORIGINS: usize = 64;
 
 /// An action needed to obtain missing batches.
 #[derive(Debug)]
-pub(super) enum Wish {
+pub(super) enum RepairRequest {
     /// Pulls batches.
     Pull {
         /// The peer to pull from.
@@ -191,14 +191,14 @@ impl Logs {
     }
 
     /// Returns the actions that are due for all gaps. `busy` returns whether a session with a peer is running.
-    pub fn wishes(&mut self, now: Mono, connected: &BTreeSet<NodeId>, busy: impl Fn(NodeId) -> bool) -> Vec<Wish> {
+    pub fn wishes(&mut self, now: Mono, connected: &BTreeSet<NodeId>, busy: impl Fn(NodeId) -> bool) -> Vec<RepairRequest> {
         let me = self.me.node;
         let others = self.logs.iter_mut().filter(|(node, _)| **node != me);
         let wishes = others.filter_map(|(node, log)| {
             let origin = Origin { node: *node, incarnation: log.incarnation };
             Some(match log.remedy(now, connected.get(node).copied(), &busy)? {
-                Remedy::Pull(from, numbers) => Wish::Pull { from, origin, numbers },
-                Remedy::Exchange(peer) => Wish::Exchange(peer),
+                Remedy::Pull(from, numbers) => RepairRequest::Pull { from, origin, numbers },
+                Remedy::Exchange(peer) => RepairRequest::Exchange(peer),
             })
         });
         wishes.collect()

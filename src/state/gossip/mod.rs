@@ -329,12 +329,12 @@ impl Gossip {
     fn tick(&mut self, now: Mono, holdings: &dyn Holdings, out: &mut Vec<Output>) {
         self.settle(now);
         self.exchange(now, holdings, out, AntiEntropy::tick);
-        for wish in self.logs.wishes(now, &self.connected, |peer| self.exchanges.is_busy(peer)) {
-            match wish {
-                logs::Wish::Pull { from, origin, numbers } => {
+        for repair in self.logs.wishes(now, &self.connected, |peer| self.exchanges.is_busy(peer)) {
+            match repair {
+                logs::RepairRequest::Pull { from, origin, numbers } => {
                     out.push(Output::Send { to: from, message: Message::Pull { origin, numbers } });
                 }
-                logs::Wish::Exchange(peer) => self.exchanges.gap(now, peer),
+                logs::RepairRequest::Exchange(peer) => self.exchanges.gap(now, peer),
             }
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
-use skein_object::copies::Wish;
+use skein_object::copies::ReplicaPolicy;
 use skein_object::{Key, Quantity, Selector, kinds};
 
 use crate::store::{Entry, Snapshot};
@@ -121,10 +121,10 @@ impl Claim {
 
     /// Returns the replica policy. If the class is missing, the parameters recorded at provisioning apply: a class is
     /// changed by deleting and recreating it, which must not delete replicas.
-    pub fn wish(&self, view: &Snapshot) -> Wish {
+    pub fn replica_policy(&self, view: &Snapshot) -> ReplicaPolicy {
         let kept = || Some(self.volume(view)?.object["spec"]["csi"]["volumeAttributes"].clone());
         let parameters = self.class(view).map(|mut class| class.0["parameters"].take()).or_else(kept);
-        Wish::of(&self.object["metadata"]["annotations"], &parameters.unwrap_or_default())
+        ReplicaPolicy::of(&self.object["metadata"]["annotations"], &parameters.unwrap_or_default())
     }
 
     /// Lists the scheduled, unfinished pods that use the claim, each with its node.

@@ -62,8 +62,8 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
 /// Returns the nodes that should hold a replica: current holders first, then new ones. Volumes with the same namespace
 /// and primary prefer the same nodes, so that a pod with several finds them together.
 pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
-    let (wish, primary) = (claim.wish(view), binding.primary.as_str());
-    let suits = |disk: &Disk| disk.name() != primary && wish.on.matches(&disk.entry.labels);
+    let (policy, primary) = (claim.replica_policy(view), binding.primary.as_str());
+    let suits = |disk: &Disk| disk.name() != primary && policy.on.matches(&disk.entry.labels);
     let mut have = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
     // The previous primary has a replica too, even if it has not reported it yet.
     have.extend(binding.given_by.clone().filter(|former| !have.contains(former)));
@@ -71,22 +71,22 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
     let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
     let mut have: Vec<Disk> = have.collect();
     have.sort_by_key(|disk| !disk.answers());
-    if have.len() < wish.replicas {
+    if have.len() < policy.replicas {
         let is_new = |disk: &Disk| have.iter().all(|has| has.name() != disk.name());
         let mut others: Vec<Disk> = Disk::open(view).filter(|disk| suits(disk) && is_new(disk)).collect();
         others.sort_by_cached_key(|disk| {
             Uid::derived(&[&claim.entry.key.namespace, primary, disk.name()].map(str::as_bytes))
         });
-        have.extend(others.into_iter().filter(|disk| disk::free(view, &disk.node) >= claim.size()).take(wish.replicas));
+        have.extend(others.into_iter().filter(|disk| disk::free(view, &disk.node) >= claim.size()).take(policy.replicas));
     }
-    have.iter().take(wish.replicas).map(|disk| disk.name().to_owned()).collect()
+    have.iter().take(policy.replicas).map(|disk| disk.name().to_owned()).collect()
 }
 
 /// Returns the nodes whose replicas can be deleted. None is deleted until the desired number of other replicas is
 /// healthy.
 pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String]) -> Vec<String> {
     let (kept, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
-    let enough = kept.iter().filter(|replica| replica.is_sound).count() >= claim.wish(view).replicas;
+    let enough = kept.iter().filter(|replica| replica.is_sound).count() >= claim.replica_policy(view).replicas;
     others.into_iter().map(|replica| replica.node).filter(|node| enough || node == primary).collect()
 }
 

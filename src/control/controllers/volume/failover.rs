@@ -33,11 +33,11 @@ pub struct Outage {
 impl Outage {
     /// Returns the outage of a volume's primary node, if there is one.
     pub fn of(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, primary: Option<&Disk>, now: Wall) -> Option<Self> {
-        let after = |since: Option<Wall>| Some(since? + claim.wish(view).promote_after?);
+        let after = |since: Option<Wall>| Some(since? + claim.replica_policy(view).promote_after?);
         let Some(primary) = primary else {
             // A live machine recreates its Node. Once it is presumed dead, there is nothing to wait for.
             let gone = disk::presumed_alive_until(view, &binding.primary);
-            let (state, due) = ((gone <= now).then_some("is lost"), claim.wish(view).promote_after.map(|_| gone));
+            let (state, due) = ((gone <= now).then_some("is lost"), claim.replica_policy(view).promote_after.map(|_| gone));
             return Some(Self { state, due, changes_at: Some(gone), can_hand_over: false });
         };
         if !primary.answers() {

@@ -66,7 +66,7 @@ fn follow_pods(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wal
 
 /// Returns the node on which a pod is waiting for the volume, if the volume may move there.
 fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim) -> Option<&'a str> {
-    if claim.users(view).any(|(_, node)| node == binding.primary) || claim.wish(view).replicas == 0 {
+    if claim.users(view).any(|(_, node)| node == binding.primary) || claim.replica_policy(view).replicas == 0 {
         return None;
     }
     let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_begun(pod)).map(|(_, node)| node);

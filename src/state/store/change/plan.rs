@@ -206,10 +206,10 @@ impl Store {
 
     /// Rebases the caller's edit of the published state onto the unpublished working state, so that neither change is
     /// lost.
-    fn onto_pending(&self, key: &Key, seen: &Parts, working: &Parts, wish: &Value) -> Value {
+    fn onto_pending(&self, key: &Key, seen: &Parts, working: &Parts, desired: &Value) -> Value {
         let shape = self.shape(key);
         let flat = |parts: &Parts| flatten(shape, &Value::Object(parts.intent()));
-        let delta = leaves::diff(&flat(seen), &flatten(shape, wish));
+        let delta = leaves::diff(&flat(seen), &flatten(shape, desired));
         let mut merged = flat(working);
         leaves::apply(&mut merged, delta);
         inflate(shape, &merged)

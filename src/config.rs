@@ -33,11 +33,11 @@ pub const NODE_PREFIX: u8 = 24;
 /// The default path of Docker's socket.
 pub const DOCKER: &str = "/var/run/docker.sock";
 /// The default size of each of the audit log's two files, in MiB.
-pub const AUDIT_LOG: u32 = 10;
+pub const AUDIT_LOG_MIB: u32 = 10;
 /// The default threshold of available memory below which pods are evicted. Same as in Kubernetes.
-pub const LEAST_MEMORY: &str = "100Mi";
+pub const MIN_FREE_MEMORY: &str = "100Mi";
 /// The default time for pods to stop at machine shutdown. Some systems give a unit only 45 s in total.
-pub const SHUTDOWN_GRACE: u32 = 30;
+pub const SHUTDOWN_GRACE_SECS: u32 = 30;
 /// The default volume replication rate in bytes per second: a sixth of a gigabit link.
 pub const COPY_BANDWIDTH: &str = "20Mi";
 /// The kubelet directory that CSI drivers' manifests refer to.
@@ -356,10 +356,10 @@ impl Settings {
             pods: range(self.pods, PODS),
             services: range(self.services, SERVICES),
             docker: self.docker.unwrap_or_else(|| DOCKER.into()),
-            audit_log: self.audit_log.unwrap_or(AUDIT_LOG),
+            audit_log: self.audit_log.unwrap_or(AUDIT_LOG_MIB),
             pod_security: self.pod_security,
             pids_limit: self.pids_limit,
-            shutdown_grace: Duration::from_secs(self.shutdown_grace.unwrap_or(SHUTDOWN_GRACE).into()),
+            shutdown_grace: Duration::from_secs(self.shutdown_grace.unwrap_or(SHUTDOWN_GRACE_SECS).into()),
             static_pods: self.static_pods,
             lan_addresses: self.lan_addresses.unwrap_or_default().join(","),
             acme: self.acme.map(|server| if server == "letsencrypt" { LETS_ENCRYPT.into() } else { server }),
@@ -384,7 +384,7 @@ impl Settings {
             sysctls,
             external_cloud: self.cloud_provider.is_some(),
             devices: devices.collect::<Result<_, _>>()?,
-            least_memory: size("least-memory", self.least_memory.as_deref().unwrap_or(LEAST_MEMORY))?,
+            least_memory: size("least-memory", self.least_memory.as_deref().unwrap_or(MIN_FREE_MEMORY))?,
             least_disk: self.least_disk.as_deref().map(|text| size("least-disk", text)).transpose()?,
         })
     }

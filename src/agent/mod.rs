@@ -41,12 +41,12 @@ use host::{clock, machine, routes};
 use parts::Site;
 
 /// Maximum time a leader waits at shutdown for another voter to take over.
-const HAND_OVER: Duration = Duration::from_millis(300);
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum time to wait for the node to become Ready before notifying systemd anyway. systemd gives up after 90 s, or
 /// 45 s on some systems.
-const UNREADY: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for tasks to finish after a shutdown signal.
-const DRAIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the agent until SIGTERM, SIGINT or SIGPWR. With a `ticket`, first joins that cluster unless the machine is
 /// already a member.
@@ -84,11 +84,11 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     stopping::wait(&stop_signals).await?;
     stop_signals.asked.cancel();
     // If the handover times out, the other voters elect a new leader as they would after a crash.
-    tokio::time::timeout(HAND_OVER, stop_signals.done.cancelled()).await.ok();
+    tokio::time::timeout(HANDOVER_TIMEOUT, stop_signals.done.cancelled()).await.ok();
     shutdown.cancel();
     tasks.close();
-    if tokio::time::timeout(DRAIN, tasks.wait()).await.is_err() {
-        tracing::warn!("some tasks did not stop within {DRAIN:?}");
+    if tokio::time::timeout(DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
+        tracing::warn!("some tasks did not stop within {DRAIN_TIMEOUT:?}");
     }
     if let Some(message) = farewell::message(&handle.trust_state(), &genesis.node_id()) {
         skein_runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
@@ -230,7 +230,7 @@ fn notify_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: 
     let (handle, shutdown) = (handle.clone(), shutdown.clone());
     let work = async move {
         let mut ready = std::pin::pin!(async { handle.until(|view| machine::is_ready(view, &name)).await.is_some() });
-        let found = match tokio::time::timeout(UNREADY, &mut ready).await {
+        let found = match tokio::time::timeout(READY_TIMEOUT, &mut ready).await {
             Ok(found) => found,
             Err(_) => {
                 let why = "the node is not Ready: see `agent status` for the reason";

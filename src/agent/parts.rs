@@ -60,11 +60,11 @@ use super::traffic::{Feed, StatusWriter};
 use super::{announce, notify_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
-const OBSERVATIONS: usize = 1_024;
+const OBSERVATION_QUEUE_CAPACITY: usize = 1_024;
 /// Capacity of the queue of disk reports for the event loop.
-const REPORTS: usize = 64;
+const REPORT_QUEUE_CAPACITY: usize = 64;
 /// Capacity of the queue of join requests.
-const JOINS: usize = 16;
+const JOIN_QUEUE_CAPACITY: usize = 16;
 
 /// The inputs shared by all components during startup.
 pub struct Site<'a> {
@@ -104,7 +104,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     inbox.trust_state.send_replace(node.trust_state());
     let (identity, ca_key) = (&site.boot.identity, site.boot.authority_key());
     let keyholder = Keyholder::new(site.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
-    let (observer, observations) = mpsc::channel(OBSERVATIONS);
+    let (observer, observations) = mpsc::channel(OBSERVATION_QUEUE_CAPACITY);
 
     let own = address::to_dial(address, site.config.mesh_port, site.config.address);
     let watched = Watched {
@@ -112,7 +112,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         directory: watch::Sender::default(),
         places: watch::Sender::new(Places::of(own, &Directory::default())),
     };
-    let (events_in, events) = mpsc::channel(frames::EVENTS);
+    let (events_in, events) = mpsc::channel(frames::EVENT_QUEUE_CAPACITY);
     let mesh = site.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (exit, feed) = site.start_traffic(&handle, Arc::clone(&calls), keyholder.clone(), &watched).await?;
@@ -127,9 +127,9 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         site.until_shutdown(relay::run(listener, handle.clone(), calls));
     }
 
-    let (joins_in, joins) = mpsc::channel(JOINS);
-    let (urgent_in, urgent) = mpsc::channel(frames::URGENT);
-    let (bulk_in, bulk) = mpsc::channel(frames::BULK);
+    let (joins_in, joins) = mpsc::channel(JOIN_QUEUE_CAPACITY);
+    let (urgent_in, urgent) = mpsc::channel(frames::URGENT_QUEUE_CAPACITY);
+    let (bulk_in, bulk) = mpsc::channel(frames::BULK_QUEUE_CAPACITY);
     let at = SocketAddrV4::new(site.config.listen, site.config.api_port);
     let at = site.is_trusted().then(|| relay::RelayServer::new(at, relays));
     let (dir, name) = (site.dir.path().to_owned(), site.config.node_name.clone());
@@ -147,7 +147,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
     site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));
 
-    let (reporter, reports) = mpsc::channel(REPORTS);
+    let (reporter, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
     let also = reporter.clone();
     // Sending only fails at shutdown, when nothing waits for the report.
     let writer = Writer::spawn(log, move |report| drop(reporter.blocking_send(report)));
@@ -209,7 +209,7 @@ impl Site<'_> {
         if found.is_none() {
             address::complain(self.config.api_port);
         }
-        (found.unwrap_or(address::NOWHERE), seeds)
+        (found.unwrap_or(address::NO_ADDRESS), seeds)
     }
 
     fn open_node(
@@ -388,7 +388,7 @@ impl Site<'_> {
     /// Starts the task that fills service account token Secrets, and returns its request queue.
     fn start_filler(&self, handle: &Handle, keyholder: Keyholder) -> mpsc::Sender<Unsigned> {
         let filler = Filler { handle: handle.clone(), issuer: Issuer::new(self.boot.key.clone()), keyholder };
-        let (wanted_in, wanted) = mpsc::channel(account_secrets::WAITING);
+        let (wanted_in, wanted) = mpsc::channel(account_secrets::QUEUE_CAPACITY);
         self.tasks.spawn(filler.run(wanted, self.shutdown.clone()));
         wanted_in
     }

@@ -31,8 +31,8 @@ use super::{answer, outbound};
 
 /// Timeout for all queries of one collection together. The next collection starts after 10 s.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
-const AT_ONCE: usize = 8;
-const TOKEN_LIFE: Duration = Duration::from_secs(600);
+const MAX_CONCURRENT_QUERIES: usize = 8;
+const TOKEN_TTL: Duration = Duration::from_secs(600);
 
 /// Runs all metric queries of the autoscalers.
 pub async fn ask_all(api: &Api, questions: BTreeSet<Question>) -> BTreeMap<Question, Answer> {
@@ -41,7 +41,7 @@ pub async fn ask_all(api: &Api, questions: BTreeSet<Question>) -> BTreeMap<Quest
         let answer = timeout_at(until, ask(api, &question)).await;
         (question, answer.unwrap_or_else(|_| Err("the adapter did not answer in time".into())))
     });
-    asked.buffer_unordered(AT_ONCE).collect().await
+    asked.buffer_unordered(MAX_CONCURRENT_QUERIES).collect().await
 }
 
 async fn ask(api: &Api, Question { group, path }: &Question) -> Answer {
@@ -106,5 +106,5 @@ fn token(api: &Api) -> Option<String> {
     let uid = api.handle.snapshot().get(&account)?.uid.to_string();
     let serviceaccount = Bound { name: account.name, uid };
     let whose = Kubernetes { namespace: account.namespace, node: None, pod: None, secret: None, serviceaccount };
-    Some(issuer.sign(&Claims::new(issuer.id(), whose, vec![ISSUER.to_owned()], now(), Some(TOKEN_LIFE))))
+    Some(issuer.sign(&Claims::new(issuer.id(), whose, vec![ISSUER.to_owned()], now(), Some(TOKEN_TTL))))
 }

@@ -15,9 +15,9 @@ use super::negotiate::Form;
 /// Maximum total characters of the warnings in one response. Clients reject a response with too many header bytes.
 /// Above this limit, as for a large collection, each warning is truncated and the last ones are dropped. The limits are
 /// upstream's.
-const MAX_WARNINGS: usize = 4096;
+const MAX_TOTAL_WARNING_CHARS: usize = 4096;
 /// Maximum characters per warning once truncation applies.
-const MAX_WARNING: usize = 256;
+const TRUNCATED_WARNING_CHARS: usize = 256;
 
 /// Builds a response from a JSON document, converting it to YAML if `form` asks for that.
 pub fn document(form: Form, code: StatusCode, mut json: Vec<u8>) -> Response<Body> {
@@ -55,10 +55,10 @@ pub fn warn(mut response: Response<Body>, warnings: &[String]) -> Response<Body>
     let mut seen = BTreeSet::new();
     let warnings: Vec<&String> = warnings.iter().filter(|warning| seen.insert(*warning)).collect();
     let length: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
-    let longest = if length > MAX_WARNINGS { MAX_WARNING } else { MAX_WARNINGS };
+    let longest = if length > MAX_TOTAL_WARNING_CHARS { TRUNCATED_WARNING_CHARS } else { MAX_TOTAL_WARNING_CHARS };
     let mut written = 0;
     for warning in warnings {
-        if written >= MAX_WARNINGS {
+        if written >= MAX_TOTAL_WARNING_CHARS {
             break;
         }
         let mut text = String::from("299 - \"");

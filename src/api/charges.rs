@@ -19,7 +19,7 @@ use skein_node::CARETAKER;
 use skein_object::Key;
 use skein_object::fit::Resources;
 use skein_object::kinds::{LEASE, RESOURCE_QUOTA};
-use skein_object::quota::{Charge, Cost, HELD_FOR, Ledger, Quota, ledger_of};
+use skein_object::quota::{Charge, Cost, CHARGE_TTL, Ledger, Quota, ledger_of};
 use skein_state::store::{Change, Precondition, Rejected, Snapshot};
 
 use super::clock::now;
@@ -31,7 +31,7 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which an object visible here is assumed visible on all nodes, so that its charge can be dropped. The
 /// ledger holds about 500 charges.
-const SHOWN_EVERYWHERE: Duration = Duration::from_secs(3);
+const REPLICATION_GRACE: Duration = Duration::from_secs(3);
 
 /// A request to reserve quota for an object that is being created or enlarged.
 #[derive(Clone, Debug)]
@@ -259,7 +259,7 @@ impl NamespaceQueue {
         let counts = |charge: &Charge| {
             let age = at.duration_since(notes.seen[&charge.uid]);
             let is_open = || open(view, charge).is_some_and(|open| !open.is_empty());
-            !void.contains(&charge.uid) && (age < SHOWN_EVERYWHERE || age < HELD_FOR && is_open())
+            !void.contains(&charge.uid) && (age < REPLICATION_GRACE || age < CHARGE_TTL && is_open())
         };
         ledger.0.retain(counts);
         notes.own.retain(counts);

@@ -25,7 +25,7 @@ use super::relays::Relay;
 use super::routes::{self, Route};
 use super::state::{Api, Call, REQUEST_TIMEOUT};
 use super::status::Status;
-use super::unstored::MEASURED;
+use super::unstored::METRICS_KINDS;
 use super::verbs::{delete, evict, read, review, token, write};
 use super::{adapters, body, discovery, forward, impersonate, logs, metrics, proxied, sessions, version};
 
@@ -161,7 +161,7 @@ impl Api {
         namespace: Option<String>,
         call: Call,
     ) -> Result<Response<Body>, Status> {
-        if MEASURED.contains(&kind) {
+        if METRICS_KINDS.contains(&kind) {
             return metrics::metrics(self, kind, namespace.as_deref(), None, &call.head, &call.params).await;
         }
         // The objects of all namespaces can be listed together, but not written.
@@ -179,7 +179,7 @@ impl Api {
     }
 
     async fn object(&self, key: Key, call: Call) -> Result<Response<Body>, Status> {
-        if MEASURED.contains(&key.kind) {
+        if METRICS_KINDS.contains(&key.kind) {
             let namespace = key.kind.namespaced.then_some(&*key.namespace);
             return metrics::metrics(self, key.kind, namespace, Some(&key.name), &call.head, &call.params).await;
         }

@@ -15,10 +15,10 @@ use skein_state::store::Snapshot;
 use super::status::Status;
 
 /// Maximum time from the first to the last page of a list. Matches upstream's compaction interval.
-pub const KEPT_FOR: Duration = Duration::from_secs(5 * 60);
+pub const SNAPSHOT_TTL: Duration = Duration::from_secs(5 * 60);
 
 /// Maximum number of snapshots kept for paginated lists. They share unchanged data.
-pub const KEPT: usize = 32;
+pub const MAX_SNAPSHOTS: usize = 32;
 
 /// The snapshots of paginated lists in progress, oldest first.
 #[derive(Debug, Default)]
@@ -28,8 +28,8 @@ impl Lists {
     /// Keeps `snapshot` for later pages.
     pub fn keep(&self, snapshot: &Snapshot, now: Instant) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.retain(|(at, s)| now.duration_since(*at) < KEPT_FOR && s.revision() != snapshot.revision());
-        if kept.len() == KEPT {
+        kept.retain(|(at, s)| now.duration_since(*at) < SNAPSHOT_TTL && s.revision() != snapshot.revision());
+        if kept.len() == MAX_SNAPSHOTS {
             kept.pop_front();
         }
         kept.push_back((now, snapshot.clone()));
@@ -38,7 +38,7 @@ impl Lists {
     /// Returns the snapshot of `revision`, if it is still kept.
     pub fn find(&self, revision: Revision, now: Instant) -> Option<Snapshot> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = kept.iter().find(|(at, s)| s.revision() == revision && now.duration_since(*at) < KEPT_FOR);
+        let found = kept.iter().find(|(at, s)| s.revision() == revision && now.duration_since(*at) < SNAPSHOT_TTL);
         found.map(|(_, snapshot)| snapshot.clone())
     }
 }
@@ -116,11 +116,11 @@ mod tests {
     fn snapshots_are_kept_for_a_while_and_in_bounds() {
         let lists = Lists::default();
         let start = Instant::now();
-        for i in 1..=KEPT as u64 + 1 {
+        for i in 1..=MAX_SNAPSHOTS as u64 + 1 {
             lists.keep(&Snapshot::starting_at(Revision(i)), start);
         }
         assert!(lists.find(Revision(1), start).is_none(), "the oldest is evicted");
         assert!(lists.find(Revision(2), start).is_some());
-        assert!(lists.find(Revision(2), start + KEPT_FOR).is_none(), "it has expired");
+        assert!(lists.find(Revision(2), start + SNAPSHOT_TTL).is_none(), "it has expired");
     }
 }

@@ -48,7 +48,7 @@ pub const OBJECTS: &[View] = &[View::Whole, View::Table, View::Metadata];
 pub const DISCOVERY: &[View] = &[View::Whole, View::Aggregated];
 
 /// The views offered for everything else.
-pub const WHOLE: &[View] = &[View::Whole];
+pub const FULL_ONLY: &[View] = &[View::Whole];
 
 /// Picks the client's most preferred format whose view is among `offered`.
 ///
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_view_that_is_not_offered_is_passed_over() {
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
-        assert_eq!(wanted(table, WHOLE), None);
-        assert_eq!(wanted(&format!("{table},application/json"), WHOLE), Some((Form::Json, View::Whole)));
+        assert_eq!(wanted(table, FULL_ONLY), None);
+        assert_eq!(wanted(&format!("{table},application/json"), FULL_ONLY), Some((Form::Json, View::Whole)));
     }
 }

@@ -16,7 +16,7 @@ pub const MAX_CONNECTIONS: usize = 4_096;
 /// Maximum number of connections in the shared pool.
 pub const MAX_UNAUTHENTICATED: usize = 1_024;
 /// Maximum number of evicted connections that may still be closing while new ones are accepted.
-const LEAVING: usize = 16;
+const MAX_CLOSING: usize = 16;
 
 /// The connection limiter of a server.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl Places {
 
     /// Waits until at most `MAX_CLOSING` evicted connections are still open.
     pub async fn settled(&self) {
-        while self.taken().leaving > LEAVING {
+        while self.taken().leaving > MAX_CLOSING {
             self.gone.notified().await;
         }
     }

@@ -16,7 +16,7 @@ use super::state::Api;
 use super::status::{Cause, Details, Status};
 
 /// Time limit for checking a namespace's existing pods when its level changes.
-const LOOKING: Duration = Duration::from_secs(1);
+const POD_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Api {
     /// Checks the object to be stored against the Pod Security Standards, and returns the warnings for the client.
@@ -80,7 +80,7 @@ impl Api {
         let survey = if objects.old.is_null() { None } else { Survey::of(&old.0, &new.0) };
         let Some(mut survey) = survey else { return Ok(Vec::new()) };
         let pods: Vec<_> = one_of_each_first(view.list(&POD, Some(name)));
-        let until = Instant::now() + LOOKING;
+        let until = Instant::now() + POD_CHECK_TIMEOUT;
         for pod in pods.iter().take(MAX_PODS).take_while(|_| Instant::now() < until) {
             survey.check_pod(&pod.key.name, &pod.value());
         }

@@ -5,7 +5,7 @@ use skein_object::kinds::{self, SERVED, Subresource};
 use skein_object::{Key, Kind};
 
 use super::params::decode;
-use super::unstored::{self, MEASURED, REVIEWS, Review};
+use super::unstored::{self, METRICS_KINDS, REVIEWS, Review};
 
 /// The target of a request path, regardless of the method.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +144,7 @@ fn group_version<'a, 'b>(segments: &'a [&'b str]) -> Option<(&'static str, &'sta
 
 /// Returns every served group version, repeated for each of its kinds.
 fn groups() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let kinds = SERVED.iter().copied().chain(MEASURED);
+    let kinds = SERVED.iter().copied().chain(METRICS_KINDS);
     kinds.map(|k| (k.group, k.version)).chain(REVIEWS.iter().map(|r| (r.group, r.version)))
 }
 

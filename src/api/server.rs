@@ -44,17 +44,17 @@ pub const MAX_HEADER_BYTES: u32 = 64 * 1024;
 pub const MAX_STREAMS: u32 = 100;
 
 /// Interval and timeout of keepalive probes on an idle connection. Upstream's clients probe the server in the same way.
-pub const KEEPALIVE: Duration = Duration::from_secs(30);
+pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Time after which a connection is closed if the client does not read sent data (`TCP_USER_TIMEOUT`).
-pub const UNREAD: Duration = Duration::from_secs(60);
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum bytes buffered for a slow client, per connection or stream. The rest of the response is produced as the
 /// client reads.
-pub const HELD: usize = 128 * 1024;
+pub const MAX_BUFFER_BYTES: usize = 128 * 1024;
 
 /// Time for in-flight requests to finish at shutdown.
-pub const DRAIN: Duration = Duration::from_secs(10);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay before the next accept when connections or file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -194,7 +194,7 @@ impl Server {
             () = place.ended.cancelled() => return tracing::debug!(%from, "connection closed: evicted, or its credentials are no longer valid"),
             () = shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
-                match tokio::time::timeout(DRAIN, connection).await {
+                match tokio::time::timeout(DRAIN_TIMEOUT, connection).await {
                     Ok(ended) => ended,
                     Err(_) => return tracing::warn!("a request was still in flight when the shutdown timeout expired"),
                 }
@@ -213,24 +213,24 @@ fn connections() -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_headers(MAX_HEADERS)
-        .max_buf_size(HELD);
+        .max_buf_size(MAX_BUFFER_BYTES);
     builder
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
         .max_header_list_size(MAX_HEADER_BYTES)
-        .max_send_buf_size(HELD)
-        .keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE);
+        .max_send_buf_size(MAX_BUFFER_BYTES)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_INTERVAL);
     builder
 }
 
 /// Enables TCP keepalive and a send timeout. A watch may be idle for an hour, but a dead client must still be detected,
 /// and one that does not read must not block the server.
 fn keep_alive(stream: &TcpStream) {
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
     let socket = SockRef::from(stream);
-    let set = socket.set_tcp_keepalive(&keepalive).and_then(|()| socket.set_tcp_user_timeout(Some(UNREAD)));
+    let set = socket.set_tcp_keepalive(&keepalive).and_then(|()| socket.set_tcp_user_timeout(Some(SEND_TIMEOUT)));
     let set = set.and_then(|()| stream.set_nodelay(true));
     if let Err(error) = set {
         tracing::debug!(%error, "failed to set socket options");

@@ -15,9 +15,9 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::places::Place;
 
 /// Time that a client gets to close its side after the server has closed its own.
-const LINGER: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum bytes read and discarded while lingering.
-const HEARD_OUT: u64 = 16 << 20;
+const MAX_LINGER_BYTES: u64 = 16 << 20;
 
 /// A client connection.
 pub struct Socket {
@@ -93,10 +93,10 @@ impl Drop for Socket {
             let hearing_out = async {
                 stream.shutdown().await?;
                 let (stream, _) = stream.into_inner();
-                tokio::io::copy(&mut stream.take(HEARD_OUT), &mut tokio::io::sink()).await
+                tokio::io::copy(&mut stream.take(MAX_LINGER_BYTES), &mut tokio::io::sink()).await
             };
             tokio::select! {
-                _ = tokio::time::timeout(LINGER, hearing_out) => {}
+                _ = tokio::time::timeout(LINGER_TIMEOUT, hearing_out) => {}
                 () = place.ended.cancelled() => {}
             }
         });

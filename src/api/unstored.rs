@@ -18,11 +18,11 @@ pub static NODE_METRICS: Kind = Kind {
 pub static POD_METRICS: Kind = Kind { kind: "PodMetrics", plural: "pods", namespaced: true, ..NODE_METRICS };
 
 /// The kinds of `metrics.k8s.io`. They support only get and list.
-pub static MEASURED: [&Kind; 2] = [&NODE_METRICS, &POD_METRICS];
+pub static METRICS_KINDS: [&Kind; 2] = [&NODE_METRICS, &POD_METRICS];
 
 /// Looks up a metrics kind by its URL segments.
 pub fn by_plural(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-    MEASURED.iter().copied().find(|k| (k.group, k.version, k.plural) == (group, version, plural))
+    METRICS_KINDS.iter().copied().find(|k| (k.group, k.version, k.plural) == (group, version, plural))
 }
 
 /// A create-only kind whose response is the request object with its status filled in.

@@ -19,7 +19,7 @@ use super::clerk::{CertIssuer, ours};
 use super::client::{Client, Error};
 
 /// Time for a challenge to reach every node that the server may contact.
-const SPREAD: Duration = Duration::from_secs(2);
+const CHALLENGE_PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
 const ACCOUNT_DOES_NOT_EXIST: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
@@ -78,7 +78,7 @@ async fn prove(cert_issuer: &CertIssuer, order: &mut Order, kind: &ChallengeType
         }
     }
     cert_issuer.edit_state(|state| state.challenges = answers).await?;
-    tokio::time::sleep(SPREAD).await;
+    tokio::time::sleep(CHALLENGE_PROPAGATION_DELAY).await;
     let mut all = order.authorizations();
     while let Some(mut authorization) = all.next().await.transpose()? {
         if authorization.status != AuthorizationStatus::Valid {

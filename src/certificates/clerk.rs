@@ -22,11 +22,11 @@ use super::queue::Queue;
 use super::signing::{self, Issued};
 
 /// Timeout of one order. The Lease is held a minute longer, to allow for clock skew.
-const LONGEST: Duration = Duration::from_secs(240);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(240);
 /// Time after an order during which no other node starts one, so that its outcome reaches all nodes first.
-const AFTER: Duration = Duration::from_secs(5);
+const ORDER_COOLDOWN: Duration = Duration::from_secs(5);
 /// Minimum interval between scans for orders, so that the routes of one manifest share one certificate.
-const REST: Duration = Duration::from_secs(1);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between scans, in case the clock changes.
 const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(3_600);
 
@@ -45,14 +45,14 @@ pub struct CertIssuer {
 impl CertIssuer {
     /// Runs until the event loop stops.
     pub async fn run(self) -> Option<()> {
-        let (mut rest, mut queue) = (REST, Queue::default());
+        let (mut rest, mut queue) = (MIN_SCAN_INTERVAL, Queue::default());
         loop {
             sleep(rest).await;
             let view = self.handle.until(|view| (self.authority)().is_some() || leads(view, &self.node)).await?;
             let (began, is_leader) = (Instant::now(), leads(&view, &self.node));
             let (orders, mut read) =
                 tokio::task::spawn_blocking(move || Reader::track(&view, certificates::orders)).await.ok()?;
-            rest = REST + began.elapsed() * 10;
+            rest = MIN_SCAN_INTERVAL + began.elapsed() * 10;
             let ours = orders
                 .iter()
                 .filter(|order| if order.acme.is_some() { is_leader } else { (self.authority)().is_some() });
@@ -60,7 +60,7 @@ impl CertIssuer {
                 Some((order, Duration::ZERO)) => {
                     if let Err(why) = self.carry_out(order, &mut queue).await {
                         tracing::debug!(secret = order.name(), why, "postponed a certificate order");
-                        rest += AFTER;
+                        rest += ORDER_COOLDOWN;
                     }
                 }
                 next => {
@@ -74,10 +74,10 @@ impl CertIssuer {
     }
 
     async fn carry_out(&self, order: &Order, queue: &mut Queue) -> Result<(), String> {
-        self.hold(LONGEST + Duration::from_secs(60)).await?;
+        self.hold(ORDER_TIMEOUT + Duration::from_secs(60)).await?;
         let failed = |why| Failure { why, reached: true, not_before: None };
         let issued = match &order.acme {
-            Some(server) => timeout(LONGEST, acme::obtain(self, server, &order.hosts))
+            Some(server) => timeout(ORDER_TIMEOUT, acme::obtain(self, server, &order.hosts))
                 .await
                 .unwrap_or_else(|late| Err(failed(late.to_string())))
                 .map(|pair| (pair, None)),
@@ -94,7 +94,7 @@ impl CertIssuer {
             queue.trim(state, (self.clock)());
         };
         while self.edit_state(&mut close).await.is_err() {
-            sleep(AFTER).await;
+            sleep(ORDER_COOLDOWN).await;
         }
         // Other failures become Events through their record.
         if let Some(failure) = failure.filter(|_| queue.is_evicted(order)) {
@@ -102,7 +102,7 @@ impl CertIssuer {
                 format!("failed to issue a certificate for Secret {}: {:.512}", order.secret.name, failure.why);
             self.handle.note(warning(&order.by, "CertificateFailed", message));
         }
-        self.hold(AFTER).await
+        self.hold(ORDER_COOLDOWN).await
     }
 
     async fn deliver(&self, order: &Order, (pair, gateway_ca): &Issued) -> Result<(), String> {

@@ -21,7 +21,7 @@ use skein_net::proxy::system_roots;
 use skein_routing::certificates::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
-const LONGEST: usize = 256 * 1024;
+const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 /// Maximum `Retry-After` that is honored. The value is stored, so one absurd value would otherwise stop all renewals.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
@@ -70,7 +70,7 @@ impl Client {
         if let Some(time) = wanted.and_then(|value| retry_after(value.to_str().ok()?, (self.clock)())) {
             self.not_before.get_or_init(|| time);
         }
-        Ok(Response::from_parts(head, Full::new(Limited::new(body, LONGEST).collect().await?.to_bytes())).into())
+        Ok(Response::from_parts(head, Full::new(Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes())).into())
     }
 }
 

@@ -11,7 +11,7 @@ use crate::agent::admin::{farewell, invite};
 use super::token;
 
 /// Maximum time for a leaving machine to learn of its removal and stop its pods.
-const LEAVING: Duration = Duration::from_secs(90);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The subcommands of `agent access`.
 #[derive(Subcommand)]
@@ -74,11 +74,11 @@ pub fn leave(dir: &Path) -> anyhow::Result<()> {
     // The agent exits without responding if it learns of its removal first.
     let asked = orders::ask(dir, &AdminCommand::Remove { node: None, lost: false });
     let is_refused = asked.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
-    let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVING };
+    let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVE_TIMEOUT };
     while farewell::read(dir).is_none() || dir.join("identity").exists() {
         if Instant::now() >= end {
             asked?;
-            anyhow::bail!("this machine was removed, but its agent did not exit within {} s", LEAVING.as_secs());
+            anyhow::bail!("this machine was removed, but its agent did not exit within {} s", LEAVE_TIMEOUT.as_secs());
         }
         std::thread::sleep(Duration::from_millis(100));
     }

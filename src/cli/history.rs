@@ -12,9 +12,9 @@ use super::kubeconfig;
 use super::status::Format;
 
 /// Maximum number of characters printed of a value.
-const WIDTH: usize = 40;
+const MAX_CELL_CHARS: usize = 40;
 /// Maximum number of attempts at an undo while the object keeps changing.
-const ATTEMPTS: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// The arguments that select an object's namespace.
 #[derive(clap::Args)]
@@ -39,7 +39,7 @@ pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, force
     let key = history::target(object, &scope.namespace)?;
     let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
     client::wait(async {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let shown = client.get(&path).await?;
             let wanted = history::undone(dir, &key, &shown, change, force)?;
             if client.put(&path, &wanted).await? {
@@ -92,10 +92,10 @@ fn cell(value: Option<&Value>) -> String {
         Some(other) => other.to_string(),
     };
     let plain: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    if plain.chars().count() <= WIDTH {
+    if plain.chars().count() <= MAX_CELL_CHARS {
         return if plain.is_empty() { "\"\"".into() } else { plain };
     }
-    let start: String = plain.chars().take(WIDTH - 3).collect();
+    let start: String = plain.chars().take(MAX_CELL_CHARS - 3).collect();
     format!("{start}...")
 }
 

@@ -375,7 +375,7 @@ fn up(settings: Settings, ticket: Option<agent::Ticket>, log_json: bool, file: O
     }
     let config = Config { log_json, ..complete(settings, file)? };
     agent::host::open_files::raise();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
     runtime.block_on(agent::run(config, ticket))
 }
 
@@ -401,7 +401,7 @@ fn complete(settings: Settings, file: Option<PathBuf>) -> anyhow::Result<Config>
 
 /// Number of runtime threads: enough that one slow computation does not block the rest, and few enough for a small
 /// board.
-const WORKERS: usize = 4;
+const WORKER_THREADS: usize = 4;
 
 /// The log filter if `RUST_LOG` is not set. libp2p is quieted because the mesh logs the same events itself.
 const LOG_FILTER: &str = "info,libp2p=warn,libp2p_mdns=warn,libp2p_swarm=warn,libp2p_tcp=warn";

@@ -22,7 +22,7 @@ const REFUSALS: &str = "/api/v1/events?fieldSelector=reason=RecordRefused";
 const PARTITIONS: &str = "/skein.dev/partitions";
 
 /// Maximum number of partitions in the text output.
-const SHOWN: usize = 3;
+const MAX_PARTITIONS_SHOWN: usize = 3;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -127,7 +127,7 @@ fn print(report: &Report) {
         let hint = "kubectl get events -A --field-selector reason=RecordRefused";
         println!("Refused  {}", paint(&format!("{} records from members in the last hour: {hint}", report.refused), 31));
     }
-    for partition in report.partitions.iter().rev().take(SHOWN).rev() {
+    for partition in report.partitions.iter().rev().take(MAX_PARTITIONS_SHOWN).rev() {
         for (number, line) in partition.lines().iter().enumerate() {
             println!("{:<8} {line}", if number == 0 { heading(partition) } else { String::new() });
         }

@@ -18,11 +18,11 @@ use crate::agent::peer::wire;
 use super::releases::{self, Download};
 
 /// Time for which a node must stay healthy before it counts as healthy.
-const STEADY: Duration = Duration::from_secs(3);
+const MIN_HEALTHY_DURATION: Duration = Duration::from_secs(3);
 /// Timeout for a node's response. The first one includes hashing its own binary.
-const ANSWER: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time allowed for stopping one build and starting another.
-const RESTART: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that workers get to reconnect to this node, whose agent has just been replaced.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 /// Maximum time a node may go without accepting bytes of a build, or without responding after the last one.
@@ -176,9 +176,9 @@ impl Node<'_> {
         timeout(STALL_TIMEOUT, answer(&mut stream)).await.context("it does not answer")??;
         drop(stream);
         let is_well = |now: &Standing| now.build == *build && (now.ready || !before.ready);
-        self.until(trial::TIME + RESTART, |now| is_well(now) && now.on_trial).await?;
+        self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_well(now) && now.on_trial).await?;
         self.ask(&Step::Keep).await?;
-        let after = self.until(trial::TIME + RESTART, |now| is_well(now) && !now.on_trial).await?;
+        let after = self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_well(now) && !now.on_trial).await?;
         Ok(format!("upgraded from {} to {}", before.version.escape_debug(), after.version.escape_debug()))
     }
 
@@ -191,7 +191,7 @@ impl Node<'_> {
                     bail!("it rolled back to its previous build because the new one failed: {}", why.escape_debug())
                 }
                 Ok(now) if is_so(&now) => {
-                    if since.get_or_insert_with(Instant::now).elapsed() >= STEADY {
+                    if since.get_or_insert_with(Instant::now).elapsed() >= MIN_HEALTHY_DURATION {
                         return Ok(now);
                     }
                 }
@@ -208,7 +208,7 @@ impl Node<'_> {
             wire::write(&mut stream, step).await?;
             Ok((answer(&mut stream).await?, stream))
         };
-        timeout(ANSWER, asked).await.context("it does not answer")?
+        timeout(RESPONSE_TIMEOUT, asked).await.context("it does not answer")?
     }
 }
 

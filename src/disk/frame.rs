@@ -15,21 +15,21 @@
 //! such frame could be either, and is judged by its shape (see `looks_torn`).
 
 /// The first bytes of every segment. The last character is the format version.
-pub(super) const SEGMENT_MARK: &[u8; 8] = b"SKEINLG1";
+pub(super) const SEGMENT_MAGIC: &[u8; 8] = b"SKEINLG1";
 /// Starts an ordinary frame.
-const NEXT: [u8; 4] = [0xf1, b'S', b'K', 0x1f];
+const FRAME_MARKER: [u8; 4] = [0xf1, b'S', b'K', 0x1f];
 /// Starts the first frame appended after a sync.
-const FIRST: [u8; 4] = [0xf1, b'S', b'K', 0x1e];
-const HEADER: usize = 12;
+const SYNC_MARKER: [u8; 4] = [0xf1, b'S', b'K', 0x1e];
+const HEADER_BYTES: usize = 12;
 /// The unit in which a disk writes atomically.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 /// Minimum run of zeros that counts as never written.
-const UNWRITTEN: usize = 16;
+const MIN_HOLE_BYTES: usize = 16;
 /// Starts the payload of a [`SegmentHeader`]. No record starts with these bytes.
-const PREFACE: &[u8; 8] = b"\0SKEINP1";
+const SEGMENT_HEADER_MAGIC: &[u8; 8] = b"\0SKEINP1";
 
 /// Maximum size of a record. A frame with a greater length is damaged.
-pub const RECORD_BYTES: usize = 4 << 20;
+pub const MAX_RECORD_BYTES: usize = 4 << 20;
 
 /// The first frame of a segment, which describes the segments before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) struct Preface {
 
 impl Preface {
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = PREFACE.to_vec();
+        let mut bytes = SEGMENT_HEADER_MAGIC.to_vec();
         bytes.push(u8::from(self.whole));
         for (number, good) in &self.before {
             bytes.extend_from_slice(&number.to_le_bytes());
@@ -52,7 +52,7 @@ impl Preface {
     }
 
     fn read(payload: &[u8]) -> Option<Self> {
-        let (whole, pairs) = payload.strip_prefix(PREFACE)?.split_first()?;
+        let (whole, pairs) = payload.strip_prefix(SEGMENT_HEADER_MAGIC)?.split_first()?;
         let word = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
         let before = pairs.chunks_exact(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect();
         Some(Self { whole: *whole != 0, before })
@@ -62,7 +62,7 @@ impl Preface {
 /// Appends a frame to `out`. Set `first` if everything before it is durable.
 pub(super) fn write(payload: &[u8], first: bool, out: &mut Vec<u8>) {
     let length = u32::try_from(payload.len()).expect("records are bounded").to_le_bytes();
-    out.extend_from_slice(if first { &FIRST } else { &NEXT });
+    out.extend_from_slice(if first { &SYNC_MARKER } else { &FRAME_MARKER });
     out.extend_from_slice(&length);
     out.extend_from_slice(&checksum(length, payload).to_le_bytes());
     out.extend_from_slice(payload);
@@ -104,8 +104,8 @@ pub(super) struct Gap {
 /// Scans a segment, collecting its valid frames and the gaps between them.
 pub(super) fn read(bytes: &[u8]) -> Found {
     let mut found = Found::default();
-    let mut at = SEGMENT_MARK.len();
-    if bytes.get(..at) != Some(SEGMENT_MARK.as_slice()) {
+    let mut at = SEGMENT_MAGIC.len();
+    if bytes.get(..at) != Some(SEGMENT_MAGIC.as_slice()) {
         at = 0;
     }
     let mut marked = false;
@@ -122,7 +122,7 @@ pub(super) fn read(bytes: &[u8]) -> Found {
                     found.places.push(at as u64);
                 }
             }
-            at += HEADER + payload.len();
+            at += HEADER_BYTES + payload.len();
             found.end = at as u64;
             continue;
         }
@@ -144,17 +144,17 @@ pub(super) fn read(bytes: &[u8]) -> Found {
 
 /// Returns whether the start of a segment never reached the disk.
 fn is_unwritten(bytes: &[u8]) -> bool {
-    bytes.iter().take(SEGMENT_MARK.len()).all(|byte| *byte == 0)
+    bytes.iter().take(SEGMENT_MAGIC.len()).all(|byte| *byte == 0)
 }
 
 fn read_frame(bytes: &[u8]) -> Option<(&[u8], bool)> {
-    let header = bytes.get(..HEADER)?;
-    let first = header[..4] == FIRST;
-    if !first && header[..4] != NEXT {
+    let header = bytes.get(..HEADER_BYTES)?;
+    let first = header[..4] == SYNC_MARKER;
+    if !first && header[..4] != FRAME_MARKER {
         return None;
     }
     let length = length(header)?;
-    let payload = bytes.get(HEADER..HEADER + length)?;
+    let payload = bytes.get(HEADER_BYTES..HEADER_BYTES + length)?;
     (checksum(word(header, 4), payload) == u32::from_le_bytes(word(header, 8))).then_some((payload, first))
 }
 
@@ -164,7 +164,7 @@ fn word(header: &[u8], at: usize) -> [u8; 4] {
 
 fn length(header: &[u8]) -> Option<usize> {
     let length = usize::try_from(u32::from_le_bytes(word(header, 4))).ok()?;
-    (length <= RECORD_BYTES).then_some(length)
+    (length <= MAX_RECORD_BYTES).then_some(length)
 }
 
 /// Returns whether a gap looks like a torn write: it is truncated, or parts of it are zeros. A gap that is complete but
@@ -172,21 +172,21 @@ fn length(header: &[u8]) -> Option<usize> {
 fn looks_torn(bytes: &[u8], from: usize, to: usize) -> bool {
     let gap = &bytes[from..to];
     let cut_off = to == bytes.len();
-    if from < SEGMENT_MARK.len() {
-        return is_unwritten(bytes) || cut_off && SEGMENT_MARK.starts_with(gap);
+    if from < SEGMENT_MAGIC.len() {
+        return is_unwritten(bytes) || cut_off && SEGMENT_MAGIC.starts_with(gap);
     }
     let mark = &gap[..gap.len().min(4)];
     if mark.iter().all(|byte| *byte == 0) || has_hole(gap, from) {
         return true;
     }
-    if !NEXT.starts_with(mark) && !FIRST.starts_with(mark) {
+    if !FRAME_MARKER.starts_with(mark) && !SYNC_MARKER.starts_with(mark) {
         return false;
     }
-    if gap.len() < HEADER {
+    if gap.len() < HEADER_BYTES {
         return cut_off;
     }
     let Some(length) = length(gap) else { return false };
-    let payload = &gap[HEADER..];
+    let payload = &gap[HEADER_BYTES..];
     let real = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes();
     let length_is_wrong = checksum(real, payload) == u32::from_le_bytes(word(gap, 8));
     cut_off && payload.len() < length && !length_is_wrong
@@ -194,8 +194,8 @@ fn looks_torn(bytes: &[u8], from: usize, to: usize) -> bool {
 
 /// Returns whether the gap's part of any sector is all zeros, and so was never written.
 fn has_hole(gap: &[u8], from: usize) -> bool {
-    let first = SECTOR - from % SECTOR;
+    let first = SECTOR_BYTES - from % SECTOR_BYTES;
     let (head, rest) = gap.split_at(first.min(gap.len()));
-    let unwritten = |piece: &[u8]| piece.len() >= UNWRITTEN && piece.iter().all(|byte| *byte == 0);
-    unwritten(head) || rest.chunks(SECTOR).any(unwritten)
+    let unwritten = |piece: &[u8]| piece.len() >= MIN_HOLE_BYTES && piece.iter().all(|byte| *byte == 0);
+    unwritten(head) || rest.chunks(SECTOR_BYTES).any(unwritten)
 }

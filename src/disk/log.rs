@@ -26,13 +26,13 @@
 use std::io;
 
 use super::files::{Files, remove_if_there};
-pub use super::frame::RECORD_BYTES;
-use super::frame::{self, Found, Preface, SEGMENT_MARK};
+pub use super::frame::MAX_RECORD_BYTES;
+use super::frame::{self, Found, Preface, SEGMENT_MAGIC};
 
 /// Size beyond which a new segment is started.
 pub const SEGMENT_BYTES: u64 = 4 << 20;
 /// Number of bytes that [`Wal::probe`] must be able to write for the disk to count as writable.
-const PROBE: usize = 1 << 18;
+const PROBE_BYTES: usize = 1 << 18;
 
 /// A write-ahead log that is open for appending.
 #[derive(Debug)]
@@ -167,7 +167,7 @@ impl<F: Files> Log<F> {
     /// Returns any error from the file layer.
     pub fn probe(&mut self) -> io::Result<()> {
         const NAME: &str = "probe.tmp";
-        let tried = self.files.append(NAME, &[0; PROBE]).and_then(|()| self.files.sync(NAME));
+        let tried = self.files.append(NAME, &[0; PROBE_BYTES]).and_then(|()| self.files.sync(NAME));
         remove_if_there(&mut self.files, NAME)?;
         tried
     }
@@ -216,7 +216,7 @@ impl<F: Files> Log<F> {
 
     fn beginning(&self, whole: bool) -> Vec<u8> {
         let before = if whole { Vec::new() } else { self.old.clone() };
-        let mut bytes = SEGMENT_MARK.to_vec();
+        let mut bytes = SEGMENT_MAGIC.to_vec();
         frame::write(&Preface { whole, before }.to_bytes(), true, &mut bytes);
         bytes
     }
@@ -292,7 +292,7 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
             recovered.damage.push(Piece { what, bytes: Vec::new() });
         }
         // Later headers must not list bytes that were never known to be durable.
-        found.end = if sure > SEGMENT_MARK.len() as u64 { found.end.min(sure) } else { 0 };
+        found.end = if sure > SEGMENT_MAGIC.len() as u64 { found.end.min(sure) } else { 0 };
         recovered.records.append(&mut found.records);
     }
     for (number, good) in promised {
@@ -320,9 +320,9 @@ fn in_doubt(segments: &[(u64, Found)], recovered: &Recovered) -> Vec<Vec<u8>> {
 /// Returns any error from the file layer, or `NotFound` if compactions keep removing segments during the read.
 pub fn read_concurrently(files: &(impl Files + ?Sized)) -> io::Result<Recovered> {
     /// A compaction takes far longer than a read, so even a second collision is rare.
-    const TRIES: usize = 5;
+    const MAX_ATTEMPTS: usize = 5;
     let mut result = read_all(files);
-    for _ in 1..TRIES {
+    for _ in 1..MAX_ATTEMPTS {
         match &result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => result = read_all(files),
             _ => break,

@@ -19,12 +19,12 @@ use super::identity::{REGISTERS, REGISTERS_COPY, REGISTERS_LOG, REGISTERS_LOG_CO
 use super::sealed::{self, FileError};
 
 /// Size up to which a journal may always grow, however small the checkpoint is.
-const SMALL: usize = 64 << 10;
+const MIN_JOURNAL_LIMIT_BYTES: usize = 64 << 10;
 /// The register that changes with the cluster's keys. A change forces a new checkpoint, so that no old key remains in a
 /// file.
 pub const KEYS: &str = "keys";
 /// Size of a journal frame's header: the payload's length and checksum.
-const HEADER: usize = 8;
+const HEADER_BYTES: usize = 8;
 
 /// The change of one register, as a delta.
 #[derive(Debug, PartialEq, Encode, Decode)]
@@ -107,7 +107,7 @@ fn begin(files: &mut dyn Files, registry: &Registry) -> Result<Journal, FileErro
         remove_if_there(files, name).map_err(|error| FileError::Io { name: name.to_owned(), error })?;
     }
     let (last, size) = sealed::sum(files, REGISTERS)?.unwrap_or_default();
-    Ok(Journal { last, bytes: 0, most: SMALL.max(size) })
+    Ok(Journal { last, bytes: 0, most: MIN_JOURNAL_LIMIT_BYTES.max(size) })
 }
 
 impl Journal {
@@ -224,7 +224,7 @@ fn saves(journal: &[u8], sum: u32) -> Vec<Save> {
     let (mut saves, mut last) = (Vec::new(), sum);
     let Some(mut rest) = journal.strip_prefix(&sum.to_le_bytes()[..]) else { return saves };
     let word = |bytes: &[u8]| u32::from_le_bytes(bytes.try_into().expect("four bytes"));
-    while let Some((header, behind)) = rest.split_at_checked(HEADER) {
+    while let Some((header, behind)) = rest.split_at_checked(HEADER_BYTES) {
         let length = usize::try_from(word(&header[..4])).unwrap_or(usize::MAX);
         let Some((payload, behind)) = behind.split_at_checked(length) else { break };
         let found = word(&header[4..]);

@@ -16,7 +16,7 @@ use super::sealed::{self, FileError};
 use super::writer::{Place, Report};
 
 /// Delay before retrying a failed write.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The handle to the vote writer thread. Dropping it writes the pending save and joins the thread.
 #[derive(Debug)]
@@ -149,7 +149,7 @@ impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
                         last_error = Some(message.clone());
                         (self.report)(Report::Failed(Place::Votes, message));
                     }
-                    std::thread::sleep(RETRY);
+                    std::thread::sleep(RETRY_INTERVAL);
                 }
             }
         }

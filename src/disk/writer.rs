@@ -20,19 +20,19 @@ use super::files::Files;
 use super::log::Log;
 
 /// Capacity of the job queue.
-pub const QUEUE: usize = 1_024;
+pub const QUEUE_CAPACITY: usize = 1_024;
 /// Maximum time that non-urgent records stay unsynced.
-pub const LAZY: Duration = Duration::from_secs(2);
+pub const MAX_SYNC_DELAY: Duration = Duration::from_secs(2);
 /// Delay before retrying a failed write.
-pub const RETRY: Duration = Duration::from_millis(500);
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying a failed compaction after the backlog was dropped. It is long because each attempt writes all
 /// live records.
-pub const REWRITE: Duration = Duration::from_secs(10);
+pub const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum size at which the WAL is compacted.
 pub const COMPACT_BYTES: u64 = 8 << 20;
 /// Maximum bytes of records buffered while the disk is not writable. Beyond that the backlog is dropped, and a
 /// compaction writes all live records once the disk recovers.
-pub const BACKLOG: usize = 16 << 20;
+pub const MAX_BACKLOG_BYTES: usize = 16 << 20;
 
 /// A request to the writer thread.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ pub struct Writer {
 impl Writer {
     /// Starts the thread. `report` is called on that thread.
     pub fn spawn<F: Files + 'static>(log: Log<F>, report: impl FnMut(Report) + Send + 'static) -> Self {
-        let (jobs, inbox) = sync_channel(QUEUE);
+        let (jobs, inbox) = sync_channel(QUEUE_CAPACITY);
         let state = State::new(log, report);
         let thread = std::thread::Builder::new()
             .name("log".into())
@@ -170,7 +170,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
             Job::Append { id, records, urgent } => {
                 self.keep(records);
                 self.last = Some(id);
-                let due = Instant::now() + if urgent { Duration::ZERO } else { LAZY };
+                let due = Instant::now() + if urgent { Duration::ZERO } else { MAX_SYNC_DELAY };
                 self.due = Some(self.due.map_or(due, |d| d.min(due)));
             }
             Job::Compact(records) => self.compact(&records),
@@ -184,7 +184,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
         }
         self.bytes += records.iter().map(Vec::len).sum::<usize>();
         self.unsynced.extend(records);
-        if self.last_error.is_some() && self.bytes > BACKLOG {
+        if self.last_error.is_some() && self.bytes > MAX_BACKLOG_BYTES {
             self.forgotten = true;
             self.forget();
         }
@@ -214,7 +214,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
             }
             Err(error) => {
                 self.appended = 0;
-                self.due = Some(Instant::now() + RETRY);
+                self.due = Some(Instant::now() + RETRY_INTERVAL);
                 let message = format!("failed to write the log: {error}");
                 if self.last_error.as_ref() != Some(&message) {
                     self.last_error = Some(message.clone());
@@ -271,7 +271,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
                 self.appended = 0;
                 tracing::warn!(%error, "failed to compact the log");
                 if self.forgotten {
-                    self.due = Some(Instant::now() + REWRITE);
+                    self.due = Some(Instant::now() + COMPACTION_RETRY_INTERVAL);
                 }
             }
         }
@@ -335,7 +335,7 @@ mod tests {
         for id in 1..100 {
             state.take(large(id));
             state.flush();
-            assert!(state.bytes <= BACKLOG + (1 << 20) && state.unsynced.len() <= 17, "{} bytes", state.bytes);
+            assert!(state.bytes <= MAX_BACKLOG_BYTES + (1 << 20) && state.unsynced.len() <= 17, "{} bytes", state.bytes);
         }
         assert!(matches!(seen.try_recv(), Ok(Report::Failed(Place::Log, _))));
         state.hurry();

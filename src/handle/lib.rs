@@ -16,12 +16,12 @@ use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
 
 /// How many requests may wait for the loop before callers wait to hand theirs in.
-pub const MAILBOX: usize = 256;
+pub const REQUEST_QUEUE_LEN: usize = 256;
 
 /// The same for orders.
-const ORDERS: usize = 16;
+const ORDER_QUEUE_LEN: usize = 16;
 /// How long [`Handle::until`] looks away after a change that was not the one waited for.
-const GLANCE: Duration = Duration::from_millis(20);
+const RECHECK_DELAY: Duration = Duration::from_millis(20);
 
 /// What answers a request.
 pub type Answer = Result<Committed, Rejected>;
@@ -68,13 +68,13 @@ pub struct Inbox {
 
 /// Makes a door that shows `snapshot` first.
 pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
-    let (requests_in, requests) = mpsc::channel(MAILBOX);
+    let (requests_in, requests) = mpsc::channel(REQUEST_QUEUE_LEN);
     let (recoveries_in, recoveries) = mpsc::channel(1);
-    let (notes_in, notes) = mpsc::channel(MAILBOX);
+    let (notes_in, notes) = mpsc::channel(REQUEST_QUEUE_LEN);
     let (snapshot_in, snapshot) = watch::channel(snapshot);
     let (routes_in, routes) = watch::channel(Arc::default());
     let (partitions_in, partitions) = watch::channel(Arc::default());
-    let (orders_in, orders) = mpsc::channel(ORDERS);
+    let (orders_in, orders) = mpsc::channel(ORDER_QUEUE_LEN);
     let (roll_in, trust_state) = watch::channel(Arc::default());
     let handle = Handle {
         requests: requests_in,
@@ -121,7 +121,7 @@ impl Handle {
                 return Some(view);
             }
             if std::mem::replace(&mut was_woken, true) {
-                tokio::time::sleep(GLANCE).await;
+                tokio::time::sleep(RECHECK_DELAY).await;
             }
             views.changed().await.ok()?;
         }

@@ -12,7 +12,7 @@ mod usage;
 
 pub use call::{Call, Calls, Duplex, VolumeOp, Stream};
 pub use logs::{LogOptions, LogStream, Logs};
-pub use session::{Ended, Frame, PIECE, Session, Sessions, Streams, Talk, talk};
+pub use session::{Ended, Frame, MAX_CHUNK_BYTES, Session, Sessions, Streams, Talk, talk};
 pub use usage::{Amounts, ContainerUsage, Meters, Usage};
 
 /// Access to the logs, sessions and resource usage of containers on any node.

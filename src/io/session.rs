@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 /// How many frames wait on each way of a session before the speaker waits.
-pub const WAITING: usize = 16;
+pub const QUEUE_LEN: usize = 16;
 /// The most bytes of one frame that travel in one piece.
-pub const PIECE: usize = 32 * 1024;
+pub const MAX_CHUNK_BYTES: usize = 32 * 1024;
 
 /// Opens sessions in containers, wherever they run.
 pub trait Sessions: Send + Sync {
@@ -99,6 +99,6 @@ pub struct Talk {
 
 /// Makes the two sides of a session.
 pub fn talk() -> (Talk, Talk) {
-    let (one, other) = (mpsc::channel(WAITING), mpsc::channel(WAITING));
+    let (one, other) = (mpsc::channel(QUEUE_LEN), mpsc::channel(QUEUE_LEN));
     (Talk { say: one.0, hear: other.1 }, Talk { say: other.0, hear: one.1 })
 }

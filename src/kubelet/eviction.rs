@@ -18,9 +18,9 @@ use super::slot::Revive;
 /// The resource name for local disk usage.
 pub(super) const STORAGE: &str = "ephemeral-storage";
 /// Minimum priority of a critical pod. Covers the two built-in priority classes.
-const CRITICAL: i32 = 2_000_000_000;
+const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 /// Pods that use less are never evicted under pressure, as it would not help. Logs alone take up to 20 MB.
-const WORTH: u64 = 32 << 20;
+const MIN_VICTIM_BYTES: u64 = 32 << 20;
 
 /// A resource that is below its eviction threshold. Amounts are in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ impl Worker {
     /// Returns whether the pod is critical: a static pod, or one with critical priority.
     pub fn is_critical(&self) -> bool {
         self.controller() == Some("Node")
-            || self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL)
+            || self.spec().and_then(|spec| spec.priority).is_some_and(|priority| priority >= CRITICAL_PRIORITY)
     }
 
     /// Evicts the pod: marks it failed and kills any container still running at `deadline`.
@@ -56,7 +56,7 @@ pub(super) fn victim(
     if workers.values().any(|worker| worker.evicted && worker.touched) {
         return None;
     }
-    let candidates = used.iter().filter(|(_, used)| **used >= WORTH).filter_map(|(uid, used)| {
+    let candidates = used.iter().filter(|(_, used)| **used >= MIN_VICTIM_BYTES).filter_map(|(uid, used)| {
         let spec = workers.get(uid).filter(|worker| worker.holds_resources() && !worker.is_critical())?.allocated()?;
         let requested = fit::requests(&spec).get(resource).copied().unwrap_or_default();
         let mut over = bytes(*used);

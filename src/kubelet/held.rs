@@ -13,7 +13,7 @@ use skein_object::hold::{self, Slot};
 use super::decide::Move;
 use super::pod::{Context, Worker};
 use super::slot::Revive;
-use super::teardown::LEAST;
+use super::teardown::MIN_GRACE;
 use super::{Kubelet, Runtime};
 
 /// This node's claim on the slot of an at-most-once pod.
@@ -117,7 +117,7 @@ impl Worker {
 
     /// Stops the containers of a pod without a run-lease, and starts none.
     pub(super) fn wait_for_lease(&mut self, cx: &mut Context<'_>) -> Move {
-        if self.condemn_all(cx.now.mono + LEAST, Revive::AtOnce) {
+        if self.condemn_all(cx.now.mono + MIN_GRACE, Revive::AtOnce) {
             self.note(
                 cx,
                 NoteType::Warning,

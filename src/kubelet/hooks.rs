@@ -13,7 +13,7 @@ use super::probes::{self, Asked, Verdict};
 use super::slot::{Hook, Kill, Revive, Slot};
 
 /// Timeout for a `postStart` hook. Upstream has none, but the runtime requires a bound.
-const POST_START_LIMIT: Duration = Duration::from_secs(3600);
+const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Worker {
     /// Sends the probes that are due. While the runtime is down, exec probes are skipped.
@@ -106,7 +106,7 @@ impl Worker {
     pub fn post_start(&mut self, cx: &mut Context<'_>, i: usize) {
         let hook = self.slots[i].container.lifecycle.as_ref().and_then(|l| l.post_start.clone());
         let state = match hook {
-            Some(hook) => self.launch(cx, i, ProbeKind::PostStart, &hook, cx.now.mono + POST_START_LIMIT),
+            Some(hook) => self.launch(cx, i, ProbeKind::PostStart, &hook, cx.now.mono + POST_START_TIMEOUT),
             None => Some(Hook::Done),
         };
         match (state, self.slots[i].running_mut()) {

@@ -10,7 +10,7 @@ use super::action::{ImageError, Login, Step};
 use super::restart::Retry;
 
 /// Time for which a failed pull shows as `ErrImagePull` before it becomes `ImagePullBackOff`.
-const ERROR_SHOWN: Duration = Duration::from_secs(3);
+const ERR_IMAGE_PULL_DURATION: Duration = Duration::from_secs(3);
 
 /// State of a container's image for its next start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,8 +121,8 @@ impl Puller {
         Some(match kind {
             ImageError::InvalidName => ("InvalidImageName", invalid_name(image, message), None),
             ImageError::NeverPull => ("ErrImageNeverPull", never_pull(image), None),
-            ImageError::PullFailed if now < *at + ERROR_SHOWN => {
-                ("ErrImagePull", message.clone(), Some(*at + ERROR_SHOWN))
+            ImageError::PullFailed if now < *at + ERR_IMAGE_PULL_DURATION => {
+                ("ErrImagePull", message.clone(), Some(*at + ERR_IMAGE_PULL_DURATION))
             }
             ImageError::PullFailed => {
                 ("ImagePullBackOff", format!("Back-off pulling image {image:?}: ErrImagePull: {message}"), None)

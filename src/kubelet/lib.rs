@@ -333,7 +333,7 @@ impl Kubelet {
                 let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
                 for (uid, message) in self.pressure.weighed(now.mono, &weights, &self.workers) {
                     let Some(worker) = self.workers.get_mut(&uid) else { continue };
-                    worker.evict(&mut cx, "Evicted", message, now.mono + teardown::LEAST);
+                    worker.evict(&mut cx, "Evicted", message, now.mono + teardown::MIN_GRACE);
                 }
             }
             Observation::Pod { pod, event } => {

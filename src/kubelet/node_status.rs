@@ -28,9 +28,9 @@ pub const CLOCK_SKEWED: &str = "ClockSkewed";
 /// Upstream's condition for a node that cannot network its pods. Absent otherwise.
 const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 /// Maximum number of lost records listed in the condition message.
-const SHOWN: usize = 20;
+const MAX_LOST_LISTED: usize = 20;
 /// Maximum number of images listed (largest first) and of names per image, as upstream.
-const IMAGES: (usize, usize) = (50, 5);
+const IMAGE_LIST_LIMITS: (usize, usize) = (50, 5);
 
 /// Availability of the container runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,8 +89,8 @@ impl NodeReport {
     pub fn gauged(&mut self, mut gauges: Gauges, short: (bool, bool)) {
         gauges.images.sort_by(|a, b| (b.size, &b.id).cmp(&(a.size, &a.id)));
         let images =
-            gauges.images.into_iter().filter(|image| !image.names.is_empty()).take(IMAGES.0).map(|mut image| {
-                image.names.truncate(IMAGES.1);
+            gauges.images.into_iter().filter(|image| !image.names.is_empty()).take(IMAGE_LIST_LIMITS.0).map(|mut image| {
+                image.names.truncate(IMAGE_LIST_LIMITS.1);
                 ContainerImage { names: Some(image.names), size_bytes: image.size.try_into().ok() }
             });
         // Round to about three digits: the size of a ZFS or btrfs file system changes constantly, and every status
@@ -257,8 +257,8 @@ impl NodeReport {
 
 /// Joins the lost-record messages, up to `MAX_LOST_LISTED`.
 fn lost(all: &[String]) -> Option<String> {
-    let shown: Vec<&str> = all.iter().take(SHOWN).map(String::as_str).collect();
-    let more = all.len().saturating_sub(SHOWN);
+    let shown: Vec<&str> = all.iter().take(MAX_LOST_LISTED).map(String::as_str).collect();
+    let more = all.len().saturating_sub(MAX_LOST_LISTED);
     let rest = if more > 0 { format!("; and {more} more") } else { String::new() };
     (!all.is_empty()).then(|| shown.join("; ") + &rest)
 }

@@ -35,7 +35,7 @@ use super::volumes::references;
 use super::{Config, Output, ephemeral, lasting};
 
 /// Time after which an unanswered step is considered lost, although the runtime should answer every step.
-const LOST: Duration = Duration::from_secs(600);
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Kubelet state that a worker borrows while it runs.
 pub(super) struct Context<'a> {
@@ -266,8 +266,8 @@ impl Worker {
 
     /// Republishes the status if the snapshot still differs long after the write, which may have been lost.
     fn check_shown(&mut self, now: Now, status: &PodStatus) {
-        const SETTLED: Duration = Duration::from_secs(10);
-        let settled = now.mono.since(self.shown_at) > SETTLED;
+        const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+        let settled = now.mono.since(self.shown_at) > STATUS_WRITE_TIMEOUT;
         if self.shown_at != Mono::default() && settled && !self.has_shown(status) {
             self.shown = None;
             self.dirty = true;
@@ -400,10 +400,10 @@ impl Worker {
     /// Sends a step to the runtime.
     pub fn begin(&mut self, cx: &mut Context<'_>, doing: Doing, step: Step) {
         let timeout = match &step {
-            Step::StopContainer { grace, .. } | Step::RemovePod { grace } => *grace + LOST,
+            Step::StopContainer { grace, .. } | Step::RemovePod { grace } => *grace + STEP_TIMEOUT,
             // A pull can take arbitrarily long.
-            Step::PullImage { .. } => LOST * 36,
-            _ => LOST,
+            Step::PullImage { .. } => STEP_TIMEOUT * 36,
+            _ => STEP_TIMEOUT,
         };
         if matches!(step, Step::CreateSandbox(_)) {
             (self.touched, self.sandboxed) = (true, true);

@@ -18,13 +18,13 @@ use super::pod::Worker;
 
 /// Time for which a pressure condition stays set after an eviction, so that the replacement pod is not scheduled right
 /// back. Upstream's pressure transition period.
-const WARY: Duration = Duration::from_secs(300);
+const TRANSITION_PERIOD: Duration = Duration::from_secs(300);
 /// Minimum interval between disk usage measurements.
-const WEIGH: Duration = Duration::from_secs(30);
+const DISK_MEASURE_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after which an unanswered measurement is requested again.
-const LOST: Duration = Duration::from_secs(300);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Minimum time that an image must be unused before removal. A container may be about to start from a more recent one.
-const YOUNG: Duration = Duration::from_secs(120);
+const MIN_IMAGE_AGE: Duration = Duration::from_secs(120);
 
 /// Memory and disk pressure state of the node.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ impl Pressure {
         let running = || workers.values().filter(|worker| worker.is_alive() && worker.holds_resources());
         let mut actions = Vec::new();
         if self.memory.lack.is_some() && now.mono >= self.next[0] {
-            self.next[0] = now.mono + LOST;
+            self.next[0] = now.mono + MEASURE_TIMEOUT;
             actions.push(HostAction::WeighMemory(running().map(|worker| worker.pod.clone()).collect()));
         }
         let images = self.needless_images(now, options, gauges);
@@ -88,7 +88,7 @@ impl Pressure {
             let weighed = running().filter(|worker| short || worker.spec().is_some_and(eviction::limits_files));
             let pods: Vec<_> = weighed.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
-                self.next[1] = now.mono + LOST;
+                self.next[1] = now.mono + MEASURE_TIMEOUT;
                 actions.push(HostAction::WeighFiles(pods));
             }
         }
@@ -105,7 +105,7 @@ impl Pressure {
         };
         self.tried.retain(|id| gauges.images.iter().any(|image| image.id == *id));
         let mut unused: Vec<_> =
-            gauges.images.iter().filter(|i| i.unused_since.is_some_and(|at| at + YOUNG <= now.wall)).collect();
+            gauges.images.iter().filter(|i| i.unused_since.is_some_and(|at| at + MIN_IMAGE_AGE <= now.wall)).collect();
         unused.sort_by_key(|image| image.unused_since);
         let (mut free, mut picked) = (space.available, Vec::new());
         for image in unused {
@@ -126,7 +126,7 @@ impl Pressure {
                 return Vec::from_iter(self.memory.relieve(now, "memory", used, workers));
             }
         };
-        self.next[1] = now + WEIGH;
+        self.next[1] = now + DISK_MEASURE_INTERVAL;
         let over =
             files.iter().filter_map(|(uid, files)| Some((*uid, eviction::over_limit(workers.get(uid)?, files)?)));
         let over: Vec<_> = over.collect();
@@ -153,7 +153,7 @@ impl Signal {
         workers: &BTreeMap<Uid, Worker>,
     ) -> Option<(Uid, String)> {
         let victim = eviction::victim(resource, self.lack?, used, workers)?;
-        self.wary = now + WARY;
+        self.wary = now + TRANSITION_PERIOD;
         Some(victim)
     }
 }

@@ -11,7 +11,7 @@ use skein_base::time::Mono;
 use super::action::{ProbeHandler, ProbeId, ProbeKind, ProbeSpec};
 
 /// Time beyond its timeout after which an unanswered probe counts as failed.
-const OVERDUE: Duration = Duration::from_secs(10);
+const RESULT_GRACE: Duration = Duration::from_secs(10);
 
 /// The probes of one container run.
 #[derive(Clone, Debug, Default)]
@@ -91,7 +91,7 @@ impl Probes {
             p.next = now + secs(p.probe.period_seconds, 10);
             out.push(match handler(&p.probe, asked.container, asked.address) {
                 Ok(handler) => {
-                    p.asked = Some(now + timeout + OVERDUE);
+                    p.asked = Some(now + timeout + RESULT_GRACE);
                     let id = ProbeId { container: asked.container.name.clone(), attempt: asked.attempt, probe: p.kind };
                     Ok(ProbeSpec { id, container: asked.id.to_owned(), handler, timeout })
                 }

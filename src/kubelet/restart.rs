@@ -32,9 +32,9 @@ impl Policy {
     }
 }
 
-const FIRST: Duration = Duration::from_secs(10);
-const MAX: Duration = Duration::from_secs(300);
-const FORGET: Duration = Duration::from_secs(600);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(600);
 
 /// Kubernetes' crash loop backoff. The first restart is immediate; later ones come 10 s, 20 s and so on up to 5 min
 /// after the exit. The backoff resets once the container has run for 10 minutes.
@@ -47,7 +47,7 @@ pub(super) struct CrashLoop {
 
 impl Default for CrashLoop {
     fn default() -> Self {
-        Self { backoff: Backoff::new(FIRST, MAX, FORGET), hold: Duration::ZERO, started: Mono::default() }
+        Self { backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF, BACKOFF_RESET_AFTER), hold: Duration::ZERO, started: Mono::default() }
     }
 }
 
@@ -59,7 +59,7 @@ impl CrashLoop {
 
     /// Returns the restart delay of a container that exited at `end`.
     pub fn hold(&self, end: Mono) -> Duration {
-        if end.since(self.started) > FORGET { Duration::ZERO } else { self.hold }
+        if end.since(self.started) > BACKOFF_RESET_AFTER { Duration::ZERO } else { self.hold }
     }
 
     /// Records a restart at `now`.
@@ -80,12 +80,12 @@ pub(super) struct Retry {
 impl Retry {
     /// Creates a backoff that starts at `first` and doubles up to `max`.
     pub const fn new(first: Duration, max: Duration) -> Self {
-        Self { backoff: Backoff::new(first, max, FORGET), at: None }
+        Self { backoff: Backoff::new(first, max, BACKOFF_RESET_AFTER), at: None }
     }
 
     /// Creates Kubernetes' image pull backoff: 10 s to 5 min.
     pub const fn kubernetes() -> Self {
-        Self::new(FIRST, MAX)
+        Self::new(INITIAL_BACKOFF, MAX_BACKOFF)
     }
 
     /// Counts a failure at `now`.

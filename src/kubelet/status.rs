@@ -18,7 +18,7 @@ use super::restart::Policy;
 use super::slot::{Next, Role, Slot, shown_id};
 
 /// Conditions that the kubelet owns. All others are preserved.
-const OWN: [&str; 7] = [
+const OWN_CONDITIONS: [&str; 7] = [
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
@@ -55,7 +55,7 @@ impl Worker {
 
     /// Clears `PodReadyToStartContainers` of a finished pod once its volumes are unmounted. The rest of its status is final.
     pub fn publish_unmounted(&mut self, cx: &mut Context<'_>) {
-        let is_set = |c: &PodCondition| c.type_ == OWN[0] && c.status == "True";
+        let is_set = |c: &PodCondition| c.type_ == OWN_CONDITIONS[0] && c.status == "True";
         let is_stale = |status: &&PodStatus| {
             matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
                 && status.conditions.iter().flatten().any(is_set)
@@ -63,7 +63,7 @@ impl Worker {
         let Some(pod) = self.object.as_ref().filter(|_| !self.sandboxed) else { return };
         let Some(mut status) = self.shown.as_ref().or(pod.status.as_ref()).filter(is_stale).cloned() else { return };
         for condition in status.conditions.iter_mut().flatten().filter(|c| is_set(c)) {
-            *condition = self.condition(cx, OWN[0], false, None);
+            *condition = self.condition(cx, OWN_CONDITIONS[0], false, None);
         }
         if let Ok(status) = serde_json::to_value(&status) {
             self.shown_at = cx.now.mono;
@@ -208,33 +208,33 @@ impl Worker {
         let known = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
         let scheduled = known.clone().find(|c| c.type_ == "PodScheduled" && c.status == "True").cloned();
         let mut out = vec![
-            self.condition(cx, OWN[0], sandbox, None),
+            self.condition(cx, OWN_CONDITIONS[0], sandbox, None),
             match initialized {
-                Some(Ok(reason)) => self.condition(cx, OWN[1], true, Some((reason, None))),
-                Some(Err(problem)) => self.condition(cx, OWN[1], false, Some(problem)),
-                None => self.condition(cx, OWN[1], true, None),
+                Some(Ok(reason)) => self.condition(cx, OWN_CONDITIONS[1], true, Some((reason, None))),
+                Some(Err(problem)) => self.condition(cx, OWN_CONDITIONS[1], false, Some(problem)),
+                None => self.condition(cx, OWN_CONDITIONS[1], true, None),
             },
-            self.condition(cx, OWN[2], gates.is_none(), gates),
-            self.condition(cx, OWN[3], unready.is_none(), unready),
+            self.condition(cx, OWN_CONDITIONS[2], gates.is_none(), gates),
+            self.condition(cx, OWN_CONDITIONS[3], unready.is_none(), unready),
             scheduled.unwrap_or_else(|| PodCondition {
                 last_transition_time: since_bound.or_else(|| Some(cx.now.wall.time())),
                 status: "True".into(),
-                type_: OWN[4].into(),
+                type_: OWN_CONDITIONS[4].into(),
                 ..PodCondition::default()
             }),
         ];
         if let Some((reason, message)) = self.resize.pending.clone() {
-            out.push(self.condition(cx, OWN[5], true, Some((reason.into(), Some(message)))));
+            out.push(self.condition(cx, OWN_CONDITIONS[5], true, Some((reason.into(), Some(message)))));
         }
         if self.slots.iter().any(|slot| !slot.unresized().is_empty()) {
             let why = self.resize.error.clone().map(|error| ("Error".into(), Some(error)));
-            out.push(self.condition(cx, OWN[6], true, why));
+            out.push(self.condition(cx, OWN_CONDITIONS[6], true, why));
         }
         if let Some((_, message)) = self.verdict.clone().filter(|_| self.evicted) {
             out.push(self.condition(cx, TARGET, true, Some(("TerminationByKubelet".into(), Some(message)))));
         }
         self.transitions.keep(|name| out.iter().any(|condition| condition.type_ == name));
-        let is_own = |name: &str| OWN.contains(&name) || self.evicted && name == TARGET;
+        let is_own = |name: &str| OWN_CONDITIONS.contains(&name) || self.evicted && name == TARGET;
         out.extend(known.filter(|c| !is_own(&c.type_)).cloned());
         out
     }
@@ -296,7 +296,7 @@ impl Worker {
 /// place of the reason.
 fn refused(pod: &Pod, start_time: Wall, reason: &str, message: &str) -> PodStatus {
     let known = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let others = known.filter(|condition| !OWN[..4].contains(&condition.type_.as_str()));
+    let others = known.filter(|condition| !OWN_CONDITIONS[..4].contains(&condition.type_.as_str()));
     PodStatus {
         conditions: Some(others.cloned().collect()).filter(|list: &Vec<_>| !list.is_empty()),
         message: Some(message.to_owned()),

@@ -12,12 +12,12 @@ use super::pod::{Context, Doing, Worker};
 use super::slot::{Hook, Role};
 
 /// Minimum grace period, so that a container gets its stop signal before it is killed.
-pub(super) const LEAST: Duration = Duration::from_secs(1);
+pub(super) const MIN_GRACE: Duration = Duration::from_secs(1);
 /// Minimum grace period after a `preStop` hook, even if the hook used it all (upstream's
 /// `minimumGracePeriodInSeconds`).
-const AFTER_HOOK: Duration = Duration::from_secs(2);
+const MIN_GRACE_AFTER_HOOK: Duration = Duration::from_secs(2);
 /// Interval at which `Output::Finished` is repeated while the pod's object still exists.
-const REMIND: Duration = Duration::from_secs(30);
+const FINISHED_RESEND_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Progress of a pod's termination.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ impl Worker {
     /// Starts terminating the pod, or moves its deadline earlier. `first` is set if the pod was already terminating
     /// when first seen, so an earlier agent may have started.
     pub fn begin_teardown(&mut self, now: Now, first: bool) {
-        let deadline = now.mono + self.time_left(now, first).max(LEAST);
+        let deadline = now.mono + self.time_left(now, first).max(MIN_GRACE);
         match &mut self.teardown {
             Some(teardown) if teardown.deadline <= deadline => {}
             Some(teardown) => {
@@ -48,7 +48,7 @@ impl Worker {
     }
 
     fn time_left(&self, now: Now, first: bool) -> Duration {
-        let Some(pod) = &self.object else { return LEAST };
+        let Some(pod) = &self.object else { return MIN_GRACE };
         let grace = pod.metadata.deletion_grace_period_seconds.and_then(|s| u64::try_from(s).ok());
         let grace = grace.map_or(self.grace(), Duration::from_secs);
         match &pod.metadata.deletion_timestamp {
@@ -87,7 +87,7 @@ impl Worker {
         if !forced && self.under_way.is_none() && self.stop_before_sidecars(cx, teardown.deadline) {
             return;
         }
-        let least = if hooked { AFTER_HOOK } else { LEAST };
+        let least = if hooked { MIN_GRACE_AFTER_HOOK } else { MIN_GRACE };
         let grace = teardown.deadline.since(cx.now.mono).max(least);
         let doing = Doing::RemovePod { deadline: teardown.deadline };
         self.begin(cx, doing, Step::RemovePod { grace });
@@ -132,7 +132,7 @@ impl Worker {
     fn report_finished(&mut self, cx: &mut Context<'_>) {
         if self.object.is_some() {
             cx.out.push(Output::Finished { key: self.key.clone(), uid: self.pod.uid });
-            self.wake(cx.now.mono + REMIND);
+            self.wake(cx.now.mono + FINISHED_RESEND_INTERVAL);
         }
     }
 
@@ -142,8 +142,8 @@ impl Worker {
         if held {
             return;
         }
-        if cx.now.mono < finished + REMIND {
-            return self.wake(finished + REMIND);
+        if cx.now.mono < finished + FINISHED_RESEND_INTERVAL {
+            return self.wake(finished + FINISHED_RESEND_INTERVAL);
         }
         if let Some(teardown) = &mut self.teardown {
             teardown.finished = Some(cx.now.mono);

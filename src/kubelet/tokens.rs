@@ -13,7 +13,7 @@ use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
 /// Maximum age of a token before renewal, regardless of its lifetime.
-const OLDEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_TOKEN_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// A token's audience and lifetime in seconds. Sources with the same key share a token.
 type Wanted = (String, u64);
@@ -78,7 +78,7 @@ impl Mint<'_> {
         };
         let claims = Claims::new(issuer.id(), kubernetes, vec![audience], self.now.wall, Some(life));
         let text = issuer.sign(&claims);
-        let renew = self.now.mono + (life * 4 / 5).min(OLDEST);
+        let renew = self.now.mono + (life * 4 / 5).min(MAX_TOKEN_AGE);
         self.tokens.0.insert(key, Token { text: text.clone(), account: uid, renew });
         Ok(text)
     }

@@ -13,15 +13,15 @@ use skein_state::store::{Change, Rejected, Snapshot};
 use super::Node;
 
 /// Mount path of the credentials in containers.
-const MOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Name prefix of the projected credentials volume.
-const VOLUME: &str = "kube-api-access-";
+const VOLUME_PREFIX: &str = "kube-api-access-";
 /// Lifetime of a pod's token in seconds, the same as upstream. Tokens are renewed well before they expire.
-const LIFE: i64 = 3607;
+const TOKEN_LIFETIME_SECS: i64 = 3607;
 /// The service account of pods that specify none.
-const DEFAULT: &str = "default";
+const DEFAULT_ACCOUNT: &str = "default";
 /// Annotation that marks the mirror pod of a static pod.
-const MIRROR: &str = "kubernetes.io/config.mirror";
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 impl Node {
     /// Adds the service account, its image pull secrets and its credentials to a new pod.
@@ -40,15 +40,15 @@ impl Node {
 }
 
 fn completed(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Value, Rejected> {
-    if pod["metadata"]["annotations"].get(MIRROR).is_some() || !pod["spec"].is_object() {
+    if pod["metadata"]["annotations"].get(MIRROR_ANNOTATION).is_some() || !pod["spec"].is_object() {
         return Ok(pod);
     }
-    let name = pod["spec"]["serviceAccountName"].as_str().filter(|name| !name.is_empty()).unwrap_or(DEFAULT).to_owned();
+    let name = pod["spec"]["serviceAccountName"].as_str().filter(|name| !name.is_empty()).unwrap_or(DEFAULT_ACCOUNT).to_owned();
     let account = Key::new(&kinds::SERVICE_ACCOUNT, key.namespace.as_str(), name.as_str());
     let account = match view.get(&account) {
         Some(entry) => entry.value(),
         // The leader soon creates it in every namespace, and the kubelet waits for it.
-        None if name == DEFAULT => Value::Null,
+        None if name == DEFAULT_ACCOUNT => Value::Null,
         None => {
             let namespace = &key.namespace;
             let message = format!("error looking up service account {namespace}/{name}: serviceaccount {name:?} not found");
@@ -72,7 +72,7 @@ fn completed(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Va
 /// Mounts the credentials in every container that has no mount at that path.
 fn mount(spec: &mut Value, key: &Key, seed: i64) {
     let known = spec["volumes"].as_array().into_iter().flatten();
-    let known = known.filter_map(|volume| volume["name"].as_str()).find(|name| name.starts_with(VOLUME));
+    let known = known.filter_map(|volume| volume["name"].as_str()).find(|name| name.starts_with(VOLUME_PREFIX));
     let name = known.map_or_else(|| fresh(key, seed), str::to_owned);
     let is_new = known.is_none();
     let mut needed = false;
@@ -80,10 +80,10 @@ fn mount(spec: &mut Value, key: &Key, seed: i64) {
         // Indexing mutably would insert a missing list.
         for container in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             let mounts = container["volumeMounts"].as_array().cloned().unwrap_or_default();
-            if mounts.iter().any(|mount| mount["mountPath"] == MOUNT) {
+            if mounts.iter().any(|mount| mount["mountPath"] == MOUNT_PATH) {
                 continue;
             }
-            let own = json!({"name": name, "readOnly": true, "mountPath": MOUNT});
+            let own = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
             container["volumeMounts"] = mounts.into_iter().chain([own]).collect();
             needed = true;
         }
@@ -97,12 +97,12 @@ fn mount(spec: &mut Value, key: &Key, seed: i64) {
 fn fresh(key: &Key, seed: i64) -> String {
     let hash = Sha256::digest([key.to_string().as_bytes(), &seed.to_be_bytes()].concat());
     let seed = hash.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
-    format!("{VOLUME}{}", write::suffix(seed))
+    format!("{VOLUME_PREFIX}{}", write::suffix(seed))
 }
 
 fn volume(name: &str) -> Value {
     json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [
-        {"serviceAccountToken": {"expirationSeconds": LIFE, "path": "token"}},
+        {"serviceAccountToken": {"expirationSeconds": TOKEN_LIFETIME_SECS, "path": "token"}},
         {"configMap": {"name": ROOT_CA, "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [
             {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}},
@@ -145,12 +145,12 @@ mod tests {
     #[test]
     fn every_container_gets_the_credentials_of_the_default_account() {
         let spec = json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}, {"name": "b",
-            "volumeMounts": [{"name": "own", "mountPath": MOUNT}]}]});
+            "volumeMounts": [{"name": "own", "mountPath": MOUNT_PATH}]}]});
         // Also when the account does not exist yet.
         let spec = made(&Value::Null, &spec).unwrap();
         let name = spec["volumes"][0]["name"].as_str().unwrap();
-        assert!(name.starts_with(VOLUME) && name.len() == VOLUME.len() + write::SUFFIX_LENGTH, "{name}");
-        let mount = json!([{"name": name, "readOnly": true, "mountPath": MOUNT}]);
+        assert!(name.starts_with(VOLUME_PREFIX) && name.len() == VOLUME_PREFIX.len() + write::SUFFIX_LENGTH, "{name}");
+        let mount = json!([{"name": name, "readOnly": true, "mountPath": MOUNT_PATH}]);
         assert_eq!(spec["initContainers"][0]["volumeMounts"], mount);
         assert_eq!(spec["containers"][0]["volumeMounts"], mount);
         assert_eq!(spec["containers"][1]["volumeMounts"][0]["name"], "own");

@@ -193,11 +193,11 @@ impl Message {
 /// Maximum frame size in bytes: one record of `store::MAX_RECORD_BYTES` plus framing.
 pub const MAX_FRAME_BYTES: usize = 5 << 20;
 /// Size in bytes beyond which a frame takes no further message.
-const FULL: usize = 512 << 10;
+const TARGET_FRAME_BYTES: usize = 512 << 10;
 /// Maximum number of messages in a frame.
 pub const MAX_MESSAGES: usize = 1_024;
 /// Maximum size of a JSON request or response, in bytes.
-const MAX_ANSWER: usize = 1 << 20;
+const MAX_JSON_BYTES: usize = 1 << 20;
 const VERSION: u8 = 1;
 
 const MEMBERSHIP: u8 = 1;
@@ -209,7 +209,7 @@ const REFUSAL: u8 = 6;
 const LEVEL: u8 = 20;
 const MEMBERS: u8 = 21;
 const HEARTBEAT: u8 = 22;
-const STANDING: u8 = 16;
+const PROGRESS: u8 = 16;
 const ELECTION_OF: u8 = 40;
 const RECOVERY: u8 = 41;
 const LEASE_ASK: u8 = 32;
@@ -235,7 +235,7 @@ pub fn frames(messages: &[Message]) -> Vec<Vec<u8>> {
     let mut open: Vec<(u8, Vec<u8>)> = Vec::new();
     let mut bytes = 0;
     for (kind, body) in messages.iter().map(Message::to_bytes) {
-        if !open.is_empty() && (bytes + body.len() > FULL || open.len() == MAX_MESSAGES) {
+        if !open.is_empty() && (bytes + body.len() > TARGET_FRAME_BYTES || open.len() == MAX_MESSAGES) {
             frames.push(frame(&std::mem::take(&mut open)));
             bytes = 0;
         }
@@ -279,7 +279,7 @@ fn list(
 /// # Errors
 /// [`BadFrame`] if the frame is too long, has another version, or is not a list of at most [`MAX_MESSAGES`] messages.
 pub fn decode_on(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
-    let is_bulk = |kind| [GOSSIP, STANDING, GRANT].map(u64::from).contains(&kind);
+    let is_bulk = |kind| [GOSSIP, PROGRESS, GRANT].map(u64::from).contains(&kind);
     // A large register state uses the bulk lane, so that heartbeats can overtake it.
     let is_state = |kind, length| {
         (kind == u64::from(ELECTION) || kind == u64::from(ELECTION_OF)) && length > election::LARGE_PAYLOAD
@@ -357,7 +357,7 @@ impl Message {
             Self::Leased { term, run, number, leased } => (LEASED, run_leases::leased(*term, *run, *number, leased)),
             Self::Vouch { term, at } => (VOUCH, run_leases::moment(*term, *at)),
             Self::Vouched { term, at } => (VOUCHED, run_leases::moment(*term, *at)),
-            Self::Standing { said, ask } => (STANDING, standing(*said, *ask)),
+            Self::Standing { said, ask } => (PROGRESS, standing(*said, *ask)),
             Self::LeaseAsk { id, write } => (LEASE_ASK, record::write_asked(*id, write)),
             Self::LeaseAnswer { id, answer } => (LEASE_ANSWER, record::write_answered(*id, answer)),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
@@ -397,7 +397,7 @@ impl Message {
                 let records: Vec<ByteVec> = minicbor::decode(bytes).map_err(|e| BadFrame(e.to_string()))?;
                 Self::Members(records.into_iter().map(Vec::from).collect())
             }
-            STANDING => {
+            PROGRESS => {
                 let (said, ask) = read_standing(bytes).map_err(bad)?;
                 Self::Standing { said, ask }
             }
@@ -494,7 +494,7 @@ fn numbered(id: u64, value: &impl Serialize) -> Vec<u8> {
 
 fn read_numbered<T: DeserializeOwned>(bytes: &[u8]) -> Result<(u64, T), BadFrame> {
     let Some((id, json)) = bytes.split_first_chunk() else { return Err(BadFrame("missing request ID".into())) };
-    if json.len() > MAX_ANSWER {
+    if json.len() > MAX_JSON_BYTES {
         return Err(BadFrame(format!("{} bytes of JSON", json.len())));
     }
     let value = serde_json::from_slice(json).map_err(|e| BadFrame(e.to_string()))?;

@@ -12,7 +12,7 @@ use skein_state::store::{Author, Change, Precondition, WatchEvent};
 use super::ledger::Ledger;
 
 /// Number of recent distinct notes remembered for aggregation.
-const REMEMBERED: usize = 4_096;
+const MAX_CACHED_NOTES: usize = 4_096;
 
 /// Maps recent notes to the Events that record them.
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl Recorder {
 
     fn remember(&mut self, note: Uid, event: Key) {
         self.forget(note);
-        if self.events.len() >= REMEMBERED
+        if self.events.len() >= MAX_CACHED_NOTES
             && let Some(oldest) = self.ages.values().next().copied()
         {
             self.forget(oldest);

@@ -3,12 +3,12 @@
 use minicbor::{Decode, Encode};
 
 use skein_base::ids::{Term, Uid};
-use skein_object::hold::{MAX_SLOT, Slot};
+use skein_object::hold::{MAX_SLOT_BYTES, Slot};
 
 use super::message::{Held, Leased};
 
 /// Maximum number of slots in a message. More than a node can have pods.
-const MOST: usize = 4_096;
+const MAX_SLOTS: usize = 4_096;
 
 type Bad = minicbor::decode::Error;
 
@@ -54,7 +54,7 @@ fn write(body: impl Encode<()>) -> Vec<u8> {
 }
 
 fn within(slots: &[ClaimBody]) -> Result<(), Bad> {
-    if slots.len() > MOST || slots.iter().any(|slot| slot.slot.len() > MAX_SLOT) {
+    if slots.len() > MAX_SLOTS || slots.iter().any(|slot| slot.slot.len() > MAX_SLOT_BYTES) {
         return Err(Bad::message("too many slots, or a slot name is too long"));
     }
     Ok(())

@@ -11,13 +11,13 @@ use super::Node;
 const TARGET_ITERATION: Duration = Duration::from_millis(15);
 /// The initial budget of an iteration, between [`MIN_BUDGET`] and [`MAX_BUDGET`]. The maximum matters because cheap
 /// work drives the budget up, and the next work may be expensive.
-const FIRST: usize = 64;
-const LEAST: usize = 4;
-const MOST: usize = 128;
+const INITIAL_BUDGET: usize = 64;
+const MIN_BUDGET: usize = 4;
+const MAX_BUDGET: usize = 128;
 
 /// Cost of reconciling a key or trying a pod. Each resulting change costs [`CHANGE_COST`].
 pub(super) const RECONCILE_COST: usize = 1;
-pub(super) const CHANGE: usize = 3;
+pub(super) const CHANGE_COST: usize = 3;
 
 /// The work budget, and the part of it left in this iteration.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(super) struct Slice {
 
 impl Default for Slice {
     fn default() -> Self {
-        Self { size: FIRST, left: FIRST }
+        Self { size: INITIAL_BUDGET, left: INITIAL_BUDGET }
     }
 }
 
@@ -52,9 +52,9 @@ impl Slice {
     fn took(&mut self, time: Duration) {
         if time > TARGET_ITERATION {
             // Whatever made the iteration slow, less work makes it shorter.
-            self.size = (self.size / 2).max(LEAST);
+            self.size = (self.size / 2).max(MIN_BUDGET);
         } else if self.left == 0 && time < TARGET_ITERATION / 2 {
-            self.size = (self.size + self.size / 4 + 1).min(MOST);
+            self.size = (self.size + self.size / 4 + 1).min(MAX_BUDGET);
         }
     }
 }
@@ -98,6 +98,6 @@ mod tests {
 
     #[test]
     fn something_is_done_however_slow_it_is() {
-        assert_eq!(settled(Duration::from_secs(1)), Duration::from_secs(LEAST as u64));
+        assert_eq!(settled(Duration::from_secs(1)), Duration::from_secs(MIN_BUDGET as u64));
     }
 }

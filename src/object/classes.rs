@@ -25,7 +25,7 @@ pub const BUILT_IN: [(&str, i64, &str); 2] = [
 ];
 
 /// The default `preemptionPolicy`.
-const MAY_PREEMPT: &str = "PreemptLowerPriority";
+const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
 /// Part of the error for a pod whose value differs from its PriorityClass.
 const COMPUTED: &str = "must not be provided in pod spec; priority admission controller computed";
@@ -48,7 +48,7 @@ impl std::fmt::Debug for Classes<'_> {
 pub fn built_in(name: &str) -> Option<Value> {
     let (name, value, description) = BUILT_IN.into_iter().find(|(known, ..)| *known == name)?;
     Some(json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name},
-        "value": value, "description": description, "preemptionPolicy": MAY_PREEMPT}))
+        "value": value, "description": description, "preemptionPolicy": DEFAULT_PREEMPTION_POLICY}))
 }
 
 /// Applies the PriorityClass and RuntimeClass to a new pod.
@@ -77,7 +77,7 @@ fn priority(spec: &mut Map<String, Value>, classes: &Classes<'_>) -> Result<(), 
         None => default_class((classes.priorities)()).unwrap_or_default(),
     };
     let value = class["value"].as_i64().unwrap_or_default();
-    let policy = class["preemptionPolicy"].as_str().unwrap_or(MAY_PREEMPT);
+    let policy = class["preemptionPolicy"].as_str().unwrap_or(DEFAULT_PREEMPTION_POLICY);
     if let Some(given) = spec.get("priority").and_then(Value::as_i64).filter(|given| *given != value) {
         return Err(format!(
             "the integer value of priority ({given}) {COMPUTED} {value} from the given PriorityClass name"

@@ -15,16 +15,16 @@ use skein_base::time::Wall;
 use super::{Key, kinds};
 
 /// Seconds for which an eviction counts against a budget if its pod is not deleted (upstream's limit).
-pub const HELD_FOR: i64 = 120;
+pub const DELETION_TIMEOUT_SECS: i64 = 120;
 /// Maximum number of evictions in a ledger.
-pub const MOST: usize = 100;
+pub const MAX_LEDGER_ENTRIES: usize = 100;
 
 /// Lease annotation that holds the entries, as a JSON map from pod name to eviction time.
 const ENTRIES: &str = "skein.dev/disrupted-pods";
 /// Name prefix of ledger Leases.
 const PREFIX: &str = "disruptions-";
 /// Maximum length of an object name.
-const LONGEST: usize = 253;
+const MAX_NAME_LEN: usize = 253;
 
 /// Eviction times by pod name.
 pub type Ledger = BTreeMap<String, String>;
@@ -32,7 +32,7 @@ pub type Ledger = BTreeMap<String, String>;
 /// Returns the key of the ledger Lease for `budget`. Long names are truncated. Budgets that then share a ledger are
 /// enforced more strictly than requested, never less.
 pub fn key(budget: &Key) -> Key {
-    let name: String = format!("{PREFIX}{}", budget.name).chars().take(LONGEST).collect();
+    let name: String = format!("{PREFIX}{}", budget.name).chars().take(MAX_NAME_LEN).collect();
     Key::new(&kinds::LEASE, budget.namespace.clone(), name.trim_end_matches(['-', '.']))
 }
 
@@ -51,7 +51,7 @@ pub fn entries(lease: &Value, now: Wall) -> Ledger {
 /// Returns the microseconds until an entry with time `at` expires, or `None` if it has expired.
 pub fn left(at: &str, now: Wall) -> Option<u64> {
     let at: jiff::Timestamp = at.parse().ok()?;
-    let end = Wall::from_secs(at.as_second().saturating_add(HELD_FOR));
+    let end = Wall::from_secs(at.as_second().saturating_add(DELETION_TIMEOUT_SECS));
     u64::try_from(end.0.saturating_sub(now.0)).ok().filter(|left| *left > 0)
 }
 

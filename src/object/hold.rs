@@ -23,7 +23,7 @@ pub const SLOT: &str = "skein.dev/slot";
 pub const SLOT_OF: &str = "skein.dev/slot-of";
 
 /// Maximum length of a slot name, in bytes.
-pub const MAX_SLOT: usize = 160;
+pub const MAX_SLOT_BYTES: usize = 160;
 
 /// The name of a slot, which at most one running pod may hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,10 +65,10 @@ fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
 
 /// Shortens a user-chosen name to at most [`MAX_SLOT_BYTES`], using a hash to keep it unique.
 fn short(name: String) -> String {
-    if name.len() <= MAX_SLOT {
+    if name.len() <= MAX_SLOT_BYTES {
         return name;
     }
-    let start: String = name.chars().take_while(|c| c.is_ascii()).take(MAX_SLOT - 65).collect();
+    let start: String = name.chars().take_while(|c| c.is_ascii()).take(MAX_SLOT_BYTES - 65).collect();
     format!("{start}#{}", hex::encode(Sha256::digest(name)))
 }
 
@@ -99,6 +99,6 @@ mod tests {
     fn long_names_stay_apart_and_within_bounds() {
         let of = |end: &str| slot(&pod(&json!({PARTITION: HOLD}), &format!("{}{end}", "x".repeat(250)))).unwrap();
         assert_ne!(of("a"), of("b"));
-        assert!(of("a").0.len() <= MAX_SLOT);
+        assert!(of("a").0.len() <= MAX_SLOT_BYTES);
     }
 }

@@ -11,7 +11,7 @@ use super::fit::{Resources, amounts, without_overhead};
 use super::{Kind, Quantity, kinds};
 
 /// Annotation that lists the defaults applied to a pod.
-const GIVEN: &str = "kubernetes.io/limit-ranger";
+const LIMIT_RANGER_ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Returns whether LimitRanges apply to objects of `kind`.
 pub fn concern(kind: &Kind) -> bool {
@@ -45,7 +45,7 @@ pub fn complete(range: &LimitRange, pod: &mut Value) -> bool {
     if !pod["metadata"]["annotations"].is_object() {
         pod["metadata"]["annotations"] = json!({});
     }
-    pod["metadata"]["annotations"][GIVEN] = format!("LimitRanger plugin set: {}", applied.join("; ")).into();
+    pod["metadata"]["annotations"][LIMIT_RANGER_ANNOTATION] = format!("LimitRanger plugin set: {}", applied.join("; ")).into();
     true
 }
 
@@ -198,7 +198,7 @@ mod tests {
             json!({"requests": {"cpu": "200m", "memory": "512Mi"}, "limits": {"cpu": "1", "memory": "2Gi"}})
         );
         assert_eq!(
-            some["metadata"]["annotations"][GIVEN],
+            some["metadata"]["annotations"][LIMIT_RANGER_ANNOTATION],
             "LimitRanger plugin set: cpu, memory request for container c0; cpu, memory limit for container c0; \
              memory request for container c1"
         );

@@ -19,7 +19,7 @@ pub const MAX_DEPTH: usize = 100;
 const MAX_EXPANSION: usize = 4 << 20;
 
 /// Maximum number of unclosed brackets in YAML. Parse time is quadratic in their depth: 100,000 take ten seconds.
-const MAX_OPEN: usize = 5_000;
+const MAX_OPEN_BRACKETS: usize = 5_000;
 
 /// Rejects YAML whose bracket nesting alone would stall the parser. Brackets in strings count too, since only the
 /// parser could distinguish them.
@@ -34,8 +34,8 @@ fn check_yaml(body: &[u8]) -> Result<(), String> {
             b']' | b'}' => open = open.saturating_sub(1),
             _ => {}
         }
-        if open > MAX_OPEN {
-            return Err(format!("exceeded max depth: more than {MAX_OPEN} brackets are open"));
+        if open > MAX_OPEN_BRACKETS {
+            return Err(format!("exceeded max depth: more than {MAX_OPEN_BRACKETS} brackets are open"));
         }
     }
     Ok(())

@@ -17,7 +17,7 @@ use super::routes::Listen;
 pub const ON_NODES: &str = "NodeAddresses";
 
 /// Maximum number of addresses in one range. Each address in use costs three broadcasts per second.
-const WIDEST: u32 = 1_024;
+const MAX_RANGE_SIZE: u32 = 1_024;
 
 /// A set of inclusive IPv4 address ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ impl FromStr for Pool {
             let (first, last) = ends.ok_or("expected a range such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")?;
             match last.to_bits().checked_sub(first.to_bits()) {
                 None => Err("the range ends before it starts"),
-                Some(WIDEST..) => Err("a range may have at most 1024 addresses"),
+                Some(MAX_RANGE_SIZE..) => Err("a range may have at most 1024 addresses"),
                 _ if first.is_loopback() || first.is_unspecified() || last.is_multicast() => {
                     Err("loopback, unspecified and multicast addresses are not allowed")
                 }

@@ -11,7 +11,7 @@ pub const TTL: u32 = 5;
 /// Version of the specification, as served in the `dns-version` TXT record.
 const SCHEMA_VERSION: &str = "1.1.0";
 /// Maximum number of CNAMEs followed within the cluster before a loop is assumed.
-const ALIASES_MAX: usize = 8;
+const MAX_CNAME_DEPTH: usize = 8;
 
 /// A DNS question.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,7 +158,7 @@ fn pod_address(routes: &Routes, domain: &str, within: &str, name: &str, kind: Ki
 /// Resolves a Service name or one of its subdomains, following CNAMEs within the cluster.
 fn service(routes: &Routes, domain: &str, mut name: String, kind: Kind) -> Answer {
     let mut records = Vec::new();
-    for _ in 0..ALIASES_MAX {
+    for _ in 0..MAX_CNAME_DEPTH {
         let Some(meaning) = routes.names.get(&name) else {
             // A dangling CNAME is still an answer.
             return if records.is_empty() { Answer::Unknown } else { found(records) };

@@ -141,7 +141,7 @@ fn aliases_are_followed_to_where_the_cluster_ends() {
     let lost = name("lost");
     assert_eq!(ask(&lost, Kind::A), records(vec![cname(&lost, &name("gone"))]));
     let Answer::Found { records, .. } = ask(&name("loop"), Kind::A) else { panic!("a CNAME loop should terminate") };
-    assert_eq!(records.len(), ALIASES_MAX);
+    assert_eq!(records.len(), MAX_CNAME_DEPTH);
 }
 
 #[test]

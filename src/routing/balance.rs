@@ -17,14 +17,14 @@ use skein_base::time::{Backoff, Mono};
 use super::routes::{Backends, Endpoint};
 
 /// Ejection time after an endpoint's first failed dial. Doubles with each further failure.
-pub const EJECTION: Duration = Duration::from_secs(1);
+pub const BASE_EJECTION_TIME: Duration = Duration::from_secs(1);
 /// Maximum ejection time.
-pub const EJECTION_MAX: Duration = Duration::from_secs(10);
+pub const MAX_EJECTION_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of session affinity entries. When full, the entry closest to expiry is evicted.
-pub const STICKY_MAX: usize = 16_384;
+pub const MAX_AFFINITY_ENTRIES: usize = 16_384;
 
 /// Time without a failure after which an endpoint's backoff is reset.
-const FORGET: Duration = Duration::from_secs(60);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// Picks endpoints for one listener and tracks their open connections.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct Load {
 
 impl Default for Load {
     fn default() -> Self {
-        Self { open: 0, backoff: Backoff::new(EJECTION, EJECTION_MAX, FORGET), ejected: None }
+        Self { open: 0, backoff: Backoff::new(BASE_EJECTION_TIME, MAX_EJECTION_TIME, BACKOFF_RESET_AFTER), ejected: None }
     }
 }
 
@@ -89,7 +89,7 @@ impl Balancer {
         load.open += 1;
         if load.ejected.is_some() {
             // This connection is the probe. Keep the endpoint ejected until its result is known.
-            load.ejected = Some(now + EJECTION);
+            load.ejected = Some(now + BASE_EJECTION_TIME);
         }
         Some(chosen)
     }
@@ -157,10 +157,10 @@ impl Balancer {
     }
 
     fn keep(&mut self, now: Mono, client: Ipv4Addr, address: SocketAddrV4, seconds: u32) {
-        if self.sticky.len() >= STICKY_MAX && !self.sticky.contains_key(&client) {
+        if self.sticky.len() >= MAX_AFFINITY_ENTRIES && !self.sticky.contains_key(&client) {
             self.sticky.retain(|_, sticky| now < sticky.until);
             let oldest = self.sticky.iter().min_by_key(|(_, sticky)| sticky.until).map(|(client, _)| *client);
-            if let Some(oldest) = oldest.filter(|_| self.sticky.len() >= STICKY_MAX) {
+            if let Some(oldest) = oldest.filter(|_| self.sticky.len() >= MAX_AFFINITY_ENTRIES) {
                 self.sticky.remove(&oldest);
             }
         }

@@ -158,11 +158,11 @@ fn endpoints_that_went_are_forgotten_when_their_last_connection_ends() {
 fn not_more_clients_are_remembered_than_the_limit() {
     let mut balancer = Balancer::new(1);
     let backends = Backends { affinity_seconds: Some(600), ..backends(2) };
-    for i in 0..u32::try_from(STICKY_MAX).expect("it fits") + 10 {
+    for i in 0..u32::try_from(MAX_AFFINITY_ENTRIES).expect("it fits") + 10 {
         let who = Ipv4Addr::from(0x0a00_0000 + i);
         let chosen = balancer.pick(at(u64::from(i)), who, &backends, &[]).expect("an endpoint");
         balancer.closed(chosen.address);
     }
-    assert_eq!(balancer.sticky.len(), STICKY_MAX);
+    assert_eq!(balancer.sticky.len(), MAX_AFFINITY_ENTRIES);
     assert!(!balancer.sticky.contains_key(&Ipv4Addr::new(10, 0, 0, 0)), "the oldest entry is evicted first");
 }

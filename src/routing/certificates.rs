@@ -37,16 +37,16 @@ const ISSUER_ANNOTATION: &str = "skein.dev/certificate";
 /// Node annotation: additional API host names set by an administrator.
 const API_NAMES: &str = "skein.dev/api-names";
 /// Annotation on Secrets issued by Skein, recording the issuer and hosts.
-const MADE: &str = "skein.dev/issued";
+const ISSUED_ANNOTATION: &str = "skein.dev/issued";
 /// Top-level domains for which no public CA issues certificates.
-const PRIVATE: [&str; 10] =
+const PRIVATE_TLDS: [&str; 10] =
     ["corp", "example", "home", "arpa", "internal", "invalid", "lan", "local", "localhost", "test"];
 /// Initial retry delay, tripled after each failure. With two challenge types per attempt, this stays below Let's
 /// Encrypt's limit of five failures per hour.
-const FIRST_WAIT: Duration = Duration::from_secs(15 * 60);
-const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(15 * 60);
+const MAX_BACKOFF: Duration = Duration::from_secs(86_400);
 /// Retry delay when the ACME server was unreachable.
-const SOON: Duration = Duration::from_secs(60);
+const UNREACHABLE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// An object's reference to a TLS Secret in its namespace, with the hosts that it must cover.
 pub(super) struct Need {
@@ -109,7 +109,7 @@ impl Order {
     /// Stores `pair` in `secret`. If the gateway CA signed it, pass that CA's certificate to store as `ca.crt`.
     pub fn fill(&self, secret: &mut Value, pair: &Pair, gateway_ca: Option<&str>) {
         secret["type"] = "kubernetes.io/tls".into();
-        secret["metadata"]["annotations"][MADE] = self.terms().into();
+        secret["metadata"]["annotations"][ISSUED_ANNOTATION] = self.terms().into();
         secret["data"] = json!({"tls.crt": STANDARD.encode(&pair.chain), "tls.key": STANDARD.encode(&pair.key)});
         if let Some(ca) = gateway_ca {
             secret["data"]["ca.crt"] = STANDARD.encode(ca).into();
@@ -172,11 +172,11 @@ impl OrderState {
     /// Records the result of an order and, on failure, schedules the next attempt.
     pub fn close(&mut self, order: &Order, failure: Option<&Failure>, now: Wall) {
         self.challenges.clear();
-        self.refusals.retain(|_, refusal| now < Wall(refusal.until) + LONGEST_WAIT);
+        self.refusals.retain(|_, refusal| now < Wall(refusal.until) + MAX_BACKOFF);
         let before = self.refusals.remove(&order.name()).map_or(0, |refusal| refusal.times);
         if let Some(Failure { why, reached, not_before }) = failure {
             let wait =
-                if *reached { FIRST_WAIT.saturating_mul(3_u32.saturating_pow(before)).min(LONGEST_WAIT) } else { SOON };
+                if *reached { INITIAL_BACKOFF.saturating_mul(3_u32.saturating_pow(before)).min(MAX_BACKOFF) } else { UNREACHABLE_RETRY_DELAY };
             let (until, why) = ((now + wait).max(not_before.unwrap_or(now)).0, why.chars().take(512).collect());
             self.refusals.insert(
                 order.name(),
@@ -209,7 +209,7 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
         }
         let order = order(&need, &members).map_err(|why| notes.push(warning(&need.by, "CertificateFailed", why)));
         let Ok(Some(mut order)) = order else { continue };
-        let current = secret.filter(|secret| secret["metadata"]["annotations"][MADE] == order.terms());
+        let current = secret.filter(|secret| secret["metadata"]["annotations"][ISSUED_ANNOTATION] == order.terms());
         if let Some(secret) =
             current.filter(|secret| order.acme.is_some() || keeps_ca(reader, &mut order, secret, &members))
         {
@@ -251,12 +251,12 @@ fn keeps_ca(reader: &Reader, order: &mut Order, secret: &Value, members: &[Membe
 /// annotations.
 fn is_ours(secret: &Value) -> bool {
     let annotations = &secret["metadata"]["annotations"];
-    annotations[MADE].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
+    annotations[ISSUED_ANNOTATION].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
 }
 
 fn order(need: &Need, members: &[Member]) -> Result<Option<Order>, String> {
     let server = members.iter().find_map(|member| member.says(ACME));
-    let is_public = |host: &String| host.rsplit_once('.').is_some_and(|(_, last)| !PRIVATE.contains(&last));
+    let is_public = |host: &String| host.rsplit_once('.').is_some_and(|(_, last)| !PRIVATE_TLDS.contains(&last));
     let acme = match (need.issuer.as_deref(), server) {
         (Some("none"), _) | (None, None) => return Ok(None),
         (Some("cluster"), _) => None,

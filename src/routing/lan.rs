@@ -20,9 +20,9 @@ use super::fence::Freshness;
 /// Interval between a holder's heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// Time without a heartbeat after which the first node probes. The others follow up to 255 ms later.
-const SILENCE: Duration = Duration::from_millis(1_000);
+const HOLDER_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Time to wait for a reply to a probe.
-const ASKING: Duration = Duration::from_millis(200);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Number of announcements that a new holder sends, since frames can be lost.
 const ANNOUNCEMENTS: u8 = 3;
 /// Maximum age of a relayed heartbeat. Below [`HOLDER_TIMEOUT`], so that relays cannot keep a dead holder alive.
@@ -161,7 +161,7 @@ impl Seat {
         self.claim.missing = missing;
         let announcements = match self.stage {
             Stage::Waiting => {
-                (self.stage, self.due) = (Stage::Asking, now.0 + ASKING);
+                (self.stage, self.due) = (Stage::Asking, now.0 + PROBE_TIMEOUT);
                 return Some(Say::Ask);
             }
             Stage::Asking => {
@@ -200,7 +200,7 @@ impl Seat {
         let Fitness { company, missing, may_take_over } = self.fitness;
         // With fewer visible nodes, this node's claim would lose to the holder's.
         let is_better = may_take_over && missing < holder.missing && company >= holder.company;
-        let was_heard = self.last_heartbeat.is_some_and(|(_, _, at)| now.since(at) < SILENCE);
+        let was_heard = self.last_heartbeat.is_some_and(|(_, _, at)| now.since(at) < HOLDER_TIMEOUT);
         let since = self.better_since.filter(|_| was_heard).unwrap_or(now);
         self.better_since = Some(since).filter(|_| is_better && self.holds().is_none());
         if self.better_since.is_some() && (holder.missing == OUTDATED || now.since(since) >= TAKEOVER_DELAY) {
@@ -215,7 +215,7 @@ impl Seat {
             return;
         }
         self.claim.term = other.map_or(self.claim.term, |other| other.term);
-        (self.stage, self.due) = (Stage::Waiting, now.0 + SILENCE + stagger(self.claim.lot));
+        (self.stage, self.due) = (Stage::Waiting, now.0 + HOLDER_TIMEOUT + stagger(self.claim.lot));
     }
 }
 

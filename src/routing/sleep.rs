@@ -24,8 +24,8 @@ const UNTIL: &str = "skein.dev/awake-until";
 /// Annotation holding the replica count of a workload before it was scaled to zero.
 const REPLICAS: &str = "skein.dev/replicas-awake";
 /// Minimum idle time. Nodes report their traffic only once per second.
-const SHORTEST: Duration = Duration::from_secs(5);
-const LONGEST: Duration = Duration::from_secs(365 * 86_400);
+const MIN_IDLE_TIME: Duration = Duration::from_secs(5);
+const MAX_IDLE_TIME: Duration = Duration::from_secs(365 * 86_400);
 
 /// Returns the changes that wake a Service's workloads, or keep them awake, because it has clients.
 pub fn used(reader: &Reader, namespace: &str, name: &str, now: Wall) -> Vec<Change> {
@@ -81,7 +81,7 @@ fn annotated(entry: &Entry, mut object: Value, (name, value): (&str, String), go
 }
 
 fn idle(service: &Entry) -> Option<Duration> {
-    duration(service.labels.get(LABEL)?).filter(|idle| (SHORTEST..=LONGEST).contains(idle))
+    duration(service.labels.get(LABEL)?).filter(|idle| (MIN_IDLE_TIME..=MAX_IDLE_TIME).contains(idle))
 }
 
 fn is_asleep(workload: &Value) -> bool {

@@ -28,9 +28,9 @@ use super::{Config, Mounter, apart, backup};
 /// Interval between periodic checks, since directories vanish and disks fail without notice.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Poll interval while the node has no volumes, when only the disk size can change.
-const IDLE: Duration = Duration::from_secs(600);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// Delay for batching changes, so that a busy cluster does not keep the manager busy.
-const GATHER: Duration = Duration::from_millis(10);
+const DEBOUNCE: Duration = Duration::from_millis(10);
 
 /// State shared by all volume tasks of a node.
 pub struct VolumeManager {
@@ -91,7 +91,7 @@ impl VolumeManager {
                 self.news.send_replace(());
             }
             drop(view);
-            sleep(GATHER).await;
+            sleep(DEBOUNCE).await;
         }
     }
 
@@ -114,7 +114,7 @@ impl VolumeManager {
             let done = updated.and(self.erase_snapshots().await);
             let done = done.inspect_err(|error| tracing::debug!(%error, "failed to reconcile volumes; will retry"));
             let is_idle = matches!(done, Ok(0)) && tended.is_empty();
-            timeout_at(Instant::now() + if is_idle { IDLE } else { POLL_INTERVAL }, news.changed()).await.ok();
+            timeout_at(Instant::now() + if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }, news.changed()).await.ok();
         }
     }
 
@@ -127,7 +127,7 @@ impl VolumeManager {
         let mut erased = Vec::new();
         for content in &doomed {
             // A new volume may be being populated from this snapshot.
-            let Ok(_lock) = tokio::time::timeout(GATHER, self.locks.lock(&content.key.name)).await else { continue };
+            let Ok(_lock) = tokio::time::timeout(DEBOUNCE, self.locks.lock(&content.key.name)).await else { continue };
             let volume_dir = self.volume_dir(&content.key.name)?;
             apart(move || volume_dir.erase()).await?;
             erased.push(content);
@@ -168,7 +168,7 @@ impl VolumeManager {
             if self.commit(change).await? {
                 return Ok(());
             }
-            sleep(5 * GATHER).await;
+            sleep(5 * DEBOUNCE).await;
         }
         Err(io::Error::other("failed to update the object: too many conflicts"))
     }

@@ -26,7 +26,7 @@ const Q_XGETQSTAT: u32 = 0x5805;
 const FS_QUOTA_PDQ_ENFD: u16 = 1 << 5;
 
 /// First project ID used by Skein, far above those of administrators and Docker.
-const OURS: u32 = 1 << 30;
+const FIRST_PROJECT_ID: u32 = 1 << 30;
 
 /// Assigns an empty directory its own project, with no limit.
 pub fn make_project(dir: &Path) -> io::Result<()> {
@@ -34,7 +34,7 @@ pub fn make_project(dir: &Path) -> io::Result<()> {
     let (mut attributes, number) = (attributes(&opened)?, opened.metadata()?.ino());
     attributes[0] |= FS_XFLAG_PROJINHERIT;
     // Reduce modulo a prime, because XFS puts the allocation group in the upper bits of the inode number.
-    attributes[3] = OURS + u32::try_from(number % 1_073_741_789).expect("the remainder fits in 32 bits");
+    attributes[3] = FIRST_PROJECT_ID + u32::try_from(number % 1_073_741_789).expect("the remainder fits in 32 bits");
     // SAFETY: this call reads a `struct fsxattr`.
     unsafe { ioctl(&opened, Setter::<SET, Attributes>::new(attributes)) }?;
     limit(dir, 0)
@@ -43,7 +43,7 @@ pub fn make_project(dir: &Path) -> io::Result<()> {
 /// Sets a directory's size limit in bytes; 0 for no limit.
 pub fn limit(dir: &Path, bytes: u64) -> io::Result<()> {
     let opened = enforcing(dir)?;
-    let project = Some(attributes(&opened)?[3]).filter(|project| *project >= OURS);
+    let project = Some(attributes(&opened)?[3]).filter(|project| *project >= FIRST_PROJECT_ID);
     let project =
         project.ok_or_else(|| io::Error::other("its directory was created before the file system had project quotas"))?;
     // SAFETY: `dqblk` consists of integers, so all zeros is a valid value.

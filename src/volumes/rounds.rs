@@ -18,13 +18,13 @@ use crate::replication::{Index, Report};
 use super::apart;
 use super::keeper::VolumeManager;
 use super::shelf::VolumeDir;
-use super::transfer::FROZEN_IN_VAIN;
+use super::transfer::FAILED_AFTER_FREEZE;
 
 /// Interval for repeating the reports that a replica is current or that replicas are missing. The former is a write on
 /// every node.
-const REMINDER: Duration = Duration::from_secs(600);
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 /// Minimum ratio of a pod's running time to the time that it was frozen.
-const RESPITE: u32 = 20;
+const MIN_RUN_TO_FREEZE_RATIO: u32 = 20;
 
 /// Sync state of all replicas of one volume.
 #[derive(Default)]
@@ -60,7 +60,7 @@ impl Replicator {
         let surplus: Vec<_> =
             surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != binding.primary), node)).collect();
         drop(view);
-        if wanted.len() < policy.replicas && self.warned.is_none_or(|at| at.elapsed() > REMINDER) {
+        if wanted.len() < policy.replicas && self.warned.is_none_or(|at| at.elapsed() > REPORT_INTERVAL) {
             self.warned = Some(Instant::now());
             let message = format!(
                 "{} of {} replicas can be kept: no other node is reachable, schedulable and has enough capacity",
@@ -102,16 +102,16 @@ impl Replicator {
         let (sent, now) = (sent.await, (volume_manager.clock)());
         let cost = match &sent {
             Ok(done) => done.frozen,
-            Err(error) if error.kind() == FROZEN_IN_VAIN => began.elapsed().min(Duration::from_secs(30)),
+            Err(error) if error.kind() == FAILED_AFTER_FREEZE => began.elapsed().min(Duration::from_secs(30)),
             Err(_) => Duration::ZERO,
         };
-        course.last = Some((Instant::now(), cost * RESPITE));
+        course.last = Some((Instant::now(), cost * MIN_RUN_TO_FREEZE_RATIO));
         course.failures = if sent.is_ok() { 0 } else { course.failures + 1 };
         let is_failing = course.failures > 1;
         let reported = report(volume_manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_reported =
-                    known(claim).is_some_and(|replica| replica.is_sound && replica.of.is_some_and(|of| now < of + REMINDER));
+                    known(claim).is_some_and(|replica| replica.is_sound && replica.of.is_some_and(|of| now < of + REPORT_INTERVAL));
                 let of = Wall(now.0 - i64::try_from(done.of.elapsed().as_micros()).ok()?);
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
                 copies::copied(claim, node, of, &message).filter(|_| done.changed || !is_reported)

@@ -23,9 +23,9 @@ use super::shelf::VolumeDir;
 use super::{apart, quota};
 
 /// Poll interval while waiting for containers to exit. Also the initial backoff.
-const SOON: Duration = Duration::from_millis(250);
+const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum backoff after a failure.
-const LONGEST: Duration = Duration::from_secs(30);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Runtime downtime after which the volume counts as damaged. A Docker restart takes less.
 const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
@@ -58,23 +58,23 @@ impl VolumeWorker {
 
     /// Runs until there is nothing to do and the node holds no data of the volume.
     pub async fn run(mut self) {
-        let (mut news, mut pause) = (self.volume_manager.news.subscribe(), SOON);
+        let (mut news, mut pause) = (self.volume_manager.news.subscribe(), SHORT_POLL_INTERVAL);
         loop {
             let grounds = self.grounds();
             match self.step().await {
                 Ok(None) => return,
                 Ok(Some(wait)) => {
-                    pause = SOON;
+                    pause = SHORT_POLL_INTERVAL;
                     let own_news = async { while news.changed().await.is_ok() && self.grounds() == grounds {} };
                     timeout(wait, own_news).await.ok();
                 }
                 Err((reason, error)) => {
                     // Do not report the first failure: another node may just not have seen the latest change yet.
-                    if pause > SOON {
+                    if pause > SHORT_POLL_INTERVAL {
                         self.emit_event(Warning, reason, format!("On node {}: {error}", self.volume_manager.config.node));
                     }
                     sleep(pause).await;
-                    pause = LONGEST.min(pause * 2);
+                    pause = MAX_BACKOFF.min(pause * 2);
                 }
             }
         }
@@ -130,7 +130,7 @@ impl VolumeWorker {
         if let Some(generation) = given_up
             && self.volume_manager.writers.run_on(self.volume_dir.data(generation)).await.map_err(Error::other)?
         {
-            return Ok(SOON);
+            return Ok(SHORT_POLL_INTERVAL);
         }
         if !matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..)) {
             self.replicator = Replicator::default();
@@ -148,7 +148,7 @@ impl VolumeWorker {
             VolumeAction::Erase(binding, volume) => self.erase(&binding, &volume).await?,
             VolumeAction::Discard => self.with_dir(VolumeDir::discard_replica).await?,
         }
-        Ok(SOON)
+        Ok(SHORT_POLL_INTERVAL)
     }
 
     async fn make(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {

@@ -24,10 +24,10 @@ use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::shelf::VolumeDir;
 
 /// The error kind of a sync that failed after it had frozen a pod.
-pub(super) const FROZEN_IN_VAIN: ErrorKind = ErrorKind::ResourceBusy;
+pub(super) const FAILED_AFTER_FREEZE: ErrorKind = ErrorKind::ResourceBusy;
 /// Niceness of sync threads, which also gives them the lowest best-effort I/O priority. The idle class would be lower
 /// still, but a pod that needs a page under sync I/O would then wait as long as the sync.
-const LOW: i32 = 19;
+const SYNC_NICENESS: i32 = 19;
 /// Maximum concurrent syncs per destination node. The limit is per node, so that one slow disk does not delay other
 /// replicas.
 const MAX_SYNCS_PER_NODE: usize = 2;
@@ -35,7 +35,7 @@ const MAX_SYNCS_PER_NODE: usize = 2;
 const BURST: Duration = Duration::from_millis(50);
 /// A sync is aborted if the peer accepts no data for this long, since it holds the volume's lock and blocks its other
 /// syncs. There is no read timeout: either end may be silent while it reads a large file.
-const STALL: Duration = Duration::from_secs(120);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl VolumeManager {
     /// Syncs a directory to a replica on this machine.
@@ -111,7 +111,7 @@ impl VolumeManager {
                 };
                 let (here, there) = UnixStream::pair()?;
                 let work = move || {
-                    be_nice(LOW);
+                    be_nice(SYNC_NICENESS);
                     replica.receive(&there)
                 };
                 self.carry(self.as_long_as(&binding, |now| stands(&binding, now)), here, stream, apart(work)).await
@@ -193,11 +193,11 @@ impl VolumeManager {
                 Ok(Box::new(move || {
                     executor
                         .block_on(frozen)
-                        .inspect(|_| be_nice(LOW))
-                        .map_err(|why| Error::new(FROZEN_IN_VAIN, format!("{FREEZE_FAILED}: {why}")))
+                        .inspect(|_| be_nice(SYNC_NICENESS))
+                        .map_err(|why| Error::new(FAILED_AFTER_FREEZE, format!("{FREEZE_FAILED}: {why}")))
                 }))
             };
-            be_nice(LOW);
+            be_nice(SYNC_NICENESS);
             let spool = spool.as_deref().or(dir.parent()).unwrap_or(&dir);
             let index = index.map_or_else(|| Index::passing(spool).map(Arc::new), Ok)?;
             make(&SyncJob { dir: &dir, spool, index: &index, freeze: &freeze })
@@ -243,7 +243,7 @@ impl VolumeManager {
             if length == 0 {
                 return to.shutdown().await;
             }
-            hand_over(&piece[..length], &mut to, STALL).await?;
+            hand_over(&piece[..length], &mut to, WRITE_TIMEOUT).await?;
             if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
                 let mut paid = self.paid.lock().await;
                 *paid = (*paid).max(Instant::now()) + Duration::from_nanos(nanos);

@@ -26,7 +26,7 @@ use crate::harness::Machine;
 pub use crate::watchers::{NoLogs, admin, version};
 
 /// Virtual time that passes per real millisecond.
-const PACE: Duration = Duration::from_millis(50);
+const TIME_STEP: Duration = Duration::from_millis(50);
 /// Timeout for a test's wait on a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -257,7 +257,7 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
             }
             None => match reviewed {
                 Some(input) => machine.give(input),
-                None => machine.run(PACE),
+                None => machine.run(TIME_STEP),
             },
         }
         for (_, effect) in machine.take_effects() {

@@ -22,7 +22,7 @@ pub const SCENARIOS: &[(&str, Play)] = &[
     ("a_host_network_pod_is_on_the_hosts_network", a_host_network_pod_is_on_the_hosts_network),
 ];
 
-const SOON: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Installs the nftables table that the data path normally provides.
 fn translate_addresses() {
@@ -50,7 +50,7 @@ fn pods_reach_each_other_the_host_and_the_world(driver: &mut DockerDriver) {
 
     let mut fetch = |to: &str, port: u16| {
         let script = format!("printf 'GET /ok HTTP/1.0\\r\\n\\r\\n' | nc -w 3 {to} {port}");
-        client.probe(&id, ProbeHandler::Exec { command: shell(&script) }, SOON).1
+        client.probe(&id, ProbeHandler::Exec { command: shell(&script) }, PROBE_TIMEOUT).1
     };
     assert!(fetch(&server.address.to_string(), 8080).contains("200 OK"), "a pod reaches another");
     assert!(!fetch(&own, 8080).contains("200"), "nobody serves here");

@@ -13,7 +13,7 @@ pub const OUTSIDE: &str = "SKEIN_CONTRACT_OUTSIDE";
 /// The addresses of the host and of the outside peer.
 pub const ADDRESSES: (&str, &str) = ("10.203.0.1", "10.203.0.254");
 
-const LIMIT: Duration = Duration::from_secs(600);
+const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A test host, torn down on drop.
 pub struct Place {
@@ -65,7 +65,7 @@ impl Place {
             .stdout(Stdio::null())
             .spawn()
             .expect("nsenter runs");
-        let status = wait(&mut inner, LIMIT);
+        let status = wait(&mut inner, TEST_TIMEOUT);
         let passed = status.is_some_and(|s| s.success());
         assert!(passed, "{test} failed; the end of the daemon's log:\n{}", last_words(self.dir.path()));
     }

@@ -35,7 +35,7 @@ pub const SCENARIOS: &[(&str, Play)] = &[
     ("many_pods_start_at_once", many_pods_start_at_once),
 ];
 
-const SOON: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn a_container_finds_what_its_pod_promises(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "equipped");
@@ -65,7 +65,7 @@ fn a_container_finds_what_its_pod_promises(driver: &mut DockerDriver) {
     };
     let (id, _) = pod.start_spec(spec);
     let address = pod.plan.address.to_string();
-    let mut said = |script: &str| pod.probe(&id, ProbeHandler::Exec { command: shell(script) }, SOON).1;
+    let mut said = |script: &str| pod.probe(&id, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1;
     assert_eq!(said("echo $A; pwd; hostname"), "x=y z\n/www\ngander\n");
     assert_eq!(said("id -u; id -g; id -G"), "1234\n5678\n5678 42\n");
     let hosts = said("cat /etc/hosts");
@@ -126,7 +126,7 @@ fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     let mut spec = pod.container("writer", 0, &Behaviour::Run);
     spec.mounts = vec![mount("data", ""), mount("memory", ""), mount("host", "made/here")];
     let (writer, _) = pod.start_spec(spec);
-    let mut said = |script: &str| pod.probe(&writer, ProbeHandler::Exec { command: shell(script) }, SOON);
+    let mut said = |script: &str| pod.probe(&writer, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT);
     assert_eq!(said("echo kept > /data/a; echo seen > /host/b"), (true, String::new()));
     assert!(said("mount").1.contains("tmpfs on /memory type tmpfs"));
     assert!(!said("dd if=/dev/zero of=/memory/big bs=1M count=2").0, "the tmpfs enforces its size limit");
@@ -185,7 +185,7 @@ fn mounting_the_data_dir_needs_permission(driver: &mut DockerDriver) {
         let (id, _) = pod.start_spec(spec);
         let look = format!("[ -e {file} ] || [ -h {file} ] && echo there");
         assert_eq!(
-            pod.probe(&id, ProbeHandler::Exec { command: shell(&look) }, SOON),
+            pod.probe(&id, ProbeHandler::Exec { command: shell(&look) }, PROBE_TIMEOUT),
             (true, "there\n".into()),
             "{file}"
         );
@@ -210,7 +210,7 @@ fn mounts_are_passed_on_as_asked(driver: &mut DockerDriver) {
         (spec.security.add_capabilities, spec.security.apparmor) = (vec!["SYS_ADMIN".into()], Profile::Unconfined);
         pod.start_spec(spec).0
     });
-    let mut run = |id: &str, script: &str| pod.probe(id, ProbeHandler::Exec { command: shell(script) }, SOON).1;
+    let mut run = |id: &str, script: &str| pod.probe(id, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1;
     assert_eq!(run(&ids[0], "mount -t tmpfs tmpfs /s/disk && echo > /s/disk/new"), "");
     let seen = (shared.join("disk/new").exists(), run(&ids[1], "ls /s/disk"), run(&ids[2], "ls /s/disk"));
     pod.remove();
@@ -260,9 +260,9 @@ fn commands_probe_containers(driver: &mut DockerDriver) {
     pod.sandbox();
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
     let mut ask = |script: &str, limit| pod.probe(&id, ProbeHandler::Exec { command: shell(script) }, limit);
-    assert_eq!(ask("echo fine", SOON), (true, "fine\n".into()));
-    assert_eq!(ask("echo bad >&2; exit 3", SOON), (false, "bad\n".into()));
-    assert_eq!(ask("dd if=/dev/zero bs=20k count=1 2>/dev/null", SOON).1.len(), 10 * 1024);
+    assert_eq!(ask("echo fine", PROBE_TIMEOUT), (true, "fine\n".into()));
+    assert_eq!(ask("echo bad >&2; exit 3", PROBE_TIMEOUT), (false, "bad\n".into()));
+    assert_eq!(ask("dd if=/dev/zero bs=20k count=1 2>/dev/null", PROBE_TIMEOUT).1.len(), 10 * 1024);
     let (ok, said) = ask("sleep 30", Duration::from_secs(1));
     assert_eq!((ok, said.as_str()), (false, "command timed out: \"/bin/sh -c sleep 30\" timed out after 1s"));
     pod.remove();
@@ -288,7 +288,7 @@ fn logs_are_read_in_parts_and_followed(driver: &mut DockerDriver) {
 
     let followed =
         pod.driver.block_on(pod.driver.docker.open("n1", &id, LogOptions { follow: true, ..d })).expect("a log");
-    pod.probe(&id, ProbeHandler::Exec { command: shell("> /go") }, SOON);
+    pod.probe(&id, ProbeHandler::Exec { command: shell("> /go") }, PROBE_TIMEOUT);
     assert_eq!(text(pod.driver.block_on(followed.try_collect::<Vec<_>>())).as_deref(), Ok("one\ntwo\nthree\nfour\n"));
     assert_eq!(pod.exited(&id).code, 0);
     assert_eq!(read(pod.driver, d), "one\ntwo\nthree\nfour\n", "the log outlives the container");
@@ -317,7 +317,7 @@ fn text(pieces: Result<Vec<bytes::Bytes>, String>) -> Result<String, String> {
 }
 
 fn await_log(driver: &DockerDriver, id: &str, expected: &str) {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + PROBE_TIMEOUT;
     while log(driver, id, LogOptions::default()).as_deref() != Ok(expected) {
         assert!(Instant::now() < deadline, "{:?}", log(driver, id, LogOptions::default()));
         std::thread::sleep(Duration::from_millis(20));
@@ -400,7 +400,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
     }
     eprintln!("{MANY} pods in {} ms", began.elapsed().as_millis());
     for plan in &plans {
-        Pod::again(driver, plan).act(Step::RemovePod { grace: SOON });
+        Pod::again(driver, plan).act(Step::RemovePod { grace: PROBE_TIMEOUT });
     }
     let mut removed = 0;
     while removed < MANY {
@@ -431,7 +431,7 @@ fn an_agent_killed_at_any_moment_goes_on_where_it_was(driver: &mut DockerDriver)
         let tcp = ProbeHandler::Tcp { host: pod.plan.address.to_string(), port: 8080 };
         let serves = (0..100).any(|_| {
             std::thread::sleep(Duration::from_millis(20));
-            pod.probe(&id, tcp.clone(), SOON).0
+            pod.probe(&id, tcp.clone(), PROBE_TIMEOUT).0
         });
         assert!(serves, "round {round}: the container is running but unreachable");
         let mut names = pod.driver.containers();

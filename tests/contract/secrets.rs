@@ -20,7 +20,7 @@ pub const SCENARIOS: &[(&str, Play)] = &[
     ("links_in_a_volume_do_not_lead_to_the_host", links_in_a_volume_do_not_lead_to_the_host),
 ];
 
-const SOON: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a volume with one group-readable file.
 fn key(text: &str, secret: bool) -> VolumeSpec {
@@ -33,7 +33,7 @@ fn mount(volume: &str, sub_path: &str, read_only: bool) -> MountSpec {
 }
 
 fn said(pod: &mut Pod<'_, DockerDriver>, container: &str, script: &str) -> String {
-    pod.probe(container, ProbeHandler::Exec { command: shell(script) }, SOON).1
+    pod.probe(container, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1
 }
 
 fn write(pod: &mut Pod<'_, DockerDriver>, volume: VolumeSpec) {
@@ -82,7 +82,7 @@ fn secrets_that_were_on_the_disk_leave_it(driver: &mut DockerDriver) {
     assert_eq!(said(&mut pod, &new, "cat /key/word"), "hush again");
     assert!(on_disk.exists(), "a running container still mounts the on-disk files");
 
-    pod.act(Step::StopContainer { id: old.clone(), name: "web".into(), grace: SOON });
+    pod.act(Step::StopContainer { id: old.clone(), name: "web".into(), grace: PROBE_TIMEOUT });
     pod.exited(&old);
     write(&mut pod, key("hush for ever", true));
     assert_eq!(said(&mut pod, &new, "cat /key/word"), "hush for ever");

@@ -20,9 +20,9 @@ use super::config::config;
 /// The wall time at the start.
 const WALL: Wall = Wall(1_800_000_000_000_000);
 /// Delay until an urgent write is synced.
-const URGENT: Duration = Duration::from_millis(2);
+const URGENT_SYNC_DELAY: Duration = Duration::from_millis(2);
 /// Delay until any other write is synced.
-const LAZY: Duration = Duration::from_secs(2);
+const LAZY_SYNC_DELAY: Duration = Duration::from_secs(2);
 
 /// A simulated host: its clock, its disk, its Docker, and the agent if it is running.
 pub struct Machine {
@@ -217,7 +217,7 @@ impl Machine {
         let forgotten = |record: &&Vec<u8>| self.forgets_ceilings && is_ceiling(record);
         let records: Vec<_> = records.iter().filter(|record| !forgotten(record)).collect();
         agent.log.append(records).expect("memory can be written");
-        let at = self.now + if urgent { URGENT } else { LAZY };
+        let at = self.now + if urgent { URGENT_SYNC_DELAY } else { LAZY_SYNC_DELAY };
         let at = agent.unsynced.map_or(at, |(_, earlier)| at.min(earlier));
         agent.unsynced = Some((id, at));
     }

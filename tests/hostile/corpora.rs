@@ -16,7 +16,7 @@ use skein_state::store::fuzzing;
 
 use crate::craft::{batch, chunk, envelope, frame};
 use crate::member::{self, FOUNDER, key, member};
-use crate::victim::MOST;
+use crate::victim::MAX_FRAME_CPU_TIME;
 use crate::{corpus, mutants};
 
 #[test]
@@ -51,7 +51,7 @@ fn child() {
                 panic!("{target}, mutant {number}: {}", hex::encode(&mutant));
             }
             let took = crate::victim::cpu() - before;
-            assert!(took < 2 * MOST, "{target}, mutant {number} took {took:?}: {}", hex::encode(&mutant));
+            assert!(took < 2 * MAX_FRAME_CPU_TIME, "{target}, mutant {number} took {took:?}: {}", hex::encode(&mutant));
             slowest = slowest.max(took);
         }
         println!("{target}: {each} mutants of {} inputs, {slowest:?} at most", inputs.len());

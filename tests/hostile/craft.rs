@@ -5,7 +5,7 @@ use minicbor::Encoder;
 use skein_state::store::fuzzing;
 use skein_state::store::record::{Body, Record};
 
-use crate::member::{MAD, id, key};
+use crate::member::{FAULTY, id, key};
 
 const SIGNATURE: usize = 64;
 
@@ -16,7 +16,7 @@ pub fn envelope(record: &[u8]) -> &[u8] {
 
 /// Signs an envelope as the faulty member.
 pub fn sign(envelope: &[u8]) -> Vec<u8> {
-    fuzzing::sign(envelope, &key(MAD))
+    fuzzing::sign(envelope, &key(FAULTY))
 }
 
 /// Returns the chunk of a change record, or `None` for other records.
@@ -54,7 +54,7 @@ fn head(length: usize) -> Vec<u8> {
 /// Builds a record with any kind and body, signed by the faulty member.
 pub fn record(seq: u64, kind: u8, body: &[u8]) -> Vec<u8> {
     let mut e = Encoder::new(Vec::new());
-    e.map(7).unwrap().u8(0).unwrap().u8(1).unwrap().u8(1).unwrap().bytes(&id(MAD).0).unwrap();
+    e.map(7).unwrap().u8(0).unwrap().u8(1).unwrap().u8(1).unwrap().bytes(&id(FAULTY).0).unwrap();
     e.u8(2).unwrap().u64(1).unwrap().u8(3).unwrap().u64(1).unwrap().u8(4).unwrap().u64(seq).unwrap();
     e.u8(5).unwrap().u8(kind).unwrap().u8(6).unwrap().bytes(body).unwrap();
     sign(&e.into_writer())
@@ -85,7 +85,7 @@ pub fn frame(messages: &[(u8, Vec<u8>)]) -> Vec<u8> {
 pub fn batch(number: u64, records: &[Vec<u8>]) -> Vec<u8> {
     let mut e = Encoder::new(Vec::new());
     e.array(2).unwrap().u8(0).unwrap().array(2).unwrap();
-    e.array(2).unwrap().bytes(&id(MAD).0).unwrap().u64(1).unwrap();
+    e.array(2).unwrap().bytes(&id(FAULTY).0).unwrap().u64(1).unwrap();
     e.array(1).unwrap().array(2).unwrap().u64(number).unwrap().array(records.len() as u64).unwrap();
     for record in records {
         e.bytes(record).unwrap();

@@ -13,7 +13,7 @@ use crate::config::config_of;
 
 /// The member that creates the cluster, and the faulty member.
 pub const FOUNDER: u8 = 1;
-pub const MAD: u8 = 2;
+pub const FAULTY: u8 = 2;
 
 pub fn key(n: u8) -> SigningKey {
     SigningKey::from_bytes(&[n; 32])
@@ -40,13 +40,13 @@ pub fn member(n: u8) -> Member {
 /// Returns the Automerge actor id of a run of the faulty member.
 pub fn actor(incarnation: u64) -> [u8; 16] {
     let digest =
-        Sha256::new_with_prefix(b"skein actor").chain_update(id(MAD).0).chain_update(incarnation.to_be_bytes());
+        Sha256::new_with_prefix(b"skein actor").chain_update(id(FAULTY).0).chain_update(incarnation.to_be_bytes());
     digest.finalize().first_chunk().copied().unwrap()
 }
 
 /// Creates, updates and deletes objects of several kinds. Returns the records of that run, in order.
 pub fn records(incarnation: u64) -> Vec<Vec<u8>> {
-    let config = config_of(&member(MAD), key(MAD), incarnation, [7; 32]).store;
+    let config = config_of(&member(FAULTY), key(FAULTY), incarnation, [7; 32]).store;
     let (mut store, _) = Store::open(config, [], fuzzing::now());
     let mut said = Vec::new();
     for change in changes() {

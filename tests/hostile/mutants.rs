@@ -9,12 +9,12 @@ use skein_state::store::record::{Body, Record};
 
 use crate::craft::{batch, chunk, envelope, sign, with_chunk};
 use crate::member;
-use crate::victim::{MOST, Victim, resident};
+use crate::victim::{MAX_FRAME_CPU_TIME, Victim, resident};
 
 /// The number of frames after which the node restarts and the faulty member starts a new run.
-const RUN: usize = 10_000;
+const FRAMES_PER_RUN: usize = 10_000;
 /// Maximum memory growth after the warm-up, in KiB.
-const GROWTH: u64 = 64 << 10;
+const MAX_GROWTH_KIB: u64 = 64 << 10;
 
 /// Counts how far the mutants get along the receive path.
 #[derive(Debug, Default)]
@@ -37,16 +37,16 @@ fn child() {
     let (mut victim, mut base) = (Victim::new(), Vec::new());
     let mut floor = 0;
     for n in 0..frames {
-        if n % RUN == 0 {
+        if n % FRAMES_PER_RUN == 0 {
             // Every other restart uses the WAL as written, including records that were evicted from objects since.
             if n > 0 {
-                victim.restart((n / RUN).is_multiple_of(2));
+                victim.restart((n / FRAMES_PER_RUN).is_multiple_of(2));
             }
-            base = member::records(1 + (n / RUN) as u64);
+            base = member::records(1 + (n / FRAMES_PER_RUN) as u64);
             let half = base.len() / 2;
             base[..half].iter().for_each(|record| victim.frame(Lane::Bulk, &batch(1, std::slice::from_ref(record))));
         }
-        if n == RUN.min(frames / 2) {
+        if n == FRAMES_PER_RUN.min(frames / 2) {
             floor = resident();
         }
         let frame = mutant(&base, n as u64 + 2, &mut random, &mut stages);
@@ -59,8 +59,8 @@ fn child() {
     assert_eq!(report.refused, [], "all live records load on restart");
     assert!(stages.reached * 2 >= stages.frames, "at least half reach a decoder");
     assert!(stages.scanned * 50 >= stages.changes, "some are good enough to be applied");
-    assert!(victim.counts.slowest_iteration < MOST && victim.counts.slowest_decode < MOST);
-    assert!(grown < GROWTH);
+    assert!(victim.counts.slowest_iteration < MAX_FRAME_CPU_TIME && victim.counts.slowest_decode < MAX_FRAME_CPU_TIME);
+    assert!(grown < MAX_GROWTH_KIB);
 }
 
 fn mutant(base: &[Vec<u8>], number: u64, random: &mut StdRng, stages: &mut Stages) -> Vec<u8> {

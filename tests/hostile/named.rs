@@ -14,7 +14,7 @@ use skein_state::store::fuzzing::{self, chunk_of};
 
 use crate::craft::{batch, birth, body, frame, leb, record, signed_leb};
 use crate::member::{actor, made_up};
-use crate::victim::{MOST, Victim, resident};
+use crate::victim::{MAX_FRAME_CPU_TIME, Victim, resident};
 
 /// A named frame and its lane.
 type Named = (&'static str, Lane, Vec<u8>);
@@ -32,7 +32,7 @@ fn child() {
         let grown = resident().saturating_sub(before);
         let (count, longest) = worst.entry(name).or_default();
         (*count, *longest) = (*count + 1, (*longest).max(turn).max(decode));
-        assert!(turn < MOST && decode < MOST, "{name}");
+        assert!(turn < MAX_FRAME_CPU_TIME && decode < MAX_FRAME_CPU_TIME, "{name}");
         assert!(grown < 64 << 10, "{name}: grown by {grown} KiB");
     }
     worst.iter().for_each(|(name, (count, longest))| println!("{name}: {count} inputs, {longest:?} at most"));

@@ -17,11 +17,11 @@ use skein_node::{Effect, Input, Node};
 use skein_state::store::{OpenReport, fuzzing};
 
 use crate::config;
-use crate::member::{FOUNDER, MAD, id, key, member};
+use crate::member::{FOUNDER, FAULTY, id, key, member};
 
 /// Maximum CPU time that one frame may take in the event loop or in the decoding thread. Unoptimized builds take about
 /// four times as long.
-pub const MOST: Duration = Duration::from_millis(if cfg!(debug_assertions) { 400 } else { 100 });
+pub const MAX_FRAME_CPU_TIME: Duration = Duration::from_millis(if cfg!(debug_assertions) { 400 } else { 100 });
 
 /// The node, its disk and its counters.
 pub struct Victim {
@@ -74,7 +74,7 @@ impl Victim {
     fn begin(&mut self) {
         let effects = self.node.start(self.now);
         self.execute(effects);
-        self.run_input(Input::Connected(id(MAD)));
+        self.run_input(Input::Connected(id(FAULTY)));
     }
 
     /// Decodes a frame as the reader thread would, then runs it through the node's event loop.
@@ -88,7 +88,7 @@ impl Victim {
         if let Ok(messages) = decoded {
             self.counts.decoded += 1;
             self.counts.messages += messages.len() as u64;
-            self.run_input(Input::Received { from: id(MAD), messages });
+            self.run_input(Input::Received { from: id(FAULTY), messages });
             while self.node.is_busy() {
                 self.run_input(Input::Continue);
             }
@@ -171,11 +171,11 @@ fn open(incarnation: u64, records: Vec<Vec<u8>>, now: Now) -> (Node, OpenReport)
     let mut config = config::config(incarnation, [1; 32]);
     // One of two voters cannot become leader, so no controller acts on the written objects.
     config.ballot.voters =
-        Voters { term: Term(0), version: 1, members: [id(FOUNDER), id(MAD)].into(), ..Voters::default() };
+        Voters { term: Term(0), version: 1, members: [id(FOUNDER), id(FAULTY)].into(), ..Voters::default() };
     let register = |n| {
         let value = member(n).sign(&key(FOUNDER));
         (Member::register(&id(n)), Register { stamp: Stamp::default(), value })
     };
-    config.registers = [register(FOUNDER), register(MAD)].into();
+    config.registers = [register(FOUNDER), register(FAULTY)].into();
     Node::new(config, records, now)
 }

@@ -9,19 +9,19 @@ use stateright::{Checker, HasDiscoveries, Model};
 use crate::rules::{Broken, Rules};
 
 /// Time limit for finding a violation.
-const SOON: Duration = Duration::from_secs(60);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Mutants that are caught at once.
 const QUICK: [Broken; 5] =
     [Broken::VoteInNewTerm, Broken::VotesOfMajority, Broken::VoterStepsDown, Broken::NewTermStepsDown, Broken::Overlap];
 /// Mutants that take many thousands of states to catch.
-const DEAR: [Broken; 4] =
+const EXPENSIVE: [Broken; 4] =
     [Broken::VoteForNewerConfig, Broken::ConfigOnMajority, Broken::TermOnMajority, Broken::OnlyNewer];
 
 /// Disables a rule. Returns the violated invariant and the length of the counterexample.
 fn harm(broken: Broken) -> Option<(&'static str, usize)> {
     let rules = Rules { servers: 4, terms: 4, versions: 4, earlier: false, broken };
-    let checker = rules.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SOON).spawn_bfs().join();
+    let checker = rules.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SEARCH_TIMEOUT).spawn_bfs().join();
     let found = checker.discoveries();
     let names = ["one leader a term", "one configuration a name"];
     let (name, path) = names.into_iter().find_map(|name| Some((name, found.get(name)?)))?;
@@ -46,5 +46,5 @@ fn a_rule_that_is_left_out_is_missed() {
 #[ignore = "long: many thousand states"]
 fn long_each_rule_that_is_left_out_is_missed() {
     is_missed(&QUICK);
-    is_missed(&DEAR);
+    is_missed(&EXPENSIVE);
 }

@@ -1,7 +1,7 @@
 //! The model's state: all servers packed into one number, with symmetry reduction over their order.
 
 /// Maximum number of servers.
-pub const MOST: usize = 4;
+pub const MAX_SERVERS: usize = 4;
 /// Bits per server.
 const WIDTH: usize = 14;
 
@@ -70,7 +70,7 @@ impl State {
 
 impl std::fmt::Debug for State {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for server in self.servers(MOST).iter().filter(|server| server.config != 0) {
+        for server in self.servers(MAX_SERVERS).iter().filter(|server| server.config != 0) {
             let role = if server.primary { "leads" } else { "follows" };
             let (term, voters) = (server.term, server.config);
             write!(f, "\n  {role} term {term}, configuration {:?} voters {voters:04b}", server.config_id())?;
@@ -87,7 +87,7 @@ fn permute(set: u8, order: &[usize]) -> u8 {
 /// Lists all permutations of `count` servers.
 fn orders(count: usize) -> &'static [Vec<usize>] {
     static ORDERS: std::sync::OnceLock<Vec<Vec<Vec<usize>>>> = std::sync::OnceLock::new();
-    &ORDERS.get_or_init(|| (0..=MOST).map(all_orders).collect())[count]
+    &ORDERS.get_or_init(|| (0..=MAX_SERVERS).map(all_orders).collect())[count]
 }
 
 fn all_orders(count: usize) -> Vec<Vec<usize>> {

@@ -20,11 +20,11 @@ use crate::names::Names;
 use crate::show;
 
 /// Time for the agent to start and create its namespaces and Node before a scenario begins.
-const PROLOGUE: Duration = Duration::from_secs(5);
+const STARTUP_TIME: Duration = Duration::from_secs(5);
 
 /// Time for which a command's effects are recorded with it: until the objects with a hash in their name have a short
 /// one.
-const AFTERMATH: Duration = Duration::from_millis(10);
+const SETTLE_TIME: Duration = Duration::from_millis(10);
 
 /// A scenario in progress.
 pub struct Scenario {
@@ -43,7 +43,7 @@ impl Scenario {
     pub fn begin() -> Self {
         let mut machine = Machine::new();
         machine.docker.set_image("app:1", Image::default());
-        machine.run(PROLOGUE);
+        machine.run(STARTUP_TIME);
         let mut scenario = Self {
             machine,
             names: Names::default(),
@@ -153,7 +153,7 @@ impl Scenario {
             }
             self.hear();
         }
-        self.wait(AFTERMATH);
+        self.wait(SETTLE_TIME);
     }
 
     fn wait(&mut self, time: Duration) {

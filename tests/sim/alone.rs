@@ -43,5 +43,5 @@ fn a_seed_fixes_everything() {
 #[test]
 fn every_invariant_catches_its_planted_bug() {
     let run = |seed, bug| World::new(seed, Plan { bug: Some(bug), ..ALONE }).run();
-    seeds::planted_bugs_are_caught(invariants::PLANTED_ALONE, run);
+    seeds::planted_bugs_are_caught(invariants::PLANTED_SINGLE_NODE, run);
 }

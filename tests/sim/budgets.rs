@@ -16,7 +16,7 @@ use skein_state::storage::{VolumeBinding, Sort};
 use skein_state::store::{Change, DeleteOptions, Precondition, Rejected};
 
 use crate::stories::{ask, make, pass, world};
-use crate::world::{OURS, Plan, World};
+use crate::world::{SCENARIO_REQUEST_BASE, Plan, World};
 
 fn leader(world: &World) -> usize {
     world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some()).expect("a leader exists")
@@ -28,7 +28,7 @@ fn submit(world: &mut World, host: usize, changes: impl IntoIterator<Item = Chan
     for change in changes {
         count += 1;
         let request = Request { change, dry_run: false, user: None };
-        world.give(host, Input::Request { id: RequestId(OURS + count as u64), request }).expect("no invariant breaks");
+        world.give(host, Input::Request { id: RequestId(SCENARIO_REQUEST_BASE + count as u64), request }).expect("no invariant breaks");
     }
     while world.heard.len() < count {
         world.run_until(world.now + Duration::from_millis(50)).expect("no invariant breaks");
@@ -257,7 +257,7 @@ fn admit_worker(world: &mut World, n: u16) -> String {
     };
     let id = NodeId(SigningKey::from_bytes(&seed).verifying_key().to_bytes());
     let request = JoinRequest { token: token.text(&founder.key), id, name: name.clone(), level: LEVEL, address: None };
-    world.give(0, Input::Join { id: RequestId(OURS), request }).expect("no invariant breaks");
+    world.give(0, Input::Join { id: RequestId(SCENARIO_REQUEST_BASE), request }).expect("no invariant breaks");
     world.run_until(world.now + Duration::from_millis(200)).expect("no invariant breaks");
     name
 }

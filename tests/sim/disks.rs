@@ -12,9 +12,9 @@ use skein_state::store::Change;
 use crate::world::{Plan, World};
 
 /// Maximum bytes queued for a failing disk: the node's limit plus one frame.
-const MOST_WAITING: usize = (16 << 20) + (5 << 20);
+const MAX_UNSAVED_BYTES: usize = (16 << 20) + (5 << 20);
 /// Size of the objects written in the meantime, in bytes.
-const LARGE: usize = 200_000;
+const LARGE_OBJECT_BYTES: usize = 200_000;
 
 fn pass(world: &mut World, time: Duration) {
     world.run_until(world.now + time).expect("invariants hold");
@@ -47,7 +47,7 @@ fn what_waits_for_a_full_disk_is_bounded_and_all_is_there_in_the_end() {
     let mut most = 0;
     for n in 0..150 {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": key(n).name, "namespace": "default"},
-            "data": {"text": n.to_string().repeat(LARGE / n.to_string().len())}});
+            "data": {"text": n.to_string().repeat(LARGE_OBJECT_BYTES / n.to_string().len())}});
         let change = Change::Create { key: key(n), object };
         let request = Request { change, dry_run: false, user: None };
         world.give(0, Input::Request { id: RequestId(1_000_000 + n), request }).expect("invariants hold");
@@ -58,7 +58,7 @@ fn what_waits_for_a_full_disk_is_bounded_and_all_is_there_in_the_end() {
     let there =
         |world: &World, host: usize| (0..150).filter(|n| world.hosts[host].view.get(&key(*n)).is_some()).count();
     assert_eq!((there(&world, 0), there(&world, 1), there(&world, 2)), (150, 150, 0));
-    assert!((MOST_WAITING / 2..MOST_WAITING).contains(&most), "{most} bytes waited at most");
+    assert!((MAX_UNSAVED_BYTES / 2..MAX_UNSAVED_BYTES).contains(&most), "{most} bytes waited at most");
     world.fill_disk(2, false).expect("invariants hold");
     pass(&mut world, Duration::from_secs(20));
     assert_eq!(there(&world, 2), 150);

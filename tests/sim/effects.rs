@@ -13,10 +13,10 @@ use skein_state::store::Snapshot;
 
 use crate::invariants;
 use crate::users::WriteOutcome;
-use crate::world::{Bug, Due, OURS, World};
+use crate::world::{Bug, Due, SCENARIO_REQUEST_BASE, World};
 
 /// Latency of webhooks.
-const REVIEW: Duration = Duration::from_millis(1_500);
+const WEBHOOK_LATENCY: Duration = Duration::from_millis(1_500);
 
 impl World {
     /// Simulates the pod fencer: kills pods whose run-lease has expired.
@@ -49,7 +49,7 @@ impl World {
             match effect {
                 Effect::Persist { id, records, urgent } => self.persist(index, id, records, urgent),
                 Effect::Publish(view) => self.publish(index, view, leads.is_some())?,
-                Effect::Answer { id, result } if id.0 >= OURS => self.heard.push((index, id, result)),
+                Effect::Answer { id, result } if id.0 >= SCENARIO_REQUEST_BASE => self.heard.push((index, id, result)),
                 Effect::Answer { id, result } => {
                     if let (true, Ok(committed)) = (self.ledger_makes.remove(&(index, id)), &result) {
                         let entry = &committed.entry;
@@ -86,9 +86,9 @@ impl World {
                 Effect::Review(review) => {
                     invariants::called::webhooks(&self.hosts[index].view)?;
                     self.trace.count("reviews");
-                    self.at(REVIEW, Due::Reviewed(index, self.hosts[index].incarnation, review));
+                    self.at(WEBHOOK_LATENCY, Due::Reviewed(index, self.hosts[index].incarnation, review));
                 }
-                Effect::Measure(survey) => self.at(REVIEW, Due::Measured(index, survey)),
+                Effect::Measure(survey) => self.at(WEBHOOK_LATENCY, Due::Measured(index, survey)),
                 Effect::VolumeAction(HostAction::Kill(pod, containers)) => {
                     let host = &mut self.hosts[index];
                     let now = host.clock(self.now);

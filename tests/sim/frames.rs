@@ -12,7 +12,7 @@ use crate::network::{self, Frame, LINK_POLL_INTERVAL};
 use crate::world::{Bug, Due, World};
 
 /// Maximum number of cached decoded messages.
-const READ: usize = 256;
+const MAX_CACHED_MESSAGES: usize = 256;
 
 impl World {
     pub fn send(&mut self, index: usize, to: skein_base::ids::NodeId, mut messages: Vec<Message>) {
@@ -70,7 +70,7 @@ impl World {
             return Ok(known.clone());
         }
         let message = gossip::Message::of_bytes(&bytes).map_err(|error| error.to_string())?;
-        if self.heard_already.len() >= READ {
+        if self.heard_already.len() >= MAX_CACHED_MESSAGES {
             self.heard_already.clear();
         }
         self.heard_already.insert(bytes, message.clone());

@@ -23,9 +23,9 @@ use crate::world::{Plan, World};
 const SEEDS: u64 = 16;
 /// Interval at which pods are sampled during a heal. Replica counts are checked on every `CHECK_EVERY`th sample.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const COUNT: u32 = 10;
+const CHECK_EVERY: u32 = 10;
 /// Maximum time until the replica counts are exact.
-const EXACT: Duration = Duration::from_secs(5);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The churn caused by heals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -152,7 +152,7 @@ fn heal(seed: u64) -> Cost {
     for tick in 1..=1_500 {
         world.run_until(since + POLL_INTERVAL * tick).expect("invariants hold");
         notice(&world, &mut seen);
-        if tick.is_multiple_of(COUNT) && running(&world).iter().any(|(app, pods)| pods.len() != wanted(&world, app)) {
+        if tick.is_multiple_of(CHECK_EVERY) && running(&world).iter().any(|(app, pods)| pods.len() != wanted(&world, app)) {
             cost.exact = world.now - since;
         }
     }
@@ -176,7 +176,7 @@ fn a_heal_makes_no_pod_that_is_not_needed_and_ends_none_that_is() {
     let mut total = Cost::default();
     for seed in number("SKEIN_SEED").map_or(0..seeds, |seed| seed..seed + 1) {
         let cost = heal(seed);
-        if (cost.made, cost.ended) != (0, 0) || cost.exact > EXACT {
+        if (cost.made, cost.ended) != (0, 0) || cost.exact > CONVERGENCE_TIMEOUT {
             println!("seed {seed}: {cost:?}");
         }
         total.made += cost.made;
@@ -185,7 +185,7 @@ fn a_heal_makes_no_pod_that_is_not_needed_and_ends_none_that_is() {
     }
     println!("{seeds} heals: {total:?}");
     assert_eq!((total.made, total.ended), (0, 0));
-    assert!(total.exact <= EXACT);
+    assert!(total.exact <= CONVERGENCE_TIMEOUT);
 }
 
 #[test]

@@ -19,12 +19,12 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
-use crate::world::{OURS, Plan, World};
+use crate::world::{SCENARIO_REQUEST_BASE, Plan, World};
 
 /// client-go's defaults.
-const LEASE: Duration = Duration::from_secs(15);
-const DEADLINE: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_secs(2);
+const LEASE_DURATION: Duration = Duration::from_secs(15);
+const RENEW_DEADLINE: Duration = Duration::from_secs(10);
+const RETRY_PERIOD: Duration = Duration::from_secs(2);
 /// Interval at which the candidates are stepped.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a response.
@@ -84,13 +84,13 @@ impl Contest {
             sure: Duration::ZERO,
             own: None,
             asked: None,
-            next: RETRY,
+            next: RETRY_PERIOD,
         };
         Self {
             candidates: (0..5).map(candidate).collect(),
             world,
             random: StdRng::seed_from_u64(seed),
-            asks: OURS,
+            asks: SCENARIO_REQUEST_BASE,
             holder: None,
             counts: BTreeMap::new(),
         }
@@ -125,8 +125,8 @@ impl Contest {
             return Ok(());
         }
         // All candidates act at the same moments, so that they often conflict.
-        let round = u32::try_from(now.as_millis() / RETRY.as_millis()).expect("short") + 1;
-        candidate.next = RETRY * round + POLL_INTERVAL * self.random.random_range(0..2);
+        let round = u32::try_from(now.as_millis() / RETRY_PERIOD.as_millis()).expect("short") + 1;
+        candidate.next = RETRY_PERIOD * round + POLL_INTERVAL * self.random.random_range(0..2);
         if self.world.hosts[candidate.host].node.is_none() || self.random.random_bool(0.03) {
             // The connection is lost, so switch to another node.
             candidate.host = self.random.random_range(0..self.world.hosts.len());
@@ -159,7 +159,7 @@ impl Contest {
         let time = Wall(1_800_000_000_000_000 + i64::try_from(now.as_micros()).expect("short")).micro_time();
         let time = json!(time);
         let spec = |transitions: u64, acquired: &Value| {
-            json!({"holderIdentity": candidate.name, "leaseDurationSeconds": LEASE.as_secs(), "renewTime": time,
+            json!({"holderIdentity": candidate.name, "leaseDurationSeconds": LEASE_DURATION.as_secs(), "renewTime": time,
                 "acquireTime": acquired, "leaseTransitions": transitions})
         };
         let holds = now < candidate.sure;
@@ -233,7 +233,7 @@ impl Contest {
         }
         candidate.observed = Some((spec, now));
         candidate.own = Some((host, committed));
-        candidate.sure = candidate.sure.max(sent + DEADLINE);
+        candidate.sure = candidate.sure.max(sent + RENEW_DEADLINE);
         if candidate.sure <= now {
             return Ok(());
         }
@@ -313,7 +313,7 @@ impl Calm {
         let mut world = World::of(1, Plan::default(), 3);
         world.storm = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
-        let mut calm = Self { world, asks: OURS };
+        let mut calm = Self { world, asks: SCENARIO_REQUEST_BASE };
         calm.pass(20);
         calm
     }
@@ -420,7 +420,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
         object["spec"]["holderIdentity"] = format!("at-once-{host}").into();
         let change = Change::Update { key: key("a"), object, when: Precondition::unchanged(&entry) };
         let request = Request { change, dry_run: false, user: None };
-        calm.world.give(host, Input::Request { id: RequestId(2 * OURS + host as u64), request }).expect("it goes on");
+        calm.world.give(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request }).expect("it goes on");
     }
     calm.pass(3);
     let heard = std::mem::take(&mut calm.world.heard);

@@ -17,7 +17,7 @@ use crate::host::WALL;
 
 /// Allowed difference between a correct creation timestamp and the time of first publication, in microseconds.
 /// Timestamps are whole seconds, and a second of clock skew is tolerated.
-const DATED: RangeInclusive<i64> = -3_000_000..=1_000_000;
+const TIMESTAMP_TOLERANCE: RangeInclusive<i64> = -3_000_000..=1_000_000;
 
 /// The global record of a run.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Ledger {
     pub fn bear(&mut self, now: Duration, pod: &Entry) -> bool {
         self.born.insert(pod.uid, now);
         let dated = pod.typed::<Pod>().and_then(|pod| pod.metadata.creation_timestamp);
-        let wrong = dated.is_none_or(|at| !DATED.contains(&(Wall::of(&at).0 - (WALL + now).0)));
+        let wrong = dated.is_none_or(|at| !TIMESTAMP_TOLERANCE.contains(&(Wall::of(&at).0 - (WALL + now).0)));
         wrong && self.misdated.insert(pod.uid)
     }
 

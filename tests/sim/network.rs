@@ -12,7 +12,7 @@ use skein_node::message::Message;
 pub const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Interval at which a disconnected member is dialled.
-const REDIAL: Duration = Duration::from_secs(1);
+const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One direction of a link: sender and receiver.
 pub type Way = (usize, usize);
@@ -132,7 +132,7 @@ impl Network {
     /// Dials a host without an agent, at most once per second. Returns whether the refusal arrives.
     pub fn refuses(&mut self, now: Duration, way: Way) -> bool {
         let last = self.refusals.entry(way).or_default();
-        if now < *last + REDIAL {
+        if now < *last + REDIAL_INTERVAL {
             return false;
         }
         *last = now;

@@ -10,9 +10,9 @@ use crate::quiet::{
 use crate::world::Due;
 
 /// Maximum time from the last boot to full service.
-const SERVICE: Duration = Duration::from_secs(15);
+const MAX_RECOVERY_TIME: Duration = Duration::from_secs(15);
 /// Maximum time from a power cut until all replicas run elsewhere, at the 99th percentile.
-const REPLACED: Duration = Duration::from_secs(10);
+const MAX_REPLACEMENT_TIME: Duration = Duration::from_secs(10);
 
 /// Cuts the power of all hosts and boots them in random order with random delays. Returns the time from the last boot
 /// to full service.
@@ -37,7 +37,7 @@ fn power_cycle(seed: u64, count: usize) -> Duration {
 fn power_cycles(count: usize, seeds: u64) {
     let mut times: Vec<Duration> = (0..seeds).map(|seed| power_cycle(seed, count)).collect();
     let [_, _, worst] = print(&format!("{count} nodes, last boot to full service"), &mut times);
-    assert!(worst <= SERVICE);
+    assert!(worst <= MAX_RECOVERY_TIME);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn power_cuts(seeds: u64) {
         let [_, seen, _] = print(&format!("{count} nodes, power cut to unreachable everywhere"), &mut seen);
         let mut replaced: Vec<Duration> = times.iter().map(|(_, replaced)| *replaced).collect();
         let [_, replaced, _] = print(&format!("{count} nodes, power cut to all replicas elsewhere"), &mut replaced);
-        assert!(seen <= Duration::from_secs(3) && replaced <= REPLACED);
+        assert!(seen <= Duration::from_secs(3) && replaced <= MAX_REPLACEMENT_TIME);
     }
 }
 

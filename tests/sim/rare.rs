@@ -15,13 +15,13 @@ use crate::network::Frame;
 use crate::world::World;
 
 /// A crash within this time after an agent's start counts as early.
-const EARLY: Duration = Duration::from_secs(1);
+const EARLY_CRASH_WINDOW: Duration = Duration::from_secs(1);
 /// Two caretakers that act within this time count as concurrent.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const CONCURRENT_WINDOW: Duration = Duration::from_secs(5);
 /// Error above which a clock counts as wrong, in microseconds.
-pub const WRONG: i64 = 15_000_000;
+pub const WRONG_CLOCK_MICROS: i64 = 15_000_000;
 /// Number of pending batches at which a disk counts as far behind.
-const BEHIND: usize = 5;
+const DISK_BACKLOG_BATCHES: usize = 5;
 
 /// Counters that must be non-zero after a default run. A fault or state that never occurs proves nothing.
 pub const NAMES: &[&str] = &[
@@ -122,7 +122,7 @@ impl World {
             next.iter().any(|a| next.iter().any(|c| a < c && !open(*a, *c)))
         };
         let any = |state: &dyn Fn(&Host) -> bool| hosts.iter().any(state);
-        let wrong = |host: &Host| host.error(self.now).abs() > WRONG;
+        let wrong = |host: &Host| host.error(self.now).abs() > WRONG_CLOCK_MICROS;
         let states = [
             ("all agents down", members > 0 && running == 0),
             ("most agents down", members > 1 && 0 < running && 2 * running < members),
@@ -137,7 +137,7 @@ impl World {
             ("node goes by the others' clock", any(&goes_by_the_others)),
             ("leader on a slow disk", any(&|host| leads(host) && host.disk.slow)),
             ("docker down under an agent", any(&|host| host.node.is_some() && !host.docker_up)),
-            ("disk far behind", any(&|host| host.disk.pending.len() >= BEHIND)),
+            ("disk far behind", any(&|host| host.disk.pending.len() >= DISK_BACKLOG_BATCHES)),
             ("connection held by one end only", self.network.has_half_open()),
             ("pod on a host without agent", any(&|host| host.node.is_none() && !host.docker.listed().is_empty())),
             ("pod to be stopped by a docker that is down", any(&|host| !host.docker_up && has_pod_to_stop(host))),
@@ -164,7 +164,7 @@ impl World {
 
     /// Records that an agent is about to crash.
     pub fn note_crash(&mut self, host: usize) {
-        let early = self.rare.started.get(&host).is_some_and(|at| self.now < *at + EARLY);
+        let early = self.rare.started.get(&host).is_some_and(|at| self.now < *at + EARLY_CRASH_WINDOW);
         let states = [
             ("leader crashes", leads(&self.hosts[host])),
             ("crash right after the start", early),
@@ -194,7 +194,7 @@ impl World {
     /// Records that a caretaker binds a pod.
     pub fn note_caretaker(&mut self, host: usize) {
         let before = self.rare.bound.replace((host, self.now));
-        if before.is_some_and(|(other, at)| other != host && self.now < at + AT_ONCE) {
+        if before.is_some_and(|(other, at)| other != host && self.now < at + CONCURRENT_WINDOW) {
             self.trace.count("caretakers on both sides");
         }
         if self.hosts.iter().any(leads) {

@@ -8,7 +8,7 @@ use crate::quiet::{Pods, pass, pods, with_pods};
 use crate::world::World;
 
 /// Time for which a node must be silent before its pods may be replaced.
-const LOST: Duration = Duration::from_secs(7);
+const NODE_LOST_AFTER: Duration = Duration::from_secs(7);
 
 /// Asserts that every host still sees exactly the pods in `before`.
 fn same_everywhere(world: &World, before: &Pods) {
@@ -52,7 +52,7 @@ fn stalling(seed: u64, longest: u64, seconds: u64) {
         world.stall(at, time);
         let pause = world.random.random_range(10..1_000);
         pass(&mut world, u64::try_from(time.as_millis()).expect("short") + pause);
-        if world.hosts[at].longest_silence < LOST {
+        if world.hosts[at].longest_silence < NODE_LOST_AFTER {
             same_everywhere(&world, &before);
         }
         for host in 0..world.hosts.len() {

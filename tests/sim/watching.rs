@@ -21,16 +21,16 @@ use skein_state::store::{Change, DeleteOptions, Precondition, Snapshot};
 
 use crate::quiet::leader;
 use crate::watchers::{Broken, NoLogs, Scope, Truth, Watcher, Way};
-use crate::world::{OURS, Plan, World};
+use crate::world::{SCENARIO_REQUEST_BASE, Plan, World};
 
 /// Number of seeds in a default run.
 const SEEDS: u64 = 2;
 /// Duration of the leader changes in a run.
-const STORM: Duration = Duration::from_secs(45);
+const FAULT_PHASE: Duration = Duration::from_secs(45);
 /// Interval between client actions.
 const CLIENT_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of yields before watches are read, more than it takes to wake one.
-const HOPS: u32 = 4;
+const YIELDS: u32 = 4;
 
 const SCOPES: [Scope; 4] = [Scope::All, Scope::Namespace("default"), Scope::Label("x"), Scope::Name("c1")];
 
@@ -120,13 +120,13 @@ impl Scenario {
         world.shown = Some(Vec::new());
         let seat = |_| Seat { api: None, truth: Truth::default(), watchers: SCOPES.map(Watcher::new).into() };
         let seats = (0..world.hosts.len()).map(seat).collect();
-        Self { world, random: StdRng::seed_from_u64(seed), bug, seats, asks: OURS, counts: BTreeMap::new() }
+        Self { world, random: StdRng::seed_from_u64(seed), bug, seats, asks: SCENARIO_REQUEST_BASE, counts: BTreeMap::new() }
     }
 
     async fn run(&mut self) -> Result<(), Broken> {
         // Let all hosts join.
         self.pass(Duration::from_secs(10)).await?;
-        let (end, mut next) = (self.world.now + STORM, self.world.now);
+        let (end, mut next) = (self.world.now + FAULT_PHASE, self.world.now);
         while self.world.now < end {
             if self.world.now >= next {
                 self.world.heal();
@@ -239,7 +239,7 @@ impl Scenario {
 
     /// Lets the watchers on `host` read their pending events.
     async fn read(&mut self, host: usize) -> Result<(), Broken> {
-        for _ in 0..HOPS {
+        for _ in 0..YIELDS {
             tokio::task::yield_now().await;
         }
         let Seat { truth, watchers, .. } = &mut self.seats[host];

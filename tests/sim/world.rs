@@ -25,17 +25,17 @@ use crate::rare::Rare;
 use crate::trace::Trace;
 
 /// Duration of the fault phase.
-const STORM: Duration = Duration::from_secs(45);
+const FAULT_PHASE: Duration = Duration::from_secs(45);
 /// Duration of the fault phase for a single node, on which less happens at a time.
-const LONG_STORM: Duration = Duration::from_secs(120);
+const SINGLE_NODE_FAULT_PHASE: Duration = Duration::from_secs(120);
 /// Time allowed for convergence after faults stop. Longer than the maximum restart backoff of five minutes.
-const CALM: Duration = Duration::from_secs(420);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(420);
 /// Time allowed for convergence with an injected bug.
-const SHORT_CALM: Duration = Duration::from_secs(60);
+const BUG_CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which the pod fencers check run-leases.
 const FENCER_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between convergence checks. Two in a row must pass.
-const REST: Duration = Duration::from_secs(5);
+const CONVERGENCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The settings of a run.
 #[derive(Clone, Copy, Default)]
@@ -148,7 +148,7 @@ pub struct World {
 }
 
 /// Request ids from this value on belong to the scenario, and their responses are kept for it.
-pub const OURS: u64 = 1 << 50;
+pub const SCENARIO_REQUEST_BASE: u64 = 1 << 50;
 
 impl World {
     /// Creates the world for `seed`. Odd seeds have clock faults.
@@ -227,14 +227,14 @@ impl World {
         self.run_until(self.storm_end())?;
         self.calm_down()?;
         let short = self.plan.bug.is_some() && !self.is_alone();
-        let last = self.storm_end() + if short { SHORT_CALM } else { CALM };
+        let last = self.storm_end() + if short { BUG_CONVERGENCE_TIMEOUT } else { CONVERGENCE_TIMEOUT };
         if self.is_alone() {
             // Run to the end, to check that nothing goes wrong later either.
-            self.run_until(last - REST)?;
+            self.run_until(last - CONVERGENCE_CHECK_INTERVAL)?;
         }
         let mut rests = 0;
         loop {
-            self.run_until(self.now + REST)?;
+            self.run_until(self.now + CONVERGENCE_CHECK_INTERVAL)?;
             match invariants::at_rest(self.now, &self.hosts, &self.ledger) {
                 Ok(()) if rests == 1 => break,
                 Ok(()) => rests += 1,
@@ -256,7 +256,7 @@ impl World {
     }
 
     fn storm_end(&self) -> Duration {
-        if self.is_alone() { LONG_STORM } else { STORM }
+        if self.is_alone() { SINGLE_NODE_FAULT_PHASE } else { FAULT_PHASE }
     }
 
     /// Returns the event counters.

@@ -14,7 +14,7 @@ use skein_net::dns::{Config, Server, Upstreams};
 use skein_routing::Routes;
 use skein_routing::routes::{Backends, Endpoint, Name};
 
-use crate::lab::{LONG, Pod, Server as Web, Traffic, eventually, is_refused, machine, run, tcp, try_run, vip};
+use crate::lab::{TEST_TIMEOUT, Pod, Server as Web, Traffic, eventually, is_refused, machine, run, tcp, try_run, vip};
 
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 const RESOLV_CONF: &str = "nameserver 10.96.0.10\n\
@@ -203,7 +203,7 @@ fn one_pod_cannot_take_all_room() {
         let (traffic, flooder, at) = (Traffic::start().await, Pod::new(5), SocketAddrV4::new(DNS, 53));
         let upstream = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         let upstreams = Upstreams::Fixed(vec![upstream.local_addr().expect("an address")]);
-        let config = Config { upstreams, upstream_timeout: LONG, idle: LONG, forwards: 8, connections: 8, ..Config::default() };
+        let config = Config { upstreams, upstream_timeout: TEST_TIMEOUT, idle: TEST_TIMEOUT, forwards: 8, connections: 8, ..Config::default() };
         let (udp, tcp) = (
             traffic.namespace.udp(at).await.expect("a UDP socket"),
             traffic.namespace.tcp(at).await.expect("a TCP socket"),
@@ -221,7 +221,7 @@ fn one_pod_cannot_take_all_room() {
         });
         let _held = flooder.within(move || {
             let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(LONG)).expect("socket option is set");
+            socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
             for _ in 0..9 {
                 socket.send_to(b"id\x01\0\0\x01\0\0\0\0\0\0\x04slow\0\0\x01\0\x01", at).expect("send succeeds");
             }

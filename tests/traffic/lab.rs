@@ -26,9 +26,9 @@ use skein_routing::routes::{Backends, Endpoint, Listen};
 /// The machine's address on the pod bridge.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 240, 0, 1);
 /// Timeout that no operation here reaches, even on a busy machine.
-pub const LONG: Duration = Duration::from_secs(20);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Upper bound for an "immediate" result on a busy machine.
-pub const SOON: Duration = Duration::from_millis(900);
+pub const IMMEDIATE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Runs `test` on its own machine: a namespace with a bridge in which forwarded packets are dropped by default, as
 /// Docker sets it up.
@@ -213,8 +213,8 @@ pub fn there_and_back(address: SocketAddrV4) {
 
 /// Connects and reads until end of stream.
 pub fn hear(address: SocketAddrV4) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(address), LONG)?;
-    stream.set_read_timeout(Some(LONG))?;
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(address), TEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(TEST_TIMEOUT))?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     Ok(text)
@@ -222,8 +222,8 @@ pub fn hear(address: SocketAddrV4) -> std::io::Result<String> {
 
 /// Connects and reads the greeting.
 pub fn call(address: SocketAddrV4) -> std::io::Result<(TcpStream, String)> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(address), LONG)?;
-    stream.set_read_timeout(Some(LONG))?;
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(address), TEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(TEST_TIMEOUT))?;
     let mut buffer = [0; 64];
     let length = stream.read(&mut buffer)?;
     Ok((stream, String::from_utf8_lossy(&buffer[..length]).into_owned()))
@@ -231,7 +231,7 @@ pub fn call(address: SocketAddrV4) -> std::io::Result<(TcpStream, String)> {
 
 /// Sends a datagram and waits for the reply.
 pub fn ask(address: SocketAddrV4, text: &str) -> std::io::Result<String> {
-    ask_within(LONG, address, text)
+    ask_within(TEST_TIMEOUT, address, text)
 }
 
 fn ask_within(timeout: Duration, address: SocketAddrV4, text: &str) -> std::io::Result<String> {
@@ -260,12 +260,12 @@ pub fn assert_refused<T: std::fmt::Debug>(what: impl FnOnce() -> std::io::Result
     let start = Instant::now();
     let error = what().expect_err("it should be refused");
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{error}");
-    assert!(start.elapsed() < SOON, "it took {:?}", start.elapsed());
+    assert!(start.elapsed() < IMMEDIATE_TIMEOUT, "it took {:?}", start.elapsed());
 }
 
 /// Polls until `condition` holds, and panics after [`TEST_TIMEOUT`].
 pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + LONG;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !tokio::task::block_in_place(&mut is_so) {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::task::block_in_place(|| std::thread::sleep(Duration::from_millis(10)));

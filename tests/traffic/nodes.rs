@@ -12,11 +12,11 @@ use skein_net::proxy::Config;
 use skein_routing::Routes;
 
 use crate::lab::{
-    LONG, Mesh, Pod, Traffic, ask, call, endpoint, eventually, far, greet, hear, machine, mirror, parrot, tcp,
+    TEST_TIMEOUT, Mesh, Pod, Traffic, ask, call, endpoint, eventually, far, greet, hear, machine, mirror, parrot, tcp,
     there_and_back, udp, vip,
 };
 
-const AT_ONCE: Duration = Duration::ZERO;
+const NO_DELAY: Duration = Duration::ZERO;
 
 async fn traffic(members: &[(&'static str, Duration)]) -> Traffic {
     Traffic::on(Config::default(), Mesh::of(members)).await
@@ -31,7 +31,7 @@ fn a_service_reaches_pods_of_other_nodes() {
     machine(|| async {
         let (client, a, b) = (Pod::new(5), Pod::new(6), Pod::new(7));
         let _servers = [a.serve(8080, greet), b.serve(8080, greet)];
-        let traffic = traffic(&[("n2", AT_ONCE), ("n3", AT_ONCE)]).await;
+        let traffic = traffic(&[("n2", NO_DELAY), ("n3", NO_DELAY)]).await;
         traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(6, 8080), "n2"), endpoint(far(7, 8080), "n3")])]);
         open(vip(1, 80));
         let names: Vec<_> = client.within(|| (0..40).map(|_| hear(vip(1, 80)).expect("an answer")).collect());
@@ -47,7 +47,7 @@ fn pods_of_this_node_and_addresses_outside_of_the_pod_range_are_dialled_directly
         let a = Pod::new(5);
         let _servers = [a.serve(8080, greet)];
         let _host = crate::lab::Server::here("127.0.0.1:8081", greet);
-        let mesh = Mesh::of(&[("n1", AT_ONCE), ("n2", AT_ONCE)]);
+        let mesh = Mesh::of(&[("n1", NO_DELAY), ("n2", NO_DELAY)]);
         let calls = mesh.calls.clone();
         let traffic = Traffic::on(Config::default(), mesh).await;
         let on_host = "127.0.0.1:8081".parse().expect("an address");
@@ -67,7 +67,7 @@ fn a_node_that_is_silent_gets_a_rival_and_one_that_is_gone_is_passed_over_at_onc
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet);
-        let traffic = traffic(&[("slow", LONG), ("n2", AT_ONCE)]).await;
+        let traffic = traffic(&[("slow", TEST_TIMEOUT), ("n2", NO_DELAY)]).await;
         traffic.route_to(vec![
             (tcp(vip(1, 80)), vec![endpoint(far(4, 8080), "slow"), endpoint(far(5, 8080), "n2")]),
             (tcp(vip(2, 80)), vec![endpoint(far(4, 8080), "gone"), endpoint(far(5, 8080), "n2")]),
@@ -127,7 +127,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
             std::thread::sleep(Duration::from_millis(50));
             socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("socket option is set");
         });
-        let mesh = Mesh::of(&[("n2", AT_ONCE)]);
+        let mesh = Mesh::of(&[("n2", NO_DELAY)]);
         let traffic = Traffic::on(Config::default(), mesh).await;
         let to = |port| vec![endpoint(far(5, port), "n2")];
         traffic.route_to(vec![(tcp(vip(1, 80)), to(8080)), (tcp(vip(1, 81)), to(8081))]);
@@ -144,7 +144,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
             let (mut stream, half) = {
                 let mut stream = TcpStream::connect(vip(1, 81)).expect("a connection");
                 stream.write_all(b"x").expect("send succeeds");
-                stream.set_read_timeout(Some(LONG)).expect("socket option is set");
+                stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
                 let mut buffer = [0; 64];
                 let length = stream.read(&mut buffer).expect("half an answer");
                 (stream, buffer[..length].to_vec())
@@ -173,7 +173,7 @@ fn a_stream_that_is_cut_is_no_end() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, parrot);
-        let mesh = Mesh::of(&[("n2", AT_ONCE)]);
+        let mesh = Mesh::of(&[("n2", NO_DELAY)]);
         let cut = mesh.cut.clone();
         let traffic = Traffic::on(Config { drain: Duration::from_millis(10), ..Config::default() }, mesh).await;
         traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(5, 8080), "n2")])]);
@@ -191,7 +191,7 @@ fn much_data_arrives_whole_while_both_sides_send() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, mirror);
-        let traffic = traffic(&[("n2", AT_ONCE)]).await;
+        let traffic = traffic(&[("n2", NO_DELAY)]).await;
         traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(5, 8080), "n2")])]);
         open(vip(1, 80));
         blocking(|| there_and_back(vip(1, 80)));
@@ -204,7 +204,7 @@ fn datagrams_cross_too_and_find_another_node_when_one_is_gone() {
         let a = Pod::new(5);
         a.echo(5353);
         let idle = Duration::from_millis(300);
-        let mesh = Mesh::of(&[("n2", AT_ONCE), ("slow", LONG)]);
+        let mesh = Mesh::of(&[("n2", NO_DELAY), ("slow", TEST_TIMEOUT)]);
         let calls = mesh.calls.clone();
         let traffic = Traffic::on(Config { udp_idle: idle, ..Config::default() }, mesh).await;
         let there = endpoint(far(5, 5353), "n2");
@@ -221,7 +221,7 @@ fn datagrams_cross_too_and_find_another_node_when_one_is_gone() {
         }
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(LONG)).expect("socket option is set");
+            socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
             socket.connect(vip(1, 53)).expect("connected");
             let exchange = || {
                 socket.send(&[b'x'; 40_000]).expect("send succeeds");
@@ -244,7 +244,7 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
         let (client, a) = (Pod::new(5), Pod::new(6));
         let _server = a.serve(8080, parrot);
         a.echo(8080);
-        let traffic = traffic(&[("n2", AT_ONCE)]).await;
+        let traffic = traffic(&[("n2", NO_DELAY)]).await;
         let range = |text: &str| text.parse().expect("a range");
         let pod_ranges = BTreeMap::from([
             (range("10.240.0.0/16"), "n1".to_owned()),

@@ -15,7 +15,7 @@ use skein_routing::machine::Machine;
 use skein_routing::routes::{Backends, Endpoint, Listen};
 
 use crate::lab::{
-    GATEWAY, LONG, Pod, Server, Traffic, assert_refused, call, eventually, greet, hear, machine, mirror,
+    GATEWAY, TEST_TIMEOUT, Pod, Server, Traffic, assert_refused, call, eventually, greet, hear, machine, mirror,
     namespace_config, parrot, run, tcp, there_and_back, try_run, vip,
 };
 
@@ -283,7 +283,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
 
             let mut stream = TcpStream::connect(vip(1, 81)).expect("a connection");
             stream.write_all(b"x").expect("send succeeds");
-            stream.set_read_timeout(Some(LONG)).expect("socket option is set");
+            stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
             let error = stream.read(&mut [0]).expect_err("a reset must not look like end of stream");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         });
@@ -318,7 +318,7 @@ fn beyond_the_limit_clients_wait_for_their_turn() {
             let error = third.read(&mut [0; 64]).expect_err("not its turn yet");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
             drop(first);
-            third.set_read_timeout(Some(LONG)).expect("socket option is set");
+            third.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
             assert!(third.read(&mut [0; 64]).expect("its turn") > 0);
         });
     });

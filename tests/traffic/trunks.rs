@@ -16,7 +16,7 @@ use skein_net::mesh::trunk::TunnelConns;
 use skein_net::proxy::Tunnel;
 use skein_routing::Routes;
 
-use crate::lab::{SOON, machine, run};
+use crate::lab::{IMMEDIATE_TIMEOUT, machine, run};
 
 const AT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7443);
 
@@ -48,7 +48,7 @@ async fn call(tunnel_conns: &TunnelConns) -> Option<Stream> {
     if let Some(stream) = tunnel_conns.call("far", &Call::Packets).await {
         return Some(stream);
     }
-    tokio::time::sleep(SOON).await;
+    tokio::time::sleep(IMMEDIATE_TIMEOUT).await;
     tunnel_conns.call("far", &Call::Packets).await
 }
 

@@ -9,7 +9,7 @@ use skein_base::transport::Protocol;
 use skein_net::proxy::Config;
 use skein_routing::routes::Listen;
 
-use crate::lab::{GATEWAY, LONG, Pod, Traffic, ask, assert_refused, eventually, is_refused, machine, udp, vip};
+use crate::lab::{GATEWAY, TEST_TIMEOUT, Pod, Traffic, ask, assert_refused, eventually, is_refused, machine, udp, vip};
 
 fn at(pod: &Pod) -> SocketAddrV4 {
     SocketAddrV4::new(pod.address, 5353)
@@ -54,7 +54,7 @@ fn a_client_stays_with_its_endpoint_until_that_goes() {
         open(vip(1, 53));
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.set_read_timeout(Some(LONG)).expect("socket option is set");
+            socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
             socket.connect(vip(1, 53)).expect("connected");
             let exchange = || {
                 socket.send(b"").expect("send succeeds");
@@ -112,7 +112,7 @@ fn flows_are_bounded_and_the_oldest_gives_way() {
         blocking(|| {
             let socket = || {
                 let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-                socket.set_read_timeout(Some(LONG)).expect("socket option is set");
+                socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
                 socket
             };
             let clients: Vec<_> = std::iter::repeat_with(socket).take(12).collect();
@@ -140,7 +140,7 @@ fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
         traffic.route(&[(udp(vip(1, 53)), &[to]), (udp(vip(2, 53)), &[to])]);
         open(vip(1, 53));
         let quiet = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-        quiet.set_read_timeout(Some(LONG)).expect("socket option is set");
+        quiet.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
         let seen_as = || {
             let mut answer = [0; 64];
             quiet.send_to(b"?", vip(1, 53)).and_then(|_| quiet.recv(&mut answer)).expect("an answer");

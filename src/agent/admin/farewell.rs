@@ -23,7 +23,7 @@ use crate::agent::replace_file;
 /// The file that holds the removal message. Without it, the next start would create a new cluster.
 pub const FILE: &str = "removed";
 /// Name prefixes of the files in the data directory that belong to the cluster.
-const OF_THE_CLUSTER: [&str; 9] = [
+const CLUSTER_FILE_PREFIXES: [&str; 9] = [
     "identity",
     "vote",
     "registers",
@@ -35,20 +35,20 @@ const OF_THE_CLUSTER: [&str; 9] = [
     crate::agent::driver::grant_file::FILE,
 ];
 /// Interval between removal queries to disconnected members, and the timeout of each.
-const ASKING: Duration = Duration::from_secs(3);
+const QUERY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Asks disconnected members, round-robin, whether this node has been removed. They never connect to a removed node on
 /// their own.
 pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
     for attempt in 0_usize.. {
-        sleep(ASKING).await;
+        sleep(QUERY_INTERVAL).await;
         let members = Arc::clone(&directory.borrow());
         let apart: Vec<_> = members.iter().filter(|(id, _)| !mesh.is_up(id)).collect();
         let Some(&(&from, peer)) = apart.get(attempt % apart.len().max(1)) else { continue };
-        let Ok((_, stream)) = mesh.call_address(&peer.addresses, Some(from), Call::Join, ASKING).await else {
+        let Ok((_, stream)) = mesh.call_address(&peer.addresses, Some(from), Call::Join, QUERY_INTERVAL).await else {
             continue;
         };
-        if let Ok(Ok(records)) = timeout(ASKING, welcome::removal(stream)).await
+        if let Ok(Ok(records)) = timeout(QUERY_INTERVAL, welcome::removal(stream)).await
             && !records.is_empty()
         {
             node.send(Input::Received { from, messages: vec![Message::Members(records)] }).await.ok();
@@ -81,7 +81,7 @@ pub(crate) fn wipe(dir: &Path, message: &str) -> anyhow::Result<()> {
         unless_gone(std::fs::remove_file(access::volatile_path(dir)))?;
         for entry in std::fs::read_dir(dir)? {
             let entry = entry?;
-            if OF_THE_CLUSTER.iter().any(|name| entry.file_name().as_encoded_bytes().starts_with(name.as_bytes()))
+            if CLUSTER_FILE_PREFIXES.iter().any(|name| entry.file_name().as_encoded_bytes().starts_with(name.as_bytes()))
                 && (entry.file_type()?.is_file() || entry.file_name() == "kubeconfig")
             {
                 std::fs::remove_file(entry.path())?;

@@ -27,7 +27,7 @@ use super::invite;
 pub const HIDDEN: &str = "(hidden)";
 
 /// Fields of a Secret that are safe to print.
-const OPEN_IN_SECRETS: [&str; 4] = ["metadata.labels", "metadata.finalizers", "type", "immutable"];
+const PUBLIC_SECRET_FIELDS: [&str; 4] = ["metadata.labels", "metadata.finalizers", "type", "immutable"];
 
 /// An object's history.
 #[derive(Debug, Serialize)]
@@ -140,7 +140,7 @@ fn user(edit: &Edit) -> String {
 /// Converts a field edit for display. Hides a Secret's values, including kubectl's last-applied copy of them.
 fn redacted_field(kind: &Kind, edit: &FieldEdit) -> Field {
     let field = edit.field();
-    let open = *kind != kinds::SECRET || OPEN_IN_SECRETS.iter().any(|open| field.starts_with(open));
+    let open = *kind != kinds::SECRET || PUBLIC_SECRET_FIELDS.iter().any(|open| field.starts_with(open));
     let shown = |value: Option<Value>| value.map(|value| if open { value } else { HIDDEN.into() });
     Field { old: shown(edit.was()), new: shown(edit.became()), field }
 }

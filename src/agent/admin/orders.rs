@@ -30,7 +30,7 @@ use super::upgrade::{self, Upgrader};
 
 /// Time to keep retrying a request that the leader declines temporarily. Five times as long with `agent pace slow`.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(6);
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A request from a CLI command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -126,7 +126,7 @@ impl AdminServer {
         let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
         let serve = async |accepted: io::Result<(UnixStream, _)>| match accepted {
             Ok((stream, _)) => drop(self.attend(stream).await),
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         };
         commands.for_each_concurrent(4, serve).await;
     }
@@ -187,7 +187,7 @@ impl AdminServer {
             match self.handle.order(order).await {
                 // A node that leaves is disconnected before the leader's response arrives.
                 Err(_) if leaves && self.keyholder.is_removed() => return Ok(format!("node {} is removed", self.node)),
-                Err(Declined { passing: true, .. }) if Instant::now() < end => tokio::time::sleep(AGAIN).await,
+                Err(Declined { passing: true, .. }) if Instant::now() < end => tokio::time::sleep(RETRY_INTERVAL).await,
                 done => return done.map_err(|declined| declined.reason),
             }
         }

@@ -21,7 +21,7 @@ use super::farewell;
 /// may hold unrelated files.
 const FILES: [&str; 5] = [farewell::FILE, "joining", "audit.log", "audit.log.1", "lock"];
 const DIRS: [&str; 2] = ["pods", "pulled"];
-const WIPED: &str = "this machine is being uninstalled";
+const REMOVAL_MESSAGE: &str = "this machine is being uninstalled";
 /// Maximum time for the data path to notice that its node is gone.
 const DATA_PATH_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -54,7 +54,7 @@ pub async fn clean_up(mut config: Config, anyway: bool) -> anyhow::Result<()> {
         } else {
             // The pods stopped when the node left, but their images remain.
             docker::clear_up(&config.docker, &config.data).await.map_err(|why| anyhow!(why))?;
-            farewell::wipe(&config.data, WIPED)?;
+            farewell::wipe(&config.data, REMOVAL_MESSAGE)?;
             data_path_has_ended().await;
         }
         for name in DIRS {
@@ -68,7 +68,7 @@ pub async fn clean_up(mut config: Config, anyway: bool) -> anyhow::Result<()> {
     firewalld::forget().await;
     warden::forget(&config.data);
     let plugins = ["plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
-    for dir in plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &settings::SOCKETS.into()])
+    for dir in plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &settings::SOCKET_DIR.into()])
     {
         // Fails harmlessly unless the directory is empty.
         std::fs::remove_dir(dir).ok();
@@ -83,7 +83,7 @@ async fn of_a_member(config: &Config, dir: &DataDir, anyway: bool) -> anyhow::Re
         .await
         .map_err(|why| anyhow!("{why}; pass --force to continue without Docker"))?;
     let setup = settings::data_path(config, &genesis)?;
-    farewell::wipe(&config.data, WIPED)?;
+    farewell::wipe(&config.data, REMOVAL_MESSAGE)?;
     data_path_has_ended().await;
     // A killed data path leaves these links behind.
     for link in [&setup.firewall.link, &setup.firewall.tunnel] {

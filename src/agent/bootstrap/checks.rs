@@ -8,7 +8,7 @@ use crate::agent::host::routes::Route;
 use crate::config::Config;
 
 /// Name prefix of the agent's own network interfaces, which an earlier run may have left behind.
-pub const OUR_LINKS: &str = "sk";
+pub const OWN_LINK_PREFIX: &str = "sk";
 
 /// A problem that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]

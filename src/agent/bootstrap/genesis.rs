@@ -26,10 +26,10 @@ use crate::disk::{Files, Identity, Joining, Registry, Vote, files, registry, sea
 
 /// Number of terms that a sole voter skips after losing its vote. Terms grow by one per election, so this clears any
 /// term it may have held.
-const JUMP: u64 = 1 << 20;
+const LOST_VOTE_TERM_JUMP: u64 = 1 << 20;
 /// Upper bound of the random incarnation increment, used when the clock is behind. Without it, a disk rolled back to an
 /// older copy on a machine whose clock resets at boot would reuse an incarnation.
-const STRIDE: u64 = 1 << 16;
+const MAX_INCARNATION_STEP: u64 = 1 << 16;
 
 /// The node's identity, keys and election state, as loaded at startup.
 pub struct BootState {
@@ -479,7 +479,7 @@ fn next_vote(files: &dyn Files, registry: Option<&Registry>, me: NodeId, wall: W
         (_, registry) => lost_vote(registry, me, wall),
     };
     // Must exceed every earlier run, even if the disk was rolled back to a copy that misses some.
-    vote.incarnation = incarnation(wall).max(vote.incarnation + rand::random_range(1..STRIDE));
+    vote.incarnation = incarnation(wall).max(vote.incarnation + rand::random_range(1..MAX_INCARNATION_STEP));
     Ok(vote)
 }
 
@@ -503,7 +503,7 @@ fn lost_vote(registry: Option<&Registry>, me: NodeId, wall: Wall) -> Vote {
     let ballot = match registry.map(|r| &r.voters) {
         Some(voters) if voters.only(&me) => {
             tracing::warn!("the vote is lost; continuing at a term far above any it may have been cast in");
-            let (term, seat) = (Term(voters.term.0 + JUMP), voters.seat(&me));
+            let (term, seat) = (Term(voters.term.0 + LOST_VOTE_TERM_JUMP), voters.seat(&me));
             Ballot { term, voted_for: None, voters: voters.clone(), seat }
         }
         _ => no_ballot(),
@@ -514,7 +514,7 @@ fn lost_vote(registry: Option<&Registry>, me: NodeId, wall: Wall) -> Vote {
 
 /// Derives an incarnation from the wall clock in milliseconds. No node restarts a thousand times a second.
 fn incarnation(wall: Wall) -> u64 {
-    u64::try_from(wall.millis()).unwrap_or(JUMP)
+    u64::try_from(wall.millis()).unwrap_or(LOST_VOTE_TERM_JUMP)
 }
 
 fn no_ballot() -> Ballot {

@@ -24,11 +24,11 @@ use super::welcome::{Admitted, Applicant, Failure, format_failures};
 /// Total time to keep retrying members before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for dialing one member.
-const DIAL: Duration = Duration::from_secs(3);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one member to answer the join request.
-const ANSWER: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Mean delay between passes over the members.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The arguments for joining a cluster.
 pub struct Ticket {
@@ -132,7 +132,7 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
             bail!("no member admitted this machine within {} s: {}", JOIN_TIMEOUT.as_secs(), format_failures(&failures));
         }
         // Machines behind one address share two connections to a member, so jitter lets each get a chance.
-        tokio::time::sleep(PAUSE.mul_f64(rand::random_range(0.5..1.5))).await;
+        tokio::time::sleep(RETRY_INTERVAL.mul_f64(rand::random_range(0.5..1.5))).await;
     }
 }
 
@@ -142,12 +142,12 @@ async fn apply_at(
     address: SocketAddrV4,
     check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
 ) -> Result<Admitted, Failure> {
-    let called = mesh.call_address(&[address], None, Call::Join, DIAL).await;
+    let called = mesh.call_address(&[address], None, Call::Join, DIAL_TIMEOUT).await;
     let (member, stream) = called.map_err(|reason| {
         // Strip the address, which the caller adds again.
         Failure::Passing(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
     })?;
-    let applied = tokio::time::timeout(ANSWER, applicant.apply(member, stream, check_settings)).await;
+    let applied = tokio::time::timeout(RESPONSE_TIMEOUT, applicant.apply(member, stream, check_settings)).await;
     applied.unwrap_or_else(|_| Err(Failure::Passing("timed out waiting for an answer".into())))
 }
 

@@ -23,16 +23,16 @@ use super::checks;
 use super::genesis::BootState;
 
 /// Maximum time a replaced data path keeps serving its existing connections.
-const RETIREMENT: std::time::Duration = std::time::Duration::from_secs(86_400);
+const DRAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
 /// The directory of the data paths' sockets.
-pub(crate) const SOCKETS: &str = "/run/skein-traffic";
+pub(crate) const SOCKET_DIR: &str = "/run/skein-traffic";
 /// Kubernetes' default limit of pods per node.
 const MAX_PODS: u32 = 110;
 /// Interval at which the GC watermark advances, if there is garbage to collect.
 const GC_INTERVAL: std::time::Duration = std::time::Duration::from_secs(86_400);
 /// Number of tombstones that triggers an early collection while all members are reachable. Each takes 1 KB of memory,
 /// which adds up when objects are created and deleted by the thousand.
-const TOMBSTONES: usize = 2_000;
+const EARLY_GC_TOMBSTONES: usize = 2_000;
 
 /// Builds the node's configuration. `seeds` are addresses to try for members whose address is unknown.
 pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seeds: Vec<SocketAddrV4>) -> node::Config {
@@ -74,7 +74,7 @@ pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seed
         ballot: genesis.vote.ballot.clone().unwrap_or_default(),
         registers: genesis.registers.clone(),
         watermark: GC_INTERVAL,
-        tombstones: TOMBSTONES,
+        tombstones: EARLY_GC_TOMBSTONES,
         leases: Board::new(&config.data).read(),
         seeds,
         level: crate::agent::admin::upgrade::trial::level(),
@@ -102,7 +102,7 @@ pub(crate) fn docker_config(config: &Config, genesis: &BootState) -> docker::Con
         socket: config.docker.clone(),
         dir: config.data.clone(),
         node: hex::encode(genesis.node_id().0),
-        bridge: format!("{}b{}", checks::OUR_LINKS, tag(genesis)),
+        bridge: format!("{}b{}", checks::OWN_LINK_PREFIX, tag(genesis)),
         pod_range: genesis.identity.pod_range,
         most_processes: config.pids_limit.or_else(machine::share_of_processes),
     }
@@ -122,7 +122,7 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
 /// Builds the configuration of the proxy's network namespace.
 fn namespace_config(config: &Config, genesis: &BootState) -> proxy::NamespaceConfig {
     proxy::NamespaceConfig {
-        link: format!("{}v{}", checks::OUR_LINKS, tag(genesis)),
+        link: format!("{}v{}", checks::OWN_LINK_PREFIX, tag(genesis)),
         network: link_network(genesis),
         service_range: config.services,
         pods: config.pods,
@@ -136,7 +136,7 @@ fn proxy_config(config: &Config, genesis: &BootState) -> proxy::Config {
         connections,
         flows,
         exits,
-        drain: RETIREMENT,
+        drain: DRAIN_TIMEOUT,
         reserved: vec![config.api_port, config.mesh_port],
         node: config.node_name.clone(),
         pods: config.pods,
@@ -153,14 +153,14 @@ pub(crate) fn data_path(config: &Config, genesis: &BootState) -> std::io::Result
     Ok(datapath::Setup {
         key: genesis.key.to_bytes(),
         identity: std::path::absolute(config.data.join(crate::disk::identity::IDENTITY))?,
-        socket: format!("{SOCKETS}/{network}-{}", config.services.network()).into(),
+        socket: format!("{SOCKET_DIR}/{network}-{}", config.services.network()).into(),
         domain: DOMAIN.into(),
         firewall: firewall::Config {
             table: format!("skein-{}", tag(genesis)),
             bridge: docker_config(config, genesis).bridge,
             link: namespace.link.clone(),
             proxy: namespace.inside_address(),
-            tunnel: format!("{}t{}", checks::OUR_LINKS, tag(genesis)),
+            tunnel: format!("{}t{}", checks::OWN_LINK_PREFIX, tag(genesis)),
             pods: config.pods,
             own_pods: genesis.identity.pod_range,
             services: config.services,

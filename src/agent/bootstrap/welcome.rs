@@ -38,7 +38,7 @@ use crate::agent::peer::wire;
 pub const PROTOCOL: u32 = 1;
 /// Maximum cluster size at which a new member still receives the CA key. In so small a cluster, any member may be the
 /// last survivor.
-const KEY_HOLDERS: usize = 3;
+const MAX_KEY_HOLDERS: usize = 3;
 /// Timeout for the joiner to send its application.
 const APPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -159,7 +159,7 @@ impl JoinServer {
                 // Once the CA key is in the key ring, it is delivered in a key envelope instead.
                 let authorities = self.trust_state.borrow().authorities().cloned();
                 let is_trusted = Member::read(&admission.member).is_ok_and(|member| member.role != Role::Worker);
-                let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= KEY_HOLDERS;
+                let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= MAX_KEY_HOLDERS;
                 let authority_key = self.authority_key.clone().filter(|_| is_holder);
                 let authority = authorities.map_or_else(|| self.authority.clone(), |all| all.current);
                 Answer::Admitted(Box::new(Admitted { admission, authority, authority_key, addresses }))

@@ -18,9 +18,9 @@ pub const FILE: &str = "damage";
 /// Interval between checks for whether the operator has deleted the file.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of lines in the file.
-const LINES: usize = 1_000;
+const MAX_LINES: usize = 1_000;
 /// Size of the WAL frame header that precedes a record.
-const FRAME_HEADER: usize = 12;
+const FRAME_HEADER_BYTES: usize = 12;
 
 /// The damage report of a data directory.
 pub struct Damage {
@@ -49,7 +49,7 @@ impl Damage {
         let known = |line: &String| lines.iter().any(|known| known.ends_with(line.as_str()));
         let new: Vec<String> = fresh.iter().filter(|line| !known(line)).map(|line| format!("{now} {line}")).collect();
         lines.extend(new);
-        lines.truncate(LINES);
+        lines.truncate(MAX_LINES);
         let mut damage = Self { path, lines, written: true, looked: Mono::default() };
         if !fresh.is_empty() {
             damage.write();
@@ -97,7 +97,7 @@ impl Damage {
 
 /// Returns a message suffix naming the object that a damaged frame was about, if it can still be parsed.
 fn about(bytes: &[u8]) -> String {
-    let record = bytes.get(FRAME_HEADER..).and_then(|payload| Record::read(payload).ok());
+    let record = bytes.get(FRAME_HEADER_BYTES..).and_then(|payload| Record::read(payload).ok());
     let Some(record) = record else { return String::new() };
     match (record.body.uid(), &record.body) {
         (_, Body::Change { birth: Some(birth), .. } | Body::Epoch { birth, .. }) => {

@@ -21,11 +21,11 @@ use skein_node::message::{BadFrame, Message, decode_on};
 use crate::agent::peer::callee::Callee;
 
 /// Capacity of the queue of mesh events.
-pub const EVENTS: usize = 256;
+pub const EVENT_QUEUE_CAPACITY: usize = 256;
 /// Capacity of the queue of urgent inputs to the event loop.
-pub const URGENT: usize = 256;
+pub const URGENT_QUEUE_CAPACITY: usize = 256;
 /// Capacity of each bulk queue: frames waiting to be decoded, and decoded inputs waiting for the event loop.
-pub const BULK: usize = 32;
+pub const BULK_QUEUE_CAPACITY: usize = 32;
 
 /// The channels that carry peers' messages to the event loop.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ pub async fn run(
     tasks: TaskTracker,
     shutdown: CancellationToken,
 ) {
-    let (bulk, frames) = mpsc::channel(BULK);
+    let (bulk, frames) = mpsc::channel(BULK_QUEUE_CAPACITY);
     tasks.spawn(read_bulk(frames, inlets.bulk));
     let mut reader = Reader::default();
     loop {
@@ -119,7 +119,7 @@ impl FairQueue {
             Some((_, frames)) => frames.push_back(frame),
             None => self.0.push_back((from, [frame].into())),
         }
-        if self.0.iter().map(|(_, frames)| frames.len()).sum::<usize>() > BULK
+        if self.0.iter().map(|(_, frames)| frames.len()).sum::<usize>() > BULK_QUEUE_CAPACITY
             && let Some((from, frames)) = self.0.iter_mut().max_by_key(|(_, frames)| frames.len())
         {
             tracing::debug!(?from, "records arrive faster than they can be decoded; dropping some");
@@ -173,6 +173,6 @@ mod tests {
             turns.push(if number % 400 == 399 { other } else { flooder }, Bytes::new());
         }
         let senders: Vec<_> = std::iter::from_fn(|| turns.pop()).map(|(from, _)| from).collect();
-        assert_eq!((senders.len(), &senders[..5]), (BULK, &[flooder, other, flooder, other, flooder][..]));
+        assert_eq!((senders.len(), &senders[..5]), (BULK_QUEUE_CAPACITY, &[flooder, other, flooder, other, flooder][..]));
     }
 }

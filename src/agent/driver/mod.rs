@@ -43,9 +43,9 @@ use keepsakes::DisplacedFiles;
 use pulse::Watchdog;
 
 /// A turn of the loop longer than this is worth a word in the log.
-const SLOW: Duration = Duration::from_millis(100);
+const SLOW_ITERATION_WARN: Duration = Duration::from_millis(100);
 /// And one longer than this for those who ask for details.
-const LONG: Duration = Duration::from_millis(20);
+const SLOW_ITERATION_DEBUG: Duration = Duration::from_millis(20);
 
 /// What answers one that asks to be admitted.
 pub type Verdict = Result<Admission, Declined>;
@@ -195,9 +195,9 @@ impl Driver {
             let now = clock::now();
             let outputs = self.node.handle(now, input);
             let took = clock::now().mono.since(now.mono);
-            if took > SLOW {
+            if took > SLOW_ITERATION_WARN {
                 tracing::warn!(milliseconds = took.as_millis(), "a turn of the node was slow");
-            } else if took > LONG {
+            } else if took > SLOW_ITERATION_DEBUG {
                 tracing::debug!(milliseconds = took.as_millis(), "a turn of the node was slow");
             }
             self.node.took(took);

@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_STALLED_CHECKS: u32 = 45;
 /// systemd's watchdog timeout if the unit sets none. Longer than this module's limit, so that the agent can log the
 /// reason first.
-const WATCHDOG: Duration = Duration::from_secs(60);
+const SYSTEMD_WATCHDOG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counts the iterations of the event loop.
 #[derive(Debug, Default)]
@@ -45,8 +45,8 @@ impl Watchdog {
 fn run(iterations: &AtomicU64, shutdown: &CancellationToken) {
     let period = sd_notify::watchdog_enabled().unwrap_or_else(|| {
         // Units from older releases have no `WatchdogSec`.
-        notify(NotifyState::WatchdogUsec(u32::try_from(WATCHDOG.as_micros()).unwrap_or(u32::MAX)));
-        WATCHDOG
+        notify(NotifyState::WatchdogUsec(u32::try_from(SYSTEMD_WATCHDOG_TIMEOUT.as_micros()).unwrap_or(u32::MAX)));
+        SYSTEMD_WATCHDOG_TIMEOUT
     });
     let mut count = Count { every: checks_in(period / 4), ..Count::default() };
     while !shutdown.is_cancelled() {

@@ -13,10 +13,10 @@ use super::ShutdownSignals;
 /// Timeout for querying systemd's state, and the extra time Docker gets to kill pods after the grace period.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the pods' final status to reach the other members.
-const TELLING: Duration = Duration::from_millis(500);
+const STATUS_PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 
 /// Maximum time for pods to stop after this machine is removed from the cluster.
-const RETIRING: Duration = Duration::from_secs(60);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the agent should stop. If the machine is shutting down, also waits for its pods to stop.
 ///
@@ -35,7 +35,7 @@ pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
         }
         () = stop_signals.removed.cancelled() => {
             tracing::warn!("this machine was removed from the cluster; stopping its pods");
-            timeout(RETIRING, stop_signals.retired.cancelled()).await.ok();
+            timeout(REMOVAL_TIMEOUT, stop_signals.retired.cancelled()).await.ok();
             return Ok(());
         }
     };
@@ -49,7 +49,7 @@ pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
     if timeout(stop_signals.grace + COMMAND_TIMEOUT, stop_signals.halted.cancelled()).await.is_err() {
         tracing::warn!("some pods did not stop in time");
     }
-    tokio::time::sleep(TELLING).await;
+    tokio::time::sleep(STATUS_PROPAGATION_DELAY).await;
     Ok(())
 }
 

@@ -15,10 +15,10 @@ use crate::agent::bootstrap::waiting;
 use crate::agent::peer::places::Places;
 
 /// Placeholder address of a host that peers cannot reach.
-pub const NOWHERE: Ipv4Addr = Ipv4Addr::LOCALHOST;
+pub const NO_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 /// An external address from a documentation range, used to look up the default route.
-const OUTSIDE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 9);
+const DEFAULT_ROUTE_PROBE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 9);
 /// Interval between address checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of consecutive failed checks after which the address counts as lost. It can vanish briefly during a DHCP
@@ -30,7 +30,7 @@ const MAX_MISSES: u32 = 3;
 /// In order of preference: `given`, the source address of the default route, that of the route to one of `members`, and
 /// `last` if the host still has it.
 pub fn find(given: Option<Ipv4Addr>, members: &[SocketAddrV4], last: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-    let mut ways = [OUTSIDE].into_iter().chain(members.iter().copied());
+    let mut ways = [DEFAULT_ROUTE_PROBE].into_iter().chain(members.iter().copied());
     given.or_else(|| ways.find_map(source)).or_else(|| last.filter(|last| is_here(*last)))
 }
 
@@ -57,12 +57,12 @@ fn is_here(address: Ipv4Addr) -> bool {
 /// Returns the address that peers should dial. Port 0 means unreachable. An explicitly `given` loopback address is
 /// dialable, since the peers are then on the same host.
 pub fn to_dial(address: Ipv4Addr, port: u16, given: Option<Ipv4Addr>) -> SocketAddrV4 {
-    SocketAddrV4::new(address, if address == NOWHERE && given.is_none() { 0 } else { port })
+    SocketAddrV4::new(address, if address == NO_ADDRESS && given.is_none() { 0 } else { port })
 }
 
 /// Returns the host address for the Node's status: `address`, or the pod bridge's address if there is none.
 pub fn of_node(address: Ipv4Addr, pods: Ipv4Net) -> Ipv4Addr {
-    if address == NOWHERE { pods.hosts().next().unwrap_or(pods.addr()) } else { address }
+    if address == NO_ADDRESS { pods.hosts().next().unwrap_or(pods.addr()) } else { address }
 }
 
 /// Waits until there is a route to at least one of `members`.
@@ -76,7 +76,7 @@ pub async fn way_to(members: &[SocketAddrV4]) {
 pub fn complain(port: u16) {
     tracing::warn!(
         "this host has no route to the outside, so other nodes cannot reach it; pods still run, and the API is \
-         served at https://{NOWHERE}:{port}. An address is picked up as soon as one appears; on a network without a \
+         served at https://{NO_ADDRESS}:{port}. An address is picked up as soon as one appears; on a network without a \
          router, set --address"
     );
 }
@@ -100,9 +100,9 @@ pub async fn follow(
         let last = *address.borrow();
         let found = find(given, &places.borrow().others, Some(last));
         lacking = if found.is_some() { 0 } else { lacking + 1 };
-        let now = found.unwrap_or(if lacking < MAX_MISSES { last } else { NOWHERE });
+        let now = found.unwrap_or(if lacking < MAX_MISSES { last } else { NO_ADDRESS });
         if now != last {
-            if now == NOWHERE {
+            if now == NO_ADDRESS {
                 complain(port);
             }
             address.send_replace(now);
@@ -118,14 +118,14 @@ mod tests {
     fn a_given_address_counts_and_a_lost_one_does_not() {
         let [given, lost] = ["192.0.2.7", "192.0.2.8"].map(|text| text.parse::<Ipv4Addr>().unwrap());
         assert_eq!(find(Some(given), &[], Some(lost)), Some(given));
-        assert!(!is_here(lost) && !is_here(NOWHERE), "loopback does not count as a host address");
+        assert!(!is_here(lost) && !is_here(NO_ADDRESS), "loopback does not count as a host address");
         assert_ne!(find(None, &["127.0.0.1:7443".parse().unwrap()], Some(lost)), Some(lost));
     }
 
     #[test]
     fn a_node_without_a_network_is_at_its_bridge() {
         let pods = "10.240.3.0/24".parse().unwrap();
-        assert_eq!(of_node(NOWHERE, pods), Ipv4Addr::new(10, 240, 3, 1));
+        assert_eq!(of_node(NO_ADDRESS, pods), Ipv4Addr::new(10, 240, 3, 1));
         assert_eq!(of_node(Ipv4Addr::new(192, 0, 2, 7), pods), Ipv4Addr::new(192, 0, 2, 7));
     }
 }

@@ -14,14 +14,14 @@ use skein_base::time::{Mono, Now, Wall};
 const EPOCH: Wall = Wall(1_735_689_600_000_000);
 
 /// Offset in microseconds that is added to an unset wall clock when setting it fails.
-static AHEAD: AtomicI64 = AtomicI64::new(0);
+static OFFSET_MICROS: AtomicI64 = AtomicI64::new(0);
 /// `Some` while the wall clock is an estimate.
 static GUESS: Mutex<Option<Guess>> = Mutex::new(None);
 /// Period after the first report during which members' times are accepted. A member whose clock goes wrong later must
 /// not affect others.
-const LISTENING: Duration = Duration::from_secs(3_600);
+const SYNC_WINDOW: Duration = Duration::from_secs(3_600);
 /// Clock differences up to this size are ignored.
-const STEP: Duration = Duration::from_secs(2);
+const STEP_THRESHOLD: Duration = Duration::from_secs(2);
 
 struct Guess {
     /// The wall time of boot, in microseconds. A change means that something else, such as NTP, has set the clock.
@@ -31,7 +31,7 @@ struct Guess {
 
 /// Returns the current monotonic time (`CLOCK_BOOTTIME`, which includes suspend) and wall time.
 pub fn now() -> Now {
-    Now { mono: Mono(read(ClockId::CLOCK_BOOTTIME)), wall: corrected(host(), AHEAD.load(Ordering::Relaxed)) }
+    Now { mono: Mono(read(ClockId::CLOCK_BOOTTIME)), wall: corrected(host(), OFFSET_MICROS.load(Ordering::Relaxed)) }
 }
 
 /// Returns whether the host's wall clock has been set. Boards without a battery boot in 1970.
@@ -61,10 +61,10 @@ fn guess(time: Wall) {
 pub fn hear(reported: Wall) {
     let (mut guess, now) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
     guess.take_if(|guess| {
-        now.mono > *guess.until.get_or_insert(now.mono + LISTENING)
-            || Duration::from_micros(guess.zero.abs_diff(zero())) > STEP
+        now.mono > *guess.until.get_or_insert(now.mono + SYNC_WINDOW)
+            || Duration::from_micros(guess.zero.abs_diff(zero())) > STEP_THRESHOLD
     });
-    if let Some(guess) = guess.as_mut().filter(|_| reported > now.wall + STEP) {
+    if let Some(guess) = guess.as_mut().filter(|_| reported > now.wall + STEP_THRESHOLD) {
         guess.zero = set(reported);
         tracing::info!("set the clock to {reported}, as reported by a member");
     }
@@ -78,7 +78,7 @@ pub fn is_guessed() -> bool {
 /// Sets the host's clock, since pods need the time too. Returns the new wall time of boot.
 fn set(time: Wall) -> i64 {
     let is_done = clock_settime(ClockId::CLOCK_REALTIME, time.since(Wall(0)).into()).is_ok();
-    AHEAD.store(if is_done { 0 } else { time.0.saturating_sub(host().0) }, Ordering::Relaxed);
+    OFFSET_MICROS.store(if is_done { 0 } else { time.0.saturating_sub(host().0) }, Ordering::Relaxed);
     zero()
 }
 

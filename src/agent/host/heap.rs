@@ -10,31 +10,31 @@
 use std::time::{Duration, Instant};
 
 /// Number of malloc arenas shared by all threads.
-const POOLS: i32 = 2;
+const MAX_ARENAS: i32 = 2;
 /// Allocations larger than this use `mmap`.
-const LARGE: i32 = 256 << 10;
+const MMAP_THRESHOLD_BYTES: i32 = 256 << 10;
 /// Free space allowed at the end of an arena before it is trimmed. Setting either threshold stops glibc from adapting
 /// both, so both are set. A lower value would make every large request fault its pages in again.
-const SPARE: i32 = 4 << 20;
+const TRIM_THRESHOLD_BYTES: i32 = 4 << 20;
 /// Minimum interval between checks for memory to release.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// Ratio of waiting time to trimming time. A trim blocks allocations for about 1 ms, or 100 ms with a heap of hundreds
 /// of MB.
-const SHARE: u32 = 1_000;
+const WAIT_TO_TRIM_RATIO: u32 = 1_000;
 /// Growth in resident pages that triggers a trim.
-const GROWN: usize = 512;
+const GROWTH_THRESHOLD_PAGES: usize = 512;
 /// Number of further trims after growth, because memory is freed gradually after a load spike.
-const MORE: u32 = 12;
+const FOLLOW_UP_TRIMS: u32 = 12;
 /// Number of idle checks after which a trim runs anyway.
-const RESTS: u32 = 20;
+const MAX_IDLE_CHECKS: u32 = 20;
 
 /// Configures glibc's allocator and starts the trimming thread. Must be called while the process is single-threaded.
 pub fn give_back() {
     // SAFETY: no other thread exists yet that could allocate concurrently.
     unsafe {
-        nix::libc::mallopt(nix::libc::M_ARENA_MAX, POOLS);
-        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, LARGE);
-        nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, SPARE);
+        nix::libc::mallopt(nix::libc::M_ARENA_MAX, MAX_ARENAS);
+        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
+        nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES);
     }
     let rounds = || {
         let (mut rounds, mut wait) = (TrimSchedule::default(), CHECK_INTERVAL);
@@ -44,7 +44,7 @@ pub fn give_back() {
                 let began = Instant::now();
                 // SAFETY: `malloc_trim` is thread-safe.
                 unsafe { nix::libc::malloc_trim(0) };
-                wait = CHECK_INTERVAL.max(began.elapsed() * SHARE);
+                wait = CHECK_INTERVAL.max(began.elapsed() * WAIT_TO_TRIM_RATIO);
                 rounds.least = resident();
             }
         }
@@ -66,9 +66,9 @@ struct TrimSchedule {
 
 impl TrimSchedule {
     fn is_due(&mut self, resident: usize) -> bool {
-        let grown = resident > self.least + GROWN;
-        let due = grown || self.more > 0 || self.rested == RESTS;
-        self.more = if grown { MORE } else { self.more.saturating_sub(1) };
+        let grown = resident > self.least + GROWTH_THRESHOLD_PAGES;
+        let due = grown || self.more > 0 || self.rested == MAX_IDLE_CHECKS;
+        self.more = if grown { FOLLOW_UP_TRIMS } else { self.more.saturating_sub(1) };
         self.rested = if due { 0 } else { self.rested + 1 };
         due
     }

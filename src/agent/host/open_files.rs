@@ -6,7 +6,7 @@ use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use skein_net::proxy;
 
 /// The agent warns if its limit is below this.
-const ENOUGH: u64 = 4_096;
+const MIN_RECOMMENDED_FILES: u64 = 4_096;
 
 /// Raises the soft limit to the hard limit. Child processes inherit it, which is harmless because they are short-lived
 /// and keep no descriptor tables. The pod fencer is the exception; see [`restore_default`].
@@ -17,7 +17,7 @@ pub fn raise() {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
     let limit = limit();
-    if limit < ENOUGH {
+    if limit < MIN_RECOMMENDED_FILES {
         tracing::warn!(
             limit,
             "the open file limit is low, which limits connections: raise `ulimit -Hn` or LimitNOFILE="
@@ -27,16 +27,16 @@ pub fn raise() {
 
 /// Restores the conventional soft limit of 1024, for a process that outlives the agent.
 pub fn as_before() {
-    const USUAL: rlim_t = 1_024;
+    const DEFAULT_SOFT_LIMIT: rlim_t = 1_024;
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         // Ignore the error: the process needs only a few files.
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, USUAL.min(most), most);
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, DEFAULT_SOFT_LIMIT.min(most), most);
     }
 }
 
 fn limit() -> u64 {
     #[allow(clippy::useless_conversion, reason = "rlim_t is 32 bits wide on some targets")]
-    getrlimit(Resource::RLIMIT_NOFILE).map_or(ENOUGH, |(limit, _)| limit.into())
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(MIN_RECOMMENDED_FILES, |(limit, _)| limit.into())
 }
 
 /// The number of connections allowed to each component that serves clients.

@@ -11,16 +11,16 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 
 use skein_net::firewall::stand_in;
 
-use crate::agent::bootstrap::checks::OUR_LINKS;
+use crate::agent::bootstrap::checks::OWN_LINK_PREFIX;
 use crate::agent::bootstrap::genesis::BootState;
 use crate::agent::bootstrap::settings::link_network;
 use crate::config::Config;
 
 /// Shorter prefixes are parts of a default route, such as OpenVPN's two halves, and do not count as conflicts.
-const WIDEST: u8 = 8;
+const MIN_PREFIX_LEN: u8 = 8;
 /// Priority of the agent's policy rules. Precedes Tailscale's, which start at 5210, and existing wg-quick rules.
-const PRIORITY: u32 = 2_500;
-const MAIN: u32 = 254;
+const RULE_PRIORITY: u32 = 2_500;
+const MAIN_TABLE: u32 = 254;
 
 /// An interface name and a network reached through it.
 pub type Route = (String, Ipv4Net);
@@ -44,7 +44,7 @@ fn read(route: &RouteMessage) -> Option<Route> {
     }
     let network = Ipv4Net::new(network?, route.header.destination_prefix_length).ok()?;
     let counts =
-        route.header.kind == RouteType::Unicast && network.prefix_len() >= WIDEST && !link.starts_with(OUR_LINKS);
+        route.header.kind == RouteType::Unicast && network.prefix_len() >= MIN_PREFIX_LEN && !link.starts_with(OWN_LINK_PREFIX);
     counts.then_some((link, network))
 }
 
@@ -55,7 +55,7 @@ pub async fn keep_in_main(config: &Config, genesis: &BootState, wanted: bool) {
     with_kernel(async |kernel| {
         for range in [config.pods, config.services, stand_ins, link_network(genesis)] {
             let rule = kernel.rule().add().v4().destination_prefix(range.network(), range.prefix_len());
-            let mut rule = rule.table_id(MAIN).priority(PRIORITY).action(RuleAction::ToTable);
+            let mut rule = rule.table_id(MAIN_TABLE).priority(RULE_PRIORITY).action(RuleAction::ToTable);
             // systemd-networkd deletes foreign rules unless their protocol is `kernel`.
             rule.message_mut().attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
             // Ignore errors: the rule already exists or is already gone, or the kernel has only one table.
@@ -72,7 +72,7 @@ pub async fn keep_in_main(config: &Config, genesis: &BootState, wanted: bool) {
 
 /// Lists this host's addresses, excluding those of the agent's and Docker's interfaces.
 pub fn addresses() -> Vec<IpAddr> {
-    let is_inner = |link: &str| [OUR_LINKS, "docker", "br-", "veth"].iter().any(|prefix| link.starts_with(prefix));
+    let is_inner = |link: &str| [OWN_LINK_PREFIX, "docker", "br-", "veth"].iter().any(|prefix| link.starts_with(prefix));
     let found = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|found| !is_inner(&found.interface_name));
     found.filter_map(|found| Some(found.address?.as_sockaddr_in()?.ip().into())).collect()
 }

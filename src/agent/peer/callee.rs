@@ -29,9 +29,9 @@ use super::relay::{MAX_RELAYED, RelayServer};
 use super::{logs, meters, sessions};
 
 /// Maximum number of container logs streamed to other nodes at once.
-const LOGS: usize = 256;
+const MAX_LOG_STREAMS: usize = 256;
 /// Maximum number of open sessions from other nodes.
-const SESSIONS: usize = 256;
+const MAX_SESSIONS: usize = 256;
 /// Maximum number of concurrent volume syncs from other nodes. Each uses a thread.
 const MAX_VOLUME_SYNCS: usize = 16;
 /// Maximum number of concurrent calls of other kinds. Joins have a separate limit of the same size.
@@ -91,7 +91,7 @@ impl Callee {
         shutdown: CancellationToken,
     ) -> Self {
         let permits = |count| Arc::new(Semaphore::new(count));
-        let (log_permits, session_permits, other_permits) = (permits(LOGS), permits(SESSIONS), permits(MAX_OTHER_CALLS));
+        let (log_permits, session_permits, other_permits) = (permits(MAX_LOG_STREAMS), permits(MAX_SESSIONS), permits(MAX_OTHER_CALLS));
         Self(Arc::new(Inner {
             exit,
             containers,

@@ -1,7 +1,7 @@
 //! Container logs of any node: local ones from Docker, remote ones through that node's agent.
 //!
 //! Wire format: each frame is a four-byte big-endian length followed by that many bytes, the first of which is
-//! [`CHUNK`] or [`ERROR`]. The first frame, which may be empty, is sent once the log is open.
+//! [`CHUNK_BYTES`] or [`ERROR`]. The first frame, which may be empty, is sent once the log is open.
 
 use std::io;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use skein_io::{Call, Containers, LogOptions, LogStream, Logs, Stream};
 
 use super::reach::Reach;
 
-const PIECE: u8 = 0;
+const CHUNK: u8 = 0;
 const ERROR: u8 = 1;
 /// Maximum size of a received frame.
-const MAX_FRAME: usize = 1 << 20;
+const MAX_FRAME_BYTES: usize = 1 << 20;
 /// Maximum log data sent in one frame.
-const MAX_PIECE: usize = 64 * 1024;
+const MAX_CHUNK_BYTES: usize = 64 * 1024;
 /// Timeout for another node to open a log.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -67,14 +67,14 @@ async fn read(stream: &mut Stream) -> io::Result<Option<Result<Bytes, String>>> 
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         Err(error) => return Err(error),
     };
-    if length == 0 || length > MAX_FRAME {
+    if length == 0 || length > MAX_FRAME_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("invalid log frame length: {length} bytes")));
     }
     let kind = stream.read_u8().await?;
     let mut bytes = vec![0; length - 1];
     stream.read_exact(&mut bytes).await?;
     match kind {
-        PIECE => Ok(Some(Ok(bytes.into()))),
+        CHUNK => Ok(Some(Ok(bytes.into()))),
         _ => Ok(Some(Err(String::from_utf8_lossy(&bytes).into_owned()))),
     }
 }
@@ -88,7 +88,7 @@ pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions,
         Ok(log) => log,
         Err(error) => return write(&mut stream, ERROR, error.as_bytes()).await,
     };
-    write(&mut stream, PIECE, &[]).await?;
+    write(&mut stream, CHUNK, &[]).await?;
     let mut gone = [0; 1];
     loop {
         let piece = tokio::select! {
@@ -98,8 +98,8 @@ pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions,
         };
         match piece {
             Some(Ok(piece)) => {
-                for part in piece.chunks(MAX_PIECE) {
-                    write(&mut stream, PIECE, part).await?;
+                for part in piece.chunks(MAX_CHUNK_BYTES) {
+                    write(&mut stream, CHUNK, part).await?;
                 }
             }
             Some(Err(error)) => return write(&mut stream, ERROR, error.as_bytes()).await,
@@ -109,7 +109,7 @@ pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions,
 }
 
 async fn write(stream: &mut Stream, kind: u8, bytes: &[u8]) -> io::Result<()> {
-    let bytes = &bytes[..bytes.len().min(MAX_PIECE)];
+    let bytes = &bytes[..bytes.len().min(MAX_CHUNK_BYTES)];
     let length = u32::try_from(bytes.len() + 1).expect("a chunk is at most MAX_CHUNK_BYTES long");
     stream.write_all(&[&length.to_be_bytes(), [kind].as_slice(), bytes].concat()).await?;
     stream.flush().await
@@ -134,7 +134,7 @@ mod tests {
                     "missing" => Err("No such container: missing".to_owned()),
                     "breaks" => Ok(stream::iter([Ok("begin".into()), Err("it broke".to_owned())]).boxed()),
                     "silent" => Ok(stream::pending().boxed()),
-                    "long" => Ok(stream::iter([Ok(Bytes::from(vec![b'x'; 3 * MAX_PIECE + 1]))]).boxed()),
+                    "long" => Ok(stream::iter([Ok(Bytes::from(vec![b'x'; 3 * MAX_CHUNK_BYTES + 1]))]).boxed()),
                     _ => Ok(stream::iter([Ok(format!("{text} of {node}").into())]).boxed()),
                 }
             })
@@ -183,7 +183,7 @@ mod tests {
     async fn logs_are_read_here_or_there() {
         assert_eq!(all("n1", "app").await, (9, "app of n1".into(), None));
         assert_eq!(all("n2", "app").await, (7, "app of ".into(), None));
-        assert_eq!(all("n2", "long").await.0, 3 * MAX_PIECE + 1);
+        assert_eq!(all("n2", "long").await.0, 3 * MAX_CHUNK_BYTES + 1);
     }
 
     #[tokio::test]

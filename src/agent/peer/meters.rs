@@ -16,7 +16,7 @@ use super::reach::Reach;
 /// Timeout for a remote measurement. Allows for the one-second sampling window and a slow runtime.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum size of a response, enough for thousands of containers.
-const MOST: u64 = 1 << 20;
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
 impl Meters for Reach {
     fn usage(&self, node: &str) -> BoxFuture<'static, Result<Usage, String>> {
@@ -35,7 +35,7 @@ impl Meters for Reach {
 
 async fn receive(stream: Stream) -> io::Result<Result<Usage, String>> {
     let mut text = Vec::new();
-    stream.take(MOST).read_to_end(&mut text).await?;
+    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut text).await?;
     Ok(serde_json::from_slice(&text)?)
 }
 

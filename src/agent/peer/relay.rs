@@ -19,18 +19,18 @@ use skein_handle::Handle;
 use skein_io::{Call, Calls, Stream};
 
 /// Maximum number of concurrent clients per worker. The serving member closes idle ones.
-const CLIENTS: usize = 256;
+const MAX_CLIENTS_PER_WORKER: usize = 256;
 /// Maximum number of relayed clients that a member serves, across all workers.
 pub(crate) const MAX_RELAYED: usize = 1_024;
 /// Number of those slots that are reserved for workers holding fewer than [`SMALL_SHARE`].
-const RESERVED: usize = 256;
+const RESERVED_SLOTS: usize = 256;
 const SMALL_SHARE: usize = 8;
 /// Timeout for a member to accept a relayed client.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepts and relays clients until the future is dropped.
 pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>) {
-    let (permits, mut clients) = (Arc::new(Semaphore::new(CLIENTS)), JoinSet::new());
+    let (permits, mut clients) = (Arc::new(Semaphore::new(MAX_CLIENTS_PER_WORKER)), JoinSet::new());
     // Always try the same member first, so that a client reads its own writes. Each worker picks one at random.
     let first = rand::random::<u32>() as usize;
     while let Ok(place) = Arc::clone(&permits).acquire_owned().await {
@@ -91,8 +91,8 @@ impl RelayServer {
     fn take_slot(&self, worker: &str) -> Option<Slot> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let (own, total) = (held.get(worker).copied().unwrap_or_default(), held.values().sum::<usize>());
-        let limit = if own < SMALL_SHARE { MAX_RELAYED } else { MAX_RELAYED - RESERVED };
-        if own >= CLIENTS || total >= limit {
+        let limit = if own < SMALL_SHARE { MAX_RELAYED } else { MAX_RELAYED - RESERVED_SLOTS };
+        if own >= MAX_CLIENTS_PER_WORKER || total >= limit {
             return None;
         }
         held.insert(worker.to_owned(), own + 1);
@@ -127,7 +127,7 @@ mod tests {
     fn greedy_workers_leave_slots_for_the_others() {
         let server = RelayServer::new(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0), Relays::default());
         let held = ["a", "b", "c", "d", "e"].map(|worker| take_all(&server, worker));
-        assert_eq!(held.each_ref().map(Vec::len), [CLIENTS, CLIENTS, CLIENTS, SMALL_SHARE, SMALL_SHARE]);
+        assert_eq!(held.each_ref().map(Vec::len), [MAX_CLIENTS_PER_WORKER, MAX_CLIENTS_PER_WORKER, MAX_CLIENTS_PER_WORKER, SMALL_SHARE, SMALL_SHARE]);
         drop(held);
         assert!(server.held.lock().unwrap().is_empty());
     }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use skein_io::{Call, Ended, Frame, PIECE, Session, Sessions, Stream, Talk, talk};
+use skein_io::{Call, Ended, Frame, MAX_CHUNK_BYTES, Session, Sessions, Stream, Talk, talk};
 
 use super::reach::Reach;
 
@@ -25,7 +25,7 @@ const ENDED: u8 = 3;
 const RESIZE: u8 = 4;
 const INPUT_END: u8 = 5;
 /// Maximum size of a frame.
-const MAX_FRAME: usize = 64 * 1024;
+const MAX_FRAME_BYTES: usize = 64 * 1024;
 /// Timeout for another node to start a session.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -78,7 +78,7 @@ type Reader<T> = FramedRead<tokio::io::ReadHalf<T>, LengthDelimitedCodec>;
 type Writer<T> = FramedWrite<tokio::io::WriteHalf<T>, LengthDelimitedCodec>;
 
 fn halves<T: AsyncRead + AsyncWrite>(stream: T) -> (Reader<T>, Writer<T>) {
-    let codec = || LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME).new_codec();
+    let codec = || LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME_BYTES).new_codec();
     let (reader, writer) = tokio::io::split(stream);
     (FramedRead::new(reader, codec()), FramedWrite::new(writer, codec()))
 }
@@ -113,8 +113,8 @@ async fn carry<T: AsyncRead + AsyncWrite>(
 /// Splits data that is too long for one frame.
 fn parts(frame: Frame) -> Vec<Frame> {
     let cut = |bytes: Bytes, make: fn(Bytes) -> Frame| {
-        let ends = (0..bytes.len().max(1)).step_by(PIECE);
-        ends.map(|at| make(bytes.slice(at..bytes.len().min(at + PIECE)))).collect()
+        let ends = (0..bytes.len().max(1)).step_by(MAX_CHUNK_BYTES);
+        ends.map(|at| make(bytes.slice(at..bytes.len().min(at + MAX_CHUNK_BYTES)))).collect()
     };
     match frame {
         Frame::Input(bytes) => cut(bytes, Frame::Input),
@@ -139,7 +139,7 @@ fn encode(frame: Frame) -> Bytes {
         Frame::Resize(columns, rows) => with(RESIZE, &[columns.to_be_bytes(), rows.to_be_bytes()].concat()),
         Frame::Ended(Ended::Exit(code)) => with(ENDED, &[&[0], code.to_be_bytes().as_slice()].concat()),
         Frame::Ended(Ended::Failed(reason)) => {
-            let end = reason.floor_char_boundary(PIECE);
+            let end = reason.floor_char_boundary(MAX_CHUNK_BYTES);
             with(ENDED, &[&[1], &reason.as_bytes()[..end]].concat())
         }
     }
@@ -238,7 +238,7 @@ mod tests {
     async fn sessions_are_carried_whole_and_in_order() {
         for node in ["n1", "n2"] {
             let mut talk = begin_on(node, 80).await.unwrap();
-            let big = Bytes::from(vec![7; 3 * PIECE + 1]);
+            let big = Bytes::from(vec![7; 3 * MAX_CHUNK_BYTES + 1]);
             talk.say.send(Frame::Input(big.clone())).await.unwrap();
             talk.say.send(Frame::Resize(80, 24)).await.unwrap();
             talk.say.send(Frame::InputEnd).await.unwrap();

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Maximum size of a document. An admission takes about 400 bytes for every member that has ever joined.
-pub const MAX_DOCUMENT: usize = 512 * 1024;
+pub const MAX_DOCUMENT_BYTES: usize = 512 * 1024;
 
 /// Sends a document.
 ///
@@ -15,7 +15,7 @@ pub const MAX_DOCUMENT: usize = 512 * 1024;
 /// Returns any I/O error, or `InvalidData` if the document exceeds [`MAX_DOCUMENT_BYTES`].
 pub async fn write(stream: &mut (impl AsyncWrite + Unpin), document: &impl Serialize) -> io::Result<()> {
     let bytes = serde_json::to_vec(document).map_err(io::Error::other)?;
-    let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_DOCUMENT);
+    let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_DOCUMENT_BYTES);
     let length = length.ok_or_else(|| too_long(bytes.len()))?;
     stream.write_all(&[&length.to_be_bytes(), bytes.as_slice()].concat()).await?;
     stream.flush().await
@@ -27,7 +27,7 @@ pub async fn write(stream: &mut (impl AsyncWrite + Unpin), document: &impl Seria
 /// Returns any I/O error, or `InvalidData` if the document is too large or malformed.
 pub async fn read<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
-    if length > MAX_DOCUMENT {
+    if length > MAX_DOCUMENT_BYTES {
         return Err(too_long(length));
     }
     let mut bytes = vec![0; length];
@@ -48,7 +48,7 @@ mod tests {
         let (mut one, mut other) = tokio::io::duplex(1 << 20);
         write(&mut one, &("x", 1)).await.unwrap();
         assert_eq!(read::<(String, u8)>(&mut other).await.unwrap(), ("x".to_owned(), 1));
-        assert!(write(&mut one, &"x".repeat(MAX_DOCUMENT)).await.is_err());
+        assert!(write(&mut one, &"x".repeat(MAX_DOCUMENT_BYTES)).await.is_err());
         one.write_all(&[0xff; 8]).await.unwrap();
         assert!(read::<String>(&mut other).await.is_err());
         one.write_all(b"\0\0\0\x02{]").await.unwrap();

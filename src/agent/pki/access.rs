@@ -25,7 +25,7 @@ use super::certificates::Pair;
 
 const FILE: &str = "kubeconfig";
 /// Minimum interval between writes, which batches bursts of node changes.
-const PAUSE: Duration = Duration::from_secs(1);
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the admin kubeconfig up to date.
 pub struct Access {
@@ -103,7 +103,7 @@ impl Access {
                         Err(error) => tracing::warn!("{error:#}"),
                     }
                 }
-                sleep(PAUSE).await;
+                sleep(WRITE_INTERVAL).await;
                 let changed = tokio::select! {
                     changed = admin.changed() => changed,
                     changed = address.changed() => changed,

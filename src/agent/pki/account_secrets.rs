@@ -16,7 +16,7 @@ use crate::agent::host::clock;
 use super::authority::Keyholder;
 
 /// Capacity of the queue of Secrets waiting for a token. Requests that do not fit are retried later.
-pub const WAITING: usize = 256;
+pub const QUEUE_CAPACITY: usize = 256;
 
 /// The task that fills service account token Secrets.
 pub struct Filler {

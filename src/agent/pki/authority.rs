@@ -19,9 +19,9 @@ use crate::disk::{DirFiles, Identity, sealed};
 
 /// Number of members that sign users' requests. Any member with the key could, but all would write the same object at
 /// once.
-const SIGNERS: usize = 3;
+const MAX_SIGNERS: usize = 3;
 /// Delay before retrying a failed handover or write of the keys.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Provides the cluster's CA certificates and, if this node has the key, the signing CA. Cheap to clone.
 #[derive(Clone)]
@@ -83,7 +83,7 @@ impl Keyholder {
         let trust_state = self.trust_state();
         let own = trust_state.members.get(&self.0.me)?;
         let elders = trust_state.members.trusted().filter(|member| (member.joined, member.id) < (own.joined, own.id));
-        (elders.count() < SIGNERS || trust_state.authorities().is_none()).then(|| self.signer()).flatten()
+        (elders.count() < MAX_SIGNERS || trust_state.authorities().is_none()).then(|| self.signer()).flatten()
     }
 
     /// Generates the next CA for a rotation.
@@ -128,7 +128,7 @@ pub(crate) async fn keep(handle: Handle, mut files: DirFiles, mut identity: Iden
             }
         }
         if again {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         } else if trust_states.changed().await.is_err() {
             return;
         }

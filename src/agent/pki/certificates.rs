@@ -40,15 +40,15 @@ pub const FILE: &str = "certificates";
 /// Timeout for a signing request to another member.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before retrying a failed renewal.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between checks for certificates that need renewal.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of names and addresses in a certificate.
 const MAX_NAMES: usize = 128;
 /// Maximum number of names and addresses that older builds will sign.
-const FEW_NAMES: usize = 16;
+const LEGACY_MAX_NAMES: usize = 16;
 /// Interval between checks for new host names and addresses.
-const GLANCE: Duration = Duration::from_secs(3);
+const NAME_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The Node annotation that lists extra names for its API server.
 const API_NAMES: &str = "skein.dev/api-names";
 
@@ -259,7 +259,7 @@ impl Certificates {
 
     fn wanted(&self, address: Ipv4Addr) -> (Vec<String>, Vec<IpAddr>) {
         let (mut names, mut addresses) = (names(&self.node.1), addresses(address, self.node.2));
-        let most = if self.keyholder.signer().is_some() { MAX_NAMES } else { FEW_NAMES };
+        let most = if self.keyholder.signer().is_some() { MAX_NAMES } else { LEGACY_MAX_NAMES };
         for name in (self.more)() {
             match name.parse() {
                 _ if names.len() + addresses.len() >= most => break,
@@ -275,7 +275,7 @@ impl Certificates {
     /// a clock jump).
     async fn outgrown(&self, address: Ipv4Addr) {
         loop {
-            sleep(GLANCE).await;
+            sleep(NAME_CHECK_INTERVAL).await;
             let (names, addresses) = self.wanted(address);
             if !self
                 .kept
@@ -334,7 +334,7 @@ impl Certificates {
                         if !std::mem::replace(&mut complained, true) {
                             tracing::warn!(reason, "failed to obtain a new API certificate; will retry");
                         }
-                        RETRY
+                        RETRY_INTERVAL
                     }
                 };
                 tokio::select! {

@@ -23,7 +23,7 @@ use crate::agent::host::clock;
 use super::authority::Keyholder;
 
 /// The only supported signer name.
-const CLIENTS: &str = "kubernetes.io/kube-apiserver-client";
+const SIGNER_NAME: &str = "kubernetes.io/kube-apiserver-client";
 /// The allowed key usages. The last one is required.
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth"];
 
@@ -67,7 +67,7 @@ fn waits(request: &Value) -> bool {
         conditions.any(|c| c["type"] == name && c["status"] != "False")
     };
     let signed = request["status"]["certificate"].as_str().is_some_and(|text| !text.is_empty());
-    request["spec"]["signerName"] == CLIENTS && has("Approved") && !has("Denied") && !has("Failed") && !signed
+    request["spec"]["signerName"] == SIGNER_NAME && has("Approved") && !has("Denied") && !has("Failed") && !signed
 }
 
 /// Returns the request's new status, with either the certificate or a `Failed` condition.
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     fn request(conditions: &Value) -> Value {
-        json!({"spec": {"signerName": CLIENTS, "request": "", "usages": ["client auth"]}, "status": {"conditions": conditions}})
+        json!({"spec": {"signerName": SIGNER_NAME, "request": "", "usages": ["client auth"]}, "status": {"conditions": conditions}})
     }
 
     #[test]

@@ -5,16 +5,16 @@ use std::process::{Command, Stdio};
 
 use crate::config::KeyPlace;
 
-const PLACES: [(KeyPlace, &str, &str); 2] = [(KeyPlace::Host, "host:", "host"), (KeyPlace::Tpm, "tpm:", "tpm2")];
+const STORES: [(KeyPlace, &str, &str); 2] = [(KeyPlace::Host, "host:", "host"), (KeyPlace::Tpm, "tpm:", "tpm2")];
 
 /// Returns the key store that the identity's `key` field refers to.
 pub fn place_of(kept: &str) -> KeyPlace {
-    PLACES.into_iter().find(|(_, prefix, _)| kept.starts_with(prefix)).map_or(KeyPlace::File, |(place, ..)| place)
+    STORES.into_iter().find(|(_, prefix, _)| kept.starts_with(prefix)).map_or(KeyPlace::File, |(place, ..)| place)
 }
 
 /// Converts a hexadecimal key into the value of the identity's `key` field for `place`.
 pub fn lock(seed: &str, place: KeyPlace) -> Result<String, String> {
-    let Some((_, prefix, with)) = PLACES.into_iter().find(|(known, ..)| *known == place) else {
+    let Some((_, prefix, with)) = STORES.into_iter().find(|(known, ..)| *known == place) else {
         return Ok(seed.into());
     };
     // Bind to no PCRs: a firmware update must not cost a remote machine its membership.

@@ -33,7 +33,7 @@ use super::{Followed, StatusWriter, follow};
 /// Maximum time a starting container waits for the data path to apply its configuration.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Initial delay before restarting the data path.
-const PAUSE: Duration = Duration::from_millis(200);
+const RESTART_BACKOFF: Duration = Duration::from_millis(200);
 /// Timeout for a node to confirm a fence. A node that any member can reach needs a fraction of it.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -96,13 +96,13 @@ impl Feed {
                 return;
             };
             drop(attached);
-            let mut pause = PAUSE;
+            let mut pause = RESTART_BACKOFF;
             attached = loop {
                 tracing::error!(%error, "the data path is not running; starting it");
                 sleep(pause).await;
                 match door.attach().await {
                     Ok(attached) => break attached,
-                    Err(why) => (error, pause) = (why, (pause * 2).min(PAUSE * 50)),
+                    Err(why) => (error, pause) = (why, (pause * 2).min(RESTART_BACKOFF * 50)),
                 }
             };
         }

@@ -23,13 +23,13 @@ use crate::agent::host::clock;
 use crate::config::Config;
 
 /// Delay before retrying a refused change.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which Events that still apply are repeated. Events expire after an hour.
-const REMINDER: Duration = Duration::from_secs(45 * 60);
+const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(45 * 60);
 /// Maximum number of changes waiting for the disk at once.
-const TOGETHER: usize = 16;
+const MAX_CONCURRENT_COMMITS: usize = 16;
 /// Maximum number of unavailable ports reported on a Node.
-const MOST_CLOSED: usize = 64;
+const MAX_CLOSED_PORTS: usize = 64;
 
 pub struct StatusWriter {
     /// Whether the data path has a tunnel, and its current errors.
@@ -75,10 +75,10 @@ impl StatusWriter {
         loop {
             let ((tunnel, errors), node) =
                 (state.borrow_and_update().clone(), self.handle.snapshot().get(&key).cloned());
-            let mut wait = REMINDER;
+            let mut wait = EVENT_REPEAT_INTERVAL;
             if let (Some(node), Some(tunnel)) = (&node, tunnel) {
                 let closed: Vec<_> =
-                    errors.closed.iter().take(MOST_CLOSED).map(|(listen, _)| listen.to_string()).collect();
+                    errors.closed.iter().take(MAX_CLOSED_PORTS).map(|(listen, _)| listen.to_string()).collect();
                 let carries = if tunnel { "trunks,packets" } else { "trunks" };
                 let takes = (members::DATA_PATH, format!("{carries},{}", members::FENCING));
                 let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
@@ -87,7 +87,7 @@ impl StatusWriter {
                     [complaints(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat(),
                 );
                 if !self.commit(members::annotate(node, &all).into_iter().collect()).await {
-                    wait = RETRY;
+                    wait = RETRY_INTERVAL;
                 }
             }
             let differs =
@@ -122,8 +122,8 @@ impl StatusWriter {
             let (duties, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
             let rest = began.elapsed() * 4;
             said.only(&self.handle, duties.notes);
-            let due = duties.again.map_or(REMINDER, |at| at.since(now).min(REMINDER));
-            let wait = if self.commit(duties.changes).await { due } else { RETRY };
+            let due = duties.again.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
+            let wait = if self.commit(duties.changes).await { due } else { RETRY_INTERVAL };
             sleep(rest).await;
             timeout(wait, self.handle.until(|view| read.is_stale(view))).await.ok();
         }
@@ -131,14 +131,14 @@ impl StatusWriter {
 
     /// Commits the changes and returns whether all succeeded.
     async fn commit(&self, changes: Vec<Change>) -> bool {
-        let answers = stream::iter(changes).map(|change| self.handle.commit(change, false)).buffer_unordered(TOGETHER);
+        let answers = stream::iter(changes).map(|change| self.handle.commit(change, false)).buffer_unordered(MAX_CONCURRENT_COMMITS);
         let refusals = answers.filter_map(|answer| std::future::ready(answer.err()));
         refusals.map(|why| tracing::debug!(%why, "failed to commit a change; will retry")).count().await == 0
     }
 }
 
 fn complaints(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
-    let closed = errors.closed.iter().take(MOST_CLOSED);
+    let closed = errors.closed.iter().take(MAX_CLOSED_PORTS);
     let closed =
         closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("failed to open {listen}: {why}")));
     closed.chain(errors.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
@@ -163,7 +163,7 @@ impl Said {
         let before = std::mem::take(&mut self.0);
         for note in notes {
             let key = (note.uid, note.message.clone());
-            let known = before.get(&key).copied().filter(|at| at.elapsed() < REMINDER);
+            let known = before.get(&key).copied().filter(|at| at.elapsed() < EVENT_REPEAT_INTERVAL);
             if self.0.insert(key, known.unwrap_or_else(Instant::now)).or(known).is_none() {
                 handle.note(note);
             }

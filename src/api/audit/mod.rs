@@ -35,11 +35,11 @@ pub(super) use event::{Notes, Outside, Trace};
 pub const FILE: &str = "audit.log";
 
 /// Maximum number of lines queued for the writer. Further lines are dropped and counted.
-const WAITING: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 /// Number of buffered bytes that triggers a write.
-const GATHERED: usize = 64 * 1024;
+const FLUSH_BYTES: usize = 64 * 1024;
 /// Maximum time for which a line is buffered.
-const PAUSE: Duration = Duration::from_secs(5);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Annotation of the first event after a gap: the number of events that the full queue dropped.
 const LOST: &str = "skein.dev/lost-events";
@@ -61,7 +61,7 @@ impl Audit {
     /// # Errors
     /// Fails if the writer thread cannot be spawned.
     pub fn open(dir: &Path, limit: u64) -> io::Result<Self> {
-        let (sender, lines) = sync_channel(WAITING);
+        let (sender, lines) = sync_channel(QUEUE_CAPACITY);
         let refused = Arc::<Mutex<Refused>>::default();
         let unprivileged = Arc::<Mutex<Unprivileged>>::default();
         let writer = Writer {
@@ -175,10 +175,10 @@ struct Writer {
 impl Writer {
     fn run(mut self, lines: &Receiver<String>) {
         loop {
-            match lines.recv_timeout(PAUSE) {
+            match lines.recv_timeout(FLUSH_INTERVAL) {
                 Ok(line) => {
                     self.take(&line);
-                    if self.gathered.len() < GATHERED {
+                    if self.gathered.len() < FLUSH_BYTES {
                         // Wait up to `FLUSH_INTERVAL` for more lines, to write them together.
                         self.gather(lines);
                     }
@@ -202,8 +202,8 @@ impl Writer {
     }
 
     fn gather(&mut self, lines: &Receiver<String>) {
-        let end = std::time::Instant::now() + PAUSE;
-        while self.gathered.len() < GATHERED {
+        let end = std::time::Instant::now() + FLUSH_INTERVAL;
+        while self.gathered.len() < FLUSH_BYTES {
             let left = end.saturating_duration_since(std::time::Instant::now());
             match lines.recv_timeout(left) {
                 Ok(line) => self.take(&line),

@@ -14,9 +14,9 @@ use skein_base::time::Wall;
 use super::super::places::host;
 
 /// Length of the aggregation window.
-const WHILE: Duration = Duration::from_secs(600);
+const WINDOW: Duration = Duration::from_secs(600);
 /// Maximum number of addresses tracked per window. All others share one counter.
-const ADDRESSES: usize = 16;
+const MAX_ADDRESSES: usize = 16;
 /// Annotation of a summary event: the number of requests that it stands for.
 pub const COUNT: &str = "skein.dev/refused-requests";
 
@@ -42,7 +42,7 @@ impl Refused {
         self.since.get_or_insert(now);
         let mut from = from.map(|at| host(at.ip()).to_string()).unwrap_or_default();
         if !self.counts.contains_key(&from) {
-            if self.counts.len() < ADDRESSES {
+            if self.counts.len() < MAX_ADDRESSES {
                 self.counts.insert(from, Count::default());
                 return Some(event());
             }
@@ -59,7 +59,7 @@ impl Refused {
 
     /// Returns the summary events once the window is over.
     pub fn due(&mut self, now: Wall) -> Vec<Value> {
-        let over = self.since.is_some_and(|since| now >= since + WHILE || now < since);
+        let over = self.since.is_some_and(|since| now >= since + WINDOW || now < since);
         if over { self.rest() } else { Vec::new() }
     }
 
@@ -105,8 +105,8 @@ mod tests {
     fn many_addresses_cost_few_lines() {
         let (mut refused, now) = (Refused::default(), Wall::from_secs(1_000));
         let asked = (0..10_000_u32).filter_map(|n| ask(&mut refused, &std::net::Ipv4Addr::from(n).to_string(), now));
-        assert_eq!(asked.count(), ADDRESSES);
-        let others = json!({"sourceIPs": [], "annotations": {COUNT: (10_000 - ADDRESSES).to_string()}});
+        assert_eq!(asked.count(), MAX_ADDRESSES);
+        let others = json!({"sourceIPs": [], "annotations": {COUNT: (10_000 - MAX_ADDRESSES).to_string()}});
         assert_eq!(refused.rest(), [others]);
         assert_eq!(refused.rest(), [Value::Null; 0]);
     }

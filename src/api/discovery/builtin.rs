@@ -6,7 +6,7 @@ use skein_object::Kind;
 use skein_object::kinds::{self, NAMESPACE, SERVED, Subresource};
 
 use crate::routes::subresource_name;
-use crate::unstored::{MEASURED, REVIEWS, Review};
+use crate::unstored::{METRICS_KINDS, REVIEWS, Review};
 
 /// Returns the document for `/`.
 pub fn root() -> Value {
@@ -192,7 +192,7 @@ pub fn verbs(kind: &Kind) -> &'static [&'static str] {
     const ALL: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
     const NO_COLLECTION: &[&str] = &["create", "delete", "get", "list", "patch", "update", "watch"];
     match kind {
-        k if MEASURED.contains(&k) => &["get", "list"],
+        k if METRICS_KINDS.contains(&k) => &["get", "list"],
         k if *k == NAMESPACE => NO_COLLECTION,
         _ => ALL,
     }
@@ -231,13 +231,13 @@ fn reviews(group: &str, version: &str) -> impl Iterator<Item = &'static Review> 
 
 /// Returns the kinds of a group version, including metrics kinds.
 fn served(group: &str, version: &str) -> impl Iterator<Item = &'static Kind> {
-    SERVED.iter().copied().chain(MEASURED).filter(move |k| (k.group, k.version) == (group, version))
+    SERVED.iter().copied().chain(METRICS_KINDS).filter(move |k| (k.group, k.version) == (group, version))
 }
 
 /// Returns the served group versions in the order of the kinds table, followed by those of metrics and reviews.
 pub fn group_versions() -> Vec<(&'static str, &'static str)> {
     let mut found = kinds::group_versions();
-    let measured = MEASURED.iter().map(|k| (k.group, k.version));
+    let measured = METRICS_KINDS.iter().map(|k| (k.group, k.version));
     for served in measured.chain(REVIEWS.iter().map(|r| (r.group, r.version))) {
         if !found.contains(&served) {
             found.push(served);

@@ -13,7 +13,7 @@ use skein_object::custom::Catalog;
 use skein_object::json;
 
 use super::answer;
-use super::negotiate::{DISCOVERY, View, WHOLE, negotiate};
+use super::negotiate::{DISCOVERY, View, FULL_ONLY, negotiate};
 use super::routes::Route;
 use super::status::Status;
 
@@ -25,7 +25,7 @@ pub use builtin::verbs;
 /// 406 if the client accepts none of the offered formats.
 pub fn discover(route: &Route, head: &Parts, crds: &Catalog) -> Result<Response<Body>, Status> {
     let aggregates = matches!(route, Route::CoreVersions | Route::Groups);
-    let wanted = negotiate(&head.headers, if aggregates { DISCOVERY } else { WHOLE })?;
+    let wanted = negotiate(&head.headers, if aggregates { DISCOVERY } else { FULL_ONLY })?;
     let value: Value = match route {
         Route::CoreVersions | Route::Groups if wanted.view == View::Aggregated => {
             let is_core = *route == Route::CoreVersions;

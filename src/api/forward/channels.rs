@@ -18,7 +18,7 @@ use super::target::{Failed, Target};
 /// Maximum number of ports per request, so that a channel number fits in a byte.
 const MAX_PORTS: usize = 64;
 /// Number of queued messages at which backpressure applies.
-const WAITING: usize = 16;
+const QUEUE_CAPACITY: usize = 16;
 
 /// Parses the requested ports.
 ///
@@ -39,12 +39,12 @@ pub fn ports(params: &Params) -> Result<Vec<u16>, Status> {
 /// Serves the session until the client disconnects or all ports are closed.
 pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
     let (mut sink, mut stream) = socket.split();
-    let (out, mut messages) = mpsc::channel(WAITING);
+    let (out, mut messages) = mpsc::channel(QUEUE_CAPACITY);
     let (mut inputs, mut tasks) = (Vec::new(), JoinSet::new());
     for (at, port) in (0_u8..).step_by(2).zip(ports) {
         let number = port.to_le_bytes();
         let head = [message(at, &number), message(at + 1, &number)];
-        let (say, input_rx) = mpsc::channel(WAITING);
+        let (say, input_rx) = mpsc::channel(QUEUE_CAPACITY);
         inputs.push(say);
         tasks.spawn(carry(target.clone(), port, (at, head), input_rx, out.clone()));
     }

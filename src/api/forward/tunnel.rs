@@ -17,14 +17,14 @@ use super::spdy::{self, Reader, Said, Writer};
 use super::target::{Failed, Target};
 
 /// Number of queued frames at which backpressure applies.
-const WAITING: usize = 16;
+const QUEUE_CAPACITY: usize = 16;
 /// Maximum number of concurrent streams per session; two per connection.
 const MAX_STREAMS: usize = 2_048;
 
 /// Serves the session until the client disconnects.
 pub async fn serve(socket: WebSocket, target: &Target) {
     let (mut sink, mut stream) = socket.split();
-    let (out, mut frames) = mpsc::channel::<Bytes>(WAITING);
+    let (out, mut frames) = mpsc::channel::<Bytes>(QUEUE_CAPACITY);
     let telling = async {
         while let Some(frame) = frames.recv().await {
             if sink.send(Message::Binary(frame)).await.is_err() {
@@ -118,7 +118,7 @@ impl Session<'_> {
     }
 
     fn connect(&mut self, stream: u32, error: Option<u32>, port: &str) {
-        let (say, input_rx) = mpsc::channel(WAITING);
+        let (say, input_rx) = mpsc::channel(QUEUE_CAPACITY);
         self.inputs.insert(stream, say);
         let (target, out, port) = (self.target.clone(), self.out.clone(), port.to_owned());
         self.tasks.spawn(async move {
@@ -186,7 +186,7 @@ mod tests {
             node: "n1".into(),
             container: "c".into(),
         };
-        let (out, mut frames) = mpsc::channel(WAITING);
+        let (out, mut frames) = mpsc::channel(QUEUE_CAPACITY);
         let (errors, inputs, tasks) = (BTreeMap::new(), BTreeMap::new(), JoinSet::new());
         let mut session = Session { target: &target, out, errors, inputs, tasks };
         for (id, port, expected) in [

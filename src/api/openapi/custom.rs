@@ -16,7 +16,7 @@ use crate::status::Status;
 use super::document::Document;
 
 /// Maximum number of cached documents. Clients request the same few repeatedly.
-const KEPT: usize = 16;
+const MAX_CACHED_DOCUMENTS: usize = 16;
 
 /// The cached documents, oldest first.
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ impl Documents {
         }
         let document = Document::pack(&openapi::custom_document(&kinds), name)?;
         let mut kept = kept();
-        if kept.len() == KEPT {
+        if kept.len() == MAX_CACHED_DOCUMENTS {
             kept.remove(0);
         }
         kept.push(document.clone());

@@ -11,7 +11,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
 use crate::answer;
-use crate::negotiate::{WHOLE, negotiate};
+use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::params::Params;
 use crate::status::Status;
 
@@ -40,7 +40,7 @@ impl Document {
     /// # Errors
     /// 406 if the client does not accept JSON.
     pub fn answer(&self, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
-        negotiate(headers, WHOLE)?;
+        negotiate(headers, FULL_ONLY)?;
         let document = self;
         let etag = format!("\"{}\"", document.hash);
         let known = headers.get(IF_NONE_MATCH).is_some_and(|v| v.as_bytes() == etag.as_bytes());

@@ -20,7 +20,7 @@ use skein_object::custom::Catalog;
 use skein_object::{json, openapi};
 
 use super::answer;
-use super::negotiate::{WHOLE, negotiate};
+use super::negotiate::{FULL_ONLY, negotiate};
 use super::params::Params;
 use super::status::Status;
 
@@ -44,7 +44,7 @@ impl OpenApi {
     /// # Errors
     /// 406 if the client does not accept JSON.
     pub async fn index(&self, headers: &HeaderMap, crds: &Catalog) -> Result<Response<Body>, Status> {
-        negotiate(headers, WHOLE)?;
+        negotiate(headers, FULL_ONLY)?;
         let made = self.made().await?;
         let mut index: Value = serde_json::from_slice(&made.index).map_err(Status::internal)?;
         Documents::add_to_index(&mut index, crds);

@@ -12,14 +12,14 @@ use serde_json::json;
 
 use skein_object::json;
 
-use crate::negotiate::{WHOLE, negotiate};
+use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::status::Status;
 use crate::{answer, version};
 
 /// The media type that client-go requests.
-const ASKED: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+const REQUEST_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 /// The media type of the response. With `@` it would be invalid, and client-go would reject it.
-const ANSWERED: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+const RESPONSE_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const TITLE: &str = "Kubernetes";
 
 /// Serves the document.
@@ -30,10 +30,10 @@ pub fn document(headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let version = version::document();
     let version = version["gitVersion"].as_str().unwrap_or_default();
     let mut accepts = headers.get_all(ACCEPT).iter().filter_map(|v| v.to_str().ok());
-    if accepts.any(|a| a.contains(ASKED) || a.contains(ANSWERED)) {
-        return Ok(answer::with_type(StatusCode::OK, ANSWERED, protobuf(version)));
+    if accepts.any(|a| a.contains(REQUEST_MEDIA_TYPE) || a.contains(RESPONSE_MEDIA_TYPE)) {
+        return Ok(answer::with_type(StatusCode::OK, RESPONSE_MEDIA_TYPE, protobuf(version)));
     }
-    negotiate(headers, WHOLE)?;
+    negotiate(headers, FULL_ONLY)?;
     let text = json!({"swagger": "2.0", "info": {"title": TITLE, "version": version}, "paths": {}});
     Ok(answer::with_type(StatusCode::OK, "application/json", json::write(&text)))
 }
@@ -66,8 +66,8 @@ mod tests {
 
     #[tokio::test]
     async fn client_go_gets_protobuf_and_others_json() {
-        let (form, bytes) = answer(ASKED).await;
-        assert_eq!((form.as_str(), &bytes[..5]), (ANSWERED, &b"\x0a\x032.0"[..]));
+        let (form, bytes) = answer(REQUEST_MEDIA_TYPE).await;
+        assert_eq!((form.as_str(), &bytes[..5]), (RESPONSE_MEDIA_TYPE, &b"\x0a\x032.0"[..]));
         assert_eq!(&bytes[bytes.len() - 2..], b"\x42\0", "an empty `paths`");
         assert_eq!(usize::from(bytes[6]), bytes.len() - 9, "`info` fills the rest");
         let (form, bytes) = answer("application/json").await;

@@ -11,20 +11,20 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 use tokio_rustls::TlsConnector;
 
-use skein_io::{Frame, PIECE, Stream, Talk};
+use skein_io::{Frame, MAX_CHUNK_BYTES, Stream, Talk};
 
 /// Adapts a port-forward session to a byte stream.
 pub fn carry(mut talk: Talk) -> Stream {
-    let (here, there) = duplex(2 * PIECE);
+    let (here, there) = duplex(2 * MAX_CHUNK_BYTES);
     tokio::spawn(async move {
         let (mut reader, mut writer) = split(there);
         let up = async {
-            let mut piece = BytesMut::with_capacity(PIECE);
+            let mut piece = BytesMut::with_capacity(MAX_CHUNK_BYTES);
             while reader.read_buf(&mut piece).await.is_ok_and(|n| n > 0) {
                 if talk.say.send(Frame::Input(piece.split().freeze())).await.is_err() {
                     break;
                 }
-                piece.reserve(PIECE);
+                piece.reserve(MAX_CHUNK_BYTES);
             }
             let _ = talk.say.send(Frame::InputEnd).await;
             // Half-close: the other side may keep sending.

@@ -24,7 +24,7 @@ use super::state::Api;
 use super::status::Status;
 
 /// Headers that are not forwarded: hop-by-hop headers and the client's credentials.
-const OWN: [HeaderName; 6] = [CONNECTION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE, AUTHORIZATION];
+const STRIPPED_HEADERS: [HeaderName; 6] = [CONNECTION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE, AUTHORIZATION];
 
 /// Proxies a request. The key's name may include a scheme and a port, as in `https:web:443`.
 ///
@@ -102,7 +102,7 @@ pub fn rest(path: &str, namespaced: bool) -> &str {
 }
 
 fn passed_on(headers: &HeaderMap) -> HeaderMap {
-    let own = |name: &HeaderName| OWN.contains(name) || name.as_str().starts_with("impersonate-");
+    let own = |name: &HeaderName| STRIPPED_HEADERS.contains(name) || name.as_str().starts_with("impersonate-");
     headers.iter().filter(|(name, _)| !own(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 

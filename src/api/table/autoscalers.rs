@@ -8,7 +8,7 @@ use super::format::{NONE, UNSET, count, items, or};
 use super::printer::{age, name};
 
 /// Maximum number of metrics shown.
-const SHOWN: usize = 2;
+const MAX_SHOWN_METRICS: usize = 2;
 const UNKNOWN: &str = "<unknown>";
 
 pub(super) fn cells(object: &Value, now: Wall) -> Vec<Value> {
@@ -28,8 +28,8 @@ fn targets(metrics: &Value, current: &Value) -> String {
         return NONE.to_owned();
     }
     let all: Vec<String> = metrics.iter().enumerate().map(|(at, metric)| one(metric, &current[at])).collect();
-    let shown = all[..all.len().min(SHOWN)].join(", ");
-    if all.len() > SHOWN { format!("{shown} + {} more...", all.len() - SHOWN) } else { shown }
+    let shown = all[..all.len().min(MAX_SHOWN_METRICS)].join(", ");
+    if all.len() > MAX_SHOWN_METRICS { format!("{shown} + {} more...", all.len() - MAX_SHOWN_METRICS) } else { shown }
 }
 
 fn one(metric: &Value, status: &Value) -> String {

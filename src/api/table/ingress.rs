@@ -94,12 +94,12 @@ fn ingress(object: &Value, now: Wall) -> Vec<Value> {
 
 /// Formats the first few hosts of an Ingress's rules.
 fn hosts(rules: &Value) -> String {
-    const SHOWN: usize = 3;
+    const MAX_SHOWN: usize = 3;
     let hosts: Vec<_> = items(rules).iter().map(|rule| or(&rule["host"], "")).filter(|host| !host.is_empty()).collect();
-    let shown = hosts[..hosts.len().min(SHOWN)].join(",");
+    let shown = hosts[..hosts.len().min(MAX_SHOWN)].join(",");
     match hosts.len() {
         0 => "*".to_owned(),
-        n if n > SHOWN => format!("{shown} + {} more...", n - SHOWN),
+        n if n > MAX_SHOWN => format!("{shown} + {} more...", n - MAX_SHOWN),
         _ => shown,
     }
 }
@@ -126,7 +126,7 @@ fn ip_address(object: &Value, now: Wall) -> Vec<Value> {
 
 /// Formats the first few ready addresses with each port, as in `10.0.0.1:80,10.0.0.2:80`.
 fn endpoints(subsets: &Value) -> String {
-    const SHOWN: usize = 3;
+    const MAX_SHOWN: usize = 3;
     let of_subset = |subset: &Value| -> Vec<String> {
         let addresses = items(&subset["addresses"]).iter().map(|a| or(&a["ip"], "").to_owned());
         let ports: Vec<i64> = items(&subset["ports"]).iter().map(|port| count(&port["port"])).collect();
@@ -143,10 +143,10 @@ fn endpoints(subsets: &Value) -> String {
         pairs.collect()
     };
     let all: Vec<String> = items(subsets).iter().flat_map(of_subset).collect();
-    let shown = all[..all.len().min(SHOWN)].join(",");
+    let shown = all[..all.len().min(MAX_SHOWN)].join(",");
     match all.len() {
         0 => NONE.to_owned(),
-        n if n > SHOWN => format!("{shown} + {} more...", n - SHOWN),
+        n if n > MAX_SHOWN => format!("{shown} + {} more...", n - MAX_SHOWN),
         _ => shown,
     }
 }

@@ -70,7 +70,7 @@ fn ports(ports: &Value) -> String {
 }
 
 /// Maximum number of ports and addresses shown for a slice.
-const SHOWN: usize = 3;
+const MAX_SHOWN: usize = 3;
 
 pub(super) const ENDPOINT_SLICES: Printer = Printer {
     columns: &[
@@ -91,8 +91,8 @@ fn endpoint_slice(object: &Value, now: Wall) -> Vec<Value> {
     vec![
         name(object),
         or(&object["addressType"], "").into(),
-        some_of(&ports, SHOWN).into(),
-        some_of(&addresses, SHOWN).into(),
+        some_of(&ports, MAX_SHOWN).into(),
+        some_of(&addresses, MAX_SHOWN).into(),
         age(object, now),
     ]
 }

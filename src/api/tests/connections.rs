@@ -75,7 +75,7 @@ async fn serving_many(cluster: Cluster, max_connections: usize) -> Served {
 impl Served {
     /// Connects as admin over HTTP/1.1 and sends a GET. The caller reads the response.
     pub(super) async fn ask(&self, path: &str) -> TlsStream<TcpStream> {
-        let client = Client { alpn: &[], signed_by: Some(&self.authority), ..ANYBODY };
+        let client = Client { alpn: &[], signed_by: Some(&self.authority), ..ANONYMOUS };
         let mut stream = self.connect(client).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: {NAME}\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -124,7 +124,7 @@ impl Served {
 
 const BOTH: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13, &rustls::version::TLS12];
 const TLS12: &[&SupportedProtocolVersion] = &[&rustls::version::TLS12];
-const ANYBODY: Client<'static> = Client { versions: BOTH, alpn: &["h2", "http/1.1"], signed_by: None };
+const ANONYMOUS: Client<'static> = Client { versions: BOTH, alpn: &["h2", "http/1.1"], signed_by: None };
 
 #[tokio::test]
 async fn every_way_to_connect_is_served() {
@@ -150,7 +150,7 @@ async fn only_a_certificate_of_ours_proves_anything() {
     for (signed_by, code, reason) in
         [(None, 403, "Forbidden"), (Some(&foreign), 401, "Unauthorized"), (Some(&expired), 401, "Unauthorized")]
     {
-        let client = Client { signed_by, ..ANYBODY };
+        let client = Client { signed_by, ..ANONYMOUS };
         let open = if signed_by.is_some() { 401 } else { 200 };
         assert_eq!(served.get(client, "/version").await.status(), open);
         let response = served.get(client, MAPS).await;
@@ -158,7 +158,7 @@ async fn only_a_certificate_of_ours_proves_anything() {
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert!(std::str::from_utf8(&body).unwrap().contains(&format!("\"reason\":\"{reason}\"")));
     }
-    let ours = Client { signed_by: Some(&served.authority), ..ANYBODY };
+    let ours = Client { signed_by: Some(&served.authority), ..ANONYMOUS };
     assert_eq!(served.get(ours, MAPS).await.status(), 200);
 }
 
@@ -170,7 +170,7 @@ async fn what_is_no_tls_harms_nobody() {
         stream.write_all(rubbish).await.unwrap();
         drop(stream);
     }
-    assert_eq!(served.get(ANYBODY, "/healthz").await.status(), 200);
+    assert_eq!(served.get(ANONYMOUS, "/healthz").await.status(), 200);
 }
 
 #[tokio::test]
@@ -178,7 +178,7 @@ async fn the_server_ends_watches_cleanly_and_then_itself() {
     let served = served().await;
     served.cluster.config_map("a", "x").await;
     for alpn in [&["h2"][..], &[]] {
-        let client = Client { alpn, signed_by: Some(&served.authority), ..ANYBODY };
+        let client = Client { alpn, signed_by: Some(&served.authority), ..ANONYMOUS };
         let mut response = served.get(client, &format!("{MAPS}?watch=true")).await;
         let first = response.frame().await.unwrap().unwrap().into_data().unwrap();
         assert!(first.starts_with(b"{\"type\":\"ADDED\""));
@@ -196,14 +196,14 @@ async fn the_server_ends_watches_cleanly_and_then_itself() {
 #[tokio::test]
 async fn strangers_that_stay_keep_nobody_out() {
     let served = serving_many(Cluster::new().await, 40).await;
-    let ours = Client { signed_by: Some(&served.authority), ..ANYBODY };
+    let ours = Client { signed_by: Some(&served.authority), ..ANONYMOUS };
     let mut watch = served.get(ours, &format!("{MAPS}?watch=true")).await;
     let mut idle = Vec::new();
     for _ in 0..200 {
         idle.push(TcpStream::connect(served.address).await.unwrap());
     }
     assert_eq!(served.get(ours, MAPS).await.status(), 200);
-    assert_eq!(served.get(ANYBODY, "/version").await.status(), 200);
+    assert_eq!(served.get(ANONYMOUS, "/version").await.status(), 200);
     served.cluster.config_map("a", "x").await;
     let event = watch.frame().await.unwrap().unwrap().into_data().unwrap();
     assert!(event.starts_with(b"{\"type\":\"ADDED\""), "an authenticated connection is not evicted");
@@ -219,7 +219,7 @@ async fn strangers_that_stay_keep_nobody_out() {
 #[tokio::test]
 async fn who_still_speaks_reads_the_answer_to_its_end() {
     let served = served().await;
-    let ours = Client { alpn: &[], signed_by: Some(&served.authority), ..ANYBODY };
+    let ours = Client { alpn: &[], signed_by: Some(&served.authority), ..ANONYMOUS };
     let mut stream = served.connect(ours).await.unwrap();
     let length = 4 * MAX_BODY;
     let head = format!(
@@ -235,7 +235,7 @@ async fn who_still_speaks_reads_the_answer_to_its_end() {
 #[tokio::test]
 async fn a_session_ends_without_a_reset_whatever_the_client_still_says() {
     let served = serving(with_pod().await).await;
-    let ours = Client { alpn: &[], signed_by: Some(&served.authority), ..ANYBODY };
+    let ours = Client { alpn: &[], signed_by: Some(&served.authority), ..ANONYMOUS };
     for _ in 0..20 {
         let path = format!("{PODS}/web/exec?command=hello&command=0&stdin=1&stdout=1");
         let mut request = format!("wss://{NAME}{path}").into_client_request().unwrap();

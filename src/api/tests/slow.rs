@@ -13,7 +13,7 @@ use crate::clock::now;
 use crate::filter::Filter;
 use crate::params::Params;
 use crate::present::Lens;
-use crate::server::UNREAD;
+use crate::server::SEND_TIMEOUT;
 use crate::watch::{self, Options, Scope};
 
 use super::connections::serving;
@@ -104,7 +104,7 @@ fn resident() -> usize {
 #[tokio::test]
 #[ignore = "long: waits for more than a minute; measures memory, so alone in its process"]
 async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() {
-    const SLOW: usize = 200;
+    const STALLED_CLIENTS: usize = 200;
     let served = serving(Cluster::with_stall_timeout(Duration::from_secs(5)).await).await;
     let cluster = &served.cluster;
     for at in 0..500 {
@@ -113,7 +113,7 @@ async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() 
     }
     let before = resident();
     let mut slow = Vec::new();
-    for _ in 0..SLOW {
+    for _ in 0..STALLED_CLIENTS {
         slow.push(served.ask(&format!("{MAPS}?watch=true")).await);
     }
     let mut most = 0;
@@ -121,11 +121,11 @@ async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() 
         cluster.large_map(&format!("m{}", round % 500), round).await;
         most = most.max(resident().saturating_sub(before));
     }
-    println!("{SLOW} sockets that do not read, 10 MB each to begin with and 40 MB later: at most {} MB", most >> 20);
+    println!("{STALLED_CLIENTS} sockets that do not read, 10 MB each to begin with and 40 MB later: at most {} MB", most >> 20);
     assert!(most < 200 << 20, "{most} bytes");
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(cluster.api.hub.all().iter().all(|watcher| watcher.is_ended() && watcher.waiting() <= 1));
     // Wait for the kernel's send timeout. Its probes can take a little longer.
-    tokio::time::sleep(UNREAD * 2).await;
+    tokio::time::sleep(SEND_TIMEOUT * 2).await;
     assert_eq!(cluster.api.hub.all().len(), 0, "their connections are closed");
 }

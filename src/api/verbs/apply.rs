@@ -14,7 +14,7 @@ use crate::state::{Api, Call};
 use crate::status::Status;
 
 use super::admitted::Request;
-use super::commit::{ATTEMPTS, SHOWN_WITHIN, change_of, commit_new, open, shown};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, commit_new, open, shown};
 use super::options::{Options, shown_options};
 
 /// Applies an object or subresource.
@@ -36,7 +36,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
     let notes = call.head.extensions.get();
     let request = Request { api, lens: &lens, who: &call.who, options: &options, shown_options: &shown_options, notes };
     let mut snapshots = api.handle.snapshots();
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(&key.stored());
         if entry.is_none() && part != Part::Spec {
@@ -61,7 +61,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
             Ok(committed) => return Ok(warn(shown(&lens, part, code, &committed), &warnings)),
             // A concurrent write won. Retry on the next snapshot.
             Err(Rejected::Stale { .. } | Rejected::AlreadyExists { .. }) => {
-                drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await);
+                drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);
             }
             Err(other) => return Err(other.into()),
         }

@@ -16,13 +16,13 @@ use crate::state::Api;
 use crate::status::Status;
 
 /// Maximum number of attempts of a write that conflicts with concurrent changes.
-pub const ATTEMPTS: usize = 20;
+pub const MAX_ATTEMPTS: usize = 20;
 
 /// Maximum time that a stale write waits for the conflicting change to become visible.
-pub const SHOWN_WITHIN: Duration = Duration::from_secs(1);
+pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum time that a create waits for the cluster's feature level.
-const LEVEL_WITHIN: Duration = Duration::from_secs(3);
+const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Rejects a create if the kind's CRD is terminating.
 pub fn open(lens: &Lens) -> Result<(), Status> {
@@ -35,8 +35,8 @@ pub async fn commit_new(api: &Api, user: &str, change: Change, dry_run: bool) ->
     let begun = tokio::time::Instant::now();
     loop {
         match api.handle.commit_for(user, change.clone(), dry_run).await {
-            Err(Rejected::NotYet { .. }) if begun.elapsed() < LEVEL_WITHIN => {
-                tokio::time::sleep(LEVEL_WITHIN / 30).await;
+            Err(Rejected::NotYet { .. }) if begun.elapsed() < FEATURE_LEVEL_TIMEOUT => {
+                tokio::time::sleep(FEATURE_LEVEL_TIMEOUT / 30).await;
             }
             answer => {
                 if answer.is_err()

@@ -20,10 +20,10 @@ use crate::state::Api;
 use crate::status::{self, Details, Status};
 
 use super::admitted::deleted;
-use super::commit::{ATTEMPTS, SHOWN_WITHIN};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT};
 
 /// Number of concurrent deletions in a deletecollection, so that they share disk writes.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT_DELETES: usize = 32;
 
 /// System namespaces that cannot be deleted (upstream's NamespaceLifecycle admission plugin).
 const IMMORTAL: &[&str] = &["default", "kube-public", "kube-system"];
@@ -178,7 +178,7 @@ pub async fn collection(
     let entries: Vec<_> = filter.select(&snapshot, kind.stored(), namespace).cloned().collect();
     let keys: Vec<Key> = entries.iter().map(|e| Key { kind: kind.stored(), ..e.key.clone() }).collect();
     let deletions: Vec<_> = keys.iter().map(|key| commit_if_there(api, key, &options, who)).collect();
-    let deleted: Vec<_> = futures_util::stream::iter(deletions).buffered(AT_ONCE).try_collect().await?;
+    let deleted: Vec<_> = futures_util::stream::iter(deletions).buffered(MAX_CONCURRENT_DELETES).try_collect().await?;
     let (deleted, warnings): (Vec<_>, Vec<_>) = deleted.into_iter().flatten().unzip();
     let meta = ListMeta { revision: api.handle.snapshot().revision(), ..ListMeta::default() };
     Ok(warn(lens.list(&meta, deleted.iter().map(|c| &*c.entry)), &warnings.concat()))
@@ -208,7 +208,7 @@ pub(super) async fn commit(
         return Err(Status::forbidden(key, "this namespace may not be deleted"));
     }
     let mut snapshots = api.handle.snapshots();
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
         let mut deletion = options.against(entry)?;
@@ -220,7 +220,7 @@ pub(super) async fn commit(
         let (change, warnings) = (Change::Delete { key: key.clone(), options: deletion }, reviewed.unwrap_or_default());
         match api.handle.commit(change, options.dry_run).await {
             // Another change, perhaps another deletion, is accepted but not visible yet.
-            Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),
+            Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
             other => return other.map(|committed| (committed, warnings)).map_err(Status::from),
         }
     }

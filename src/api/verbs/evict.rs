@@ -23,7 +23,7 @@ use crate::state::{Api, Call};
 use crate::status::{self, Status};
 use crate::{answer, body};
 
-use super::commit::{ATTEMPTS, SHOWN_WITHIN};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT};
 use super::delete;
 
 const EVICTION: Action = Action { subresource: "eviction", group: "policy", kind: "Eviction" };
@@ -44,7 +44,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
     let mut options = delete::Options::of(&admitted.object["deleteOptions"], &call.params)?;
     options.dry_run = dry_run;
     let mut snapshots = api.handle.snapshots();
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let pod = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
         options.against(pod)?;
@@ -61,7 +61,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
                 return Ok(answer::warn(created, &[admitted.warnings, warnings].concat()));
             }
             // A concurrent eviction used this budget.
-            Err(Spent::Before) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),
+            Err(Spent::Before) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
             Err(Spent::Not(status)) => return Err(status),
         }
     }
@@ -169,7 +169,7 @@ fn why_not(budget: &Value, ledger: &Ledger) -> Option<String> {
         return Some(format!("The disruption budget {name} is still being processed by the server."));
     }
     let unknown = disruption::unknown_to(status, ledger);
-    if ledger.len() < disruption::MOST && count("disruptionsAllowed") > i64::try_from(unknown).unwrap_or(i64::MAX) {
+    if ledger.len() < disruption::MAX_LEDGER_ENTRIES && count("disruptionsAllowed") > i64::try_from(unknown).unwrap_or(i64::MAX) {
         return None;
     }
     let failed = status["conditions"].as_array().into_iter().flatten().find(|c| c["reason"] == "SyncFailed");

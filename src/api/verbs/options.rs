@@ -12,7 +12,7 @@ use crate::params::Params;
 use crate::status::Status;
 
 /// Maximum length of a field manager's name in bytes.
-const MAX_MANAGER: usize = 128;
+const MAX_MANAGER_BYTES: usize = 128;
 
 /// The options common to all writes.
 pub struct Options {
@@ -39,8 +39,8 @@ impl Options {
             }
         };
         let manager = match params.text("fieldManager") {
-            Some(name) if name.len() > MAX_MANAGER => {
-                let message = format!("Invalid value: {name:?}: may not be more than {MAX_MANAGER} bytes");
+            Some(name) if name.len() > MAX_MANAGER_BYTES => {
+                let message = format!("Invalid value: {name:?}: may not be more than {MAX_MANAGER_BYTES} bytes");
                 return Err(Status::invalid_options(kind, "fieldManager", message));
             }
             Some(name) if name.chars().any(char::is_control) => {
@@ -63,7 +63,7 @@ impl Options {
 /// Returns the product name in `User-Agent`, which is the default field manager.
 fn user_agent(headers: &HeaderMap) -> String {
     let agent = headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    agent.split('/').next().unwrap_or_default().chars().take(MAX_MANAGER).collect()
+    agent.split('/').next().unwrap_or_default().chars().take(MAX_MANAGER_BYTES).collect()
 }
 
 /// Builds a request's options in `meta.k8s.io/v1` format, for webhooks.

@@ -13,7 +13,7 @@ use skein_state::store::{Entry, Snapshot};
 use crate::answer;
 use crate::filter::Filter;
 use crate::lists::Token;
-use crate::negotiate::{WHOLE, negotiate};
+use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::params::Params;
 use crate::present::{Lens, ListMeta};
 use crate::state::Api;
@@ -21,7 +21,7 @@ use crate::status::Status;
 use crate::watch::{self, Options, Scope};
 
 /// Maximum time that a read waits for a requested revision to become visible.
-const FRESH_WITHIN: Duration = Duration::from_secs(3);
+const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves one object.
 ///
@@ -39,7 +39,7 @@ pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> 
 /// # Errors
 /// 404 if the object does not exist.
 pub fn scale(api: &Api, key: &Key, headers: &HeaderMap) -> Result<Response<Body>, Status> {
-    let form = negotiate(headers, WHOLE)?.form;
+    let form = negotiate(headers, FULL_ONLY)?.form;
     let lens = api.lens(key.kind, &HeaderMap::new(), &Params::default())?;
     let snapshot = api.handle.snapshot();
     let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
@@ -153,7 +153,7 @@ async fn fresh(api: &Api, asked: Option<Revision>) -> Result<Snapshot, Status> {
     if asked.0 > 0 && asked.tag() != snapshots.borrow().revision().tag() {
         return Err(Status::expired(format!("resource version {asked} is another node's")));
     }
-    let shown = tokio::time::timeout(FRESH_WITHIN, snapshots.wait_for(|s| s.revision() >= asked)).await;
+    let shown = tokio::time::timeout(REVISION_TIMEOUT, snapshots.wait_for(|s| s.revision() >= asked)).await;
     match shown {
         Ok(Ok(snapshot)) => return Ok(snapshot.clone()),
         Ok(Err(_)) => return Err(Status::unavailable("the agent is shutting down")),

@@ -18,7 +18,7 @@ use skein_object::{json as text, schema};
 use crate::answer::{self, warn};
 use crate::body;
 use crate::clock::now;
-use crate::negotiate::{WHOLE, negotiate};
+use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::state::{Api, Call};
 use crate::status::{Cause, Details, Status};
 use crate::unstored::{Question, Review};
@@ -35,7 +35,7 @@ pub async fn create(
     namespace: Option<String>,
     call: Call,
 ) -> Result<Response<Body>, Status> {
-    let form = negotiate(&call.head.headers, WHOLE)?.form;
+    let form = negotiate(&call.head.headers, FULL_ONLY)?.form;
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
     let shape = schema::definition(review.definition).expect("every review is in the schema; a test checks this");
     let target = Target { group: review.group, version: review.version, kind: review.kind, shape };

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde_json::{Value, json};
 
-use skein_auth::trust::service_account::{Bound, Claims, Kubernetes, LIFETIME, LONGEST, SHORTEST};
+use skein_auth::trust::service_account::{Bound, Claims, Kubernetes, DEFAULT_LIFETIME, MAX_LIFETIME, MIN_LIFETIME};
 use skein_base::time::Wall;
 use skein_object::decode::Target;
 use skein_object::kinds::{NODE, POD, SECRET};
@@ -17,7 +17,7 @@ use skein_state::store::{Entry, Snapshot};
 use crate::admission::Action;
 use crate::answer::{self, warn};
 use crate::clock::now;
-use crate::negotiate::{WHOLE, negotiate};
+use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::state::{Api, Call};
 use crate::status::{Cause, Details, Status};
 
@@ -34,14 +34,14 @@ const TOKEN: Action = Action { subresource: "token", group: GROUP, kind: KIND };
 /// 404 if the account or the bound object does not exist; 422 for an invalid lifetime; 503 if this API has no token
 /// issuer.
 pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, Status> {
-    let form = negotiate(&call.head.headers, WHOLE)?.form;
+    let form = negotiate(&call.head.headers, FULL_ONLY)?.form;
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
     let shape = schema::definition("io.k8s.api.authentication.v1.TokenRequest").expect("it is in the schema");
     let target = Target { group: GROUP, version: "v1", kind: KIND, shape };
     let who = call.who.clone();
     let mut decoded = read(&target, &options, call).await?;
     if decoded.object["spec"]["expirationSeconds"].is_null() {
-        decoded.object["spec"]["expirationSeconds"] = json!(LIFETIME.as_secs());
+        decoded.object["spec"]["expirationSeconds"] = json!(DEFAULT_LIFETIME.as_secs());
     }
     let admitted = api.admit_action(TOKEN, key, &who, options.dry_run, &decoded.object).await?;
     if !admitted.object["spec"].is_object() {
@@ -70,7 +70,7 @@ fn time(seconds: i64) -> Value {
 }
 
 fn life(asked: &Value, key: &Key) -> Result<Duration, Status> {
-    let Some(seconds) = asked.as_i64() else { return Ok(LIFETIME) };
+    let Some(seconds) = asked.as_i64() else { return Ok(DEFAULT_LIFETIME) };
     let invalid = |why: &str| {
         let message = format!("Invalid value: {seconds}: {why}");
         let field = "spec.expirationSeconds".into();
@@ -78,13 +78,13 @@ fn life(asked: &Value, key: &Key) -> Result<Duration, Status> {
         Status::invalid(Details { name: key.name.clone(), group: GROUP, kind: KIND, causes, ..Details::default() })
     };
     let life = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
-    if life < SHORTEST {
+    if life < MIN_LIFETIME {
         return Err(invalid("may not specify a duration less than 10 minutes"));
     }
     if seconds > 1 << 32 {
         return Err(invalid("may not specify a duration larger than 2^32 seconds"));
     }
-    Ok(life.min(LONGEST))
+    Ok(life.min(MAX_LIFETIME))
 }
 
 /// Resolves `boundObjectRef` and builds the token's `kubernetes.io` claims.

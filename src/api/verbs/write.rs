@@ -19,11 +19,11 @@ use crate::status::Status;
 
 use super::admitted::Request;
 use super::apply::apply;
-use super::commit::{ATTEMPTS, SHOWN_WITHIN, change_of, commit_new, open, shown};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, commit_new, open, shown};
 use super::options::{Options, shown_options};
 
 /// Maximum number of attempts to generate an unused name.
-const NAMES: usize = 8;
+const MAX_NAME_ATTEMPTS: usize = 8;
 
 /// Creates an object.
 ///
@@ -43,7 +43,7 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
         let suffix = write::suffix(SysRng.try_next_u64().map_err(Status::internal)?);
         let mut written = request.created(namespace, &bytes, &media, &suffix).await?;
         let name = written.object["metadata"]["name"].as_str().unwrap_or_default();
-        let generated = attempt < NAMES && name.ends_with(&suffix);
+        let generated = attempt < MAX_NAME_ATTEMPTS && name.ends_with(&suffix);
         let key = Key::new(kind.stored(), namespace, name);
         api.may_grant(&call.who, &key, None, &written.object)?;
         write::to_store(kind, &mut written.object);
@@ -107,7 +107,7 @@ async fn modify(
 ) -> Result<(Committed, Vec<String>), Status> {
     let Request { api, lens, who, options, .. } = request;
     let mut snapshots = api.handle.snapshots();
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
         let before = lens.value(entry);
@@ -121,7 +121,7 @@ async fn modify(
             Ok(committed) => return Ok((committed, written.warnings)),
             // The conflicting change may be accepted but not yet durable, and so not visible. Wait briefly for it, then
             // retry.
-            Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(SHOWN_WITHIN, snapshots.changed()).await),
+            Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
             Err(other) => return Err(other.into()),
         }
     }

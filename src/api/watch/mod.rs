@@ -43,7 +43,7 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Approximate maximum size of a batch of events, in bytes.
-const FRAME: usize = 64 * 1024;
+const MAX_BATCH_BYTES: usize = 64 * 1024;
 
 /// Serves a watch. It ends at its timeout or on `shutdown`, always between two events.
 pub fn watch(hub: &Hub, scope: Scope, options: Options, lens: Lens, shutdown: CancellationToken) -> Response<Body> {
@@ -88,7 +88,7 @@ impl Reader {
         loop {
             let mut frame = Vec::new();
             self.lens.set_time(now());
-            while frame.len() < FRAME {
+            while frame.len() < MAX_BATCH_BYTES {
                 match self.watcher.next() {
                     Next::Line(line) => self.write(&mut frame, &line),
                     Next::Nothing => break,

@@ -10,7 +10,7 @@ use crate::params::Params;
 use crate::status::Status;
 
 /// Interval between bookmarks for watches that allow them.
-pub const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
+pub const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The starting point of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl Options {
             bookmarks,
             mark_initial_end: bookmarks && send_initial == Some(true),
             timeout: seconds.map(Duration::from_secs),
-            bookmark_every: BOOKMARK_EVERY,
+            bookmark_every: BOOKMARK_INTERVAL,
         })
     }
 

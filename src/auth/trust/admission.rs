@@ -15,7 +15,7 @@ use super::member::{ClusterSettings, Member, Members, Role, SignedMember};
 use super::token::{BadToken, Token};
 
 /// Maximum length of a node name, including any suffix.
-const MAX_NAME: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 
 /// The reason a join request is refused. The message is shown to the joining user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -231,7 +231,7 @@ impl Members {
         }
         let suffixed = |n: usize| {
             let suffix = format!("-{n}");
-            let stem = &requested[..requested.len().min(MAX_NAME - suffix.len())];
+            let stem = &requested[..requested.len().min(MAX_NAME_LEN - suffix.len())];
             format!("{}{suffix}", stem.trim_end_matches(['-', '.']))
         };
         let is_free = |name: &String| self.named(name).is_none() && !(role == Role::Worker && self.had_name(name));
@@ -262,9 +262,9 @@ impl Members {
 /// # Errors
 /// Returns [`JoinRefusal::Name`] if it is not.
 pub fn check_name(name: &str) -> Result<(), Refused> {
-    let too_long = (name.len() > MAX_NAME).then(|| format!("it has more than {MAX_NAME} characters"));
+    let too_long = (name.len() > MAX_NAME_LEN).then(|| format!("it has more than {MAX_NAME_LEN} characters"));
     match too_long.or_else(|| names::dns_subdomain(name).into_iter().next()) {
-        Some(reason) => Err(Refused::Name { name: name.chars().take(MAX_NAME).collect(), reason }),
+        Some(reason) => Err(Refused::Name { name: name.chars().take(MAX_NAME_LEN).collect(), reason }),
         None => Ok(()),
     }
 }

@@ -32,7 +32,7 @@ pub const ADMIN_LIFETIME: Duration = Duration::from_secs(30 * DAY.as_secs());
 /// The user name in admin certificates.
 pub const ADMIN: &str = "skein-admin";
 /// Maximum number of former CAs and cross-signed certificates kept. Clients limit the length of a chain.
-const BRIDGES: usize = 4;
+const MAX_FORMER_CAS: usize = 4;
 /// Amount by which validity is backdated, so that a machine with a slow clock accepts a new certificate.
 pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
 
@@ -69,9 +69,9 @@ impl CaBundle {
             former: former
                 .map(|(pem, own)| (pem, own.min(until)))
                 .filter(|(_, until)| now < *until)
-                .take(BRIDGES)
+                .take(MAX_FORMER_CAS)
                 .collect(),
-            bridges: [bridge].into_iter().chain(self.bridges.iter().cloned()).take(BRIDGES).collect(),
+            bridges: [bridge].into_iter().chain(self.bridges.iter().cloned()).take(MAX_FORMER_CAS).collect(),
         }
     }
 }

@@ -20,7 +20,7 @@ use super::authority::{ADMIN_LIFETIME, BACKDATED, LEAF_LIFETIME};
 /// Name prefix of the quorum registers for certificates and for users whose certificates are revoked.
 pub const REGISTERS: &str = "credential/";
 /// Minimum interval between recorded uses of a certificate. Each one is a write on every member.
-const NOTED: Duration = Duration::from_secs(24 * 3600);
+const USE_RECORD_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The fields of a client certificate that the cluster tracks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +121,7 @@ impl Credentials {
 
     /// Returns whether a use of the certificate at `now` should be recorded.
     pub fn is_news(&self, credential: &Credential, now: Wall) -> bool {
-        !matches!(self.0.get(&of_serial(&credential.serial)), Some(Entry::Seen { used, .. }) if now < *used + NOTED)
+        !matches!(self.0.get(&of_serial(&credential.serial)), Some(Entry::Seen { used, .. }) if now < *used + USE_RECORD_INTERVAL)
     }
 }
 

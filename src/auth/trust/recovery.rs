@@ -18,9 +18,9 @@ pub const MAX_RECOVERY_BYTES: usize = 512;
 const VERSION: u8 = 1;
 const CONTEXT: &[u8] = b"skein recovery 1\0";
 /// Number of random low bits in a generation. They order two recoveries started on different sides of a partition.
-const CHANCE_BITS: u32 = 24;
+const RANDOM_BITS: u32 = 24;
 /// Maximum number of recoveries, far above any real use.
-const MOST: u64 = 1 << 32;
+const MAX_RECOVERIES: u64 = 1 << 32;
 
 /// The contents of a recovery record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,12 +39,12 @@ pub struct Recovery {
 
 /// Returns the generation after `last`, with its low bits taken from `random`.
 pub fn next_generation(last: u64, chance: u64) -> u64 {
-    ((last >> CHANCE_BITS) + 1) << CHANCE_BITS | chance & ((1 << CHANCE_BITS) - 1)
+    ((last >> RANDOM_BITS) + 1) << RANDOM_BITS | chance & ((1 << RANDOM_BITS) - 1)
 }
 
 /// Returns the number of the recovery that started `generation`, counted from 1.
 pub fn count(generation: u64) -> u64 {
-    generation >> CHANCE_BITS
+    generation >> RANDOM_BITS
 }
 
 impl Recovery {
@@ -71,7 +71,7 @@ impl Recovery {
         let sound = signed::is_by(CONTEXT, raw, &NodeId(wire.by))
             && wire.version == VERSION
             && wire.cluster == cluster.0
-            && count(wire.generation) <= MOST;
+            && count(wire.generation) <= MAX_RECOVERIES;
         sound.then_some(Self {
             cluster,
             generation: wire.generation,

@@ -14,7 +14,7 @@ use super::authority::LEAF_LIFETIME;
 use super::{ADMINS, Ca, TrustError, User};
 
 /// Minimum lifetime that may be requested. Same as in Kubernetes.
-pub const LEAST: Duration = Duration::from_secs(600);
+pub const MIN_LIFETIME: Duration = Duration::from_secs(600);
 
 /// A verified signing request: the requested identity and its public key.
 pub struct SigningRequest {
@@ -53,7 +53,7 @@ impl SigningRequest {
         if groups.iter().any(|group| group == ADMINS) {
             return Err(TrustError::Administrators);
         }
-        let lifetime = lifetime.unwrap_or(LEAF_LIFETIME).clamp(LEAST, LEAF_LIFETIME);
+        let lifetime = lifetime.unwrap_or(LEAF_LIFETIME).clamp(MIN_LIFETIME, LEAF_LIFETIME);
         authority.client_for(&self.key, name, groups, lifetime, now)
     }
 }

@@ -28,16 +28,16 @@ pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// The API path of the JSON Web Key Set.
 pub const KEYS_PATH: &str = "/openid/v1/jwks";
 /// Minimum lifetime of a token.
-pub const SHORTEST: Duration = Duration::from_secs(600);
+pub const MIN_LIFETIME: Duration = Duration::from_secs(600);
 /// Default lifetime of a token.
-pub const LIFETIME: Duration = Duration::from_secs(3600);
+pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(3600);
 /// Maximum lifetime of a token: one year, as in Kubernetes' default for its own tokens.
-pub const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Allowed clock skew.
 const LEEWAY: Duration = Duration::from_secs(60);
 /// Maximum length of a token.
-const MAX_TEXT: usize = 16 * 1024;
+const MAX_TOKEN_BYTES: usize = 16 * 1024;
 const ALGORITHM: &str = "EdDSA";
 
 /// An object that a token is bound to. The token is invalid once the object is gone.
@@ -186,8 +186,8 @@ impl Claims {
 /// Returns the audience and lifetime that a projected volume requests.
 pub fn audience_and_lifetime(projection: &ServiceAccountTokenProjection) -> (String, Duration) {
     let audience = projection.audience.clone().filter(|a| !a.is_empty()).unwrap_or_else(|| ISSUER.to_owned());
-    let life = projection.expiration_seconds.and_then(|s| u64::try_from(s).ok()).map_or(LIFETIME, Duration::from_secs);
-    (audience, life.max(SHORTEST))
+    let life = projection.expiration_seconds.and_then(|s| u64::try_from(s).ok()).map_or(DEFAULT_LIFETIME, Duration::from_secs);
+    (audience, life.max(MIN_LIFETIME))
 }
 
 /// Signs tokens with a member's key. Cheap to clone.
@@ -239,7 +239,7 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
     else {
         return Err(BadJwt::Foreign);
     };
-    if token.len() > MAX_TEXT {
+    if token.len() > MAX_TOKEN_BYTES {
         return Err(BadJwt::Foreign);
     }
     let bytes = |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| BadJwt::Foreign);
@@ -290,7 +290,7 @@ fn signer(header: &[u8]) -> Result<NodeId, BadJwt> {
 
 /// Returns whether `text` has the shape of a JWT, without verifying it.
 pub fn looks_like_jwt(text: &str) -> bool {
-    text.len() <= MAX_TEXT && text.split('.').count() == 3
+    text.len() <= MAX_TOKEN_BYTES && text.split('.').count() == 3
 }
 
 /// Returns the members' keys as a JSON web key set.
@@ -341,9 +341,9 @@ mod tests {
 
     #[test]
     fn a_token_is_read_back_by_whoever_knows_the_member() {
-        let token = issuer(7).sign(&claims(Some(LIFETIME)));
+        let token = issuer(7).sign(&claims(Some(DEFAULT_LIFETIME)));
         let read = read(&token, |id| *id == issuer(7).id(), NOW).unwrap();
-        assert_eq!(read, claims(Some(LIFETIME)));
+        assert_eq!(read, claims(Some(DEFAULT_LIFETIME)));
         let user = read.user();
         assert_eq!((user.name.as_str(), user.uid.as_str()), ("system:serviceaccount:shop:robot", "robot-uid"));
         assert_eq!(user.groups, ["system:serviceaccounts", "system:serviceaccounts:shop", "system:authenticated"]);
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn claims_are_upstreams() {
-        let claims = serde_json::to_value(claims(Some(LIFETIME))).unwrap();
+        let claims = serde_json::to_value(claims(Some(DEFAULT_LIFETIME))).unwrap();
         let seconds = NOW.0 / 1_000_000;
         assert_eq!(
             claims,
@@ -370,21 +370,21 @@ mod tests {
 
     #[test]
     fn strangers_forgers_and_late_comers_are_refused() {
-        let token = issuer(7).sign(&claims(Some(LIFETIME)));
+        let token = issuer(7).sign(&claims(Some(DEFAULT_LIFETIME)));
         assert_eq!(read(&token, |_| false, NOW), Err(BadJwt::UnknownSigner));
         assert_eq!(read(&token, |_| true, later(3661)), Err(BadJwt::Expired));
         assert!(read(&token, |_| true, later(3659)).is_ok());
         assert_eq!(read(&token, |_| true, Wall(NOW.0 - 61_000_000)), Err(BadJwt::Early));
         assert_eq!(read(&issuer(7).sign(&claims(None)), |_| true, NOW), Err(BadJwt::Expired));
         // Another member's signature under the first member's header.
-        let other = issuer(8).sign(&claims(Some(LIFETIME)));
+        let other = issuer(8).sign(&claims(Some(DEFAULT_LIFETIME)));
         let (head, rest) = (token.split_once('.').unwrap().0, other.split_once('.').unwrap().1);
         assert_eq!(read(&format!("{head}.{rest}"), |_| true, NOW), Err(BadJwt::Forged));
     }
 
     #[test]
     fn the_header_cannot_choose_how_it_is_checked() {
-        let token = issuer(7).sign(&claims(Some(LIFETIME)));
+        let token = issuer(7).sign(&claims(Some(DEFAULT_LIFETIME)));
         let rest = token.split_once('.').unwrap().1;
         let payload = rest.split_once('.').unwrap().0;
         for alg in ["none", "HS256", "ES256", "eddsa"] {
@@ -397,14 +397,14 @@ mod tests {
 
     #[test]
     fn no_changed_character_is_accepted() {
-        let token = issuer(7).sign(&claims(Some(LIFETIME)));
+        let token = issuer(7).sign(&claims(Some(DEFAULT_LIFETIME)));
         for at in 0..token.len() {
             let mut bytes = token.clone().into_bytes();
             bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
             let text = String::from_utf8(bytes).unwrap();
             assert!(read(&text, |id| *id == issuer(7).id(), NOW).is_err(), "byte {at}");
         }
-        for text in ["", ".", "..", "a.b.c", "eyJ", &"a".repeat(MAX_TEXT * 2)] {
+        for text in ["", ".", "..", "a.b.c", "eyJ", &"a".repeat(MAX_TOKEN_BYTES * 2)] {
             assert!(read(text, |_| true, NOW).is_err(), "{text:.20}");
         }
     }

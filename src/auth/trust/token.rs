@@ -28,11 +28,11 @@ use super::member::Role;
 pub const MAX_ADDRESSES: usize = 8;
 
 /// Maximum length of a token, excluding whitespace.
-const MAX_TEXT: usize = 512;
+const MAX_TEXT_CHARS: usize = 512;
 const MARK: &str = "SK";
 const VERSION: &str = "1";
 /// The version of a token with a role or range, which an older build must not mistake for an unrestricted one.
-const NARROW: &str = "2";
+const RESTRICTED_VERSION: &str = "2";
 /// Prepended before signing, so that a signature for another purpose cannot be used.
 const CONTEXT: &[u8] = b"skein token 1\0";
 const SIGNATURE_BYTES: usize = 64;
@@ -95,7 +95,7 @@ impl Token {
         let signature = key.sign(&signed(&bytes));
         bytes.extend(signature.to_bytes());
         bytes.extend(checksum(&bytes));
-        format!("{MARK}{}{}", if self.is_narrow() { NARROW } else { VERSION }, URL_SAFE_NO_PAD.encode(bytes))
+        format!("{MARK}{}{}", if self.is_narrow() { RESTRICTED_VERSION } else { VERSION }, URL_SAFE_NO_PAD.encode(bytes))
     }
 
     /// Returns whether the token restricts the role or the address range.
@@ -109,10 +109,10 @@ impl Token {
     /// # Errors
     /// Returns a [`BadToken`], which never includes the token's text.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
-        let word: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT + 1).collect();
+        let word: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT_CHARS + 1).collect();
         let rest = word.strip_prefix(MARK).ok_or(BadToken::Foreign)?;
-        let is_narrow = rest.starts_with(NARROW);
-        let Some(rest) = rest.strip_prefix(VERSION).or_else(|| rest.strip_prefix(NARROW)) else {
+        let is_narrow = rest.starts_with(RESTRICTED_VERSION);
+        let Some(rest) = rest.strip_prefix(VERSION).or_else(|| rest.strip_prefix(RESTRICTED_VERSION)) else {
             let digit = rest.chars().next().and_then(|c| c.to_digit(10)).ok_or(BadToken::Foreign)?;
             let version = u8::try_from(digit).map_err(|_| BadToken::Foreign)?;
             return Err(if version == 3 { BadToken::Unproved } else { BadToken::Version(version) });

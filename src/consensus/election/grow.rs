@@ -14,9 +14,9 @@ use super::voters::wanted;
 
 /// Time for which a voter may be silent before another member replaces it. A node that is only restarted or moved
 /// should keep its vote.
-const ABSENT: Duration = Duration::from_secs(120);
+const REPLACE_AFTER: Duration = Duration::from_secs(120);
 /// Time that the target of a leadership transfer has before another is tried.
-const OTHER: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Election {
     /// Adds or removes one voter if the set should change and the current one is settled.
@@ -68,7 +68,7 @@ impl Election {
         }
         let is_absent = |voter: &NodeId| {
             !self.reachable.contains(voter)
-                && leader.peers.get(voter).is_some_and(|peer| self.now.since(peer.heard) >= ABSENT)
+                && leader.peers.get(voter).is_some_and(|peer| self.now.since(peer.heard) >= REPLACE_AFTER)
         };
         if voters.len() < wanted {
             return None;
@@ -136,13 +136,13 @@ impl Election {
         };
         let ready: BTreeMap<NodeId, Mono> = self.ballot.voters.members.iter().filter_map(heard).collect();
         let next = match leader.asked {
-            Some((last, at)) if ready.contains_key(&last) && now.since(at) < OTHER => Some(last),
+            Some((last, at)) if ready.contains_key(&last) && now.since(at) < TRANSFER_TIMEOUT => Some(last),
             Some((last, _)) => ready.keys().find(|voter| **voter > last).or_else(|| ready.keys().next()).copied(),
             None => ready.iter().max_by_key(|(_, heard)| **heard).map(|(voter, _)| *voter),
         };
         let Some(next) = next.filter(|_| leader.established) else { return };
         if let Part::Leader(leader) = &mut self.part
-            && leader.asked.is_none_or(|(last, at)| last != next || now.since(at) >= OTHER)
+            && leader.asked.is_none_or(|(last, at)| last != next || now.since(at) >= TRANSFER_TIMEOUT)
         {
             leader.asked = Some((next, now));
         }

@@ -16,19 +16,19 @@ use super::recall::{Recall, AckedState};
 use super::register::{Holding, MAX_ALL, MAX_STATE, Registers, Stamp, size};
 use super::rule::Rule;
 use super::save::{Durable, Saver};
-use super::voters::{Ballot, FORMER_VOTERS, Voters};
+use super::voters::{Ballot, LEGACY_MAX_VOTERS, Voters};
 use super::{Input, Output, Role, SaveId, Timing};
 
 /// Additional election timeout per rank among the voters.
-const RANK: Duration = Duration::from_millis(150);
+const RANK_DELAY: Duration = Duration::from_millis(150);
 /// Delay per rank when the leader's agent is known to be dead.
-const RANK_GONE: Duration = Duration::from_millis(100);
+const RANK_DELAY_LEADER_GONE: Duration = Duration::from_millis(100);
 /// Maximum random jitter added to a timeout.
-const CHANCE: Duration = Duration::from_millis(60);
+const MAX_JITTER: Duration = Duration::from_millis(60);
 /// Time for which a node does not campaign after granting a pre-vote: about as long as a vote takes.
-pub(super) const WAY: Duration = Duration::from_millis(50);
+pub(super) const PRE_VOTE_HOLDOFF: Duration = Duration::from_millis(50);
 /// Interval at which an unanswered request is sent again.
-pub(super) const AGAIN: Duration = Duration::from_millis(100);
+pub(super) const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The election state machine of one node.
 #[derive(Debug)]
@@ -114,7 +114,7 @@ impl Election {
         Self {
             me,
             timing,
-            most: FORMER_VOTERS,
+            most: LEGACY_MAX_VOTERS,
             able: true,
             now: Mono::default(),
             pace: Pace::default(),
@@ -394,7 +394,7 @@ impl Election {
         if self.is_sole() {
             return Duration::ZERO;
         }
-        self.election_timeout() + self.unable() + RANK * self.rank(leader) + self.chance()
+        self.election_timeout() + self.unable() + RANK_DELAY * self.rank(leader) + self.chance()
     }
 
     /// Returns the current adaptive election timeout.
@@ -409,17 +409,17 @@ impl Election {
 
     /// Returns the delay before campaigning when `leader` is known to be dead.
     pub(super) fn wait_gone(&self, leader: &NodeId) -> Duration {
-        self.unable() + RANK_GONE * self.rank(Some(leader))
+        self.unable() + RANK_DELAY_LEADER_GONE * self.rank(Some(leader))
     }
 
     /// Returns the time to wait for votes when there is a rival candidate. It is long enough for slow disks to respond,
     /// and differs enough between candidates that one tick does not end two waits.
     pub(super) fn wait_for_rival(&self) -> Duration {
-        self.election_timeout() / 2 + RANK * self.rank(None)
+        self.election_timeout() / 2 + RANK_DELAY * self.rank(None)
     }
 
     pub(super) fn chance(&mut self) -> Duration {
-        Duration::from_millis(self.rng.random_range(0..=CHANCE.as_millis() as u64))
+        Duration::from_millis(self.rng.random_range(0..=MAX_JITTER.as_millis() as u64))
     }
 
     /// Adopts a newer term, whose leader is not known yet.

@@ -11,9 +11,9 @@ use super::voters::{Voters, VotersId};
 use super::wire;
 
 /// Maximum size of a message in bytes: all registers plus framing.
-pub const MAX_MESSAGE: usize = MAX_STATE + 64 * 1024;
+pub const MAX_MESSAGE_BYTES: usize = MAX_STATE + 64 * 1024;
 /// Maximum number of voters in a message.
-const MAX_NAMED: usize = 64;
+const MAX_LISTED_VOTERS: usize = 64;
 /// Maximum term, version or sequence number in a message. Far above what a cluster can reach by counting, and far
 /// enough below overflow.
 pub(super) const MAX_NUMBER: u64 = 1 << 60;
@@ -171,7 +171,7 @@ pub enum Message {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadMessage {
     /// The message is too long.
-    #[error("an election message of {0} bytes is over {MAX_MESSAGE}")]
+    #[error("an election message of {0} bytes is over {MAX_MESSAGE_BYTES}")]
     TooLong(usize),
     /// The message is not valid CBOR of the expected shape.
     #[error("malformed election message: {0}")]
@@ -192,7 +192,7 @@ impl Message {
     /// # Errors
     /// [`BadMessage`] if the input is too long or malformed, or a field is out of bounds.
     pub fn of_bytes(bytes: &[u8]) -> Result<Self, BadMessage> {
-        if bytes.len() > MAX_MESSAGE {
+        if bytes.len() > MAX_MESSAGE_BYTES {
             return Err(BadMessage::TooLong(bytes.len()));
         }
         let message: Self = minicbor::decode(bytes).map_err(|e| BadMessage::Malformed(e.to_string()))?;
@@ -272,7 +272,7 @@ fn check_stamp(stamp: Stamp) -> Result<(), BadMessage> {
 }
 
 fn check_voters(voters: &Voters) -> Result<(), BadMessage> {
-    if voters.members.len().max(voters.seats.len()) > MAX_NAMED {
+    if voters.members.len().max(voters.seats.len()) > MAX_LISTED_VOTERS {
         return Err(BadMessage::OutOfBounds("voters"));
     }
     within("voters", voters.term.0.max(voters.version))

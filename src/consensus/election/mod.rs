@@ -70,13 +70,13 @@ use std::collections::BTreeSet;
 use skein_base::ids::{NodeId, Term};
 
 pub use machine::Election;
-pub use message::{BadMessage, MAX_MESSAGE, Message};
+pub use message::{BadMessage, MAX_MESSAGE_BYTES, Message};
 pub use recall::AckedState;
 pub use recover::{Generation, RECOVERY};
 pub use register::{MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, OVERHEAD, Register, Registers, Stamp};
 pub use register::{paired, settle, settled, settled_name};
 pub use transfer::LARGE_PAYLOAD;
-pub use voters::{Ballot, FORMER_VOTERS, MOST_VOTERS, Voters, VotersId};
+pub use voters::{Ballot, LEGACY_MAX_VOTERS, MAX_VOTERS, Voters, VotersId};
 
 /// Sequence number of a save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,14 +13,14 @@ use skein_base::time::Mono;
 /// The tick interval: the longest expected gap between inputs and between heartbeats.
 const TICK: Duration = Duration::from_millis(100);
 /// A node whose inputs are this much further apart than [`TICK`] was stalled.
-const STANDSTILL: Duration = Duration::from_millis(50);
+const STALL_MARGIN: Duration = Duration::from_millis(50);
 /// A peer that is silent for longer was partitioned, suspended or dead, and not just busy.
-const LONGEST: Duration = Duration::from_secs(3);
+const MAX_BUSY_SILENCE: Duration = Duration::from_secs(3);
 /// Minimum silence recorded after a live leader was replaced. The next one may be longer, and would cost another
 /// election.
-const LESSON: Duration = Duration::from_secs(2);
+const FALSE_FAILOVER_SILENCE: Duration = Duration::from_secs(2);
 /// A silence is remembered for at least this long, and at most twice as long.
-const MEMORY: Duration = Duration::from_secs(3_600);
+const WINDOW: Duration = Duration::from_secs(3_600);
 
 /// The longest recent silences that one node has observed.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +39,7 @@ impl Pace {
     pub fn on_input(&mut self, now: Mono) -> Duration {
         let gap = self.last.map_or(Duration::ZERO, |last| now.since(last));
         self.last = Some(now);
-        if gap <= TICK + STANDSTILL {
+        if gap <= TICK + STALL_MARGIN {
             return Duration::ZERO;
         }
         self.silence(now, gap);
@@ -48,12 +48,12 @@ impl Pace {
 
     /// Records the silence of a peer that turned out to be alive.
     pub fn silence(&mut self, now: Mono, silence: Duration) {
-        if now.since(self.since) >= MEMORY {
-            let forgotten = now.since(self.since) >= 2 * MEMORY;
+        if now.since(self.since) >= WINDOW {
+            let forgotten = now.since(self.since) >= 2 * WINDOW;
             self.longest = [Duration::ZERO, if forgotten { Duration::ZERO } else { self.longest[0] }];
             self.since = now;
         }
-        if silence <= LONGEST {
+        if silence <= MAX_BUSY_SILENCE {
             self.longest[0] = self.longest[0].max(silence);
         }
     }
@@ -61,7 +61,7 @@ impl Pace {
     /// Records that this node, or others, consider `leader` dead. A leader that was heard just now is transferring
     /// leadership instead.
     pub fn gives_up(&mut self, now: Mono, leader: NodeId, heard: Mono) {
-        self.given_up = Some((leader, heard)).filter(|_| now.since(heard) > TICK + STANDSTILL);
+        self.given_up = Some((leader, heard)).filter(|_| now.since(heard) > TICK + STALL_MARGIN);
     }
 
     /// Records that a member's agent has died.
@@ -73,9 +73,9 @@ impl Pace {
     /// slow.
     pub fn lives(&mut self, now: Mono, node: NodeId) {
         if let Some((_, heard)) = self.given_up.take_if(|(given_up, _)| *given_up == node)
-            && now.since(heard) <= LONGEST
+            && now.since(heard) <= MAX_BUSY_SILENCE
         {
-            self.silence(now, now.since(heard).max(LESSON));
+            self.silence(now, now.since(heard).max(FALSE_FAILOVER_SILENCE));
         }
     }
 
@@ -95,7 +95,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    const LEAST: Duration = Duration::from_millis(330);
+    const MIN_TIMEOUT: Duration = Duration::from_millis(330);
 
     fn at(millis: u64) -> Mono {
         Mono(Duration::from_secs(100) + Duration::from_millis(millis))
@@ -108,7 +108,7 @@ mod tests {
             assert_eq!(pace.on_input(at(tick * 110)), Duration::ZERO);
             pace.silence(at(tick * 110), Duration::from_millis(220));
         }
-        assert_eq!(pace.get(LEAST), LEAST);
+        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 
     #[test]
@@ -116,14 +116,14 @@ mod tests {
         let mut pace = Pace::default();
         pace.on_input(at(0));
         assert_eq!(pace.on_input(at(2_000)), Duration::from_millis(1_900));
-        assert_eq!(pace.get(LEAST), Duration::from_secs(3));
+        assert_eq!(pace.get(MIN_TIMEOUT), Duration::from_secs(3));
         let hour = 3_600_000;
         for millis in (2_100..2 * hour + 3_000).step_by(100) {
             pace.on_input(at(millis));
             pace.silence(at(millis), Duration::ZERO);
-            assert!(pace.get(LEAST) > LEAST || millis >= hour, "{millis}");
+            assert!(pace.get(MIN_TIMEOUT) > MIN_TIMEOUT || millis >= hour, "{millis}");
         }
-        assert_eq!(pace.get(LEAST), LEAST);
+        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 
     #[test]
@@ -132,7 +132,7 @@ mod tests {
         pace.on_input(at(0));
         assert_eq!(pace.on_input(at(60_000)), Duration::from_millis(59_900));
         pace.silence(at(60_000), Duration::from_secs(9));
-        assert_eq!(pace.get(LEAST), LEAST);
+        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 
     #[test]
@@ -141,9 +141,9 @@ mod tests {
         let mut pace = Pace::default();
         pace.gives_up(at(330), slow, at(0));
         pace.lives(at(400), other);
-        assert_eq!(pace.get(LEAST), LEAST);
+        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
         pace.lives(at(500), slow);
-        assert_eq!(pace.get(LEAST), Duration::from_secs(3));
+        assert_eq!(pace.get(MIN_TIMEOUT), Duration::from_secs(3));
     }
 
     #[test]
@@ -157,6 +157,6 @@ mod tests {
         pace.lives(at(20_000), leader);
         pace.gives_up(at(30_050), leader, at(30_000));
         pace.lives(at(30_100), leader);
-        assert_eq!(pace.get(LEAST), LEAST);
+        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 }

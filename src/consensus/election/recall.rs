@@ -14,7 +14,7 @@ use minicbor::{Decode, Encode};
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
 
-use super::machine::{AGAIN, Election, Part};
+use super::machine::{RESEND_INTERVAL, Election, Part};
 use super::message::Message;
 use super::register::{Registers, Stamp, newest};
 use super::rule::Rule;
@@ -22,7 +22,7 @@ use super::voters::VotersId;
 use super::{Output, wire};
 
 /// Interval at which a peer that did not respond in time is asked again.
-const LATER: Duration = Duration::from_secs(1);
+const SLOW_RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The newest durable state that a peer has reported to this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -74,7 +74,7 @@ impl Election {
             return;
         }
         let in_time = self.recall.until.is_none_or(|until| self.now < until);
-        self.recall.again = self.now + if in_time { AGAIN } else { LATER };
+        self.recall.again = self.now + if in_time { RESEND_INTERVAL } else { SLOW_RESEND_INTERVAL };
         let asked = |node: &&NodeId| **node != self.me && !self.recall.heard.contains(*node);
         let asked: Vec<NodeId> = self.reachable.iter().filter(asked).copied().collect();
         for node in asked {

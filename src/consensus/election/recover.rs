@@ -18,7 +18,7 @@ pub const RECOVERY: &str = "recovery";
 
 /// Minimum gap between the terms of two generations. Terms in which the lost voters may have campaigned or committed
 /// must not be reused.
-const JUMP: u64 = 1 << 20;
+const TERM_GAP: u64 = 1 << 20;
 
 /// A generation of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Election {
     /// Returns the term with which to start a generation. `entropy` is an arbitrary number that keeps two concurrent
     /// recoveries from leading in the same terms.
     pub fn next_generations_term(&self, chance: u64) -> Term {
-        Term(self.ballot.term.0 + JUMP + chance % JUMP)
+        Term(self.ballot.term.0 + TERM_GAP + chance % TERM_GAP)
     }
 
     /// Switches to a newer generation.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_base::ids::{NodeId, Term};
 
-use super::machine::{AGAIN, Election, Follower, Part, WAY};
+use super::machine::{RESEND_INTERVAL, Election, Follower, Part, PRE_VOTE_HOLDOFF};
 use super::message::Message;
 use super::register::Stamp;
 use super::rule::Rule;
@@ -16,7 +16,7 @@ impl Election {
         if self.is_sole() {
             return self.campaign();
         }
-        let again = self.now + AGAIN + self.chance();
+        let again = self.now + RESEND_INTERVAL + self.chance();
         self.part = Part::Asking { granted: BTreeSet::from([self.me]), again };
         let question = Message::PreVote { term: self.ballot.term.next(), voters: self.ballot.voters.clone() };
         self.send_to_voters(&question);
@@ -34,7 +34,7 @@ impl Election {
 
     /// Delays this node's own campaign after granting a pre-vote, to avoid a split vote.
     fn give_way(&mut self) {
-        let later = self.now + WAY;
+        let later = self.now + PRE_VOTE_HOLDOFF;
         match &mut self.part {
             Part::Asking { again, .. } => *again = later.max(*again),
             Part::Follower(Follower { deadline: Some(deadline), .. }) => *deadline = later.max(*deadline),
@@ -74,7 +74,7 @@ impl Election {
     /// Requests votes from the voters that have not responded.
     pub(super) fn ask_for_votes(&mut self) {
         let Part::Candidate { granted, again, .. } = &mut self.part else { return };
-        *again = self.now + AGAIN;
+        *again = self.now + RESEND_INTERVAL;
         let silent: Vec<NodeId> =
             self.ballot.voters.members.iter().filter(|v| **v != self.me && !granted.contains_key(v)).copied().collect();
         for voter in silent {

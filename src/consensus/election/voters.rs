@@ -10,9 +10,9 @@ use skein_base::ids::{NodeId, Term};
 use super::wire;
 
 /// Maximum number of voters in a cluster.
-pub const MOST_VOTERS: usize = 5;
+pub const MAX_VOTERS: usize = 5;
 /// Maximum number of voters for builds before feature level 4.
-pub const FORMER_VOTERS: usize = 3;
+pub const LEGACY_MAX_VOTERS: usize = 3;
 
 /// A voter configuration. Ordered by (term, version), the paper's `configTerm` and `configVersion`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]

@@ -6,9 +6,9 @@ use minicbor::{Decode, Encode};
 use skein_base::ids::NodeId;
 
 /// Maximum number of rumors in a message.
-pub(super) const MOST_RUMOURS: usize = 32;
+pub(super) const MAX_RUMOURS: usize = 32;
 /// Maximum number of accusers in a rumor. More would not shorten the timeout.
-pub(super) const MOST_ACCUSERS: usize = 3;
+pub(super) const MAX_ACCUSERS: usize = 3;
 
 /// A failure detector message. Variant and field numbers are never reused, and a node skips messages that it does not
 /// know.
@@ -109,7 +109,7 @@ mod nodes {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    use super::{Bad, MOST_ACCUSERS, NodeId};
+    use super::{Bad, MAX_ACCUSERS, NodeId};
 
     pub fn encode<C, W: Write>(nodes: &[NodeId], e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.bytes(&nodes.iter().flat_map(|node| node.0).collect::<Vec<u8>>())?;
@@ -118,7 +118,7 @@ mod nodes {
 
     pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<NodeId>, Bad> {
         let (nodes, rest) = d.bytes()?.as_chunks::<32>();
-        if !rest.is_empty() || nodes.len() > MOST_ACCUSERS {
+        if !rest.is_empty() || nodes.len() > MAX_ACCUSERS {
             return Err(Bad::message("not a list of accusers"));
         }
         Ok(nodes.iter().copied().map(NodeId).collect())
@@ -130,7 +130,7 @@ mod rumours {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decode, Decoder, Encode, Encoder};
 
-    use super::{Bad, MOST_RUMOURS, Rumour};
+    use super::{Bad, MAX_RUMOURS, Rumour};
 
     pub fn encode<C, W: Write>(rumours: &[Rumour], e: &mut Encoder<W>, cx: &mut C) -> Result<(), Error<W::Error>> {
         e.array(rumours.len() as u64)?;
@@ -138,7 +138,7 @@ mod rumours {
     }
 
     pub fn decode<C>(d: &mut Decoder<'_>, cx: &mut C) -> Result<Vec<Rumour>, Bad> {
-        let Some(count) = d.array()?.filter(|count| *count <= MOST_RUMOURS as u64) else {
+        let Some(count) = d.array()?.filter(|count| *count <= MAX_RUMOURS as u64) else {
             return Err(Bad::message("too many rumours"));
         };
         (0..count).map(|_| Rumour::decode(d, cx)).collect()

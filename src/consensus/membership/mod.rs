@@ -155,10 +155,10 @@ impl Default for Config {
 
 /// A longer gap between inputs means that this node itself was stalled. Large clusters use [`SWIM_STALL_THRESHOLD`],
 /// because their probes time out sooner.
-const STANDSTILL: Duration = Duration::from_secs(1);
-const STANDSTILL_OF_MANY: Duration = Duration::from_millis(300);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
+const SWIM_STALL_THRESHOLD: Duration = Duration::from_millis(300);
 /// Time for which a refused connection counts. A member is dialed every second, and a dial may take two.
-const REFUSED: Duration = Duration::from_secs(3);
+const REFUSAL_TTL: Duration = Duration::from_secs(3);
 /// Number of helpers for an indirect probe.
 const HELPERS: usize = 3;
 
@@ -226,11 +226,11 @@ impl Membership {
         }
         // Part of each gap still counts, or a node that is always this slow would never detect a failure.
         let missed = gap.saturating_sub(self.config.probe);
-        if gap > STANDSTILL {
+        if gap > STALL_THRESHOLD {
             self.peers.values_mut().for_each(|peer| peer.shift(missed));
             self.relays.shift(missed);
         }
-        if gap > STANDSTILL_OF_MANY {
+        if gap > SWIM_STALL_THRESHOLD {
             self.swim.shift(missed);
         }
     }
@@ -364,7 +364,7 @@ fn next_number(last: &mut u64, now: Mono) -> u64 {
 /// Recomputes the state of a directly probed peer, and returns the change if there is one.
 fn changed(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Option<Output> {
     let silence = peer.silence(now);
-    let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSED);
+    let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSAL_TTL);
     // A refused connection does not bring back a member that is already lost.
     let lost_timeout = if refuses && peer.state != State::Lost { config.grace } else { config.unreachable + config.lost };
     let is_degraded = peer.is_degraded(now, silence >= config.unreachable);

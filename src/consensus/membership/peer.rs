@@ -10,18 +10,18 @@ use super::State;
 
 /// Silence after which a member is probed indirectly. That repeats every [`INDIRECT_PROBE_INTERVAL`], and a helper's
 /// confirmation is valid for [`VOUCH_TTL`].
-const ASK_AFTER: Duration = Duration::from_millis(1_500);
-const ASK_AGAIN: Duration = Duration::from_secs(1);
-const VOUCHED: Duration = Duration::from_millis(3_500);
+const INDIRECT_PROBE_DELAY: Duration = Duration::from_millis(1_500);
+const INDIRECT_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const VOUCH_TTL: Duration = Duration::from_millis(3_500);
 /// Number of helpers that must reach a member to keep it from being lost.
-const VOUCHERS: usize = 2;
+const MIN_VOUCHERS: usize = 2;
 /// A link is flapping once it has failed this often while helpers reached the member, each time within
 /// [`STABLE_PERIOD`] of the last.
-const FAILURES: u32 = 3;
+const FLAP_THRESHOLD: u32 = 3;
 /// Time without a failure after which a flapping link is used again.
-const STEADY: Duration = Duration::from_secs(30);
+const STABLE_PERIOD: Duration = Duration::from_secs(30);
 /// Maximum number of outstanding probes. An ack to an older one is ignored.
-const MOST_WAITING: usize = 32;
+const MAX_OUTSTANDING_PROBES: usize = 32;
 
 /// A directly probed member.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Peer {
 
     /// Records a sent probe.
     pub fn probed(&mut self, now: Mono, number: u64) {
-        if self.waiting.len() == MOST_WAITING {
+        if self.waiting.len() == MAX_OUTSTANDING_PROBES {
             self.waiting.pop_front();
         }
         self.waiting.push_back((number, now));
@@ -114,14 +114,14 @@ impl Peer {
 
     /// Returns whether an indirect probe is due.
     pub fn is_to_be_asked_about(&self, now: Mono) -> bool {
-        self.silence(now) >= ASK_AFTER && self.asked.is_none_or(|asked| now.since(asked) >= ASK_AGAIN)
+        self.silence(now) >= INDIRECT_PROBE_DELAY && self.asked.is_none_or(|asked| now.since(asked) >= INDIRECT_PROBE_INTERVAL)
     }
 
     /// Records a sent indirect probe.
     pub fn asked(&mut self, now: Mono, number: u64) {
         self.asked = Some(now);
         self.asks = [number, self.asks[0]];
-        self.vouchers.retain(|_, at| now.since(*at) < VOUCHED);
+        self.vouchers.retain(|_, at| now.since(*at) < VOUCH_TTL);
     }
 
     /// Returns whether `number` belongs to one of the last two indirect probes.
@@ -136,21 +136,21 @@ impl Peer {
 
     /// Returns whether enough helpers reach the member.
     pub fn is_vouched_for(&self, now: Mono) -> bool {
-        self.vouchers.values().filter(|at| now.since(**at) < VOUCHED).count() >= VOUCHERS
+        self.vouchers.values().filter(|at| now.since(**at) < VOUCH_TTL).count() >= MIN_VOUCHERS
     }
 
     /// Records whether the member is `silent`, and returns whether the link is flapping and should not be used.
     pub fn is_degraded(&mut self, now: Mono, silent: bool) -> bool {
         let (mut count, mut last, was_failing) = self.failures;
         let fails = silent && (was_failing || self.is_vouched_for(now));
-        if now.since(last) >= STEADY {
+        if now.since(last) >= STABLE_PERIOD {
             count = 0;
         }
         if fails {
             (count, last) = (count + u32::from(!was_failing), now);
         }
         self.failures = (count, last, fails);
-        count >= FAILURES
+        count >= FLAP_THRESHOLD
     }
 
     /// Moves all timers forward by `missed`, the time for which this node was stalled.

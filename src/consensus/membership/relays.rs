@@ -12,7 +12,7 @@ use super::message::Message;
 /// Timeout for the ack to a relayed probe.
 const ACK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of relayed probes in flight.
-const MOST: usize = 256;
+const MAX_RELAYS: usize = 256;
 
 /// The relayed probes in flight.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ struct Relay {
 impl Relays {
     /// Probes `about` for `requester`, using the probe number `probe`. Ignores the request if too many are in flight.
     pub fn ask(&mut self, now: Mono, asker: NodeId, number: u64, about: NodeId, probe: u64) -> Option<Output> {
-        if self.waiting.len() >= MOST {
+        if self.waiting.len() >= MAX_RELAYS {
             return None;
         }
         self.waiting.insert(probe, Relay { about, asker, number, since: now });

@@ -6,12 +6,12 @@ use std::time::Duration;
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
-use super::message::{MOST_ACCUSERS, Rumour};
-use super::{Config, REFUSED, State};
+use super::message::{MAX_ACCUSERS, Rumour};
+use super::{Config, REFUSAL_TTL, State};
 
 /// Time that a suspect has to refute, by number of accusers. A lone accuser may itself be the unhealthy node, so it
 /// counts for less (Lifeguard).
-const REFUTE: [Duration; MOST_ACCUSERS] =
+const SUSPICION_TIMEOUTS: [Duration; MAX_ACCUSERS] =
     [Duration::from_millis(4_000), Duration::from_millis(2_500), Duration::from_millis(1_200)];
 
 /// The gossiped state of one member.
@@ -103,7 +103,7 @@ impl Standing {
         if rumour.accusers.is_empty() {
             !self.is_well()
         } else {
-            self.accusers.len() < MOST_ACCUSERS && !self.accusers.contains(&me)
+            self.accusers.len() < MAX_ACCUSERS && !self.accusers.contains(&me)
         }
     }
 
@@ -121,7 +121,7 @@ impl Standing {
     }
 
     fn add(&mut self, now: Mono, accuser: NodeId) -> bool {
-        let new = self.accusers.len() < MOST_ACCUSERS && self.accusers.insert(accuser);
+        let new = self.accusers.len() < MAX_ACCUSERS && self.accusers.insert(accuser);
         if new {
             self.accused.get_or_insert(now);
         }
@@ -130,10 +130,10 @@ impl Standing {
 
     /// Applies the timeouts. Returns the new state if it has changed.
     pub fn judge(&mut self, now: Mono, config: &Config) -> Option<State> {
-        let count = if config.local_health { self.accusers.len().min(MOST_ACCUSERS) } else { MOST_ACCUSERS };
-        let refuses = self.refused.is_some_and(|at| now.since(at) < REFUSED);
+        let count = if config.local_health { self.accusers.len().min(MAX_ACCUSERS) } else { MAX_ACCUSERS };
+        let refuses = self.refused.is_some_and(|at| now.since(at) < REFUSAL_TTL);
         // If connections are refused, there is no agent that could refute.
-        let late = self.accused.is_some_and(|since| refuses || now.since(since) >= REFUTE[count.saturating_sub(1)]);
+        let late = self.accused.is_some_and(|since| refuses || now.since(since) >= SUSPICION_TIMEOUTS[count.saturating_sub(1)]);
         if late {
             self.unreachable.get_or_insert(now);
         }

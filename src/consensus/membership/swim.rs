@@ -13,18 +13,18 @@ use rand::seq::{IteratorRandom, SliceRandom};
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
-use super::message::{MOST_RUMOURS, Message, Rumour};
+use super::message::{MAX_RUMOURS, Message, Rumour};
 use super::standing::Standing;
 use super::{Config, Output, State};
 
 /// Interval between probes (SWIM's protocol period).
-const PERIOD: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of probes sent at once after a pause of the event loop.
-const MOST_AT_ONCE: u32 = 4;
+const MAX_PROBE_BURST: u32 = 4;
 /// Timeout of a direct probe. The indirect probes then have [`INDIRECT_TIMEOUT`]. Both are scaled by the local health
 /// multiplier.
-const ACK: Duration = Duration::from_millis(300);
-const HELP: Duration = Duration::from_millis(600);
+const ACK_TIMEOUT: Duration = Duration::from_millis(300);
+const INDIRECT_TIMEOUT: Duration = Duration::from_millis(600);
 /// Number of helpers for an indirect probe.
 const HELPERS: usize = 3;
 /// Number of members to which a new rumor is forwarded at once. Others get it piggybacked on probes and acks.
@@ -34,7 +34,7 @@ const SOURCES_PER_WORKER: usize = 3;
 /// Time for which a change is piggybacked on probes and acks.
 const PIGGYBACK_TTL: Duration = Duration::from_secs(10);
 /// Maximum local health score.
-const ILLEST: u32 = 4;
+const MAX_HEALTH_SCORE: u32 = 4;
 
 /// The SWIM state machine of one node.
 #[derive(Debug)]
@@ -112,16 +112,16 @@ impl Swim {
     pub fn tick(&mut self, now: Mono, config: &Config, mut number: impl FnMut() -> u64) -> Vec<Output> {
         let mut out = Vec::new();
         self.judge_trials(now, &mut out);
-        self.next = self.next.max(now - PERIOD * (MOST_AT_ONCE - 1));
+        self.next = self.next.max(now - PROBE_INTERVAL * (MAX_PROBE_BURST - 1));
         while self.next <= now {
-            self.next = self.next + PERIOD;
+            self.next = self.next + PROBE_INTERVAL;
             let Some(peer) = self.next_peer() else { break };
             self.probe(now, peer, number(), &mut out);
         }
-        for _ in 0..MOST_AT_ONCE {
+        for _ in 0..MAX_PROBE_BURST {
             let Some(peer) = self.questioned.pop_front() else { break };
             // An older probe may have been lost, and takes seconds to time out while the local health is poor.
-            if !self.trials.iter().any(|trial| trial.peer == peer && now.since(trial.sent) < ACK + HELP) {
+            if !self.trials.iter().any(|trial| trial.peer == peer && now.since(trial.sent) < ACK_TIMEOUT + INDIRECT_TIMEOUT) {
                 self.probe(now, peer, number(), &mut out);
             }
         }
@@ -158,13 +158,13 @@ impl Swim {
         let (mut failed, mut lone) = (Vec::new(), false);
         for mut trial in std::mem::take(&mut self.trials) {
             match trial.asked {
-                None if now.since(trial.sent) >= ACK * multiplier => {
+                None if now.since(trial.sent) >= ACK_TIMEOUT * multiplier => {
                     trial.helpers = self.some_well(&[trial.peer], HELPERS).into_iter().collect();
                     trial.asked = Some(now);
                     let message = Message::Ask { number: trial.number, about: trial.peer };
                     out.extend(trial.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
                 }
-                Some(asked) if now.since(asked) >= HELP * multiplier => {
+                Some(asked) if now.since(asked) >= INDIRECT_TIMEOUT * multiplier => {
                     // If the helpers are silent too, this node may be the one at fault.
                     lone |= !trial.helpers.is_empty();
                     failed.push(trial.peer);
@@ -315,7 +315,7 @@ impl Swim {
 
     fn feel_worse(&mut self) {
         if self.local_health {
-            self.illness = (self.illness + 1).min(ILLEST);
+            self.illness = (self.illness + 1).min(MAX_HEALTH_SCORE);
         }
     }
 
@@ -345,7 +345,7 @@ impl Swim {
         news.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
         let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own());
         let rest = news.iter().map(|(_, id, standing)| standing.rumour(*id));
-        let rumours: Vec<Rumour> = own.into_iter().chain(rest).take(MOST_RUMOURS).collect();
+        let rumours: Vec<Rumour> = own.into_iter().chain(rest).take(MAX_RUMOURS).collect();
         (!rumours.is_empty()).then(|| self.said(to, rumours))
     }
 

@@ -10,8 +10,8 @@ use skein_state::store::{Entry, Snapshot};
 
 /// Maximum length of a pod name from `generateName`, since its hostname must fit in a DNS label. `SUFFIX_LEN` of that
 /// is the generated suffix.
-const LONGEST: usize = 63;
-const DRAWN: usize = 5;
+const MAX_NAME_LEN: usize = 63;
+const SUFFIX_LEN: usize = 5;
 
 /// Upstream's alphabet (`rand.SafeEncodeString`), without vowels or confusable characters.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -41,11 +41,11 @@ pub fn of_template(plain: &Value, collisions: i32) -> String {
 /// The hash includes the snapshot's revision, which never repeats, even across nodes. So the name of a deleted pod is
 /// not reused, and the two sides of a partition cannot generate the same name.
 pub fn free_pod(view: &Snapshot, owner: &Entry, place: &[u8], named: &BTreeSet<Key>) -> Key {
-    let base: String = format!("{}-", owner.key.name).chars().take(LONGEST - DRAWN).collect();
+    let base: String = format!("{}-", owner.key.name).chars().take(MAX_NAME_LEN - SUFFIX_LEN).collect();
     let draw = |attempt: u64| {
         let hash = Sha256::new().chain_update(owner.uid.0).chain_update(place);
         let hash = hash.chain_update(view.revision().0.to_be_bytes()).chain_update(attempt.to_be_bytes());
-        letters(&hash.finalize(), DRAWN)
+        letters(&hash.finalize(), SUFFIX_LEN)
     };
     (0_u64..)
         .map(|attempt| Key::new(&kinds::POD, owner.key.namespace.clone(), format!("{base}{}", draw(attempt))))

@@ -14,7 +14,7 @@ use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, W
 use super::{BURST, Plan, edit, job, node, pod};
 
 /// Maximum number of finished pods to keep (upstream's `--terminated-pod-gc-threshold`).
-pub const FINISHED_KEPT: usize = 12_500;
+pub const MAX_FINISHED_PODS: usize = 12_500;
 /// Time for which a Node may be missing before its pods are deleted, in case it registers again (upstream's
 /// quarantine).
 pub const QUARANTINE: Duration = Duration::from_secs(40);
@@ -113,6 +113,6 @@ fn found_node(entry: &Entry) -> Plan {
 
 /// Deletes the least recently changed finished pods beyond the threshold.
 fn trim(view: &Snapshot) -> Vec<Change> {
-    let surplus = view.finished_pods().saturating_sub(FINISHED_KEPT);
+    let surplus = view.finished_pods().saturating_sub(MAX_FINISHED_PODS);
     view.longest_finished().take(surplus.min(BURST)).flat_map(|e| end(e)).collect()
 }

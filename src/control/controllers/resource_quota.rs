@@ -14,7 +14,7 @@ use skein_state::store::{Change, Precondition, Snapshot, WatchEvent};
 use super::Plan;
 
 /// Margin added to a requeue so that it fires after the expiry.
-const MOMENT: Duration = Duration::from_millis(1);
+const REQUEUE_MARGIN: Duration = Duration::from_millis(1);
 
 /// Updates the status of the quota at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
@@ -35,7 +35,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         plan.changes.push(Change::Status { key: key.clone(), status, when: Precondition::same(entry) });
     }
     if let Some(at) = tally.next_over(now.wall) {
-        plan.requeue_after(Duration::from_micros(at.0.abs_diff(now.wall.0)) + MOMENT);
+        plan.requeue_after(Duration::from_micros(at.0.abs_diff(now.wall.0)) + REQUEUE_MARGIN);
     }
     plan
 }

@@ -24,7 +24,7 @@ pub const POD_LABEL: &str = "controller-revision-hash";
 /// An owner annotation that is not copied to revisions: it is irrelevant there and as large as the whole object.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Maximum length of a revision name.
-const LONGEST: usize = 253;
+const MAX_NAME_LEN: usize = 253;
 
 /// A current or former pod template of an owner.
 #[derive(Clone, Debug)]
@@ -120,7 +120,7 @@ impl Revisions {
         let template = object["spec"]["template"].clone();
         let (hash, key) = loop {
             let hash = hash(&template, self.collisions);
-            let kept: String = owner.key.name.chars().take(LONGEST - 1 - hash.len()).collect();
+            let kept: String = owner.key.name.chars().take(MAX_NAME_LEN - 1 - hash.len()).collect();
             let key = Key::new(&kinds::CONTROLLER_REVISION, owner.key.namespace.clone(), format!("{kept}-{hash}"));
             if view.get(&key).is_none() {
                 break (hash, key);

@@ -10,7 +10,7 @@ use skein_state::store::Entry;
 use super::view::{Facts, NodeView, View};
 
 /// Filter reason for unmet pod affinity. Preemption cannot resolve it.
-pub(super) const NOT_BESIDE: &str = "node(s) didn't match pod affinity rules";
+pub(super) const AFFINITY_MISMATCH: &str = "node(s) didn't match pod affinity rules";
 
 /// A set of topology domains: label values by topology key.
 #[derive(Default)]
@@ -57,7 +57,7 @@ impl<'a> Affinity<'a> {
             node.label(key).is_some_and(|domain| domains.as_ref().is_none_or(|d| d.contains(domain)))
         };
         if !self.beside.iter().all(is_beside) {
-            Some(NOT_BESIDE)
+            Some(AFFINITY_MISMATCH)
         } else if self.apart.have(node) {
             Some("node(s) didn't match pod anti-affinity rules")
         } else if self.refused.have(node) {

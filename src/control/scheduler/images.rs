@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 
-use super::score::BEST;
+use super::score::MAX_SCORE;
 use super::view::NodeView;
 
 /// Upstream's thresholds: a total below `MIN_IMAGE_BYTES` scores nothing, and the score is capped at `MAX_IMAGE_BYTES`
 /// per container.
-const LEAST: i64 = 23 << 20;
-const MOST: i64 = 1_000 << 20;
+const MIN_IMAGE_BYTES: i64 = 23 << 20;
+const MAX_IMAGE_BYTES: i64 = 1_000 << 20;
 
 /// Returns the sizes of a node's images in bytes, by name.
 pub(super) fn of_node(node: &Node) -> BTreeMap<String, i64> {
@@ -28,9 +28,9 @@ pub(super) fn scores(spec: &PodSpec, nodes: &[&NodeView]) -> Vec<i64> {
         let sizes: Vec<i64> = nodes.iter().map(|node| node.images.get(name).copied().unwrap_or_default()).collect();
         let (have, all) = sizes.iter().fold((0, 0), |(have, all), size| (have + i64::from(*size > 0), all + 1));
         sums.iter_mut().zip(sizes).for_each(|(sum, size)| *sum += size * have / all);
-        most += MOST;
+        most += MAX_IMAGE_BYTES;
     }
-    sums.into_iter().map(|sum| BEST * (sum.min(most) - LEAST).max(0) / (most - LEAST)).collect()
+    sums.into_iter().map(|sum| MAX_SCORE * (sum.min(most) - MIN_IMAGE_BYTES).max(0) / (most - MIN_IMAGE_BYTES)).collect()
 }
 
 /// Strips the default registry, namespace and tag from an image name.

@@ -38,7 +38,7 @@ use view::NodeView;
 pub const NAME: &str = "default-scheduler";
 /// Maximum number of feasible nodes to score. Upstream scores this many in clusters of up to 200 nodes, and 500 of
 /// 5,000.
-const ENOUGH: usize = 100;
+const MAX_FEASIBLE_NODES: usize = 100;
 
 /// Chooses a node for `pod`. To place several pods in one pass, record each choice with [`View::assume`].
 ///
@@ -68,7 +68,7 @@ fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'
     }
     let first = first_of(all, pod);
     let rotated = view.nodes().skip(first).chain(view.nodes().take(first));
-    let nodes: Vec<_> = rotated.filter(|node| filter.fits(node)).take(ENOUGH).collect();
+    let nodes: Vec<_> = rotated.filter(|node| filter.fits(node)).take(MAX_FEASIBLE_NODES).collect();
     if !nodes.is_empty() {
         return Ok(nodes);
     }

@@ -25,7 +25,7 @@ use skein_object::fit::PodRequirements;
 use skein_object::{Key, Selector, disruption};
 use skein_state::store::Entry;
 
-use super::affinity::NOT_BESIDE;
+use super::affinity::AFFINITY_MISMATCH;
 use super::filter::{Filter, is_hopeless};
 use super::spread::NO_DOMAIN;
 use super::view::{Lifted, View, priority};
@@ -36,7 +36,7 @@ const NO_HELP: &str = "Preemption is not helpful for scheduling";
 
 /// Minimum number of candidate nodes to compare. The search stops at a tenth of all nodes or this many, whichever is
 /// more.
-const ENOUGH: usize = 100;
+const MIN_CANDIDATES: usize = 100;
 
 /// The node and victims chosen for a preemption.
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, Refusal> {
             }
             Err(why) => why.into_iter().for_each(|reason| *reasons.entry(reason).or_default() += 1),
         }
-        if found >= ENOUGH.max(all / 10) && best.as_ref().is_some_and(|best| best.cost.broken_budgets == 0) {
+        if found >= MIN_CANDIDATES.max(all / 10) && best.as_ref().is_some_and(|best| best.cost.broken_budgets == 0) {
             break;
         }
     }
@@ -217,7 +217,7 @@ fn misfits(view: &View, pod: &Pod, node: &str) -> Vec<String> {
 
 /// Maps reasons that preemption cannot resolve to `NO_HELP`.
 fn helpless(reason: String) -> String {
-    if [NOT_BESIDE, NO_DOMAIN].contains(&&*reason) { NO_HELP.into() } else { reason }
+    if [AFFINITY_MISMATCH, NO_DOMAIN].contains(&&*reason) { NO_HELP.into() } else { reason }
 }
 
 /// Marks the pods whose eviction would violate a disruption budget, assuming that the preceding pods are evicted too.

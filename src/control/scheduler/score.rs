@@ -11,7 +11,7 @@ use skein_state::store::Entry;
 use super::view::{Facts, NodeView, View};
 use super::{affinity, images, spread, workers};
 
-pub(super) const BEST: i64 = 100;
+pub(super) const MAX_SCORE: i64 = 100;
 
 /// Weights of upstream's default profile.
 const LEAST_ALLOCATED: i64 = 1;
@@ -40,13 +40,13 @@ pub(super) fn scores(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
 /// Normalizes from the minimum (0) to the maximum (100). All scores are 0 if the counts are equal.
 fn more_is_better(counts: &[i64]) -> Vec<i64> {
     let (least, most) = bounds(counts);
-    counts.iter().map(|n| if most == least { 0 } else { (n - least) * BEST / (most - least) }).collect()
+    counts.iter().map(|n| if most == least { 0 } else { (n - least) * MAX_SCORE / (most - least) }).collect()
 }
 
 /// Normalizes so that a count of zero gets the best score.
 fn less_is_better(counts: &[i64]) -> Vec<i64> {
     let (_, most) = bounds(counts);
-    counts.iter().map(|n| if most == 0 { BEST } else { (most - n) * BEST / most }).collect()
+    counts.iter().map(|n| if most == 0 { MAX_SCORE } else { (most - n) * MAX_SCORE / most }).collect()
 }
 
 fn bounds(counts: &[i64]) -> (i64, i64) {
@@ -59,7 +59,7 @@ fn least_allocated(node: &NodeView, size: (i64, i64), (cpu, memory): (i64, i64))
         if all <= 0 || taken >= all {
             return 0;
         }
-        i64::try_from(i128::from(all - taken) * i128::from(BEST) / i128::from(all)).unwrap_or_default()
+        i64::try_from(i128::from(all - taken) * i128::from(MAX_SCORE) / i128::from(all)).unwrap_or_default()
     };
     let cpu = free(size.0, node.scored.0.saturating_add(cpu));
     let memory = free(size.1, node.scored.1.saturating_add(memory));
@@ -108,7 +108,7 @@ fn apart_from_siblings(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> 
     let most = zones.values().copied().max().unwrap_or_default();
     let in_zone = |node: &NodeView| node.zone.as_deref().map(|zone| zones[zone]);
     let scored = nodes.iter().zip(by_node).map(|(node, score)| match in_zone(node) {
-        Some(count) if most > 0 => (score + 2 * ((most - count) * BEST / most)) / 3,
+        Some(count) if most > 0 => (score + 2 * ((most - count) * MAX_SCORE / most)) / 3,
         _ => score,
     });
     scored.collect()

@@ -23,7 +23,7 @@ use super::indexes::{ANY, ByLabel, hooks, pairs};
 use super::workers::Workers;
 
 /// Longest grace period, in seconds, for which a pod waits for a terminating pod instead of preempting others.
-const SHORT: i64 = 60;
+const MAX_AWAITED_GRACE_SECS: i64 = 60;
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The cluster state needed for scheduling.
@@ -480,7 +480,7 @@ impl Taken {
         }
         Some(Self {
             controller: pod.controller.filter(|_| !pod.terminating),
-            leaves: pod.terminating && metadata.deletion_grace_period_seconds <= SHORT,
+            leaves: pod.terminating && metadata.deletion_grace_period_seconds <= MAX_AWAITED_GRACE_SECS,
             ..taken
         })
     }

@@ -14,7 +14,7 @@ use skein_state::store::Snapshot;
 
 use super::view::{NodeView, View};
 
-const ELSEWHERE: &str = "node(s) had volume node affinity conflict";
+const NODE_CONFLICT: &str = "node(s) had volume node affinity conflict";
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 const IN_USE: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
@@ -126,7 +126,7 @@ impl Volumes {
             Some(IN_USE)
         } else if self.required_nodes.iter().any(|primary| *primary != node.name) || !self.bound.iter().all(|v| v.reaches(&node.node))
         {
-            Some(ELSEWHERE)
+            Some(NODE_CONFLICT)
         } else if self.unbound.is_empty() && self.moving == 0 {
             None
         } else {

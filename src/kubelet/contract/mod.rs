@@ -321,25 +321,25 @@ fn probes_say_what_they_met(driver: &mut dyn Driver) {
         path: path.into(),
         headers: vec![("X-Goose".into(), "honk".into())],
     };
-    const SOON: Duration = Duration::from_secs(5);
+    const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
     let tcp = |port| ProbeHandler::Tcp { host: host.clone(), port };
 
     // The server may need a moment to start listening.
     let answers = (0..100).any(|_| {
-        let (ok, _) = pod.probe(&id, http("/ok", 8080), SOON);
+        let (ok, _) = pod.probe(&id, http("/ok", 8080), PROBE_TIMEOUT);
         if !ok {
             pod.driver.next(Duration::from_millis(100));
         }
         ok
     });
     assert!(answers, "the probe never succeeds");
-    assert_eq!(pod.probe(&id, http("/", 8080), SOON), (false, "HTTP probe failed with statuscode: 404".into()));
-    let hook = pod.probe_as(ProbeKind::PostStart, &id, http("/", 8080), SOON);
+    assert_eq!(pod.probe(&id, http("/", 8080), PROBE_TIMEOUT), (false, "HTTP probe failed with statuscode: 404".into()));
+    let hook = pod.probe_as(ProbeKind::PostStart, &id, http("/", 8080), PROBE_TIMEOUT);
     assert!(hook.0, "a hook succeeds on any response: {}", hook.1);
     let refused = format!("dial tcp {host}:8081: connect: connection refused");
-    assert_eq!(pod.probe(&id, http("/ok", 8081), SOON), (false, format!("Get \"http://{host}:8081/ok\": {refused}")));
-    assert!(pod.probe(&id, tcp(8080), SOON).0);
-    assert_eq!(pod.probe(&id, tcp(8081), SOON), (false, refused));
+    assert_eq!(pod.probe(&id, http("/ok", 8081), PROBE_TIMEOUT), (false, format!("Get \"http://{host}:8081/ok\": {refused}")));
+    assert!(pod.probe(&id, tcp(8080), PROBE_TIMEOUT).0);
+    assert_eq!(pod.probe(&id, tcp(8081), PROBE_TIMEOUT), (false, refused));
     let grpc = ProbeHandler::Grpc { host: host.clone(), port: 8081, service: String::new() };
     let late = "within 1s: context deadline exceeded";
     let late = format!("timeout: failed to connect service \"{host}:8081\" {late}");

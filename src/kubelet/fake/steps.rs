@@ -15,7 +15,7 @@ use super::{Due, FakeRuntime};
 
 const NO_DAEMON: &str = "Cannot connect to the Docker daemon";
 /// Retry interval for a step that must succeed while the daemon is down.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl FakeRuntime {
     /// Starts the first step in a pod's queue.
@@ -93,7 +93,7 @@ impl FakeRuntime {
             Step::StopContainer { .. } | Step::RemoveContainer { .. } | Step::EndSandbox | Step::RemovePod { .. }
         );
         if !self.up && must {
-            let at = self.wait(AGAIN);
+            let at = self.wait(RETRY_INTERVAL);
             return self.at(at, Due::Again(uid));
         }
         let cut_short = matches!(step, Step::PullImage { .. }) && self.queues[&uid].steps.len() > 1;

@@ -11,7 +11,7 @@ use super::drive::{Drive, web};
 use super::world;
 
 /// Token lifetime in these tests, in seconds.
-const LIFE: u64 = 1_000;
+const LIFETIME_SECS: u64 = 1_000;
 
 fn account(uid: u8) -> Value {
     json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"namespace": "default", "name": "default",
@@ -21,7 +21,7 @@ fn account(uid: u8) -> Value {
 fn asking() -> Value {
     let mut spec = web();
     spec["volumes"] = json!([{"name": "access", "projected": {"sources": [
-        {"serviceAccountToken": {"path": "token", "expirationSeconds": LIFE}}]}}]);
+        {"serviceAccountToken": {"path": "token", "expirationSeconds": LIFETIME_SECS}}]}}]);
     spec
 }
 
@@ -62,7 +62,7 @@ fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
     let claims = first(&drive);
     assert_eq!(claims.user().name, "system:serviceaccount:default:default");
     assert_eq!(claims.kubernetes.pod.unwrap().name, "web");
-    assert_eq!(claims.expires.unwrap() - claims.issued, i64::try_from(LIFE).unwrap());
+    assert_eq!(claims.expires.unwrap() - claims.issued, i64::try_from(LIFETIME_SECS).unwrap());
 }
 
 #[test]
@@ -73,14 +73,14 @@ fn a_token_is_made_anew_at_four_fifths_of_its_life_and_not_before() {
     drive.secs(2);
     let before = first(&drive);
     drive.forget();
-    drive.secs(LIFE * 4 / 5 - 10);
+    drive.secs(LIFETIME_SECS * 4 / 5 - 10);
     assert_eq!(written(&drive), []);
     drive.secs(20);
     let after = written(&drive);
     assert_eq!(after.len(), 1);
     assert!(after[0].expires > before.expires && after[0].id != before.id);
     drive.forget();
-    drive.secs(LIFE * 4);
+    drive.secs(LIFETIME_SECS * 4);
     assert_eq!(drive.steps().len(), 5, "renewals continue");
     assert_eq!(drive.container("web")["restartCount"], 0);
 }

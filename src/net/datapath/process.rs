@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between attempts to dial missing reverse tunnel connections.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which a retiring process still accepts in-flight calls, and for which it lets the last bytes drain.
-const GRACE: Duration = Duration::from_secs(2);
+const RETIRE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 struct Process {
     setup: Setup,
@@ -59,11 +59,11 @@ pub async fn run(setup: Setup, voice: Voice) -> io::Result<()> {
     let (process, host_resources) = started?;
     if process.attend(host_resources).await? {
         process.retired.cancel();
-        sleep(GRACE).await;
+        sleep(RETIRE_GRACE_PERIOD).await;
         process.tasks.spawn(process.exit.clone().run(process.retired.clone()));
         process.tasks.close();
-        timeout(process.setup.proxy.drain + GRACE, process.tasks.wait()).await.ok();
-        sleep(GRACE).await;
+        timeout(process.setup.proxy.drain + RETIRE_GRACE_PERIOD, process.tasks.wait()).await.ok();
+        sleep(RETIRE_GRACE_PERIOD).await;
     }
     Ok(())
 }

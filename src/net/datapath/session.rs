@@ -19,7 +19,7 @@ use super::fencer::Fencer;
 use super::wire::{Order, Report, receive, send};
 
 /// Maximum number of reports queued while the agent is away.
-const WAITING: usize = 256;
+const MAX_QUEUED_REPORTS: usize = 256;
 /// Maximum interval between two commands from the agent.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a command after which an attached agent counts as stalled.
@@ -35,7 +35,7 @@ pub struct Voice {
 
 impl Default for Voice {
     fn default() -> Self {
-        let (said, heard) = mpsc::channel(WAITING);
+        let (said, heard) = mpsc::channel(MAX_QUEUED_REPORTS);
         Self { said, heard: Arc::new(Mutex::new(heard)) }
     }
 }

@@ -29,7 +29,7 @@ use crate::mesh::Directory;
 use crate::proxy::{self, NamespaceConfig, ApplyErrors};
 
 /// Messages of at least this many bytes are parsed on a blocking thread.
-const SMALL: usize = 64 * 1024;
+const MAX_INLINE_PARSE_BYTES: usize = 64 * 1024;
 
 /// The startup configuration of a data path.
 #[derive(Serialize, Deserialize)]
@@ -133,7 +133,7 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Seriali
 /// Fails if the other process is gone or the message is invalid.
 pub async fn receive<T: DeserializeOwned + Send + 'static>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let mut bytes = vec![0; stream.read_u32().await? as usize];
-    let is_small = stream.read_exact(&mut bytes).await? < SMALL;
+    let is_small = stream.read_exact(&mut bytes).await? < MAX_INLINE_PARSE_BYTES;
     let parse = move || Ok(serde_json::from_slice(&bytes)?);
     if is_small { parse() } else { tokio::task::spawn_blocking(parse).await? }
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use skein_routing::Routes;
 
 /// Maximum cache size in bytes. When it is exceeded, the cache is cleared.
-const MOST: usize = 128 * 1024;
+const MAX_CACHE_BYTES: usize = 128 * 1024;
 /// Length of the id at the start of a message.
-const ID: usize = 2;
+const ID_BYTES: usize = 2;
 
 #[derive(Default)]
 pub(super) struct Recent {
@@ -20,17 +20,17 @@ pub(super) struct Recent {
 
 impl Recent {
     pub fn find(&mut self, routes: &Arc<Routes>, query: &[u8]) -> Option<Vec<u8>> {
-        if self.bytes > MOST || !Arc::ptr_eq(&self.routes, routes) {
+        if self.bytes > MAX_CACHE_BYTES || !Arc::ptr_eq(&self.routes, routes) {
             *self = Self { routes: Arc::clone(routes), answers: BTreeMap::new(), bytes: 0 };
         }
-        let (id, rest) = query.split_at_checked(ID)?;
+        let (id, rest) = query.split_at_checked(ID_BYTES)?;
         Some([id, self.answers.get(rest)?].concat())
     }
 
     /// Stores the response to a query that just missed the cache.
     pub fn keep(&mut self, query: &[u8], answer: &[u8]) {
         self.bytes += query.len() + answer.len();
-        self.answers.extend(query.get(ID..).map(<[u8]>::to_vec).zip(answer.get(ID..).map(<[u8]>::to_vec)));
+        self.answers.extend(query.get(ID_BYTES..).map(<[u8]>::to_vec).zip(answer.get(ID_BYTES..).map(<[u8]>::to_vec)));
     }
 }
 

@@ -9,9 +9,9 @@ use skein_routing::{Answer, Question, Routes};
 
 /// Maximum UDP response size, whatever the client advertises. It avoids fragmentation on any network (DNS flag day
 /// 2020).
-const PAYLOAD: u16 = 1_232;
+const MAX_UDP_PAYLOAD: u16 = 1_232;
 /// Maximum UDP response size for a client without EDNS (RFC 1035).
-const PAYLOAD_PLAIN: u16 = 512;
+const MAX_PLAIN_UDP_PAYLOAD: u16 = 512;
 /// SOA serial. It is constant because there are no secondaries.
 const SERIAL: u32 = 1;
 const REFRESH: i32 = 7_200;
@@ -85,7 +85,7 @@ fn unreadable(packet: &[u8]) -> Outcome {
         [high, low, flags, _, _, _, _, _, _, _, _, _, ..] if flags & 0x80 == 0 => {
             let id = u16::from_be_bytes([*high, *low]);
             let message = Message::error_msg(id, OpCode::Query, ResponseCode::FormErr);
-            Outcome::Send(Box::new(Reply { message, limit: PAYLOAD_PLAIN }))
+            Outcome::Send(Box::new(Reply { message, limit: MAX_PLAIN_UDP_PAYLOAD }))
         }
         _ => Outcome::Ignore,
     }
@@ -111,12 +111,12 @@ impl Reply {
         message.metadata = Metadata::response_from_request(&query.metadata);
         message.metadata.recursion_available = true;
         message.add_queries(query.queries.iter().cloned());
-        let mut limit = PAYLOAD_PLAIN;
+        let mut limit = MAX_PLAIN_UDP_PAYLOAD;
         if let Some(theirs) = &query.edns {
             let mut ours = Edns::new();
-            ours.set_max_payload(PAYLOAD);
+            ours.set_max_payload(MAX_UDP_PAYLOAD);
             message.set_edns(ours);
-            limit = theirs.max_payload().clamp(PAYLOAD_PLAIN, PAYLOAD);
+            limit = theirs.max_payload().clamp(MAX_PLAIN_UDP_PAYLOAD, MAX_UDP_PAYLOAD);
         }
         Self { message, limit: if stream { u16::MAX } else { limit } }
     }

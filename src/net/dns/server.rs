@@ -20,9 +20,9 @@ use super::shares::Shares;
 use super::upstream::{ForwardError, Forwarder, Upstreams};
 
 /// Maximum size of a UDP query, in bytes.
-const DATAGRAM: usize = 4_096;
+const MAX_QUERY_BYTES: usize = 4_096;
 /// Delay after an error on a listening socket.
-const PAUSE: Duration = Duration::from_millis(20);
+const ERROR_DELAY: Duration = Duration::from_millis(20);
 
 /// Settings of the DNS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Server {
 async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &CancellationToken) {
     let socket = Arc::new(socket);
     let (mut waiting, mut shares) = (JoinSet::new(), Shares::default());
-    let (mut buffer, mut recent) = (vec![0; DATAGRAM], Recent::default());
+    let (mut buffer, mut recent) = (vec![0; MAX_QUERY_BYTES], Recent::default());
     loop {
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
@@ -89,7 +89,7 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
             () = shutdown.cancelled() => return waiting.shutdown().await,
         };
         let Ok((length, client)) = received else {
-            sleep(PAUSE).await;
+            sleep(ERROR_DELAY).await;
             continue;
         };
         let packet = &buffer[..length];
@@ -142,7 +142,7 @@ async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &Cance
             () = shutdown.cancelled() => return clients.shutdown().await,
         };
         let Ok((stream, client, permit)) = accepted else {
-            sleep(PAUSE).await;
+            sleep(ERROR_DELAY).await;
             continue;
         };
         let Some(share) = shares.take(client.ip(), worker.config.connections) else { continue };

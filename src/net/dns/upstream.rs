@@ -15,15 +15,15 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 /// Time for which the server list is cached. Machines can move between networks.
-const FRESH: Duration = Duration::from_secs(5);
+const SERVER_LIST_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of servers, as in the C library.
-const SERVERS_MAX: usize = 3;
+const MAX_SERVERS: usize = 3;
 /// Maximum accepted size of a UDP response, in bytes.
-const DATAGRAM: usize = 4_096;
+const MAX_RESPONSE_BYTES: usize = 4_096;
 /// Maximum identical queries in flight. More indicates a forwarding loop.
-const EQUAL_MAX: usize = 64;
+const MAX_IDENTICAL_QUERIES: usize = 64;
 /// EDNS payload size advertised in the server's own queries.
-const PAYLOAD: u16 = 1_232;
+const EDNS_PAYLOAD: u16 = 1_232;
 
 /// The source of the upstream server list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl Forwarder {
         query.metadata.recursion_desired = true;
         query.add_query(question.clone());
         let mut edns = Edns::new();
-        edns.set_max_payload(PAYLOAD);
+        edns.set_max_payload(EDNS_PAYLOAD);
         query.set_edns(edns);
         let unreadable = |e: String| ForwardError::Silent((Ipv4Addr::UNSPECIFIED, 0).into(), io::Error::other(e));
         let packet = query.to_vec().map_err(|e| unreadable(e.to_string()))?;
@@ -126,7 +126,7 @@ impl Forwarder {
         let key = format!("{} {}", question.name().to_ascii().to_ascii_lowercase(), question.query_type());
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let count = open.entry(key.clone()).or_default();
-        if *count >= EQUAL_MAX {
+        if *count >= MAX_IDENTICAL_QUERIES {
             return Err(ForwardError::Loop);
         }
         *count += 1;
@@ -140,12 +140,12 @@ impl Forwarder {
         };
         let mut known = self.known.lock().await;
         if let Some((read, servers)) = &*known
-            && read.elapsed() < FRESH
+            && read.elapsed() < SERVER_LIST_TTL
         {
             return Arc::clone(servers);
         }
         let text = tokio::fs::read_to_string(file).await.unwrap_or_default();
-        let servers: Arc<[SocketAddr]> = nameservers(&text).filter(|s| s.ip() != self.own).take(SERVERS_MAX).collect();
+        let servers: Arc<[SocketAddr]> = nameservers(&text).filter(|s| s.ip() != self.own).take(MAX_SERVERS).collect();
         *known = Some((Instant::now(), Arc::clone(&servers)));
         servers
     }
@@ -183,7 +183,7 @@ async fn over_udp(server: SocketAddr, query: &[u8], question: &Query) -> io::Res
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
-    let mut buffer = vec![0; DATAGRAM];
+    let mut buffer = vec![0; MAX_RESPONSE_BYTES];
     loop {
         let length = socket.recv(&mut buffer).await?;
         if answers(&buffer[..length], query, question) {

@@ -150,7 +150,7 @@ async fn equal_questions_are_bounded_and_the_bound_is_given_back() {
     let forwarder = forwarder(vec![server(silent).await]);
     let (query, question) = (packet(), question());
     let (first, second) = (&forwarder, &question);
-    let many = (0..EQUAL_MAX + 10).map(|_| first.forward(&query, second, false));
+    let many = (0..MAX_IDENTICAL_QUERIES + 10).map(|_| first.forward(&query, second, false));
     let ends = futures_util::future::join_all(many).await;
     let loops = ends.iter().filter(|end| matches!(end, Err(ForwardError::Loop))).count();
     assert_eq!(loops, 10);

@@ -28,7 +28,7 @@ const BRIDGE_SETTINGS: &str = "/proc/sys/net/bridge";
 
 /// Maximum number of virtual addresses that the kernel forwards. The proxy listens on all of them and handles the rest.
 /// Every change rewrites the whole table, which takes 0.05 s at this size and a second with 5,000.
-const MOST_VIRTUAL: usize = 256;
+const MAX_KERNEL_VIPS: usize = 256;
 
 /// The nftables table of one node.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Firewall {
         let mut count = 0;
         rules.shortcuts.retain(|listen, _| {
             count += usize::from(matches!(listen, Listen::Virtual { .. }));
-            count <= MOST_VIRTUAL || !matches!(listen, Listen::Virtual { .. })
+            count <= MAX_KERNEL_VIPS || !matches!(listen, Listen::Virtual { .. })
         });
         if let Some((_, outcome)) = self.last.as_ref().filter(|(last, _)| *last == rules) {
             return outcome.clone();

@@ -33,7 +33,7 @@ pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
 
 fn head_of(call: &Call) -> io::Result<Vec<u8>> {
     let json = serde_json::to_vec(call)?;
-    if json.len() > limits::CALL_HEAD {
+    if json.len() > limits::MAX_CALL_HEADER_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the call header is too long"));
     }
     let length = u16::try_from(json.len()).map_err(io::Error::other)?;
@@ -57,7 +57,7 @@ pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mps
 
 async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Call> {
     let length = usize::from(stream.read_u16().await?);
-    if length > limits::CALL_HEAD {
+    if length > limits::MAX_CALL_HEADER_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the call header is too long"));
     }
     let mut json = vec![0; length];

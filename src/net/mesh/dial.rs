@@ -45,7 +45,7 @@ impl Dialer {
         let Some(entry) = self.tries.get_mut(&node) else { return };
         if !entry.found.contains(&address) {
             entry.found.push_front(address);
-            entry.found.truncate(limits::FOUND);
+            entry.found.truncate(limits::MAX_DISCOVERED_ADDRESSES);
         }
     }
 
@@ -53,14 +53,14 @@ impl Dialer {
     pub(super) fn due(&mut self, now: Instant, connected: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Vec<SocketAddrV4>)> {
         let mut due = Vec::new();
         for (id, entry) in &mut self.tries {
-            let resting = entry.last.is_some_and(|last| now.duration_since(last) < limits::REDIAL);
+            let resting = entry.last.is_some_and(|last| now.duration_since(last) < limits::REDIAL_INTERVAL);
             if resting || entry.dialling.is_some() || connected(*id) {
                 continue;
             }
             let listed = self.directory.get(id).map_or(&[][..], |p| &p.addresses);
             let mut addresses: Vec<_> = entry.found.iter().copied().collect();
             for address in listed {
-                if addresses.len() < limits::ADDRESSES && !addresses.contains(address) {
+                if addresses.len() < limits::MAX_ADDRESSES && !addresses.contains(address) {
                     addresses.push(*address);
                 }
             }
@@ -168,9 +168,9 @@ mod tests {
         assert_eq!(dialer.due(start + Duration::from_millis(900), |_| false), []);
         let dial = ConnectionId::new_unchecked(1);
         dialer.dialling(id, dial);
-        assert_eq!(dialer.due(start + limits::REDIAL, |_| false), []);
+        assert_eq!(dialer.due(start + limits::REDIAL_INTERVAL, |_| false), []);
         dialer.ended(dial);
-        assert_eq!(dialer.due(start + limits::REDIAL, |_| false).len(), 1);
+        assert_eq!(dialer.due(start + limits::REDIAL_INTERVAL, |_| false).len(), 1);
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl Gate {
 
     /// Closes connections that have been silent, and unknown peers that have stayed too long.
     pub(super) fn check_timeouts(&mut self, now: Instant, silence: std::time::Duration) {
-        let stalled = now.duration_since(self.looked) > limits::STALL;
+        let stalled = now.duration_since(self.looked) > limits::STALL_THRESHOLD;
         self.looked = now;
         for link in self.links.values().cloned().collect::<Vec<_>>() {
             let member = link.member.load().is_some();
@@ -116,7 +116,7 @@ impl Gate {
         let live = || self.links.values().filter(|l| !l.ended.is_cancelled());
         if self.members.contains_key(&node) {
             let same = live().filter(|l| l.node == node).count();
-            return if same < limits::OF_ONE_MEMBER { Ok(()) } else { Err("the member has too many connections") };
+            return if same < limits::MAX_CONNECTIONS_PER_MEMBER { Ok(()) } else { Err("the member has too many connections") };
         }
         let others = || live().filter(|l| is_unauthenticated(l) && l.node != node);
         if others().filter(|l| l.address == address).count() >= limits::MAX_UNKNOWN_PEERS_PER_ADDRESS {
@@ -165,7 +165,7 @@ impl Gate {
     fn settle(&mut self, member: &Member, now: Instant) {
         let links = member.links();
         let (true, [others @ .., kept]) = (self.me < member.id, links.as_slice()) else { return };
-        if others.iter().chain([kept]).all(|link| now.duration_since(link.since) >= limits::SETTLE) {
+        if others.iter().chain([kept]).all(|link| now.duration_since(link.since) >= limits::DUPLICATE_GRACE) {
             others.iter().for_each(|link| self.close(link, "duplicate connection"));
         }
     }
@@ -232,7 +232,7 @@ impl NetworkBehaviour for Gate {
     ) -> Result<(), ConnectionDenied> {
         let host = host_of(remote);
         let same = self.pending.values().filter(|h| **h == host).count();
-        if self.pending.len() >= limits::PENDING || same >= limits::PENDING_OF_ONE {
+        if self.pending.len() >= limits::MAX_HANDSHAKES || same >= limits::MAX_HANDSHAKES_PER_ADDRESS {
             return Err(denied("too many connections are in their handshake"));
         }
         self.pending.insert(id, host);

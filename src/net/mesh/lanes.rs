@@ -32,7 +32,7 @@ async fn keep(member: &Member, link: &Link, lane: Lane) {
         if let Err(error) = write(member, link, lane).await {
             debug!(peer = ?member.id, ?lane, %error, "a lane has ended");
         }
-        tokio::time::sleep(limits::LANE_REOPEN).await;
+        tokio::time::sleep(limits::LANE_REOPEN_DELAY).await;
     }
 }
 
@@ -64,14 +64,14 @@ async fn write_waiting(
     while let Some(frame) = member.outbox.pop(lane) {
         // The outbox rejects frames above the lane's limit, so the length fits.
         buffer.put_u32(u32::try_from(frame.len()).unwrap_or(u32::MAX));
-        if frame.len() < limits::WRITE_BUFFER {
+        if frame.len() < limits::WRITE_BUFFER_BYTES {
             buffer.extend_from_slice(&frame);
         }
-        if buffer.len() >= limits::WRITE_BUFFER || frame.len() >= limits::WRITE_BUFFER {
+        if buffer.len() >= limits::WRITE_BUFFER_BYTES || frame.len() >= limits::WRITE_BUFFER_BYTES {
             stream.write_all(buffer).await?;
             buffer.clear();
         }
-        if frame.len() >= limits::WRITE_BUFFER {
+        if frame.len() >= limits::WRITE_BUFFER_BYTES {
             stream.write_all(&frame).await?;
         }
     }
@@ -106,7 +106,7 @@ async fn read_frame(stream: &mut (impl AsyncRead + Unpin), longest: usize, heard
         let what = format!("a frame of {length} bytes exceeds the limit of {longest}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
-    let mut frame = BytesMut::with_capacity(length.min(limits::WRITE_BUFFER));
+    let mut frame = BytesMut::with_capacity(length.min(limits::WRITE_BUFFER_BYTES));
     let mut rest = stream.take(length as u64);
     while frame.len() < length {
         if rest.read_buf(&mut frame).await? == 0 {

@@ -3,47 +3,47 @@
 use std::time::Duration;
 
 /// Maximum size of a frame on the control lane.
-pub const CONTROL_FRAME: usize = 2 * 1024 * 1024;
+pub const MAX_CONTROL_FRAME_BYTES: usize = 2 * 1024 * 1024;
 /// Maximum size of a frame on the bulk lane.
-pub const BULK_FRAME: usize = 5 * 1024 * 1024;
+pub const MAX_BULK_FRAME_BYTES: usize = 5 * 1024 * 1024;
 /// Maximum number of control frames queued per peer. Beyond it, the oldest are dropped.
-pub const CONTROL_QUEUE: usize = 256;
+pub const CONTROL_QUEUE_FRAMES: usize = 256;
 /// Maximum number of bulk frames queued per peer. Beyond it, new ones are dropped.
-pub const BULK_QUEUE: usize = 64;
+pub const BULK_QUEUE_FRAMES: usize = 64;
 /// Maximum bytes of bulk frames queued per peer. Beyond it, new frames are dropped.
 pub const BULK_QUEUE_BYTES: usize = 16 * 1024 * 1024;
 /// Approximate size of the writes into which small frames are batched.
-pub const WRITE_BUFFER: usize = 64 * 1024;
+pub const WRITE_BUFFER_BYTES: usize = 64 * 1024;
 /// Size of a connection's read buffer.
-pub const READ_BUFFER: usize = 64 * 1024;
+pub const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Size up to which the allocator keeps freed blocks for the next frame. It keeps twice as much free memory in total.
-pub const KEPT: usize = 2 * 1024 * 1024;
+pub const RETAINED_BLOCK_BYTES: usize = 2 * 1024 * 1024;
 
 /// Maximum size of a call's JSON header.
-pub const CALL_HEAD: usize = 4 * 1024;
+pub const MAX_CALL_HEADER_BYTES: usize = 4 * 1024;
 /// Timeout for a caller to send its call's header.
 pub const CALL_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of open calls per connection and direction. Both directions plus streams in flight must stay below
 /// [`MAX_STREAMS`], beyond which the muxer closes the whole connection.
-pub const CALLS: usize = 1_800;
+pub const MAX_CALLS: usize = 1_800;
 /// Maximum number of open calls on an unknown peer's connection.
 pub const MAX_UNKNOWN_PEER_CALLS: usize = 2;
 /// Maximum number of muxer streams per connection. The muxer's total receive window is 1 GiB, of which each stream
 /// reserves 256 KiB. The remaining 8 MiB go to streams that carry more than that in two round trips.
-pub const STREAMS: usize = 4_064;
+pub const MAX_STREAMS: usize = 4_064;
 /// Maximum number of streams per connection that are negotiated concurrently.
-pub const NEGOTIATING: usize = 256;
+pub const MAX_NEGOTIATING_STREAMS: usize = 256;
 /// Capacity of a connection's queue of requests to open a stream. Callers wait when it is full.
-pub const OPENS: usize = 64;
+pub const OPEN_QUEUE_CAPACITY: usize = 64;
 /// Timeout for opening a stream.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of inbound connections in their handshake.
-pub const PENDING: usize = 32;
+pub const MAX_HANDSHAKES: usize = 32;
 /// Maximum number of inbound handshakes from one address, so that one host cannot take all slots.
-pub const PENDING_OF_ONE: usize = 8;
+pub const MAX_HANDSHAKES_PER_ADDRESS: usize = 8;
 /// Maximum number of connections per member: two when both sides dial at once, plus one while a dead one is undetected.
-pub const OF_ONE_MEMBER: usize = 3;
+pub const MAX_CONNECTIONS_PER_MEMBER: usize = 3;
 /// Maximum number of connected unknown peers.
 pub const MAX_UNKNOWN_PEERS: usize = 4;
 /// Maximum number of unknown peers from one address, so that one host cannot keep all others from joining.
@@ -56,30 +56,30 @@ pub const UNKNOWN_PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a dial, including its handshake.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between dials of a disconnected member.
-pub const REDIAL: Duration = Duration::from_secs(1);
+pub const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of addresses dialed per member.
-pub const ADDRESSES: usize = 16;
+pub const MAX_ADDRESSES: usize = 16;
 /// Maximum number of those addresses that come from discovery on the local network.
-pub const FOUND: usize = 4;
+pub const MAX_DISCOVERED_ADDRESSES: usize = 4;
 /// Capacity of the swarm task's queue of dials by address.
 pub const DIAL_QUEUE_CAPACITY: usize = 16;
 
 /// Time without a byte from a member after which its connection is closed. Nothing else detects a partition for tens of
 /// seconds.
-pub const SILENCE: Duration = Duration::from_secs(2);
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Replaces [`SILENCE_TIMEOUT`] while the slow probe rate is on.
-pub const SLOW_SILENCE: Duration = Duration::from_secs(60);
+pub const SLOW_SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between timeout checks.
-pub const TICK: Duration = Duration::from_millis(250);
+pub const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// A longer gap between checks means that this process was stalled, so silence before it proves nothing.
-pub const STALL: Duration = Duration::from_secs(1);
+pub const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Two connections opened within this time count as both sides having dialed simultaneously.
-pub const TOGETHER: Duration = Duration::from_secs(1);
+pub const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(1);
 /// Time before a duplicate connection is closed. The peer may need this long to finish a handshake that is already
 /// complete on this side.
-pub const SETTLE: Duration = Duration::from_secs(1);
+pub const DUPLICATE_GRACE: Duration = Duration::from_secs(1);
 /// Delay before reopening a broken lane.
-pub const LANE_REOPEN: Duration = Duration::from_millis(100);
+pub const LANE_REOPEN_DELAY: Duration = Duration::from_millis(100);
 /// Maximum unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). More would only delay heartbeats behind bulk data on a
 /// slow link.
-pub const UNSENT: u32 = 256 * 1024;
+pub const MAX_UNSENT_BYTES: u32 = 256 * 1024;

@@ -82,7 +82,7 @@ impl Link {
         (dialled, address): (bool, Option<IpAddr>),
         ended: CancellationToken,
     ) -> (Arc<Self>, mpsc::Receiver<Open>) {
-        let (opens, requests) = mpsc::channel(limits::OPENS);
+        let (opens, requests) = mpsc::channel(limits::OPEN_QUEUE_CAPACITY);
         let link = Self {
             id,
             peer,
@@ -137,13 +137,13 @@ impl Link {
 
     /// Reserves a slot for an incoming call.
     pub(super) fn reserve_inbound(&self) -> Option<Slot> {
-        let bound = if self.member.load().is_some() { limits::CALLS } else { limits::MAX_UNKNOWN_PEER_CALLS };
+        let bound = if self.member.load().is_some() { limits::MAX_CALLS } else { limits::MAX_UNKNOWN_PEER_CALLS };
         Slot::take(&self.calls_in, bound)
     }
 
     /// Reserves a slot for an outgoing call.
     pub(super) fn reserve_outbound(&self) -> Option<Slot> {
-        Slot::take(&self.calls_out, limits::CALLS)
+        Slot::take(&self.calls_out, limits::MAX_CALLS)
     }
 }
 

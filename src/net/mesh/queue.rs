@@ -33,8 +33,8 @@ struct Waiting {
 /// Returns the maximum frame size of a lane.
 pub(super) fn longest(lane: Lane) -> usize {
     match lane {
-        Lane::Control => limits::CONTROL_FRAME,
-        Lane::Bulk => limits::BULK_FRAME,
+        Lane::Control => limits::MAX_CONTROL_FRAME_BYTES,
+        Lane::Bulk => limits::MAX_BULK_FRAME_BYTES,
     }
 }
 
@@ -91,13 +91,13 @@ impl Waiting {
         let full = match lane {
             Lane::Control => {
                 // Drop the oldest: a newer heartbeat supersedes an older one.
-                if self.frames.len() >= limits::CONTROL_QUEUE {
+                if self.frames.len() >= limits::CONTROL_QUEUE_FRAMES {
                     self.bytes -= self.frames.pop_front().map_or(0, |f| f.len());
                 }
                 false
             }
             Lane::Bulk => {
-                self.frames.len() >= limits::BULK_QUEUE || self.bytes + frame.len() > limits::BULK_QUEUE_BYTES
+                self.frames.len() >= limits::BULK_QUEUE_FRAMES || self.bytes + frame.len() > limits::BULK_QUEUE_BYTES
             }
         };
         if full || !self.open {
@@ -126,25 +126,25 @@ mod tests {
     #[test]
     fn control_drops_the_oldest_frames() {
         let outbox = open();
-        for n in 0..limits::CONTROL_QUEUE + 10 {
+        for n in 0..limits::CONTROL_QUEUE_FRAMES + 10 {
             assert!(outbox.push(Lane::Control, frame(n)));
         }
         assert_eq!(outbox.pop(Lane::Control), Some(frame(10)));
         let left = std::iter::from_fn(|| outbox.pop(Lane::Control)).count();
-        assert_eq!(left, limits::CONTROL_QUEUE - 1);
+        assert_eq!(left, limits::CONTROL_QUEUE_FRAMES - 1);
     }
 
     #[test]
     fn bulk_drops_the_newest_frames_by_number_and_by_bytes() {
         let outbox = open();
-        let kept = (0..limits::BULK_QUEUE + 10).filter(|n| outbox.push(Lane::Bulk, frame(*n))).count();
-        assert_eq!(kept, limits::BULK_QUEUE);
+        let kept = (0..limits::BULK_QUEUE_FRAMES + 10).filter(|n| outbox.push(Lane::Bulk, frame(*n))).count();
+        assert_eq!(kept, limits::BULK_QUEUE_FRAMES);
         assert_eq!(outbox.pop(Lane::Bulk), Some(frame(0)));
 
         let outbox = open();
-        let big = Bytes::from(vec![0; limits::BULK_FRAME]);
+        let big = Bytes::from(vec![0; limits::MAX_BULK_FRAME_BYTES]);
         let kept = (0..5).filter(|_| outbox.push(Lane::Bulk, big.clone())).count();
-        assert_eq!(kept, limits::BULK_QUEUE_BYTES / limits::BULK_FRAME);
+        assert_eq!(kept, limits::BULK_QUEUE_BYTES / limits::MAX_BULK_FRAME_BYTES);
     }
 
     #[test]
@@ -161,8 +161,8 @@ mod tests {
     #[test]
     fn a_frame_over_the_cap_is_refused() {
         let outbox = open();
-        assert!(outbox.push(Lane::Control, Bytes::from(vec![0; limits::CONTROL_FRAME])));
-        assert!(!outbox.push(Lane::Control, Bytes::from(vec![0; limits::CONTROL_FRAME + 1])));
-        assert!(!outbox.push(Lane::Bulk, Bytes::from(vec![0; limits::BULK_FRAME + 1])));
+        assert!(outbox.push(Lane::Control, Bytes::from(vec![0; limits::MAX_CONTROL_FRAME_BYTES])));
+        assert!(!outbox.push(Lane::Control, Bytes::from(vec![0; limits::MAX_CONTROL_FRAME_BYTES + 1])));
+        assert!(!outbox.push(Lane::Bulk, Bytes::from(vec![0; limits::MAX_BULK_FRAME_BYTES + 1])));
     }
 }

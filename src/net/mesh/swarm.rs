@@ -70,7 +70,7 @@ impl Task {
         let behaviour = Behaviour { gate, mdns: Toggle::from(discovery(config, me)) };
         let settings = libp2p::swarm::Config::with_tokio_executor()
             .with_substream_upgrade_protocol_override(Version::V1Lazy)
-            .with_max_negotiating_inbound_streams(limits::NEGOTIATING)
+            .with_max_negotiating_inbound_streams(limits::MAX_NEGOTIATING_STREAMS)
             .with_idle_connection_timeout(limits::UNKNOWN_PEER_IDLE_TIMEOUT);
         let mut swarm = Swarm::new(transport, behaviour, me, settings);
         swarm.listen_on(identity::multiaddr(config.listen)).map_err(|e| failed(e.to_string()))?;
@@ -83,7 +83,7 @@ impl Task {
         mut directory: watch::Receiver<Arc<Directory>>,
         mut dial_requests: mpsc::Receiver<DialRequest>,
     ) {
-        let mut tick = tokio::time::interval(limits::TICK);
+        let mut tick = tokio::time::interval(limits::TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let shutdown = self.shutdown.clone();
         loop {
@@ -97,7 +97,7 @@ impl Task {
                 event = self.swarm.select_next_some() => self.note(event),
                 _ = tick.tick() => {
                     let is_slow = self.shared.slow.load(std::sync::atomic::Ordering::Relaxed);
-                    let silence = if is_slow { limits::SLOW_SILENCE } else { limits::SILENCE };
+                    let silence = if is_slow { limits::SLOW_SILENCE_TIMEOUT } else { limits::SILENCE_TIMEOUT };
                     self.swarm.behaviour_mut().gate.check_timeouts(Instant::now(), silence);
                     self.redial();
                 }

@@ -21,14 +21,14 @@ use super::{Event, limits, trunk};
 pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Boxed<(PeerId, StreamMuxerBox)>> {
     keep_memory();
     let mut streams = yamux::Config::default();
-    streams.set_max_num_streams(limits::STREAMS);
+    streams.set_max_num_streams(limits::MAX_STREAMS);
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .and_then(move |stream, end| sort_out(stream, end.is_listener(), events))
         // Outer layers expose only an error's source, so wrap it.
         .map_err(|error| Unreached(error.into_inner()))
         // The codecs read 4 KiB and write 16 KiB at a time, and unbuffered each would be a system call. Writes wait for
         // a flush; see `coalesce`.
-        .map(|stream, _| BufWriter::with_capacity(limits::WRITE_BUFFER, reader(stream)))
+        .map(|stream, _| BufWriter::with_capacity(limits::WRITE_BUFFER_BYTES, reader(stream)))
         .upgrade(Version::V1Lazy)
         .authenticate(Secure::new(key)?)
         .multiplex(Gathering(streams))
@@ -62,17 +62,17 @@ struct Unreached(#[source] io::Error);
 /// glibc initially returns blocks above 128 KiB to the kernel right away, which with 64 KiB frames costs a seventh of
 /// the CPU time of bulk traffic. It raises that threshold to the largest block freed, so this frees one large block.
 fn keep_memory() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(limits::KEPT)));
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(limits::RETAINED_BLOCK_BYTES)));
 }
 
 fn reader(stream: tcp::tokio::TcpStream) -> BufReader<tcp::tokio::TcpStream> {
-    BufReader::with_capacity(limits::READ_BUFFER, tuned(stream))
+    BufReader::with_capacity(limits::READ_BUFFER_BYTES, tuned(stream))
 }
 
 /// Sets the socket options that libp2p does not. Errors are ignored, since they only cost speed.
 fn tuned(stream: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
     let _ = stream.0.set_nodelay(true);
-    let _ = socket2::SockRef::from(&stream.0).set_tcp_notsent_lowat(limits::UNSENT);
+    let _ = socket2::SockRef::from(&stream.0).set_tcp_notsent_lowat(limits::MAX_UNSENT_BYTES);
     stream
 }
 

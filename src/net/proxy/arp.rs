@@ -37,7 +37,7 @@ const HEAD: [u8; 9] = [8, 6, 0, 1, 8, 0, 6, 4, 0];
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 /// Magic prefix of a claim, including the format version.
-const MARK: &[u8] = b"skn1";
+const CLAIM_MAGIC: &[u8] = b"skn1";
 /// Byte after a claim that marks it as relayed. Older builds pad with zeros.
 const RELAYED: u8 = 1;
 
@@ -182,7 +182,7 @@ impl Wire<'_> {
 }
 
 fn padding(Claim { company, term, lot, missing }: Claim) -> Vec<u8> {
-    [MARK, &company.to_be_bytes(), &term.to_be_bytes(), &lot.to_be_bytes(), &missing.to_be_bytes()].concat()
+    [CLAIM_MAGIC, &company.to_be_bytes(), &term.to_be_bytes(), &lot.to_be_bytes(), &missing.to_be_bytes()].concat()
 }
 
 struct Frame {
@@ -209,7 +209,7 @@ impl Frame {
             mac: at(bytes, 22)?,
             sender: at::<4>(bytes, 28)?.into(),
             target: at::<4>(bytes, 38)?.into(),
-            claim: bytes.get(42..)?.strip_prefix(MARK).and_then(claim),
+            claim: bytes.get(42..)?.strip_prefix(CLAIM_MAGIC).and_then(claim),
             is_relayed: bytes.get(58) == Some(&RELAYED),
         })
     }

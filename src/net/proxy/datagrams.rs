@@ -17,11 +17,11 @@ use super::access::Client;
 use super::target::now;
 
 /// Buffer size, larger than any UDP datagram.
-const DATAGRAM: usize = 65_536;
+const DATAGRAM_BUFFER_BYTES: usize = 65_536;
 
 thread_local! {
     /// One buffer per thread serves all flows, because it is never held across an await.
-    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; DATAGRAM]);
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; DATAGRAM_BUFFER_BYTES]);
 }
 
 /// Receives a datagram on a listener. Returns the sender, the local address that it was sent to, and the payload.

@@ -28,7 +28,7 @@ pub(super) const DIALLED: u8 = 1;
 /// Status byte from the remote node: a NetworkPolicy denies the client.
 pub(super) const FORBIDDEN: u8 = 2;
 /// Interval between dials to a workload that is scaling up from zero.
-const WAKING: Duration = Duration::from_millis(100);
+const WAKE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection to an endpoint.
 pub(super) enum Server {
@@ -90,7 +90,7 @@ pub(super) async fn dial(
                     && shared.target(target.listen).is_some()
                     && target.backends().on_demand =>
             {
-                sleep(WAKING).await;
+                sleep(WAKE_RETRY_INTERVAL).await;
             }
             Err(error) => {
                 shared

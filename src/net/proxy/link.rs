@@ -12,7 +12,7 @@ use rtnetlink::packet_route::route::{RouteScope, RouteType};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 /// Timeout for the kernel to remove a deleted link.
-const GONE: Duration = Duration::from_secs(2);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The routing table for the machine's own addresses (RT_TABLE_LOCAL).
 const LOCAL_TABLE: u32 = 255;
 
@@ -41,7 +41,7 @@ impl Links {
 
     /// Deletes a link with its addresses, routes and peer, and waits until it is gone.
     pub(super) async fn delete(&self, name: &str) -> io::Result<()> {
-        let deadline = tokio::time::Instant::now() + GONE;
+        let deadline = tokio::time::Instant::now() + DELETE_TIMEOUT;
         while let Some(index) = self.index(name).await? {
             match self.handle.link().del(index).execute().await.map_err(error) {
                 Err(e) if e.raw_os_error() != Some(nix::libc::ENODEV) => return Err(e),
@@ -105,9 +105,9 @@ impl Links {
 
     /// Adds or removes a route for `range` into a link. It has low priority, so the administrator's routes win.
     pub(super) async fn route_into(&self, range: Ipv4Net, index: u32, wanted: bool) -> io::Result<()> {
-        const LATE: u32 = 10_000;
+        const METRIC: u32 = 10_000;
         let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(range.network(), range.prefix_len());
-        let (route, table) = (route.output_interface(index).priority(LATE).build(), self.handle.route());
+        let (route, table) = (route.output_interface(index).priority(METRIC).build(), self.handle.route());
         if wanted { table.add(route).replace().execute().await } else { table.del(route).execute().await }
             .map_err(error)
     }

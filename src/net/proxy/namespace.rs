@@ -22,7 +22,7 @@ use skein_io::iptables;
 use super::link::Links;
 
 /// Maximum number of jobs queued for the namespace's thread.
-const MAILBOX: usize = 64;
+const JOB_QUEUE_LEN: usize = 64;
 /// Accept backlog of each listener.
 const BACKLOG: i32 = 1_024;
 /// Name of the link inside the namespace, where it cannot conflict.
@@ -259,7 +259,7 @@ fn network(what: impl Into<String>, source: io::Error) -> NamespaceError {
 
 /// Starts a thread that enters a new namespace, or the given one, and runs jobs there until the last handle is dropped.
 async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, NamespaceError> {
-    let (jobs_in, mut jobs) = mpsc::channel::<Job>(MAILBOX);
+    let (jobs_in, mut jobs) = mpsc::channel::<Job>(JOB_QUEUE_LEN);
     let (ready_in, ready) = oneshot::channel();
     // Netlink sockets created on the thread are driven by the runtime.
     let runtime = tokio::runtime::Handle::current();

@@ -27,14 +27,14 @@ use super::link::Links;
 use super::sockets::watched;
 
 /// The size of a `virtio_net_hdr`.
-const HEADER: usize = 10;
-const LARGEST: usize = HEADER + 65_536;
+const HEADER_BYTES: usize = 10;
+const MAX_PACKET_BYTES: usize = HEADER_BYTES + 65_536;
 /// Maximum packets queued per node. Further packets are dropped, which makes senders slow down.
-const WAITING: usize = 128;
+const MAX_QUEUED_PACKETS: usize = 128;
 /// Idle time after which a stream is closed.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before calling an unreachable node again.
-const REST: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The local end of the packet tunnel: a TUN device.
 pub struct Tunnel {
@@ -89,14 +89,14 @@ impl Tunnel {
     /// # Errors
     /// Fails if the device is gone.
     pub async fn send(&self, routes: watch::Receiver<Arc<Routes>>, calls: Arc<dyn Calls>) -> io::Result<()> {
-        let (mut buffer, mut queues) = (vec![0; LARGEST], BTreeMap::<String, mpsc::Sender<Vec<u8>>>::new());
+        let (mut buffer, mut queues) = (vec![0; MAX_PACKET_BYTES], BTreeMap::<String, mpsc::Sender<Vec<u8>>>::new());
         loop {
             let length = self.device.async_io(Interest::READABLE, |mut device| device.read(&mut buffer)).await?;
             tokio::task::consume_budget().await;
             let (packet, routes) = (&buffer[..length], routes.borrow());
             let Some(node) = ends(packet).and_then(|(_, to)| routes.node_of(to)) else { continue };
             if queues.get(node).is_none_or(mpsc::Sender::is_closed) {
-                let (queue, packets) = mpsc::channel(WAITING);
+                let (queue, packets) = mpsc::channel(MAX_QUEUED_PACKETS);
                 tokio::spawn(pass_on(Arc::clone(&calls), node.to_owned(), packets));
                 queues.insert(node.to_owned(), queue);
             }
@@ -109,7 +109,7 @@ impl Tunnel {
     /// Writes packets from `node` to the device. Only packets from that node's pods to local pods pass, because
     /// policies rely on addresses.
     pub async fn receive(&self, node: &str, routes: &watch::Receiver<Arc<Routes>>, stream: Stream) {
-        let mut packets = LengthDelimitedCodec::builder().max_frame_length(LARGEST).new_read(stream);
+        let mut packets = LengthDelimitedCodec::builder().max_frame_length(MAX_PACKET_BYTES).new_read(stream);
         while let Some(Ok(packet)) = packets.next().await {
             if ends(&packet)
                 .is_some_and(|(from, to)| self.own_pods.contains(&to) && routes.borrow().node_of(from) == Some(node))
@@ -130,7 +130,7 @@ impl AsFd for Tunnel {
 
 /// Returns the source and destination of an IPv4 packet.
 fn ends(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr)> {
-    let head = packet.get(HEADER..HEADER + 20).filter(|head| head[0] >> 4 == 4)?;
+    let head = packet.get(HEADER_BYTES..HEADER_BYTES + 20).filter(|head| head[0] >> 4 == 4)?;
     let at = |at: usize| Ipv4Addr::new(head[at], head[at + 1], head[at + 2], head[at + 3]);
     Some((at(12), at(16)))
 }
@@ -141,7 +141,7 @@ async fn pass_on(calls: Arc<dyn Calls>, node: String, mut packets: mpsc::Receive
     while let Ok(mut stream) = calls.call(&node, Call::Packets).await {
         let mut has_worked = false;
         while let Some(packet) = &mut next {
-            while packet.len() < LARGEST / 2
+            while packet.len() < MAX_PACKET_BYTES / 2
                 && let Ok(more) = packets.try_recv()
             {
                 packet.extend(more);
@@ -149,11 +149,11 @@ async fn pass_on(calls: Arc<dyn Calls>, node: String, mut packets: mpsc::Receive
             if stream.write_all(packet).await.is_err() || stream.flush().await.is_err() {
                 break;
             }
-            (has_worked, next) = (true, timeout(IDLE, packets.recv()).await.ok().flatten());
+            (has_worked, next) = (true, timeout(IDLE_TIMEOUT, packets.recv()).await.ok().flatten());
         }
         if next.is_none() || !has_worked {
             return;
         }
     }
-    sleep(REST).await;
+    sleep(RETRY_DELAY).await;
 }

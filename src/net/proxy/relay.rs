@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 
 /// Read size in bytes.
-const CHUNK: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Copies in both directions. End of stream is propagated as a half-close, so the other direction can continue. A reset
 /// on one connection resets the other.
@@ -35,7 +35,7 @@ pub(super) fn reset(stream: &TcpStream) {
 
 thread_local! {
     /// One buffer per thread serves all connections, because it is never held across an await.
-    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK]);
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK_BYTES]);
 }
 
 /// The result of one copy attempt.

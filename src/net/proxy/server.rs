@@ -34,12 +34,12 @@ use super::sockets::{Lent, Sockets, is_own};
 use super::{tcp, udp};
 
 /// Interval at which the host's firewall is checked and repaired.
-const FIREWALL: Duration = Duration::from_secs(30);
+const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before the first retry of a port that failed to open. Only a second failure is logged, because a child process
 /// that is just starting may still hold a copy of the port's previous socket.
-const RETRY_FIRST: Duration = Duration::from_millis(50);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Interval at which scale-to-zero Services with clients are reported.
-const DEMAND: Duration = Duration::from_secs(1);
+const DEMAND_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The parts of the routes that could not be applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +133,7 @@ impl Proxy {
     pub fn demand(&self) -> impl Stream<Item = BTreeSet<(String, String)>> + use<> {
         futures_util::stream::unfold((Arc::clone(&self.shared), false), async |(shared, busy)| {
             if busy {
-                sleep(DEMAND).await;
+                sleep(DEMAND_REPORT_INTERVAL).await;
             } else {
                 shared.demand.notified().await;
             }
@@ -145,7 +145,7 @@ impl Proxy {
 
     /// Runs until `shutdown` or until the routes channel closes, then drains connections for a while.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut next_check = Instant::now() + FIREWALL;
+        let mut next_check = Instant::now() + FIREWALL_CHECK_INTERVAL;
         loop {
             let routes = Arc::clone(&self.routes.borrow_and_update());
             self.apply(routes).await;
@@ -155,7 +155,7 @@ impl Proxy {
                 () = shutdown.cancelled() => break,
                 () = sleep_until(next_check) => {
                     self.housekeeping().await;
-                    next_check = Instant::now() + FIREWALL;
+                    next_check = Instant::now() + FIREWALL_CHECK_INTERVAL;
                 }
                 changed = self.routes.changed() => if changed.is_err() { break },
                 Ok(()) = self.fenced.changed() => {}
@@ -168,7 +168,7 @@ impl Proxy {
 
     fn retry(&self) -> Duration {
         let is_new = self.failing.values().any(|(attempts, _)| *attempts == 1);
-        if is_new { RETRY_FIRST } else { self.shared.config.retry }
+        if is_new { FIRST_RETRY_DELAY } else { self.shared.config.retry }
     }
 
     async fn housekeeping(&mut self) {

@@ -22,7 +22,7 @@ use super::http::Gateway;
 use super::target::{Pick, Target, now};
 
 /// Minimum interval between log messages of the same kind.
-const QUIET: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Limits and timeouts of the proxy.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -232,7 +232,7 @@ impl Complaints {
         let mut quiet = lock(&self.quiet);
         let until = quiet.entry(kind).or_default();
         if *until <= now {
-            *until = now + QUIET;
+            *until = now + LOG_INTERVAL;
             drop(quiet);
             complaint();
         }

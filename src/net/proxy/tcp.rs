@@ -21,9 +21,9 @@ use super::relay::reset;
 use super::shared::Shared;
 
 /// Delay before accepting again when out of file descriptors or memory.
-const SHORTAGE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Idle time before TCP keepalive probes start.
-const KEEPALIVE: Duration = Duration::from_secs(60);
+const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// Interval between keepalive probes, and the number after which the peer is considered dead.
 const KEEPALIVE_PROBES: (Duration, u32) = (Duration::from_secs(10), 3);
 
@@ -39,7 +39,7 @@ pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, sh
                 shared
                     .complaints
                     .say("shortage", || tracing::warn!(place = name(), %error, "failed to accept a connection"));
-                sleep(SHORTAGE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
             // Other accept(2) errors concern a single connection, which is already gone.
@@ -118,5 +118,5 @@ pub(super) fn prepare(socket: &impl AsFd) {
 
 fn keepalive() -> TcpKeepalive {
     let (interval, retries) = KEEPALIVE_PROBES;
-    TcpKeepalive::new().with_time(KEEPALIVE).with_interval(interval).with_retries(retries)
+    TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(interval).with_retries(retries)
 }

@@ -20,15 +20,15 @@ use skein_io::Stream;
 use super::relay::{finish, reset, write_all};
 
 /// Read size in bytes, including the header.
-const CHUNK: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Size of a chunk's length prefix.
-const HEADER: usize = 2;
+const HEADER_BYTES: usize = 2;
 /// The empty chunk that marks the end of the stream.
-const END: [u8; HEADER] = [0; HEADER];
+const END: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 
 thread_local! {
     /// One buffer per thread serves all connections, because it is never held across an await.
-    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK]);
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK_BYTES]);
 }
 
 /// Copies in both directions. An error, or dropping the future, aborts the stream, and the remote node resets its
@@ -69,7 +69,7 @@ async fn outward(near: &mut NearReader<'_>, mut far: WriteHalf<Stream>) -> io::R
 
 fn send_some(cx: &mut Context<'_>, near: &mut NearReader<'_>, far: &mut WriteHalf<Stream>) -> Poll<io::Result<Copied>> {
     BUFFER.with_borrow_mut(|buffer| {
-        let mut space = ReadBuf::new(&mut buffer[HEADER..]);
+        let mut space = ReadBuf::new(&mut buffer[HEADER_BYTES..]);
         let Poll::Ready(read) = Pin::new(near).poll_read(cx, &mut space) else {
             // No more input for now, so flush the stream. If the flush is pending, it wakes this task again.
             let flushed = Pin::new(far).poll_flush(cx);
@@ -81,8 +81,8 @@ fn send_some(cx: &mut Context<'_>, near: &mut NearReader<'_>, far: &mut WriteHal
             return Poll::Ready(Ok(Copied::End));
         }
         let header = u16::try_from(length).expect("a chunk and its header fit the 64 KiB buffer");
-        buffer[..HEADER].copy_from_slice(&header.to_be_bytes());
-        let mut rest = &buffer[..HEADER + length];
+        buffer[..HEADER_BYTES].copy_from_slice(&header.to_be_bytes());
+        let mut rest = &buffer[..HEADER_BYTES + length];
         while !rest.is_empty() {
             match Pin::new(&mut *far).poll_write(cx, rest) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),

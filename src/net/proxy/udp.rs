@@ -22,9 +22,9 @@ use super::shared::Shared;
 use super::target::{Pick, Target};
 
 /// Delay after an error on the listening socket.
-const PAUSE: Duration = Duration::from_millis(10);
+const ERROR_DELAY: Duration = Duration::from_millis(10);
 /// Maximum datagrams queued per client for another node. Further ones are dropped, as UDP allows.
-const WAITING: usize = 64;
+const MAX_QUEUED_DATAGRAMS: usize = 64;
 
 /// Forwards the datagrams that arrive on `listen`.
 pub(super) async fn serve(socket: Arc<UdpSocket>, listen: Listen, shared: Arc<Shared>) {
@@ -51,7 +51,7 @@ pub(super) async fn serve(socket: Arc<UdpSocket>, listen: Listen, shared: Arc<Sh
                 }
                 Err(error) => {
                     tracing::debug!(%error, "receiving failed");
-                    sleep(PAUSE).await;
+                    sleep(ERROR_DELAY).await;
                 }
             },
         }
@@ -161,7 +161,7 @@ impl Listener {
         tried: Vec<SocketAddrV4>,
         permit: OwnedSemaphorePermit,
     ) {
-        let (inbox_in, inbox) = mpsc::channel(WAITING);
+        let (inbox_in, inbox) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         let way = Way::Far(inbox_in);
         way.send(datagram);
         let (address, answers) = (pick.address, self.answers(Client { who, ..client }, pick));

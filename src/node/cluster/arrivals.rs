@@ -22,12 +22,12 @@ use super::{Cluster, removals};
 
 /// Merge budget of one iteration, in microseconds as estimated by [`skein_state::store::Store::cost`]. A more expensive
 /// record gets an iteration of its own.
-const SLICE: u64 = 10_000;
+const MERGE_BUDGET_MICROS: u64 = 10_000;
 /// Maximum number of rejections per author reported as Events within [`REPORT_WINDOW`]. The rest are only counted.
 const MAX_REPORTS: u32 = 10;
-const WINDOW: Duration = Duration::from_secs(60);
+const REPORT_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of authors that the rate limit tracks.
-const AUTHORS: usize = 256;
+const MAX_TRACKED_AUTHORS: usize = 256;
 /// Maximum age of an unknown object that is accepted from a worker. Exceeds the relay delay and typical clock skew.
 const MAX_RELAYED_AGE: Duration = Duration::from_secs(120);
 
@@ -73,14 +73,14 @@ impl Arrivals {
     }
 
     pub(super) fn may_report(&mut self, now: Mono, author: NodeId) -> bool {
-        if self.reported.len() >= AUTHORS {
-            self.reported.retain(|_, (began, _)| now.since(*began) < WINDOW);
+        if self.reported.len() >= MAX_TRACKED_AUTHORS {
+            self.reported.retain(|_, (began, _)| now.since(*began) < REPORT_WINDOW);
         }
-        if self.reported.len() >= AUTHORS && !self.reported.contains_key(&author) {
+        if self.reported.len() >= MAX_TRACKED_AUTHORS && !self.reported.contains_key(&author) {
             return false;
         }
         let (began, count) = self.reported.entry(author).or_insert((now, 0));
-        if now.since(*began) >= WINDOW {
+        if now.since(*began) >= REPORT_WINDOW {
             (*began, *count) = (now, 0);
         }
         *count += 1;
@@ -126,7 +126,7 @@ impl Cluster {
     pub fn merge_arrivals(&mut self, now: Now, ledger: &mut Ledger, health: &mut Health) -> bool {
         let (mut spent, mut lacking, mut is_another) = (0, BTreeSet::new(), false);
         // The end of a delivery is free and must not wait for another iteration.
-        while spent < SLICE || matches!(self.arrivals.queue.front(), Some(Arrival::End(_))) {
+        while spent < MERGE_BUDGET_MICROS || matches!(self.arrivals.queue.front(), Some(Arrival::End(_))) {
             match self.arrivals.queue.pop_front() {
                 None => break,
                 // Some records of this session were dropped, so it does not count as complete.
@@ -146,7 +146,7 @@ impl Cluster {
                 }
                 Some(Arrival::Record { from, record, is_held }) => {
                     let cost = ledger.store.cost(&record);
-                    if spent > 0 && spent + cost > SLICE {
+                    if spent > 0 && spent + cost > MERGE_BUDGET_MICROS {
                         self.arrivals.queue.push_front(Arrival::Record { from, record, is_held });
                         break;
                     }

@@ -40,13 +40,13 @@ use super::Cluster;
 use super::leading::project_role_lease;
 
 /// Time without a new heartbeat after which a node assumes that it has no leader.
-const SILENCE: Duration = Duration::from_secs(8);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// A longer gap between two checks means that this node itself was stalled: it checks on every tick.
-const STANDSTILL: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Time for which a member must be unreachable before a minority side declares it lost.
 const MINORITY_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// A pod that appeared within this time after the last heartbeat may still have reached the leader.
-const MARGIN: Duration = Duration::from_secs(2);
+const BIND_MARGIN: Duration = Duration::from_secs(2);
 
 /// Name of the Lease that shows the caretaker of this node's partition while there is no leader.
 pub const CARETAKER: &str = "skein-caretaker";
@@ -134,7 +134,7 @@ impl Caretaking {
         // A leader cannot have bound a pinned pod to a different node.
         let is_tied =
             || pod.typed::<Pod>().and_then(|pod| pod.spec).is_some_and(|spec| fit::only_node(&spec).is_some());
-        is_made_by_caretaker(pod) || is_tied() || self.unbound.get(&pod.uid).is_some_and(|at| *at > self.heard + MARGIN)
+        is_made_by_caretaker(pod) || is_tied() || self.unbound.get(&pod.uid).is_some_and(|at| *at > self.heard + BIND_MARGIN)
     }
 
     /// Excludes the time in which this node was stalled from the leader timeout.
@@ -142,11 +142,11 @@ impl Caretaking {
         let gap = now.since(self.looked);
         self.looked = now;
         // Up to a second of each gap still counts, or a node that is always this slow would never time out.
-        self.heard = self.heard + gap.saturating_sub(STANDSTILL);
+        self.heard = self.heard + gap.saturating_sub(STALL_THRESHOLD);
     }
 
     fn hears_a_leader(&self, now: Mono) -> bool {
-        now.since(self.heard) < self.pace.stretch(SILENCE)
+        now.since(self.heard) < self.pace.stretch(LEADER_TIMEOUT)
     }
 
     fn count(&mut self, heartbeat: Heartbeat, now: Mono) {

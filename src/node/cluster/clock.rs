@@ -18,20 +18,20 @@ use crate::ledger::Outbox;
 use crate::message::Message;
 
 /// Skew in microseconds at which the clock is flagged as wrong. Far above any message delay.
-const WRONG: i64 = 10_000_000;
+const SKEW_THRESHOLD_MICROS: i64 = 10_000_000;
 /// Skew in microseconds below which the flag is cleared.
-const RIGHT: i64 = 5_000_000;
+const SKEW_CLEAR_MICROS: i64 = 5_000_000;
 /// Smallest step of the local wall clock, in microseconds, that triggers a check.
-const STEP: i64 = 1_000_000;
+const MIN_STEP_MICROS: i64 = 1_000_000;
 /// Samples kept per member, at most one per [`SAMPLE_INTERVAL`]. The least delayed one is used, because a stalled node
 /// reads many late samples at once.
-const KEPT: usize = 16;
+const MAX_SAMPLES: usize = 16;
 /// Samples closer together than this are merged. Also the minimum interval between checks triggered by samples.
-const SPACE: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum number of peers with samples.
-const ENOUGH: usize = 2;
+const MIN_PEERS: usize = 2;
 /// Age at which a member's samples are dropped: either clock may have been corrected since.
-const FORGOTTEN: Duration = Duration::from_secs(3_600);
+const SAMPLE_TTL: Duration = Duration::from_secs(3_600);
 /// Interval between checks when no samples arrive.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -73,26 +73,26 @@ impl Clock {
         let samples = self.peers.entry(from).or_default();
         let zero = zero(now, wall);
         match samples.zeros.back_mut() {
-            Some((at, quickest)) if now.mono.since(*at) < SPACE => *quickest = zero.max(*quickest),
+            Some((at, quickest)) if now.mono.since(*at) < SAMPLE_INTERVAL => *quickest = zero.max(*quickest),
             _ => samples.zeros.push_back((now.mono, zero)),
         }
-        if samples.zeros.len() > KEPT {
+        if samples.zeros.len() > MAX_SAMPLES {
             samples.zeros.pop_front();
         }
         samples.last = now.mono;
-        self.next_check = self.next_check.min(Mono(self.looked.0.saturating_add(SPACE)));
+        self.next_check = self.next_check.min(Mono(self.looked.0.saturating_add(SAMPLE_INTERVAL)));
     }
 
     /// Returns the time to use, given the reading of the local clocks.
     pub fn agreed(&mut self, now: Now) -> Now {
         let own = zero(now, now.wall);
-        if now.mono >= self.next_check || own.saturating_sub(self.own).saturating_abs() >= STEP {
+        if now.mono >= self.next_check || own.saturating_sub(self.own).saturating_abs() >= MIN_STEP_MICROS {
             self.own = own;
             self.looked = now.mono;
             self.next_check = Mono(now.mono.0.saturating_add(CHECK_INTERVAL));
-            self.peers.retain(|_, samples| now.mono.since(samples.last) < FORGOTTEN);
+            self.peers.retain(|_, samples| now.mono.since(samples.last) < SAMPLE_TTL);
             let ahead = self.disagreement();
-            let limit = if self.ahead == 0 { WRONG } else { RIGHT };
+            let limit = if self.ahead == 0 { SKEW_THRESHOLD_MICROS } else { SKEW_CLEAR_MICROS };
             self.ahead = if ahead.saturating_abs() >= limit { ahead } else { 0 };
         }
         Now { wall: Wall(now.wall.0.saturating_sub(self.ahead)), ..now }
@@ -100,7 +100,7 @@ impl Clock {
 
     /// Returns the distance of the local clock from the median of all clocks, including itself.
     fn disagreement(&self) -> i64 {
-        if self.peers.len() < ENOUGH {
+        if self.peers.len() < MIN_PEERS {
             return 0;
         }
         let quickest = self.peers.values().filter_map(|samples| samples.zeros.iter().map(|(_, zero)| *zero).max());
@@ -114,7 +114,7 @@ impl Clock {
     /// Returns the new skew warning if it has changed; `Some(None)` clears it.
     pub fn news(&mut self) -> Option<Option<String>> {
         let moved = self.ahead.saturating_sub(self.shown).saturating_abs();
-        if (self.ahead == 0) == (self.shown == 0) && moved < WRONG {
+        if (self.ahead == 0) == (self.shown == 0) && moved < SKEW_THRESHOLD_MICROS {
             return None;
         }
         self.shown = self.ahead;

@@ -22,10 +22,10 @@ use super::Cluster;
 
 /// Burst allowance of a worker. A message or a record of its own costs one point and a violation costs
 /// [`VIOLATION_COST`]. Points are repaid at one per millisecond.
-const CREDIT: Duration = Duration::from_millis(20_000);
-const MISDEED: u32 = 500;
+const MAX_DEBT: Duration = Duration::from_millis(20_000);
+const VIOLATION_COST: u32 = 500;
 /// Duration of the ban for a worker that exceeds [`MAX_DEBT`].
-const SHUNNED: Duration = Duration::from_secs(60);
+const BAN_DURATION: Duration = Duration::from_secs(60);
 
 /// Leaky-bucket rate limiter for workers.
 #[derive(Default)]
@@ -43,7 +43,7 @@ impl Conduct {
     }
 
     pub fn charge_misdeed(&mut self, now: Mono, worker: NodeId) {
-        self.charge(now, worker, MISDEED);
+        self.charge(now, worker, VIOLATION_COST);
     }
 
     pub fn shuns(&self, member: &NodeId) -> bool {
@@ -65,7 +65,7 @@ pub(super) enum Verdict {
 }
 
 /// The reason for rejecting a record of a kind that workers may not sign.
-pub(super) const NOT_A_WORKERS: &str = "a worker signs nothing but Events and the status of its Node and pods";
+pub(super) const FORBIDDEN_FOR_WORKERS: &str = "a worker signs nothing but Events and the status of its Node and pods";
 
 /// Returns whether workers may sign this kind of record.
 pub(super) fn may_sign(body: &Body) -> bool {
@@ -79,7 +79,7 @@ pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict 
             return judge_types(&kinds::EVENT, None, &record.raw[object.clone()]);
         }
         Body::Register { uid, slot: Slot::Observation, value, .. } => (*uid, &record.raw[value.clone()]),
-        _ => return Verdict::Forbidden(NOT_A_WORKERS.into()),
+        _ => return Verdict::Forbidden(FORBIDDEN_FOR_WORKERS.into()),
     };
     match store.subject(uid) {
         _ if store.has_ended(uid) => Verdict::Late,
@@ -87,7 +87,7 @@ pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict 
         Some((key, _)) if *key.kind == kinds::NODE && key.name == worker.name => {
             judge_types(key.kind, Some("status"), value)
         }
-        Some((key, _)) if *key.kind != kinds::POD => Verdict::Forbidden(NOT_A_WORKERS.into()),
+        Some((key, _)) if *key.kind != kinds::POD => Verdict::Forbidden(FORBIDDEN_FOR_WORKERS.into()),
         Some((_, None)) => Verdict::Early,
         Some((key, Some(node))) if node == worker.name => judge_types(key.kind, Some("status"), value),
         Some((key, Some(node))) => {
@@ -202,9 +202,9 @@ impl Node {
     /// Bans workers that exceed their rate limit, and lifts expired bans.
     pub(crate) fn judge_conduct(&mut self, now: Now) {
         let Conduct { even, shunned } = &mut self.cluster.peers.conduct;
-        let behind: Vec<_> = even.extract_if(.., |_, even| even.since(now.mono) > CREDIT).map(|(id, _)| id).collect();
+        let behind: Vec<_> = even.extract_if(.., |_, even| even.since(now.mono) > MAX_DEBT).map(|(id, _)| id).collect();
         let pardoned = shunned.extract_if(.., |_, until| *until <= now.mono).count();
-        shunned.extend(behind.iter().map(|id| (*id, now.mono + SHUNNED)));
+        shunned.extend(behind.iter().map(|id| (*id, now.mono + BAN_DURATION)));
         for member in &behind {
             let what = format!("sends too many or forbidden messages: node {} cuts it off for a minute", self.ledger.name);
             self.cluster.warn_of(now, &mut self.ledger, *member, "MemberCutOff", &what);

@@ -29,9 +29,9 @@ use super::{Cluster, removals};
 /// The quorum register's name.
 pub(crate) const REGISTER: &str = "horizon";
 /// Interval at which progress is sent again, in case it was lost.
-const AGAIN: Duration = Duration::from_secs(10);
+const RESEND_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between progress queries to a peer whose records were ignored.
-const ASKING: Duration = Duration::from_secs(1);
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The watermark progress of all members.
 #[derive(Default)]
@@ -119,7 +119,7 @@ impl Watermarks {
     pub fn say_standing_to_all(&mut self, now: Now, ledger: &mut Ledger, anyway: bool) {
         let said = self.own_standing(&ledger.store);
         let (before, at) = self.said;
-        let due = said.standing != WatermarkProgress::default() && now.mono.since(at) >= self.pace.stretch(AGAIN);
+        let due = said.standing != WatermarkProgress::default() && now.mono.since(at) >= self.pace.stretch(RESEND_INTERVAL);
         if !anyway && said == before && !due {
             return;
         }
@@ -165,7 +165,7 @@ impl Watermarks {
             (true, false) => exchange && may_be_taken(peer_state.standing, own),
             (true, true) => false,
         };
-        let quiet = self.asked.get(&from).is_none_or(|at| now.mono.since(*at) >= ASKING);
+        let quiet = self.asked.get(&from).is_none_or(|at| now.mono.since(*at) >= QUERY_INTERVAL);
         if !listens && quiet {
             self.asked.insert(from, now.mono);
             ledger.out.say(from, Message::Standing { said: self.own_standing(&ledger.store), ask: true });

@@ -21,7 +21,7 @@ use super::{Cluster, former_names};
 /// Timeout for the leader's response to a forwarded join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum number of queued join requests.
-const QUEUE: usize = 64;
+const MAX_QUEUED_JOINS: usize = 64;
 
 /// The origin of a join request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Cluster {
                     answer(&mut ledger.out, asker, Err(refused));
                     return false;
                 }
-                if self.joining.queue.len() >= QUEUE {
+                if self.joining.queue.len() >= MAX_QUEUED_JOINS {
                     let refused = Declined::for_now("too many machines are joining at once: try again");
                     answer(&mut ledger.out, asker, Err(refused));
                     return false;

@@ -10,7 +10,7 @@ use skein_base::features::{self, Feature};
 use skein_base::ids::{NodeId, RequestId, Term, Uid};
 use skein_base::time::{Mono, Now, Slowed, Wall};
 use skein_consensus::election::{
-    Ballot, Election, FORMER_VOTERS, Input, MOST_VOTERS, Output, ProposalId, Registers, Role, Stamp, Timing, Voters,
+    Ballot, Election, LEGACY_MAX_VOTERS, Input, MAX_VOTERS, Output, ProposalId, Registers, Role, Stamp, Timing, Voters,
 };
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
@@ -185,7 +185,7 @@ impl Cluster {
         let me = store.node_id();
         let all: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).collect();
         let reachable = all.iter().filter(|id| **id == me || self.peers.answers(id)).copied().collect();
-        let most = if self.leading.may_use(Feature::FiveVoters) { MOST_VOTERS } else { FORMER_VOTERS };
+        let most = if self.leading.may_use(Feature::FiveVoters) { MAX_VOTERS } else { LEGACY_MAX_VOTERS };
         let witnesses = self.witnesses(store.snapshot());
         Input::Members { all, reachable, witnesses, most }
     }

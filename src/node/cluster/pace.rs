@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::Cluster;
 
 /// Slowdown of the election: a heartbeat every 12 s and a leader timeout of 40 s.
-const ELECTION: u32 = 120;
+const ELECTION_SLOWDOWN: u32 = 120;
 /// Slowdown of the failure detector: a probe every 12 s, and a member is unreachable after a minute.
-const MEMBERSHIP: u32 = 30;
+const MEMBERSHIP_SLOWDOWN: u32 = 30;
 /// Slowdown of piggybacked and repeated messages.
-const REST: u32 = 10;
+const OTHER_SLOWDOWN: u32 = 10;
 
 /// The slowdown factor of each protocol.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ impl Pace {
 impl Cluster {
     /// Sets the pace.
     pub fn set_pace(&mut self, slow: bool) {
-        let pace = if slow { Pace { election: ELECTION, membership: MEMBERSHIP, rest: REST } } else { Pace::default() };
+        let pace = if slow { Pace { election: ELECTION_SLOWDOWN, membership: MEMBERSHIP_SLOWDOWN, rest: OTHER_SLOWDOWN } } else { Pace::default() };
         (self.leading.pace, self.peers.pace, self.watermarks.pace, self.caretaking.pace) = (pace, pace, pace, pace);
     }
 }

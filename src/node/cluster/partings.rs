@@ -29,15 +29,15 @@ use super::partition::{ChangeKind, Names, Partition, Pods, name};
 use super::peers::Peers;
 
 /// Number of healed partitions that are kept.
-const PAST: usize = 8;
+const MAX_HISTORY: usize = 8;
 /// Time after the last returning member has synced until the heal is complete. Replica counts have converged by then.
-const SETTLED: Duration = Duration::from_secs(10);
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of objects tracked per partition.
-const MOST: usize = 10_000;
+const MAX_TRACKED_OBJECTS: usize = 10_000;
 /// Clock skew in microseconds tolerated when deciding whether an Event came before or after the heal.
-const SKEW: i64 = 2_000_000;
+const MAX_SKEW_MICROS: i64 = 2_000_000;
 /// Length at which an Event's message is truncated, the same as upstream.
-const MESSAGE: usize = 1_024;
+const MAX_MESSAGE_CHARS: usize = 1_024;
 
 /// The current partition and the recent ones.
 #[derive(Debug, Default)]
@@ -189,12 +189,12 @@ impl PartitionHistory {
             return;
         }
         if *key.kind == kinds::POD {
-            if act.kind == ChangeKind::Made && open.pods.len() < MOST {
+            if act.kind == ChangeKind::Made && open.pods.len() < MAX_TRACKED_OBJECTS {
                 open.pods.insert(act.uid, there);
             }
             return;
         }
-        if open.changes.len() >= MOST && !open.changes.contains_key(&(there, act.uid)) {
+        if open.changes.len() >= MAX_TRACKED_OBJECTS && !open.changes.contains_key(&(there, act.uid)) {
             open.more = true;
             return;
         }
@@ -209,7 +209,7 @@ impl PartitionHistory {
         if new.key.kind == &kinds::POD && event.old.is_none() && is_made_by_caretaker(new) {
             open.by_caretakers.insert(new.uid);
             self.changed = true;
-        } else if new.key.kind == &kinds::EVENT && open.counted.len() < MOST {
+        } else if new.key.kind == &kinds::EVENT && open.counted.len() < MAX_TRACKED_OBJECTS {
             self.changed |= open.hear(&new.key, &new.value());
         }
     }
@@ -229,7 +229,7 @@ impl PartitionHistory {
         let (still, came): (BTreeMap<_, _>, _) = still;
         over.away = came;
         let partition = Partition { settled: true, ..over.report() };
-        if self.past.len() >= PAST {
+        if self.past.len() >= MAX_HISTORY {
             self.past.pop_front();
         }
         self.past.push_back(partition.clone());
@@ -264,7 +264,7 @@ impl Open {
 
     fn is_over(&self, now: Mono) -> bool {
         let mut back = self.away.values().filter(|away| away.back.is_some()).peekable();
-        back.peek().is_some() && back.all(|away| away.heard.is_some_and(|at| now.since(at) >= SETTLED))
+        back.peek().is_some() && back.all(|away| away.heard.is_some_and(|at| now.since(at) >= SETTLE_TIME))
     }
 
     /// Processes an Event. Returns whether it was counted.
@@ -344,7 +344,7 @@ impl Open {
     fn surplus(&self) -> Names {
         let mut names = Names::default();
         if let Some(back) = self.away.values().filter_map(|away| Some(away.back?.wall)).min() {
-            let since = Wall(back.0 - SKEW).to_string();
+            let since = Wall(back.0 - MAX_SKEW_MICROS).to_string();
             let stopped = self.stopped.values().filter(|(at, _)| *at >= since);
             stopped.for_each(|(_, pod)| names.add(pod.clone()));
         }
@@ -383,7 +383,7 @@ impl PartitionHistory {
     pub fn poll(&mut self, now: Now, ledger: &mut Ledger, peers: &Peers) {
         if let Some(partition) = self.tick(now, |peer| peers.was_heard_out(peer)) {
             tracing::info!("a partition has healed: {}", partition.lines().join("; "));
-            let message: String = partition.lines().join("; ").chars().take(MESSAGE).collect();
+            let message: String = partition.lines().join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
             ledger.note_about_itself(now, NoteType::Normal, "agent", "PartitionHealed", message);
         }
         if let Some(partitions) = self.take_changed() {

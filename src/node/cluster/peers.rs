@@ -24,7 +24,7 @@ use super::pace::Pace;
 pub(crate) const MESH_ADDRESS: &str = "skein.dev/mesh-address";
 
 /// Maximum number of membership records accepted from peers before they arrive in the registers.
-const MOST_HEARD: usize = 256;
+const MAX_GOSSIPED_MEMBERS: usize = 256;
 
 /// Interval at which an anti-entropy session that has not completed is requested again.
 const EXCHANGE_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(3);
@@ -235,7 +235,7 @@ impl Cluster {
     pub(super) fn hear_of_members(&mut self, records: Vec<SignedMember>) -> bool {
         let known: BTreeSet<&SignedMember> = self.leading.member_records().collect();
         let new: Vec<SignedMember> = records.into_iter().filter(|raw| !known.contains(raw)).collect();
-        let capacity = MOST_HEARD.saturating_sub(self.peers.heard.len());
+        let capacity = MAX_GOSSIPED_MEMBERS.saturating_sub(self.peers.heard.len());
         self.peers.heard.extend(new.into_iter().filter(|raw| raw.len() <= MAX_MEMBER_BYTES).take(capacity));
         !self.peers.heard.is_empty() && self.read_members()
     }

@@ -53,7 +53,7 @@ pub(super) fn void_because<'a>(
     }
     let (member, removal) = members.removal(&record.author)?;
     if member.role == Role::Worker && !conduct::may_sign(&record.body) {
-        return Some(conduct::NOT_A_WORKERS);
+        return Some(conduct::FORBIDDEN_FOR_WORKERS);
     }
     let listed = removal.manifest.and_then(|id| manifest(RecordId(id)));
     let counts = removal.leaves(record.incarnation, record.seq)

@@ -29,13 +29,13 @@ use super::Cluster;
 use super::peers::Peers;
 
 /// Time to wait for members that are still unreachable after a sign of another's return.
-const HOPE: Duration = Duration::from_millis(2_500);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Maximum duration of one pause.
-const MOST: Duration = Duration::from_secs(6);
+const MAX_PAUSE: Duration = Duration::from_secs(6);
 /// The pause budget refills this many times slower than it is spent.
-const RECOVERY: u32 = 10;
+const REFILL_DIVISOR: u32 = 10;
 /// Maximum length of the owner chain that is followed.
-const LEVELS: usize = 4;
+const MAX_OWNER_DEPTH: usize = 4;
 
 /// The state of the rejoin barrier, and the objects exempt from it.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(crate) struct Returns {
 
 impl Returns {
     pub fn new(now: Mono) -> Self {
-        Self { sign: None, since: None, left: MOST, counted: now, spent: false, fresh: BTreeSet::new() }
+        Self { sign: None, since: None, left: MAX_PAUSE, counted: now, spent: false, fresh: BTreeSet::new() }
     }
 
     /// Records a sign that an unreachable member is back or about to be.
@@ -65,7 +65,7 @@ impl Returns {
 
     /// Returns whether the barrier is up or may have to go up.
     fn is_alert(&self, now: Mono) -> bool {
-        self.since.is_some() || self.sign.is_some_and(|at| now.since(at) < HOPE)
+        self.since.is_some() || self.sign.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT)
     }
 
     /// Raises or lowers the barrier. `unsynced` means that a reachable member has not synced, and `missing` that a
@@ -75,10 +75,10 @@ impl Returns {
         self.counted = now;
         self.left = match self.since {
             Some(_) => self.left.saturating_sub(passed),
-            None => MOST.min(self.left + passed / RECOVERY),
+            None => MAX_PAUSE.min(self.left + passed / REFILL_DIVISOR),
         };
-        self.spent = self.left.is_zero() || self.spent && self.left < MOST;
-        let hopes = missing && self.sign.is_some_and(|at| now.since(at) < HOPE);
+        self.spent = self.left.is_zero() || self.spent && self.left < MAX_PAUSE;
+        let hopes = missing && self.sign.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT);
         if (half || hopes) && !self.spent {
             self.since.get_or_insert(now);
         } else {
@@ -114,7 +114,7 @@ impl Returns {
             return false;
         }
         let chain = std::iter::successors(view.get(key), |entry| view.by_uid(entry.controller?));
-        chain.take(LEVELS).any(|entry| self.fresh.contains(&entry.uid))
+        chain.take(MAX_OWNER_DEPTH).any(|entry| self.fresh.contains(&entry.uid))
     }
 }
 
@@ -122,7 +122,7 @@ impl Cluster {
     /// Pauses decisions while a returning member has not synced.
     pub fn update_rejoin_barrier(&mut self, now: Now) {
         // Avoid scanning a long member list: a return always starts with a sign, unless this node has just taken over.
-        let is_new = self.acting_since().is_some_and(|since| now.mono.since(since) < HOPE);
+        let is_new = self.acting_since().is_some_and(|since| now.mono.since(since) < STRAGGLER_TIMEOUT);
         let is_active = self.decides().is_some() && (is_new || self.returns.is_alert(now.mono));
         let half = is_active && self.is_anyone_returning();
         let missing = is_active && self.peers.is_anyone_silent();

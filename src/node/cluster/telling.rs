@@ -17,8 +17,8 @@ use super::shadow::Shadow;
 
 /// Time after a change in which the batch numbers go with every probe and ack, since some may be lost. After that they
 /// are sent once per [`RESEND_INTERVAL`].
-const FRESH: Duration = Duration::from_secs(2);
-const AGAIN: Duration = Duration::from_secs(10);
+const EAGER_PERIOD: Duration = Duration::from_secs(2);
+const RESEND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The gossip state, and the local records that wait for the disk.
 pub(super) struct Telling {
@@ -99,7 +99,7 @@ impl Telling {
         if *self.gossip.numbers() != self.numbers.0 {
             self.numbers = (self.gossip.numbers().clone(), now);
         }
-        if self.sent.get(&peer).is_some_and(|at| *at > self.numbers.1 + FRESH && now.since(*at) < AGAIN) {
+        if self.sent.get(&peer).is_some_and(|at| *at > self.numbers.1 + EAGER_PERIOD && now.since(*at) < RESEND_INTERVAL) {
             return Numbers::new();
         }
         self.sent.insert(peer, now);

@@ -12,14 +12,14 @@ use crate::Node;
 
 use super::asking::{Asker, no_leader};
 use super::granting::Granting;
-use super::{Order, PACE, Succession, Writes};
+use super::{Order, PACE_REGISTER, Succession, Writes};
 
 /// Maximum number of queued orders.
-const QUEUE: usize = 64;
+const MAX_QUEUED_ORDERS: usize = 64;
 /// Interval between full reconciliations, needed because certificates expire without an event.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause in background proposals after the registers were full.
-const REST: Duration = Duration::from_secs(10);
+const FULL_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The plan for an order: the registers to write, and the response to send once they are committed.
 pub(super) type Verdict = Result<(Writes, String), Declined>;
@@ -54,7 +54,7 @@ impl Deciding {
 
     pub fn wait(&mut self, asker: Asker, order: Order) -> Result<(), Declined> {
         // Any client causes `Seen` by connecting, and must not crowd out a removal. Its next connection reports it again.
-        let limit = if matches!(order, Order::Seen(_)) { QUEUE / 4 } else { QUEUE };
+        let limit = if matches!(order, Order::Seen(_)) { MAX_QUEUED_ORDERS / 4 } else { MAX_QUEUED_ORDERS };
         if self.queue.len() >= limit {
             return Err(Declined::for_now("the leader has too many pending requests"));
         }
@@ -148,7 +148,7 @@ impl Node {
             Order::ForwardedWrite(_) => return Err(Declined::for_good("only workers forward writes")),
             Order::Pace { slow } => {
                 let (value, text) = if slow { ("slow", "slow") } else { ("", "quick") };
-                return Ok((vec![(PACE.into(), value.into())], format!("the cluster's pace is {text}")));
+                return Ok((vec![(PACE_REGISTER.into(), value.into())], format!("the cluster's pace is {text}")));
             }
             Order::Entrust { .. } if ring.authority.is_some() => return Ok(Default::default()),
             Order::Entrust { certificate, key } => {
@@ -179,7 +179,7 @@ impl Node {
         if !deciding.optional.remove(&id) {
             deciding.failed = deciding.failed.or(result.err());
         } else if result == Err(Undecided::OutOfBounds) {
-            deciding.workers_rest = now.mono + REST;
+            deciding.workers_rest = now.mono + FULL_BACKOFF;
         }
         if !deciding.is_idle() {
             return;
@@ -187,7 +187,7 @@ impl Node {
         let (failed, answer) = (deciding.failed.take(), deciding.answer.take());
         if failed == Some(Undecided::OutOfBounds) {
             tracing::error!("failed to store keys: the quorum registers are full");
-            deciding.rest = now.mono + REST;
+            deciding.rest = now.mono + FULL_BACKOFF;
         }
         self.update_trust_state(now);
         if let Some((asker, text)) = answer {

@@ -63,7 +63,7 @@ pub use petitions::ForwardedWrite;
 pub(super) use petitions::ForwardedWrites;
 
 /// The register that holds `slow` while the slow probe rate (`agent pace slow`) is on.
-const PACE: &str = "pace";
+const PACE_REGISTER: &str = "pace";
 
 /// Register writes, in order. An empty value deletes the register.
 type Writes = Vec<(String, Vec<u8>)>;
@@ -148,7 +148,7 @@ impl Node {
             summary,
             ring: given.or_else(|| guard.trust_state.ring.clone()),
             credentials: Credentials(entries.collect()),
-            slow: registers.get(PACE).is_some_and(|register| !register.value.is_empty()),
+            slow: registers.get(PACE_REGISTER).is_some_and(|register| !register.value.is_empty()),
             level: self.cluster.leading.level(),
         };
         if guard.deciding.is_idle() {

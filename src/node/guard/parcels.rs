@@ -15,7 +15,7 @@ use super::{Writes, beginning};
 
 /// A register written after the summary is committed. Members persist a commit only with the next write, and until then
 /// their disks hold the previous envelopes.
-const ECHO: &str = "keys-echo";
+const ECHO_REGISTER: &str = "keys-echo";
 
 impl Node {
     /// Returns the writes that distribute a changed ring to all trusted members except `without`.
@@ -62,8 +62,8 @@ impl Node {
         let (echo, summary) = (summary.serial.to_string().into_bytes(), json(&summary));
         if !says(ring::SUMMARY, &summary) {
             writes.push((ring::SUMMARY.into(), summary));
-        } else if !says(ECHO, &echo) {
-            writes.push((ECHO.into(), echo));
+        } else if !says(ECHO_REGISTER, &echo) {
+            writes.push((ECHO_REGISTER.into(), echo));
         }
         writes
     }

@@ -24,11 +24,11 @@ use crate::message::Message;
 use super::{Done, Order, rights};
 
 /// Interval at which an unanswered write is sent again.
-const AGAIN: Duration = Duration::from_secs(2);
+const RESEND_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a write that has a waiter. The kubelet's writes are resent until they are answered.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for an accepted change to replicate back to this node.
-const ARRIVAL: Duration = Duration::from_secs(1);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A change that a worker forwards to the leader. Resource versions are local to each node, so it describes the
 /// difference and not a base version.
@@ -117,13 +117,13 @@ impl Node {
         let (leader, view) = (self.cluster.leading.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
         let Some(ForwardedWrites(open)) = &mut self.ledger.forwarded_writes else { return };
         let is_over = |key: &Key, open: &mut Open| match open.granted {
-            Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= ARRIVAL,
+            Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= REPLICATION_TIMEOUT,
             None => now.mono.since(open.since) >= RESPONSE_TIMEOUT && !matches!(open.waiter, Waiter::Nobody),
         };
         let over: Vec<_> =
             open.extract_if(.., is_over).map(|(key, open)| (view.get(&key).cloned(), key, open)).collect();
         let is_due =
-            |open: &&mut Open| open.granted.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= AGAIN);
+            |open: &&mut Open| open.granted.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL);
         for (open, leader) in open.values_mut().filter(is_due).filter_map(|open| Some((open, leader?))) {
             let id = open.sent.map_or_else(|| self.guard.asking.number(), |(id, _)| id);
             open.sent = Some((id, now.mono));

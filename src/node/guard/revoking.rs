@@ -14,18 +14,18 @@ use super::deciding::Verdict;
 
 /// Maximum number of user certificates listed. Administrators' and revoked certificates are always listed, because
 /// their validity depends on it.
-const NOTED: usize = 400;
+const MAX_LISTED_CERTIFICATES: usize = 400;
 /// Minimum length of a serial number prefix, in hex digits. A full serial number has [`SERIAL_DIGITS`].
-const FEWEST: usize = 8;
-const DIGITS: usize = 32;
+const MIN_SERIAL_DIGITS: usize = 8;
+const SERIAL_DIGITS: usize = 32;
 /// Maximum length of a listed user name, in bytes.
-const LONGEST: usize = 256;
+const MAX_USER_BYTES: usize = 256;
 
 impl Node {
     pub(super) fn seen(&mut self, now: Now, credential: Credential) -> Writes {
         let trust_state = &self.guard.trust_state;
         let has_room =
-            credential.node.is_some() || trust_state.credentials.0.len() < NOTED && credential.user.len() <= LONGEST;
+            credential.node.is_some() || trust_state.credentials.0.len() < MAX_LISTED_CERTIFICATES && credential.user.len() <= MAX_USER_BYTES;
         let is_news = has_room && trust_state.holds(&credential, now.wall) && trust_state.credentials.is_news(&credential, now.wall);
         if !is_news {
             return Writes::new();
@@ -46,9 +46,9 @@ impl Node {
 
     pub(super) fn revoke(&self, now: Now, serial: &str) -> Verdict {
         let serial = serial.replace(':', "").to_ascii_lowercase();
-        if !(FEWEST..=DIGITS).contains(&serial.len()) || !serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        if !(MIN_SERIAL_DIGITS..=SERIAL_DIGITS).contains(&serial.len()) || !serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             let why =
-                format!("{serial:?} is not a serial number: give {FEWEST} to {DIGITS} of its digits, or a user by \
+                format!("{serial:?} is not a serial number: give {MIN_SERIAL_DIGITS} to {SERIAL_DIGITS} of its digits, or a user by \
                      --user");
             return Err(Declined::for_good(why));
         }
@@ -60,13 +60,13 @@ impl Node {
         });
         let (credential, used) = match &found.collect::<Vec<_>>()[..] {
             [one] => one.clone(),
-            [] if serial.len() == DIGITS => {
+            [] if serial.len() == SERIAL_DIGITS => {
                 let (issued, expires) = (now.wall, now.wall + LEAF_LIFETIME);
                 (Credential { serial, user: String::new(), node: None, issued, expires }, now.wall)
             }
             [] => {
                 return Err(Declined::for_good(format!(
-                    "no certificate {serial} has been seen: give all {DIGITS} digits"
+                    "no certificate {serial} has been seen: give all {SERIAL_DIGITS} digits"
                 )));
             }
             _ => return Err(Declined::for_good(format!("several certificates begin with {serial}: give more digits"))),
@@ -76,8 +76,8 @@ impl Node {
     }
 
     pub(super) fn bar(&self, now: Now, user: String) -> Verdict {
-        if user.is_empty() || user.len() > LONGEST {
-            return Err(Declined::for_good(format!("a user's name has 1 to {LONGEST} bytes")));
+        if user.is_empty() || user.len() > MAX_USER_BYTES {
+            return Err(Declined::for_good(format!("a user's name has 1 to {MAX_USER_BYTES} bytes")));
         }
         let text = format!("all certificates that user {user:?} was issued so far are revoked");
         // The issuer's clock may be ahead.

@@ -22,9 +22,9 @@ use super::ForwardedWrite;
 /// The annotations that a worker may set on its Node. It may only remove those in [`CLUSTER_ANNOTATIONS`], which
 /// configure the whole cluster.
 const WORKER_ANNOTATIONS: [&str; 4] = [MESH_ADDRESS, members::DATA_PATH, members::CLOSED_PORTS, disk::CAPACITY];
-const SETTINGS: [&str; 3] = [members::LAN_ADDRESSES, members::ACME, members::CLOUD_PROVIDER];
+const CLUSTER_ANNOTATIONS: [&str; 3] = [members::LAN_ADDRESSES, members::ACME, members::CLOUD_PROVIDER];
 /// Maximum size of a forwarded write, in bytes.
-const LARGEST: usize = 32 << 10;
+const MAX_WRITE_BYTES: usize = 32 << 10;
 
 /// Authorizes a forwarded write. Returns the change to apply, or `None` if the state is already as requested.
 ///
@@ -37,8 +37,8 @@ pub(super) fn judge(
     forwarded_write: ForwardedWrite,
     now: Wall,
 ) -> Result<Option<(Author, Change)>, Declined> {
-    if serde_json::to_vec(&forwarded_write).is_ok_and(|bytes| bytes.len() > LARGEST) {
-        return Err(Declined::for_good(format!("a worker may not write more than {LARGEST} bytes at once")));
+    if serde_json::to_vec(&forwarded_write).is_ok_and(|bytes| bytes.len() > MAX_WRITE_BYTES) {
+        return Err(Declined::for_good(format!("a worker may not write more than {MAX_WRITE_BYTES} bytes at once")));
     }
     let uid = match &forwarded_write {
         ForwardedWrite::Create(object) => return Ok(create(view, worker, object)?.map(|change| (Author::Client, change))),
@@ -124,7 +124,7 @@ fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<C
         !entry.labels.contains_key(label) && view.list(&kinds::CSI_DRIVER, None).any(|driver| is_of(&driver.key.name))
     };
     let metadata = |part: &str, map: &Value| match part {
-        "annotations" => all(map, &|name, value| WORKER_ANNOTATIONS.contains(&name) || value.is_null() && SETTINGS.contains(&name)),
+        "annotations" => all(map, &|name, value| WORKER_ANNOTATIONS.contains(&name) || value.is_null() && CLUSTER_ANNOTATIONS.contains(&name)),
         "labels" => all(map, &|name, _| is_topology(name)),
         _ => false,
     };

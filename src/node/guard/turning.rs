@@ -21,11 +21,11 @@ use crate::Node;
 use super::Guard;
 
 /// Age at which a key is rotated.
-const LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
+const KEY_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Interval between passes over all Secrets when no work is known to be due.
 const SCAN_INTERVAL: Duration = Duration::from_secs(600);
 /// Number of Secrets processed per tick. One Secret may be a megabyte.
-const AT_ONCE: usize = 8;
+const SECRETS_PER_TICK: usize = 8;
 
 /// Progress of the key rotation.
 #[derive(Default)]
@@ -71,7 +71,7 @@ impl Node {
             ring.authority.as_mut().filter(|(authorities, _)| authorities.former.iter().any(ends))
         {
             authorities.former.retain(|former| !ends(former));
-        } else if newest.is_none() || ring.seals.len() == 1 && now.wall >= ring.since + LIFE {
+        } else if newest.is_none() || ring.seals.len() == 1 && now.wall >= ring.since + KEY_LIFETIME {
             self.guard.add_key(&mut ring, now);
         } else if ring.current != newest {
             ring.current = newest.filter(|_| self.all_are_heard(now));
@@ -96,7 +96,7 @@ impl Node {
         }
         let (mut left, mut is_clean) =
             self.guard.turning.pass.take().unwrap_or_else(|| (self.ledger.store.secrets(), true));
-        for uid in left.split_off(left.len().saturating_sub(AT_ONCE)) {
+        for uid in left.split_off(left.len().saturating_sub(SECRETS_PER_TICK)) {
             match self.ledger.store.want_of(uid) {
                 None => continue,
                 // The write-ahead logs are rewritten only when a key is dropped.

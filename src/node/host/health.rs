@@ -25,9 +25,9 @@ use super::Host;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of records that may wait for a failing disk.
-const MOST_RECORDS: usize = 10_000;
+const MAX_UNSAVED_RECORDS: usize = 10_000;
 /// Maximum total size of those records, in bytes.
-const MOST_BYTES: usize = 16 << 20;
+const MAX_UNSAVED_BYTES: usize = 16 << 20;
 
 /// The health of the local disk.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl Health {
     /// dropped.
     pub fn must_let_go(&mut self, store: &Store) -> bool {
         let (records, bytes) = store.unsaved();
-        let must = self.error.is_some() && (records >= MOST_RECORDS || bytes >= MOST_BYTES);
+        let must = self.error.is_some() && (records >= MAX_UNSAVED_RECORDS || bytes >= MAX_UNSAVED_BYTES);
         self.missed |= must;
         must
     }

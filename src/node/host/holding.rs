@@ -21,13 +21,13 @@ use super::Host;
 /// Maximum duration of a run-lease.
 pub(crate) const RUN_LEASE: Duration = Duration::from_secs(15);
 /// The fraction of a lease that a node uses: two thirds.
-const SHARE: (u32, u32) = (2, 3);
+const USED_FRACTION: (u32, u32) = (2, 3);
 /// Interval between lease renewals.
-const RENEWAL: Duration = Duration::from_secs(1);
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between requests while a lease is missing.
-const SOON: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Number of requests remembered. A response to an older one is too late to be useful.
-const ASKS: usize = 16;
+const MAX_REQUESTS: usize = 16;
 
 /// The run-leases of this node's pods.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl Holding {
     fn ask(&mut self, now: Mono, claims: &Claims) -> Held {
         self.number += 1;
         self.asked.insert(self.number, now);
-        while self.asked.len() > ASKS {
+        while self.asked.len() > MAX_REQUESTS {
             self.asked.pop_first();
         }
         let mut chosen: BTreeMap<&Slot, &Claim> = BTreeMap::new();
@@ -102,7 +102,7 @@ impl Holding {
             if !known {
                 continue;
             }
-            let time = Duration::from_millis(*millis).min(RUN_LEASE) * SHARE.0 / SHARE.1;
+            let time = Duration::from_millis(*millis).min(RUN_LEASE) * USED_FRACTION.0 / USED_FRACTION.1;
             let until = self.leases.entry(*pod).or_default();
             changed |= asked + time > *until;
             *until = (*until).max(asked + time);
@@ -149,7 +149,7 @@ impl Host {
         if self.holding.leases.len() != before {
             self.leases_changed(now, ledger);
         }
-        let pause = if self.holding.lacks(now.mono) { SOON } else { RENEWAL };
+        let pause = if self.holding.lacks(now.mono) { RETRY_INTERVAL } else { RENEW_INTERVAL };
         self.holding.next = now.mono + pause;
         (!idle || heeded()).then_some((self.holding.run, held))
     }

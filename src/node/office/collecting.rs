@@ -19,7 +19,7 @@ const SLICES: u32 = 8;
 const CHECKS_PER_PERIOD: u32 = 8_640;
 /// A new leader does not treat absence as deletion for the watermark period divided by this: one hour for a period of a
 /// day.
-const UNSURE: u32 = 24;
+const WARMUP_DIVISOR: u32 = 24;
 
 /// The leader's progress in tombstone collection.
 pub(super) struct Collecting {
@@ -147,7 +147,7 @@ impl LeaderTasks {
         if store.is_too_old() || cluster.watermarks.may_be_behind() || self.collecting.proposed.is_some() {
             return None;
         }
-        let settled = now.mono.since(leader_since) >= self.collecting.period / UNSURE && cluster.knows_most();
+        let settled = now.mono.since(leader_since) >= self.collecting.period / WARMUP_DIVISOR && cluster.knows_most();
         if !sole && settled && !self.collecting.sure {
             self.collecting.sure = true;
             store.set_complete(true);

@@ -20,11 +20,11 @@ use crate::Node;
 use super::LeaderTasks;
 
 /// Maximum time without progress in scheduling a pod that fits, or in writing to the disk.
-const IDLE: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of pending pods examined per check. There may be thousands, most of which fit nowhere.
-const FEW: usize = 16;
+const MAX_PODS_CHECKED: usize = 16;
 
 /// Tracks whether this node makes progress as the leader.
 #[derive(Default)]
@@ -56,7 +56,7 @@ impl SelfCheck {
             (Some(last), _) => Some((last, now)),
             (None, _) => None,
         };
-        let hindered = self.waits.is_some_and(|(_, since)| now.since(since) >= IDLE);
+        let hindered = self.waits.is_some_and(|(_, since)| now.since(since) >= STALL_TIMEOUT);
         std::mem::replace(&mut self.hindered, hindered) != hindered
     }
 
@@ -65,7 +65,7 @@ impl SelfCheck {
     fn judge(&mut self, now: Mono, fitting: &[Key]) -> Option<Key> {
         let same = self.undone.take().filter(|(key, _)| fitting.contains(key));
         let (key, since) = same.or_else(|| Some((fitting.first()?.clone(), now)))?;
-        let idle = now.since(since) >= IDLE;
+        let idle = now.since(since) >= STALL_TIMEOUT;
         // If no voter takes over, try again after the same timeout.
         self.undone = Some((key.clone(), if idle { now } else { since }));
         idle.then_some(key)
@@ -76,7 +76,7 @@ impl LeaderTasks {
     /// Lists unscheduled pods that fit on a node.
     fn fitting(&mut self, store: &Store) -> Vec<Key> {
         let view = store.snapshot();
-        let waiting = self.placement.waiting().take(FEW).filter_map(|key| view.get(key)?.typed::<Pod>());
+        let waiting = self.placement.waiting().take(MAX_PODS_CHECKED).filter_map(|key| view.get(key)?.typed::<Pod>());
         let waiting: Vec<Pod> = waiting.filter(scheduler::is_waiting).collect();
         if waiting.is_empty() {
             return Vec::new();
@@ -136,7 +136,7 @@ impl Node {
     }
 
     fn leave_for_the_disk(&mut self, now: Now) {
-        if self.can_transfer_leadership() && self.leader_tasks.self_check.asked.is_none_or(|asked| now.mono.since(asked) >= IDLE) {
+        if self.can_transfer_leadership() && self.leader_tasks.self_check.asked.is_none_or(|asked| now.mono.since(asked) >= STALL_TIMEOUT) {
             self.leader_tasks.self_check.asked = Some(now.mono);
             tracing::warn!("the disk takes no writes; transferring leadership");
             self.elect(now, election::Input::Resign);

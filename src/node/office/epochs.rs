@@ -14,15 +14,15 @@ use crate::ledger::Ledger;
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay of the next scan after a compaction, whose result may be compacted again. Also the interval between
 /// anti-entropy requests.
-const SOON: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks whether the found histories can be compacted, and between scans while large records are
 /// written. Ten writes of 1 MB amount to a year of small ones, and take twenty times as much memory until they are
 /// compacted.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for anti-entropy with the members, after which the scan starts over.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of histories per scan. Each is compacted in its own iteration, because that may take 10 ms.
-const MOST: usize = 64;
+const MAX_CANDIDATES: usize = 64;
 
 /// The long histories found by one scan.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Epochs {
     /// Runs the due history compaction. Does nothing while no history is long.
     pub fn cut_histories(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
         let (looked, large) = self.looked;
-        let soon = ledger.store.large_records() != large && now.mono.since(looked) >= AT_ONCE;
+        let soon = ledger.store.large_records() != large && now.mono.since(looked) >= POLL_INTERVAL;
         if now.mono < self.next && !soon {
             return;
         }
@@ -71,7 +71,7 @@ impl Epochs {
             return;
         }
         let found = self.found.take().or_else(|| {
-            let histories = ledger.store.overgrown(MOST);
+            let histories = ledger.store.overgrown(MAX_CANDIDATES);
             (!histories.is_empty()).then_some(Found { since: now.mono, asked: None, histories })
         });
         if let Some(found) = found {
@@ -83,7 +83,7 @@ impl Epochs {
     fn cut_if_held(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster, mut found: Found) {
         let behind = cluster.peers.unheard_since(found.since);
         if behind.is_empty() {
-            self.next = now.mono + SOON;
+            self.next = now.mono + RETRY_INTERVAL;
             if let Some(at) = found.histories.pop() {
                 let cut = ledger.store.cut(now, at);
                 let joined = !cut && ledger.store.join(at.uid);
@@ -95,11 +95,11 @@ impl Epochs {
             }
             return;
         }
-        self.next = now.mono + AT_ONCE;
+        self.next = now.mono + POLL_INTERVAL;
         if now.mono.since(found.since) >= SYNC_TIMEOUT {
             return;
         }
-        if found.asked.is_none_or(|asked| now.mono.since(asked) >= SOON) {
+        if found.asked.is_none_or(|asked| now.mono.since(asked) >= RETRY_INTERVAL) {
             found.asked = Some(now.mono);
             for peer in behind {
                 cluster.exchange(now, ledger, peer);

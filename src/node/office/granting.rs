@@ -33,11 +33,11 @@ use crate::ledger::Outbox;
 use crate::message::{Held, Leased, Message};
 
 /// Interval at which voters are asked to vouch while any node requests leases.
-const VOUCH: Duration = Duration::from_secs(1);
+const VOUCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The clocks of two machines are assumed to drift apart by at most one part in this many.
-const DRIFT: u32 = 20;
+const DRIFT_DIVISOR: u32 = 20;
 /// Interval between scans for the registers of deleted pods.
-const TIDY: Duration = Duration::from_secs(10);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 /// The taint that declares a node down, or at least its pods stopped (upstream's non-graceful node shutdown).
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -113,7 +113,7 @@ impl Granting {
 
     /// Returns whether every lease for `slot` has expired, given that this node has led `since` then.
     fn has_expired(&self, slot: &Slot, since: Mono, now: Mono) -> bool {
-        let margin = RUN_LEASE / DRIFT;
+        let margin = RUN_LEASE / DRIFT_DIVISOR;
         let last = self.granted.get(slot).copied().unwrap_or_default();
         now >= since + RUN_LEASE + margin && now >= last + margin
     }
@@ -194,7 +194,7 @@ impl Granting {
         if !asked || now < self.next {
             return;
         }
-        self.next = now + VOUCH;
+        self.next = now + VOUCH_INTERVAL;
         let at = u64::try_from(now.0.as_micros()).unwrap_or(u64::MAX);
         for voter in voters.members.iter().filter(|voter| **voter != me) {
             out.say(*voter, Message::Vouch { term, at });
@@ -206,7 +206,7 @@ impl Granting {
         if now < self.tidy {
             return Vec::new();
         }
-        self.tidy = now + TIDY;
+        self.tidy = now + CLEANUP_INTERVAL;
         let slots = holders(cluster.leading.registers()).filter_map(|(slot, holder)| {
             let gone = view.by_uid(holder.pod()).is_none() && !self.is_deciding(&slot);
             (gone && self.is_free(now, cluster, view, &slot)).then_some(slot)

@@ -26,15 +26,15 @@ use super::LeaderTasks;
 use super::preempting::{end_nomination, nominated};
 
 /// Maximum interval between retries of an unschedulable pod.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before retrying a pod that another node may have bound.
-const SOON: Duration = Duration::from_millis(200);
+const DEFER_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which a pod's `FailedScheduling` Event is repeated for an unchanged reason.
-const REMINDER: Duration = Duration::from_secs(300);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
 /// Maximum number of pods per second whose reason is updated. A briefly absent node changes the reason of every pod.
-const CORRECTIONS: u32 = 50;
+const MAX_UPDATES_PER_SEC: u32 = 50;
 /// Number of pods that a new leader scans per step to find the pending ones.
-const STRETCH: usize = 512;
+const SCAN_BATCH: usize = 512;
 
 /// A pod's position in the queue.
 type Place = (Rank, Key);
@@ -108,9 +108,9 @@ impl Placement {
     fn find_more(&mut self, view: &Snapshot) -> bool {
         let Some(last) = self.search.take() else { return true };
         let pods = view.all_after(Some(&last)).take_while(|entry| entry.key.kind == &kinds::POD);
-        let pods: Vec<_> = pods.take(STRETCH).collect();
+        let pods: Vec<_> = pods.take(SCAN_BATCH).collect();
         pods.iter().filter(|pod| waits(pod)).for_each(|pod| self.line_up(pod));
-        self.search = pods.get(STRETCH - 1).map(|pod| pod.key.clone());
+        self.search = pods.get(SCAN_BATCH - 1).map(|pod| pod.key.clone());
         self.search.is_none()
     }
 
@@ -199,7 +199,7 @@ impl Placement {
         }
         let mut due: Vec<Place> = std::iter::from_fn(|| self.fresh.pop_first()).take(most).collect();
         if self.round.is_none() && (std::mem::take(&mut self.again) || now >= self.next_round) {
-            self.next_round = now + RETRY;
+            self.next_round = now + RETRY_INTERVAL;
             self.round = Some(Bound::Unbounded);
         }
         if let Some(from) = self.round.take() {
@@ -217,7 +217,7 @@ impl Placement {
 
     fn put_off(&mut self, key: &Key, now: Mono) {
         if self.put_off.0.is_empty() {
-            self.put_off.1 = now + SOON;
+            self.put_off.1 = now + DEFER_INTERVAL;
         }
         let place = self.place_of(key);
         self.stuck.remove(&place);
@@ -225,7 +225,7 @@ impl Placement {
     }
 
     fn has_corrections_left(&self, now: Mono) -> bool {
-        self.corrected.1 < CORRECTIONS || now.since(self.corrected.0) >= Duration::from_secs(1)
+        self.corrected.1 < MAX_UPDATES_PER_SEC || now.since(self.corrected.0) >= Duration::from_secs(1)
     }
 
     /// Returns whether the rate limit allows updating a pod's reason now.
@@ -234,7 +234,7 @@ impl Placement {
             self.corrected = (now, 0);
         }
         self.corrected.1 += 1;
-        self.corrected.1 <= CORRECTIONS
+        self.corrected.1 <= MAX_UPDATES_PER_SEC
     }
 }
 
@@ -299,7 +299,7 @@ impl LeaderTasks {
                 let found = stuck.needs.and_then(|needs| cycle.misfits.get(&needs));
                 let has_no_news =
                     found.is_some_and(|found| *found == stuck.reason_hash || !self.placement.has_corrections_left(now.mono));
-                has_no_news && now.mono.since(stuck.at) < REMINDER
+                has_no_news && now.mono.since(stuck.at) < REMINDER_INTERVAL
             }) {
                 continue;
             }
@@ -381,7 +381,7 @@ impl LeaderTasks {
         if let Some(before) = before {
             before.needs = needs;
             let is_new = before.reason_hash != reason_hash;
-            let is_due = now.mono.since(before.at) >= REMINDER;
+            let is_due = now.mono.since(before.at) >= REMINDER_INTERVAL;
             if !(is_due || moved || is_new && self.placement.may_correct(now.mono)) {
                 return;
             }

@@ -18,11 +18,11 @@ use crate::cluster::ActingAs;
 use super::placement::note;
 
 /// Time for which no node must have returned or left before rebalancing starts.
-const CALM: Duration = Duration::from_secs(60);
+const STABLE_PERIOD: Duration = Duration::from_secs(60);
 /// Interval between two pod moves.
-const PAUSE: Duration = Duration::from_secs(10);
+const MOVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of ReplicaSets examined per iteration.
-const STRETCH: usize = 16;
+const SCAN_BATCH: usize = 16;
 
 /// Progress of the rebalancing pass.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl Rebalancing {
             (Some(true), Some(false)) => self.back.remove(&new.key.name),
             _ => return,
         };
-        (self.next, self.done, self.arrived) = (now + CALM, None, None);
+        (self.next, self.done, self.arrived) = (now + STABLE_PERIOD, None, None);
     }
 }
 
@@ -71,7 +71,7 @@ impl Node {
         let (round, cluster) = (&mut self.leader_tasks.rebalancing, self.ledger.store.snapshot().clone());
         let from = round.done.clone().unwrap_or_else(|| Key::new(&kinds::REPLICA_SET, "", ""));
         let mut sets = cluster.all_after(Some(&from)).take_while(|entry| *entry.key.kind == kinds::REPLICA_SET);
-        for _ in 0..STRETCH {
+        for _ in 0..SCAN_BATCH {
             let Some(set) = sets.next() else { return round.back.clear() };
             let nodes = cluster.controlled_by(set.uid, &kinds::POD).filter_map(|pod| pod.node.as_ref());
             let arrived = Some(nodes.filter(|node| round.back.contains(*node)).count());
@@ -81,7 +81,7 @@ impl Node {
                 (round.done, round.arrived) = (Some(set.key.clone()), None);
                 continue;
             };
-            (round.next, round.arrived) = (now.mono + PAUSE, arrived);
+            (round.next, round.arrived) = (now.mono + MOVE_INTERVAL, arrived);
             let options = DeleteOptions { when: Precondition::same(&pod), ..DeleteOptions::default() };
             if self.ledger.write(now, Author::Leader, Change::Delete { key: pod.key.clone(), options }).is_ok() {
                 let message = format!("Deleted pod {} to have one on node {to}, which is back", pod.key.name);

@@ -19,7 +19,7 @@ use crate::cluster::ActingAs;
 use crate::io::Effect;
 
 /// Interval between metrics collections.
-const PERIOD: Duration = Duration::from_secs(10);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The latest metrics and the autoscalers' state.
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl Node {
         if now.mono < self.leader_tasks.scaling.next {
             return;
         }
-        self.leader_tasks.scaling.next = now.mono + PERIOD;
+        self.leader_tasks.scaling.next = now.mono + MEASURE_INTERVAL;
         let view = self.ledger.store.snapshot();
         let there: BTreeSet<Uid> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.uid).collect();
         if there.is_empty() || self.may_act(now) != Some(ActingAs::Leader) {

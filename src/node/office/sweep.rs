@@ -8,7 +8,7 @@ use skein_state::store::Snapshot;
 use super::work::Work;
 
 /// Number of objects per batch.
-const STRETCH: usize = 64;
+const BATCH_SIZE: usize = 64;
 
 /// The cursor of a full resync.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ impl Sweep {
         if !std::mem::replace(&mut self.begun, true) {
             return Some(controllers::always());
         }
-        let stretch: Vec<_> = view.all_after(self.last.as_ref()).take(STRETCH).collect();
+        let stretch: Vec<_> = view.all_after(self.last.as_ref()).take(BATCH_SIZE).collect();
         self.last = Some(stretch.last()?.key.clone());
         Some(stretch.into_iter().flat_map(|entry| controllers::concerned(entry, view)).collect())
     }
@@ -56,6 +56,6 @@ mod tests {
         let stretches: Vec<Vec<Work>> = std::iter::from_fn(|| sweep.next(&view)).collect();
         let jobs: BTreeSet<&Work> = stretches.iter().flatten().filter(|(c, _)| *c == Controller::Job).collect();
         assert_eq!((stretches.len(), jobs.len()), (5, 200));
-        assert!(stretches.iter().all(|found| found.len() < 2 * STRETCH));
+        assert!(stretches.iter().all(|found| found.len() < 2 * BATCH_SIZE));
     }
 }

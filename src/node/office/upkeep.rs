@@ -22,10 +22,10 @@ use super::securing::Securing;
 pub const NAMESPACES: [&str; 4] = ["default", NODE_LEASES, "kube-public", "kube-system"];
 
 /// Interval at which the built-in objects are reconciled and the node Leases renewed, as the kubelet does.
-const UPKEEP: Duration = Duration::from_secs(10);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Retry interval while a change is in flight.
-const SOON: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The timer for reconciling the built-in objects.
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl Upkeep {
         machine: &Machine,
         securing: &mut Securing,
     ) {
-        self.next = now.mono + UPKEEP;
+        self.next = now.mono + UPKEEP_INTERVAL;
         cluster.show_leader(now, ledger);
         let me = ledger.store.node_id();
         if cluster.peers.members.removal(&me).is_some() {
@@ -61,7 +61,7 @@ impl Upkeep {
         }
         if !may_found(&ledger.store, cluster) || cluster.peers.is_too_old(&ledger.store) {
             // The first anti-entropy session brings the cluster's existing objects.
-            self.next = now.mono + SOON;
+            self.next = now.mono + RETRY_INTERVAL;
             return;
         }
         let is_trusted = ledger.forwarded_writes.is_none();
@@ -77,7 +77,7 @@ impl Upkeep {
         let result = say_where_the_mesh_is(now, ledger, machine);
         let knows = cluster.leading.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
         if securing.raise_default(now, ledger, knows) || !result {
-            self.next = now.mono + SOON;
+            self.next = now.mono + RETRY_INTERVAL;
         }
         for member in cluster.peers.here(ledger.store.node_id()) {
             renew_lease(now, &mut ledger.store, &member.name);

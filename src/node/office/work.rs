@@ -24,7 +24,7 @@ pub(crate) type Work = (Controller, Key);
 /// Backoff after a failed change: the initial delay, the maximum, and the time after which failures are forgotten.
 /// Upstream's rate limiter starts at 5 ms; that is not needed here, because the queue waits for a stale snapshot to
 /// catch up.
-const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(30), Duration::from_secs(120));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(30), Duration::from_secs(120));
 
 /// The queued keys, and the keys whose last changes are not visible yet.
 #[derive(Default)]
@@ -136,7 +136,7 @@ impl WorkQueue {
     }
 
     fn failed(&mut self, work: &Work, now: Mono) -> Mono {
-        now + self.failures.entry(work.clone()).or_insert(RETRY).fail(now)
+        now + self.failures.entry(work.clone()).or_insert(RETRY_BACKOFF).fail(now)
     }
 }
 
@@ -179,7 +179,7 @@ impl Node {
                 (ActingAs::Leader, (Controller::HorizontalPodAutoscaler, key)) => self.leader_tasks.scaling.plan(now, view, key),
                 (_, (controller, key)) => reconcile(*controller, view, key, now),
             };
-            self.slice.spend(slice::CHANGE * plan.changes.len());
+            self.slice.spend(slice::CHANGE_COST * plan.changes.len());
             self.carry_out(now, acting_as, &work, plan);
         }
     }

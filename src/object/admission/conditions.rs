@@ -6,9 +6,9 @@ use crate::cel::{Budget, Fault, Program, Shape, Val};
 use crate::custom::Type;
 
 /// CEL variables available to match conditions.
-pub const NAMES: [&str; 3] = ["object", "oldObject", "request"];
+pub const VARIABLES: [&str; 3] = ["object", "oldObject", "request"];
 /// CEL cost budget shared by all conditions of one list.
-const COST: u64 = 2_500_000;
+const COST_BUDGET: u64 = 2_500_000;
 
 /// Compiled `matchConditions`, all of which must be true.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub struct Conditions(Vec<Result<Program, String>>);
 impl Conditions {
     /// Compiles a `matchConditions` list. Compile errors are reported on evaluation.
     pub fn of(json: &Value) -> Self {
-        let names = NAMES.map(|name| (name, Shape::Any));
+        let names = VARIABLES.map(|name| (name, Shape::Any));
         let texts = json.as_array().into_iter().flatten().map(|c| c["expression"].as_str().unwrap_or_default());
         let read = |text| Program::compile(text, &names, Some(Type::Boolean)).map_err(|bad| bad.to_string());
         Self(texts.map(read).collect())
@@ -33,8 +33,8 @@ impl Conditions {
             return Ok(true);
         }
         let about = |name| if name == "request" { request } else { &request[name] };
-        let names = NAMES.map(|name| (name, Val::of(about(name), None)));
-        let (mut budget, mut errors) = (Budget::new(COST), Vec::new());
+        let names = VARIABLES.map(|name| (name, Val::of(about(name), None)));
+        let (mut budget, mut errors) = (Budget::new(COST_BUDGET), Vec::new());
         for condition in &self.0 {
             match condition.as_ref().map(|program| program.run(&names, &mut budget)) {
                 Ok(Ok(Val::Bool(true))) => {}

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Conditions, Reach};
 
 /// Default for `timeoutSeconds`.
-const TIMEOUT: u64 = 10;
+const DEFAULT_TIMEOUT_SECS: u64 = 10;
 
 /// An admission webhook.
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ impl Hook {
             ignores_failure: json["failurePolicy"] == "Ignore",
             dry_runs: matches!(json["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
             reinvoked: json["reinvocationPolicy"] == "IfNeeded",
-            timeout: Duration::from_secs(json["timeoutSeconds"].as_u64().unwrap_or(TIMEOUT).clamp(1, 30)),
+            timeout: Duration::from_secs(json["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECS).clamp(1, 30)),
             at,
             ca_bundle: config["caBundle"].as_str().and_then(|ca| STANDARD.decode(ca).ok()).unwrap_or_default(),
             conditions: Conditions::of(&json["matchConditions"]),

@@ -5,7 +5,7 @@ mod hook;
 mod policy;
 mod reach;
 
-pub use conditions::{Conditions, NAMES};
+pub use conditions::{Conditions, VARIABLES};
 pub use hook::{Hook, Place};
 pub use policy::{Binding, Denied, Missing, Params, Policy, faults as policy_faults};
 pub use reach::{MatchError, Reach, forms};

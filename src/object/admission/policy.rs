@@ -6,13 +6,13 @@ use crate::cel::{Budget, Fault, Program, Shape, Val};
 use crate::custom::Type;
 use crate::selector::{BadSelector, Selector};
 
-use super::{Conditions, NAMES, Reach};
+use super::{Conditions, VARIABLES, Reach};
 
 /// CEL variables available to policy expressions.
-const ABOUT: [&str; 6] = [NAMES[0], NAMES[1], NAMES[2], "params", "namespaceObject", "variables"];
+const POLICY_VARIABLES: [&str; 6] = [VARIABLES[0], VARIABLES[1], VARIABLES[2], "params", "namespaceObject", "variables"];
 /// CEL cost limits: per expression, and for all expressions of a policy on one request.
-const OF_ONE: u64 = 1_000_000;
-const OF_ALL: u64 = 10 * OF_ONE;
+const PER_CALL_LIMIT: u64 = 1_000_000;
+const POLICY_COST_BUDGET: u64 = 10 * PER_CALL_LIMIT;
 
 /// A compiled ValidatingAdmissionPolicy.
 #[derive(Clone, Debug)]
@@ -96,18 +96,18 @@ fn text(json: &Value) -> String {
 }
 
 fn read(json: &Value, wanted: Option<Type>) -> Read {
-    Program::compile(&text(json), &ABOUT.map(|name| (name, Shape::Any)), wanted).map_err(|bad| bad.to_string())
+    Program::compile(&text(json), &POLICY_VARIABLES.map(|name| (name, Shape::Any)), wanted).map_err(|bad| bad.to_string())
 }
 
 /// Returns the compile errors in a policy's `spec` as `(list, index, field, message)`.
 pub fn faults(spec: &Value) -> Vec<(&'static str, usize, &'static str, String)> {
-    const PLACES: [(&str, &str, Option<Type>); 3] = [
+    const EXPRESSION_FIELDS: [(&str, &str, Option<Type>); 3] = [
         ("variables", "expression", None),
         ("validations", "expression", Some(Type::Boolean)),
         ("validations", "messageExpression", Some(Type::String)),
     ];
     let mut found = Vec::new();
-    for (list, field, wanted) in PLACES {
+    for (list, field, wanted) in EXPRESSION_FIELDS {
         for (at, item) in spec[list].as_array().into_iter().flatten().enumerate() {
             let json = &item[field];
             if let Some(why) = read(json, wanted).err().filter(|_| !json.is_null()) {
@@ -147,13 +147,13 @@ impl Policy {
     pub fn judge(&self, request: &Value, params: &Value, namespace: &Value) -> Vec<Denied> {
         let about = [&request["object"], &request["oldObject"], request, params, namespace];
         let mut names: Vec<(&str, Val<'_>)> =
-            ABOUT.iter().copied().zip(about.map(|json| Val::of(json, None))).collect();
-        let mut budget = Budget::new(OF_ALL);
+            POLICY_VARIABLES.iter().copied().zip(about.map(|json| Val::of(json, None))).collect();
+        let mut budget = Budget::new(POLICY_COST_BUDGET);
         let mut variables = Vec::new();
         for (name, read) in &self.variables {
             names.push(("variables", Val::map(variables.clone())));
             // A variable that fails to evaluate causes an error only where it is used.
-            if let Ok(Ok(value)) = read.as_ref().map(|program| program.run_within(&names, &mut budget, OF_ONE)) {
+            if let Ok(Ok(value)) = read.as_ref().map(|program| program.run_within(&names, &mut budget, PER_CALL_LIMIT)) {
                 variables.push((Val::text(name.as_str()), value));
             }
             names.pop();
@@ -171,10 +171,10 @@ impl Policy {
             Ok(program) => program,
             Err(why) => return failed(why),
         };
-        match program.run_within(names, budget, OF_ONE) {
+        match program.run_within(names, budget, PER_CALL_LIMIT) {
             Ok(Val::Bool(true)) => None,
             Ok(_) => {
-                let better = rule.better_message.as_ref().and_then(|m| m.run_within(names, budget, OF_ONE).ok());
+                let better = rule.better_message.as_ref().and_then(|m| m.run_within(names, budget, PER_CALL_LIMIT).ok());
                 let better = match &better {
                     Some(Val::Text(text)) if !text.trim().is_empty() && !text.contains('\n') => Some(text.trim()),
                     _ => None,

@@ -31,7 +31,7 @@ use expr::Expr;
 use run::Run;
 
 /// Maximum length of an expression, in bytes.
-const MAX_TEXT: usize = 100_000;
+const MAX_EXPRESSION_BYTES: usize = 100_000;
 
 /// A parsed and type-checked CEL expression.
 #[derive(Clone, Debug)]
@@ -65,8 +65,8 @@ impl Program {
     /// # Errors
     /// [`CompileError`] if the expression is invalid or uses an unsupported function.
     pub fn compile(text: &str, names: &[(&str, Shape<'_>)], wanted: Option<Type>) -> Result<Self, Bad> {
-        if text.len() > MAX_TEXT {
-            return Err(Bad::Wrong(format!("an expression may not be longer than {MAX_TEXT} bytes")));
+        if text.len() > MAX_EXPRESSION_BYTES {
+            return Err(Bad::Wrong(format!("an expression may not be longer than {MAX_EXPRESSION_BYTES} bytes")));
         }
         let mut expr = parse::parse(text).map_err(|(at, why)| Bad::Wrong(placed(text, at, &why)))?;
         match check::check(&mut expr, names, wanted) {

@@ -9,7 +9,7 @@ use super::token::{Token, Word, tokens};
 const MAX_DEPTH: usize = 100;
 
 /// Binary operators by precedence level, lowest first.
-const LEVELS: &[&[(&str, Op)]] = &[
+const PRECEDENCE: &[&[(&str, Op)]] = &[
     &[
         ("==", Op::Equal),
         ("!=", Op::Unequal),
@@ -154,7 +154,7 @@ impl Parser {
     }
 
     fn pairs(&mut self, level: usize) -> Parsed {
-        let Some(operators) = LEVELS.get(level) else { return self.signed() };
+        let Some(operators) = PRECEDENCE.get(level) else { return self.signed() };
         let mut left = self.pairs(level + 1)?;
         loop {
             let found = match self.peek() {

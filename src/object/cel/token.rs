@@ -29,7 +29,7 @@ pub enum Word {
 }
 
 /// Operators and punctuation. A symbol precedes any symbol that is a prefix of it.
-const SIGNS: &[&str] = &[
+const PUNCTUATION: &[&str] = &[
     "&&", "||", "==", "!=", "<=", ">=", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!", "?", ":", "+", "*", "/", "%",
     "<", ">",
 ];
@@ -94,7 +94,7 @@ impl Reader {
             return Ok(Word::Name(self.take_while(|c| c.is_ascii_alphanumeric() || c == '_')));
         }
         let begins = |sign: &&&str| sign.chars().enumerate().all(|(ahead, c)| self.peek(ahead) == Some(c));
-        let sign = SIGNS.iter().find(begins).ok_or_else(|| format!("token recognition error at: '{first}'"))?;
+        let sign = PUNCTUATION.iter().find(begins).ok_or_else(|| format!("token recognition error at: '{first}'"))?;
         self.at += sign.len();
         Ok(Word::Sign(sign))
     }

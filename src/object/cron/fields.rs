@@ -18,7 +18,7 @@ pub struct Fields {
 /// Bit set for a field that has `*` or `?` without a step greater than 1.
 const ANY: u64 = 1 << 63;
 /// Search limit in years, so that a schedule that never matches, such as 30 February, terminates.
-const YEARS: i16 = 5;
+const MAX_SEARCH_YEARS: i16 = 5;
 
 /// A field's minimum, its maximum, and the names of its values starting at the minimum.
 type Bounds = (u64, u64, &'static [&'static str]);
@@ -58,7 +58,7 @@ impl Fields {
             return None;
         }
         let mut at = (after.div_euclid(60) + 1) * 60;
-        let last = zone.clock(at)?.year() + YEARS;
+        let last = zone.clock(at)?.year() + MAX_SEARCH_YEARS;
         loop {
             let clock = zone.clock(at)?;
             let (day, minute) = (clock.date(), i64::from(clock.minute()));

@@ -55,11 +55,11 @@ fn prune_at(value: &mut Value, schema: &Schema, is_object: bool, path: &mut Stri
 
 /// Maximum bytes of defaults applied to one object. An object that needs more exceeds the object size limit and is
 /// rejected anyway; this keeps a few empty elements from expanding to gigabytes first.
-const MAX_DEFAULTS: usize = 4 << 20;
+const MAX_DEFAULT_BYTES: usize = 4 << 20;
 
 /// Applies defaults to fields that are absent, or null but not nullable. Such nulls are removed if there is no default.
 pub fn defaults(value: &mut Value, schema: &Schema) {
-    let mut left = MAX_DEFAULTS;
+    let mut left = MAX_DEFAULT_BYTES;
     fill(value, schema, &mut left);
 }
 

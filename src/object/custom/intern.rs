@@ -14,9 +14,9 @@ pub const MAX_KINDS: usize = 4_096;
 /// The feature level that introduced records of custom kinds.
 const SINCE: u32 = 5;
 /// Maximum length of a group in bytes, as for any DNS name.
-const MAX_GROUP: usize = 253;
+const MAX_GROUP_BYTES: usize = 253;
 /// Maximum length of a version, plural or kind, in bytes.
-const MAX_NAME: usize = 63;
+const MAX_NAME_BYTES: usize = 63;
 
 /// The attributes that identify a custom kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +58,8 @@ impl Names<'_> {
             let known = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || (dot && b == b'.');
             !text.is_empty() && text.len() <= most && text.bytes().all(known)
         };
-        fits(self.group, MAX_GROUP, true)
-            && [self.version, self.plural, self.kind].iter().all(|n| fits(n, MAX_NAME, false))
+        fits(self.group, MAX_GROUP_BYTES, true)
+            && [self.version, self.plural, self.kind].iter().all(|n| fits(n, MAX_NAME_BYTES, false))
     }
 
     fn chain(&self) -> usize {

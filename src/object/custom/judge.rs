@@ -13,10 +13,10 @@ use crate::validation::{Cause, CauseReason};
 use super::schema::{Schema, Type};
 
 /// CEL cost limits: per rule, and for all rules of one object.
-const OF_A_RULE: u64 = 1_000_000;
-const OF_AN_OBJECT: u64 = 10 * OF_A_RULE;
+const PER_CALL_LIMIT: u64 = 1_000_000;
+const OBJECT_COST_BUDGET: u64 = 10 * PER_CALL_LIMIT;
 /// Maximum length of the result of a `messageExpression`, in bytes.
-const MAX_MESSAGE: usize = 5_000;
+const MAX_MESSAGE_BYTES: usize = 5_000;
 
 /// An entry of `x-kubernetes-validations`.
 #[derive(Clone, Debug)]
@@ -116,7 +116,7 @@ pub fn judge(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cau
         let message = format!("Invalid value: \"null\": {why}");
         return vec![Cause { reason: CauseReason::FieldValueInvalid, field: "<nil>".into(), message }];
     }
-    let mut judge = Judge { budget: Budget::new(OF_AN_OBJECT), causes: Vec::new() };
+    let mut judge = Judge { budget: Budget::new(OBJECT_COST_BUDGET), causes: Vec::new() };
     // The reason for stopping early is already in `causes`.
     let _ = judge.place(schema, "", object, old);
     judge.causes
@@ -192,7 +192,7 @@ impl Judge {
         }
         let field = if path.is_empty() { "<nil>" } else { path };
         let kind = schema.kind.map_or("", Type::name);
-        match compiled.rule.run_within(&names, &mut self.budget, OF_A_RULE) {
+        match compiled.rule.run_within(&names, &mut self.budget, PER_CALL_LIMIT) {
             Ok(Val::Bool(true)) => Ok(()),
             Ok(_) => {
                 let message = compiled.message.as_ref().and_then(|program| self.message(program, &names));
@@ -229,9 +229,9 @@ impl Judge {
     }
 
     fn message<'a>(&mut self, program: &'a Program, names: &[(&'a str, Val<'a>)]) -> Option<String> {
-        let Ok(Val::Text(text)) = program.run_within(names, &mut self.budget, OF_A_RULE) else { return None };
+        let Ok(Val::Text(text)) = program.run_within(names, &mut self.budget, PER_CALL_LIMIT) else { return None };
         let text = text.trim();
-        (!text.is_empty() && !text.contains('\n') && text.len() <= MAX_MESSAGE).then(|| text.to_owned())
+        (!text.is_empty() && !text.contains('\n') && text.len() <= MAX_MESSAGE_BYTES).then(|| text.to_owned())
     }
 
     fn fail(&mut self, rule: &Rule, path: &str, kind: &str, why: &str) {

@@ -14,7 +14,7 @@ use crate::schema::ListType;
 use super::judge::Rule;
 
 /// Maximum size of a compiled pattern, in bytes.
-const MAX_PATTERN: usize = 1 << 20;
+const MAX_PATTERN_BYTES: usize = 1 << 20;
 /// Maximum schema depth, equal to the maximum object depth. Deeper levels accept any value.
 const MAX_DEPTH: usize = 100;
 
@@ -169,7 +169,7 @@ pub struct Range {
 /// # Errors
 /// The compile error, if the pattern is invalid or too large.
 pub fn pattern(text: &str) -> Result<Regex, String> {
-    RegexBuilder::new(text).size_limit(MAX_PATTERN).build().map_err(|e| e.to_string())
+    RegexBuilder::new(text).size_limit(MAX_PATTERN_BYTES).build().map_err(|e| e.to_string())
 }
 
 impl Schema {

@@ -9,7 +9,7 @@ use super::formats;
 use super::schema::{Range, Rules, Schema, Type};
 
 /// Maximum number of errors reported for one object.
-const MOST: usize = 100;
+const MAX_ERRORS: usize = 100;
 
 /// Validates `object`, except for its `apiVersion`, `kind` and metadata other than `name` and `generateName`.
 pub fn validate(object: &Value, schema: &Schema) -> Vec<Cause> {
@@ -17,7 +17,7 @@ pub fn validate(object: &Value, schema: &Schema) -> Vec<Cause> {
     found.value(schema, "", object);
     found.lists(schema, "", object);
     found.embedded(schema, "", object);
-    found.0.truncate(MOST);
+    found.0.truncate(MAX_ERRORS);
     found.0
 }
 
@@ -58,7 +58,7 @@ fn is_of(value: &Value, kind: Type) -> bool {
 impl Found {
     fn add(&mut self, reason: CauseReason, path: &str, message: String) {
         // The list is truncated at the end; this only bounds memory until then.
-        if self.0.len() < 10 * MOST {
+        if self.0.len() < 10 * MAX_ERRORS {
             self.0.push(Cause { reason, field: path.to_owned(), message });
         }
     }

@@ -169,14 +169,14 @@ fn message(target: &Target, body: &[u8]) -> Result<Raw, String> {
 
 /// Returns the start of a body as upstream shows it in errors: as text if it looks like JSON, otherwise in hexadecimal.
 fn summary(body: &[u8]) -> String {
-    const SHOWN: usize = 30;
-    let start = &body[..body.len().min(SHOWN)];
+    const MAX_SUMMARY_BYTES: usize = 30;
+    let start = &body[..body.len().min(MAX_SUMMARY_BYTES)];
     let text = match body.first() {
         None => return "<empty>".into(),
         Some(b'{') => String::from_utf8_lossy(start).into_owned(),
         Some(_) => hex::encode(start),
     };
-    if body.len() > SHOWN { format!("{text} ...") } else { text }
+    if body.len() > MAX_SUMMARY_BYTES { format!("{text} ...") } else { text }
 }
 
 /// Converts `raw` to the schema of `target` and sets its `apiVersion` and `kind`. Also returns messages for the unknown

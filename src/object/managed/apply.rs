@@ -14,7 +14,7 @@ use super::walk::{Comparison, fields};
 use super::{By, ownable};
 
 /// Manager that owns the fields that existed before the first apply.
-const BEFORE: &str = "before-first-apply";
+const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// The manager that may take over fields written by client-side `kubectl apply`.
 pub const KUBECTL: &str = "kubectl";
 /// Annotation in which client-side `kubectl apply` stores the applied configuration.
@@ -69,7 +69,7 @@ pub fn apply(
     if managers.is_empty() && !is_new {
         let all = Comparison::of(root, &json!({}), live).added;
         let version = kind.api_version();
-        let before = Manager::new(Operation::Update, BEFORE, &version, "");
+        let before = Manager::new(Operation::Update, BEFORE_FIRST_APPLY, &version, "");
         managers.set(&before, &version, ownable(kind, "", &all), true, by.now);
     }
     let work = Work { kind, root, live, config, by, managers };

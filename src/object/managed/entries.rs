@@ -50,7 +50,7 @@ const MAX_UPDATERS: usize = 10;
 /// Manager name of the merged entry.
 const ANCIENT: &str = "ancient-changes";
 /// Minimum interval between timestamp updates when only values change. Every update adds to the object's history.
-const FRESH: Duration = Duration::from_secs(60);
+const TIMESTAMP_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Managers {
     /// Parses an object's `managedFields`, which may be absent.
@@ -118,7 +118,7 @@ impl Managers {
     pub fn set(&mut self, manager: &Manager, api_version: &str, fields: FieldSet, wrote: bool, now: Timestamp) {
         let now = Timestamp::from_second(now.as_second()).expect("a timestamp truncated to seconds is valid");
         let before = self.0.remove(manager);
-        let fresh = |t: &Timestamp| now.duration_since(*t).unsigned_abs() < FRESH;
+        let fresh = |t: &Timestamp| now.duration_since(*t).unsigned_abs() < TIMESTAMP_REFRESH_INTERVAL;
         let time = match before {
             Some(Owned { fields: same, time: Some(time), .. }) if same == fields && (!wrote || fresh(&time)) => time,
             _ => now,

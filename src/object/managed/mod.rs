@@ -84,7 +84,7 @@ fn put(object: &mut Value, managed: Option<Value>) {
 /// Returns the subset of `fields` that a write to `subresource` can own. It excludes the object's identity, server-set
 /// metadata, and the parts that the subresource does not write.
 fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
-    const GIVEN: [&str; 9] = [
+    const SERVER_FIELDS: [&str; 9] = [
         "name",
         "namespace",
         "creationTimestamp",
@@ -100,7 +100,7 @@ fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
     for name in ["apiVersion", "kind", "metadata"] {
         given.insert(&[field(name)]);
     }
-    for name in GIVEN {
+    for name in SERVER_FIELDS {
         given.insert(&[field("metadata"), field(name)]);
     }
     let mut other = FieldSet::default();

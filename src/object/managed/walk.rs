@@ -9,7 +9,7 @@ use super::place::Place;
 use super::set::FieldSet;
 
 /// Structs that are always present in upstream's Go types, so no manager is recorded as adding them.
-const ALWAYS_THERE: [&str; 8] =
+const ALWAYS_PRESENT: [&str; 8] =
     ["metadata", "spec", "status", "template", "strategy", "updateStrategy", "jobTemplate", "resources"];
 
 /// Returns the paths that an applied configuration specifies: its leaves, list items, map entries and empty objects.
@@ -95,7 +95,7 @@ fn is_always_there(place: Place<'_>, path: &[Element]) -> bool {
         Some(Element::Field(name)) => name.as_str(),
         _ => return false,
     };
-    matches!(place, Place::Struct(_)) && ALWAYS_THERE.contains(&name)
+    matches!(place, Place::Struct(_)) && ALWAYS_PRESENT.contains(&name)
 }
 
 fn is_empty(value: &Value) -> bool {

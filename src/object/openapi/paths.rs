@@ -154,7 +154,7 @@ fn list_operation(place: &Place<'_>) -> Value {
     let mut list = place.operation("list", &id, &place.text("list or watch objects of kind"));
     let shape = format!("{}List", place.shape);
     list.insert("parameters".into(), parameters::query(parameters::LIST));
-    list.insert("responses".into(), responses(&[("200", "OK")], &shape, LIST_FORMS));
+    list.insert("responses".into(), responses(&[("200", "OK")], &shape, LIST_MEDIA_TYPES));
     list.into()
 }
 
@@ -163,7 +163,7 @@ fn create(place: &Place<'_>) -> Value {
     post.insert("parameters".into(), parameters::query(parameters::WRITE));
     post.insert("requestBody".into(), body(&["*/*"], place.shape, true));
     let codes = [("200", "OK"), ("201", "Created"), ("202", "Accepted")];
-    post.insert("responses".into(), responses(&codes, place.shape, FORMS));
+    post.insert("responses".into(), responses(&codes, place.shape, MEDIA_TYPES));
     post.into()
 }
 
@@ -172,13 +172,13 @@ fn delete_collection(place: &Place<'_>) -> Value {
     let mut delete = place.operation("deletecollection", &id, &place.text("delete collection of"));
     delete.insert("parameters".into(), parameters::query(parameters::DELETE_COLLECTION));
     delete.insert("requestBody".into(), body(&["*/*"], &format!("{META}.DeleteOptions"), false));
-    delete.insert("responses".into(), responses(&[("200", "OK")], &format!("{META}.Status"), FORMS));
+    delete.insert("responses".into(), responses(&[("200", "OK")], &format!("{META}.Status"), MEDIA_TYPES));
     delete.into()
 }
 
 fn read(place: &Place<'_>) -> Value {
     let mut get = place.operation("get", &place.id("read", ""), &place.text("read the specified"));
-    get.insert("responses".into(), responses(&[("200", "OK")], place.shape, FORMS));
+    get.insert("responses".into(), responses(&[("200", "OK")], place.shape, MEDIA_TYPES));
     get.into()
 }
 
@@ -186,7 +186,7 @@ fn replace(place: &Place<'_>) -> Value {
     let mut put = place.operation("put", &place.id("replace", ""), &place.text("replace the specified"));
     put.insert("parameters".into(), parameters::query(parameters::WRITE));
     put.insert("requestBody".into(), body(&["*/*"], place.shape, true));
-    put.insert("responses".into(), responses(&[("200", "OK"), ("201", "Created")], place.shape, FORMS));
+    put.insert("responses".into(), responses(&[("200", "OK"), ("201", "Created")], place.shape, MEDIA_TYPES));
     put.into()
 }
 
@@ -201,7 +201,7 @@ fn patch(place: &Place<'_>) -> Value {
     patch.insert("parameters".into(), parameters::query(parameters::PATCH));
     let patches = if place.kind.is_custom() { &PATCHES[..3] } else { PATCHES };
     patch.insert("requestBody".into(), body(patches, &format!("{META}.Patch"), true));
-    patch.insert("responses".into(), responses(&[("200", "OK"), ("201", "Created")], place.shape, FORMS));
+    patch.insert("responses".into(), responses(&[("200", "OK"), ("201", "Created")], place.shape, MEDIA_TYPES));
     patch.into()
 }
 
@@ -211,7 +211,7 @@ fn delete(place: &Place<'_>) -> Value {
     let mut delete = place.operation("delete", &place.id("delete", ""), &place.text("delete a"));
     delete.insert("parameters".into(), parameters::query(parameters::DELETE));
     delete.insert("requestBody".into(), body(&["*/*"], &format!("{META}.DeleteOptions"), false));
-    delete.insert("responses".into(), responses(&[("200", "OK"), ("202", "Accepted")], shape, FORMS));
+    delete.insert("responses".into(), responses(&[("200", "OK"), ("202", "Accepted")], shape, MEDIA_TYPES));
     delete.into()
 }
 
@@ -235,8 +235,8 @@ fn connect(method: &str, place: &Place<'_>) -> Value {
     operation.into()
 }
 
-const FORMS: &[&str] = &["application/json", "application/yaml"];
-const LIST_FORMS: &[&str] = &["application/json", "application/json;stream=watch", "application/yaml"];
+const MEDIA_TYPES: &[&str] = &["application/json", "application/yaml"];
+const LIST_MEDIA_TYPES: &[&str] = &["application/json", "application/json;stream=watch", "application/yaml"];
 
 fn schema(definition: &str) -> Value {
     json!({"schema": {"$ref": format!("#/components/schemas/{definition}")}})

@@ -15,7 +15,7 @@ const MAX_OPERATIONS: usize = 10_000;
 
 /// Maximum total bytes that `copy` operations may add. Without a limit, copying an object into itself 30 times exhausts
 /// memory.
-const MAX_COPIED: usize = 3 << 20;
+const MAX_COPIED_BYTES: usize = 3 << 20;
 
 pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, BadPatch> {
     let malformed = |why: &dyn std::fmt::Display| BadPatch::Malformed(format!("error decoding patch: {why}"));
@@ -75,10 +75,10 @@ fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Resul
 fn charged<'a>(value: &'a Value, from: &Pointer, copied: &mut usize) -> Result<Option<&'a Value>, BadPatch> {
     let source = value.pointer(from.as_str());
     *copied += source.map_or(0, |source| source.to_string().len());
-    if *copied > MAX_COPIED {
+    if *copied > MAX_COPIED_BYTES {
         return Err(BadPatch::TooLarge(format!(
             "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit \
-             {MAX_COPIED}"
+             {MAX_COPIED_BYTES}"
         )));
     }
     Ok(source)

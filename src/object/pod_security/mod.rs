@@ -101,7 +101,7 @@ impl Rules {
         let modes = [self.policy.enforce, self.policy.audit, self.policy.warn];
         if self.bad.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
             let enforced = Standard::latest(Level::Privileged).to_string();
-            return Verdict { notes: vec![(ENFORCED_NOTE, enforced)], ..Verdict::default() };
+            return Verdict { notes: vec![(ENFORCE_POLICY_ANNOTATION, enforced)], ..Verdict::default() };
         }
         if !old.is_null() && !is_significant(pod, old) {
             return Verdict::default();
@@ -132,18 +132,18 @@ impl Rules {
         let Policy { enforce: enforced, audit, warn } = self.policy;
         let mut verdict = Verdict::default();
         if !self.bad.is_empty() {
-            verdict.notes.push((ERROR_NOTE, self.error()));
+            verdict.notes.push((ERROR_ANNOTATION, self.error()));
         }
         let broken = |standard: Standard| {
             let found = checks::breaches(standard, &pod);
             (!found.is_empty()).then(|| format!("PodSecurity \"{standard}\": {}", details(&found)))
         };
         if enforce {
-            verdict.notes.push((ENFORCED_NOTE, enforced.to_string()));
+            verdict.notes.push((ENFORCE_POLICY_ANNOTATION, enforced.to_string()));
             verdict.refused = broken(enforced).map(|what| format!("violates {what}"));
         }
         if let Some(what) = broken(audit) {
-            verdict.notes.push((VIOLATIONS_NOTE, format!("would violate {what}")));
+            verdict.notes.push((AUDIT_VIOLATIONS_ANNOTATION, format!("would violate {what}")));
         }
         // A rejected request needs no warning.
         if verdict.refused.is_none() {
@@ -159,9 +159,9 @@ impl Rules {
     }
 }
 
-const ENFORCED_NOTE: &str = "pod-security.kubernetes.io/enforce-policy";
-const VIOLATIONS_NOTE: &str = "pod-security.kubernetes.io/audit-violations";
-const ERROR_NOTE: &str = "pod-security.kubernetes.io/error";
+const ENFORCE_POLICY_ANNOTATION: &str = "pod-security.kubernetes.io/enforce-policy";
+const AUDIT_VIOLATIONS_ANNOTATION: &str = "pod-security.kubernetes.io/audit-violations";
+const ERROR_ANNOTATION: &str = "pod-security.kubernetes.io/error";
 
 /// Returns the error for an invalid value of [`DEFAULT`].
 pub fn bad_default(value: Option<&str>) -> Option<BadLabel> {

@@ -19,7 +19,7 @@ const BY_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// The legacy annotation for a claim's storage class.
 const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 /// Kinds that quotas also accept under their legacy names, without `count/`.
-const BARE: [&str; 4] = ["configmaps", "resourcequotas", "replicationcontrollers", "secrets"];
+const LEGACY_COUNTED: [&str; 4] = ["configmaps", "resourcequotas", "replicationcontrollers", "secrets"];
 
 /// The attributes of a pod that quota scopes select on, and the time until which it counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ impl Cost {
             return Self::default();
         }
         count(&mut takes, &format!("count/{kind}"), 1);
-        if kind.group.is_empty() && BARE.contains(&kind.plural) {
+        if kind.group.is_empty() && LEGACY_COUNTED.contains(&kind.plural) {
             count(&mut takes, kind.plural, 1);
         }
         let mut class = None;

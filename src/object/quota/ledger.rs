@@ -23,15 +23,15 @@ use super::{Class, Cost};
 
 /// Time for which a charge counts while its object is not visible, measured on the observer's clock. Connected members
 /// replicate writes within a fraction of a second.
-pub const HELD_FOR: Duration = Duration::from_secs(10);
+pub const CHARGE_TTL: Duration = Duration::from_secs(10);
 /// Maximum age in seconds of a charge that counts when a node first sees it. Clock skew must be less than this.
-const OLDEST: i64 = 300;
+const MAX_CHARGE_AGE_SECS: i64 = 300;
 /// Maximum size of the annotation in bytes. A Lease can hold 16 KiB.
 const MAX_LEDGER_BYTES: usize = 12 << 10;
 /// Lease annotation that holds the charges.
 const CHARGES: &str = "skein.dev/charges";
 /// Length of a base64-encoded uid.
-const UID: usize = 22;
+const ENCODED_UID_LEN: usize = 22;
 
 /// A quota reservation for an object that is being created or is growing.
 #[derive(Clone, Debug, PartialEq)]
@@ -89,7 +89,7 @@ impl Ledger {
     pub fn of(lease: &Value, now: Wall) -> Self {
         let text = lease["metadata"]["annotations"][CHARGES].as_str().unwrap_or_default();
         let all: Vec<Alike> = serde_json::from_str(text).unwrap_or_default();
-        let counts = |at: i64| (seconds(now) - at).abs() <= OLDEST;
+        let counts = |at: i64| (seconds(now) - at).abs() <= MAX_CHARGE_AGE_SECS;
         let namespace = lease["metadata"]["namespace"].as_str().unwrap_or_default();
         Self(all.into_iter().filter(|alike| counts(alike.at)).flat_map(|alike| charges(&alike, namespace)).collect())
     }
@@ -142,7 +142,7 @@ fn seconds(at: Wall) -> i64 {
 fn charges(alike: &Alike, namespace: &str) -> Vec<Charge> {
     let takes = amounts(Some(&alike.takes));
     let uid = |text: &[u8]| BASE64.decode(text).ok()?.try_into().ok().map(Uid);
-    let uids = alike.of.as_bytes().chunks(UID).filter_map(uid);
+    let uids = alike.of.as_bytes().chunks(ENCODED_UID_LEN).filter_map(uid);
     let key = |[version, kind, name]: &[String; 3]| {
         kinds::by_api_version(version, kind).map(|kind| Key::new(kind, namespace, name.as_str()))
     };

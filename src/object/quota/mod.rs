@@ -24,11 +24,11 @@ use skein_base::time::Wall;
 use super::fit::{Resources, amounts};
 
 pub use cost::{Class, Cost, is_counted, may_grow};
-pub use ledger::{Charge, HELD_FOR, Ledger, ledger_of};
+pub use ledger::{Charge, CHARGE_TTL, Ledger, ledger_of};
 pub use tally::Tally;
 
 /// Resources that every container must specify if a quota limits them. Other resources are optional.
-const STATED: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+const REQUIRED_RESOURCES: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
 /// The resource that counts all pods, including those that no longer use any other resource.
 const PODS: &str = "count/pods";
@@ -106,7 +106,7 @@ impl Quota {
     pub fn unstated(&self, pod: &Value) -> Option<String> {
         let spec = Pod::deserialize(pod).ok()?.spec?;
         let all = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
-        let missing = STATED.iter().filter(|name| self.hard.contains_key(**name)).filter_map(|name| {
+        let missing = REQUIRED_RESOURCES.iter().filter(|name| self.hard.contains_key(**name)).filter_map(|name| {
             let silent: BTreeSet<&str> = all().filter(|c| !states(c, name)).map(|c| c.name.as_str()).collect();
             let names = || silent.iter().copied().collect::<Vec<_>>().join(",");
             (!silent.is_empty()).then(|| format!("{name} for: {}", names()))

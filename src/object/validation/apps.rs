@@ -140,7 +140,7 @@ fn template_of_stateful_set(spec: &Field<'_>) -> Value {
 
 /// Checks that a StatefulSet update changes only the mutable fields.
 pub(super) fn stateful_set_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    const MAY: [&str; 7] = [
+    const MUTABLE_FIELDS: [&str; 7] = [
         "replicas",
         "ordinals",
         "template",
@@ -152,7 +152,7 @@ pub(super) fn stateful_set_update(new: &Field<'_>, old: &Field<'_>, causes: &mut
     let rest = |root: &Field<'_>| {
         let mut spec = root.child("spec").value.clone();
         if let Some(spec) = spec.as_object_mut() {
-            spec.retain(|name, _| !MAY.contains(&name.as_str()));
+            spec.retain(|name, _| !MUTABLE_FIELDS.contains(&name.as_str()));
         }
         spec
     };

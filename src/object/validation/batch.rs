@@ -8,9 +8,9 @@ use super::field::{Causes, Field, go_selector, same};
 use super::{apps, job_policies as policies, meta, pod, selector};
 
 /// Maximum `parallelism` and `completions` of an indexed Job, as upstream.
-const MOST_INDEXES: i64 = 100_000;
+const MAX_INDEXES: i64 = 100_000;
 /// Maximum length of a CronJob's name. The names of its Jobs are 11 characters longer.
-const LONGEST_CRON_JOB: usize = 52;
+const MAX_CRON_JOB_NAME_LEN: usize = 52;
 
 /// Checks a Job.
 pub(super) fn job(root: &Field<'_>, causes: &mut Causes) {
@@ -54,8 +54,8 @@ fn job_spec(spec: &Field<'_>, causes: &mut Causes) {
             causes.required(&completions, "when completion mode is Indexed");
         }
         for count in [completions, spec.child("parallelism")] {
-            if count.number().is_some_and(|n| n > MOST_INDEXES) {
-                let why = format!("must be less than or equal to {MOST_INDEXES} when completion mode is Indexed");
+            if count.number().is_some_and(|n| n > MAX_INDEXES) {
+                let why = format!("must be less than or equal to {MAX_INDEXES} when completion mode is Indexed");
                 causes.invalid(&count, &why);
             }
         }
@@ -124,8 +124,8 @@ fn put(object: &mut Value, path: &str, value: Value) {
 /// Checks the name length of a new CronJob. Existing CronJobs may keep longer names.
 pub(super) fn new_cron_job(root: &Field<'_>, causes: &mut Causes) {
     let name = root.child("metadata").child("name");
-    if name.text().len() > LONGEST_CRON_JOB {
-        causes.invalid(&name, &format!("must be no more than {LONGEST_CRON_JOB} characters"));
+    if name.text().len() > MAX_CRON_JOB_NAME_LEN {
+        causes.invalid(&name, &format!("must be no more than {MAX_CRON_JOB_NAME_LEN} characters"));
     }
 }
 

@@ -80,9 +80,9 @@ pub(super) fn lease(root: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Maximum numbers of endpoints and ports in a slice, and of addresses in an endpoint.
-const ENDPOINTS: usize = 1_000;
-const PORTS: usize = 20_000;
-const ADDRESSES: usize = 100;
+const MAX_ENDPOINTS: usize = 1_000;
+const MAX_PORTS: usize = 20_000;
+const MAX_ADDRESSES: usize = 100;
 
 /// Checks Endpoints.
 pub(super) fn endpoints(root: &Field<'_>, causes: &mut Causes) {
@@ -105,15 +105,15 @@ pub(super) fn endpoint_slice(root: &Field<'_>, causes: &mut Causes) {
     let kind = root.child("addressType");
     causes.one_of(&kind, &["FQDN", "IPv4", "IPv6"]);
     let endpoints = root.child("endpoints");
-    if endpoints.len() > ENDPOINTS {
-        return causes.too_many(&endpoints, ENDPOINTS);
+    if endpoints.len() > MAX_ENDPOINTS {
+        return causes.too_many(&endpoints, MAX_ENDPOINTS);
     }
     for endpoint in endpoints.items() {
         let addresses = endpoint.child("addresses");
         if addresses.len() == 0 {
             causes.required(&addresses, "must contain at least 1 address");
-        } else if addresses.len() > ADDRESSES {
-            causes.too_many(&addresses, ADDRESSES);
+        } else if addresses.len() > MAX_ADDRESSES {
+            causes.too_many(&addresses, MAX_ADDRESSES);
         }
         for address in addresses.items() {
             endpoint_address(&address, kind.text(), causes);
@@ -142,8 +142,8 @@ fn endpoint_address(address: &Field<'_>, kind: &str, causes: &mut Causes) {
 }
 
 fn endpoint_ports(ports: &Field<'_>, causes: &mut Causes) {
-    if ports.len() > PORTS {
-        return causes.too_many(ports, PORTS);
+    if ports.len() > MAX_PORTS {
+        return causes.too_many(ports, MAX_PORTS);
     }
     let mut used = BTreeSet::new();
     for port in ports.items() {

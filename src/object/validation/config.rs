@@ -8,7 +8,7 @@ use super::field::{Causes, Field, quoted, same};
 use super::names;
 
 /// Maximum total size of an object's values, in bytes.
-const SIZE_LIMIT: usize = 1 << 20;
+const MAX_DATA_BYTES: usize = 1 << 20;
 
 /// Checks a ConfigMap.
 pub(super) fn config_map(root: &Field<'_>, causes: &mut Causes) {
@@ -25,8 +25,8 @@ pub(super) fn config_map(root: &Field<'_>, causes: &mut Causes) {
         key_of(key, &value, causes);
         size += decoded_len(&value);
     }
-    if size > SIZE_LIMIT {
-        causes.too_long(root, SIZE_LIMIT);
+    if size > MAX_DATA_BYTES {
+        causes.too_long(root, MAX_DATA_BYTES);
     }
 }
 
@@ -38,8 +38,8 @@ pub(super) fn secret(root: &Field<'_>, causes: &mut Causes) {
         key_of(key, &value, causes);
         size += decoded_len(&value);
     }
-    if size > SIZE_LIMIT {
-        causes.too_long(&data, SIZE_LIMIT);
+    if size > MAX_DATA_BYTES {
+        causes.too_long(&data, MAX_DATA_BYTES);
     }
     secret_type(root, &data, causes);
 }

@@ -3,7 +3,7 @@
 use super::field::{Causes, Field};
 
 /// Maximum number of `successPolicy` rules, as upstream.
-const MOST_RULES: usize = 20;
+const MAX_SUCCESS_RULES: usize = 20;
 
 /// Checks the `podFailurePolicy`.
 pub(super) fn failure(spec: &Field<'_>, causes: &mut Causes) {
@@ -42,8 +42,8 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
     let rules = policy.child("rules");
     if rules.len() == 0 {
         causes.required(&rules, "at least one rules must be specified when the successPolicy is specified");
-    } else if rules.len() > MOST_RULES {
-        causes.too_many(&rules, MOST_RULES);
+    } else if rules.len() > MAX_SUCCESS_RULES {
+        causes.too_many(&rules, MAX_SUCCESS_RULES);
     }
     for rule in rules.items() {
         let (count, indexes) = (rule.child("succeededCount"), rule.child("succeededIndexes"));

@@ -8,7 +8,7 @@ use super::field::{Causes, Field};
 use super::names;
 
 /// Maximum total size of an object's annotations, in bytes.
-const ANNOTATIONS_LIMIT: usize = 256 << 10;
+const MAX_ANNOTATIONS_BYTES: usize = 256 << 10;
 
 /// Checks the metadata of a new object.
 pub(super) fn on_create(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
@@ -100,8 +100,8 @@ pub(super) fn annotations(annotations: &Field<'_>, causes: &mut Causes) {
         causes.invalid_each(&field, names::qualified_name(&key.to_lowercase()));
         size += key.len() + value.text().len();
     }
-    if size > ANNOTATIONS_LIMIT {
-        causes.too_long(annotations, ANNOTATIONS_LIMIT);
+    if size > MAX_ANNOTATIONS_BYTES {
+        causes.too_long(annotations, MAX_ANNOTATIONS_BYTES);
     }
 }
 

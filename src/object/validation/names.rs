@@ -61,7 +61,7 @@ pub fn dns1035_label(text: &str) -> Vec<String> {
 
 /// Checks a label or annotation key: `name` or `example.com/name`.
 pub fn qualified_name(text: &str) -> Vec<String> {
-    const WORDS: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
+    const MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
                          alphanumeric character";
     const EXAMPLES: &[&str] = &["MyName", "my.name", "123-abc"];
     const FORM: &str = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]";
@@ -77,7 +77,7 @@ pub fn qualified_name(text: &str) -> Vec<String> {
         _ => {
             return vec![format!(
                 "a qualified name {} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
-                regex_error(WORDS, FORM, EXAMPLES)
+                regex_error(MESSAGE, FORM, EXAMPLES)
             )];
         }
     };
@@ -87,7 +87,7 @@ pub fn qualified_name(text: &str) -> Vec<String> {
         wrong.extend(too_long(name, 63).into_iter().map(|w| format!("name part {w}")));
     }
     if !is_qualified(name) {
-        wrong.push(format!("name part {}", regex_error(WORDS, FORM, EXAMPLES)));
+        wrong.push(format!("name part {}", regex_error(MESSAGE, FORM, EXAMPLES)));
     }
     wrong
 }

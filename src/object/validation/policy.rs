@@ -168,15 +168,15 @@ pub(super) fn api_service(root: &Field<'_>, causes: &mut Causes) {
 
 /// Checks a PriorityClass.
 pub(super) fn priority_class(root: &Field<'_>, causes: &mut Causes) {
-    const HIGHEST: i64 = 1_000_000_000;
+    const MAX_USER_PRIORITY: i64 = 1_000_000_000;
     let (name, value) = (root.child("metadata").child("name"), root.child("value"));
     if name.text().starts_with("system-") {
         if let Some(fault) = unlike_built_in(root, name.text()) {
             let why = "priority class names with 'system-' prefix are reserved for system use only. error: ";
             causes.forbidden(&name, &format!("{why}{fault}"));
         }
-    } else if value.number().is_some_and(|n| n > HIGHEST) {
-        let why = format!("maximum allowed value of a user defined priority is {HIGHEST}");
+    } else if value.number().is_some_and(|n| n > MAX_USER_PRIORITY) {
+        let why = format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");
         causes.forbidden(&value, &why);
     }
     let policy = root.child("preemptionPolicy");

@@ -11,7 +11,7 @@ use super::field::{Causes, Field, quoted};
 use super::{names, pod};
 
 /// Standard quota resources, whose names have no domain prefix.
-const LIMITED: [&str; 19] = [
+const QUOTA_RESOURCES: [&str; 19] = [
     "cpu",
     "memory",
     "ephemeral-storage",
@@ -33,12 +33,12 @@ const LIMITED: [&str; 19] = [
     "services.loadbalancers",
 ];
 /// The standard resources that a scoped quota may limit.
-const OF_PODS: [&str; 7] = ["pods", "cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
+const SCOPED_RESOURCES: [&str; 7] = ["pods", "cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
 const SCOPES: [&str; 6] =
     ["Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity"];
 
 fn is_limited(name: &str) -> bool {
-    LIMITED.contains(&name) || name.starts_with("hugepages-") || name.starts_with("requests.hugepages-")
+    QUOTA_RESOURCES.contains(&name) || name.starts_with("hugepages-") || name.starts_with("requests.hugepages-")
 }
 
 /// Checks a resource name.
@@ -62,7 +62,7 @@ pub(super) fn quota(root: &Field<'_>, causes: &mut Causes) {
             causes.invalid_as(&amount, &quoted(name), "must be a standard resource for quota");
         }
         pod::resource_value(name, &amount, causes);
-        let counts = LIMITED[10..].contains(&name) || name.starts_with("count/");
+        let counts = QUOTA_RESOURCES[10..].contains(&name) || name.starts_with("count/");
         if counts && name != "pods" && Quantity::of(amount.value).is_ok_and(|amount| !amount.is_whole()) {
             causes.invalid(&amount, "must be an integer");
         }
@@ -87,7 +87,7 @@ fn these(all: &Field<'_>, name: Option<&Field<'_>>, given: &[&str], hard: &Field
             }
             continue;
         }
-        let fits = |name: &str| if *scope == "BestEffort" { name == "pods" } else { OF_PODS.contains(&name) };
+        let fits = |name: &str| if *scope == "BestEffort" { name == "pods" } else { SCOPED_RESOURCES.contains(&name) };
         if hard.entries().any(|(name, _)| is_limited(name) && !fits(name)) {
             causes.invalid(all, "unsupported scope applied to resource");
         }

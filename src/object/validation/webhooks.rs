@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::admission::NAMES;
+use crate::admission::VARIABLES;
 use crate::cel::{Program, Shape};
 use crate::custom::Type;
 
@@ -14,7 +14,7 @@ use super::names;
 use super::selector::label_selector;
 
 /// Maximum `timeoutSeconds` of a webhook.
-const MAX_TIMEOUT: i64 = 30;
+const MAX_TIMEOUT_SECS: i64 = 30;
 /// Maximum number of `matchConditions`.
 const MAX_CONDITIONS: usize = 64;
 
@@ -60,7 +60,7 @@ fn webhook(hook: &Field<'_>, causes: &mut Causes) {
         causes.one_of(&hook.child(field), supported);
     }
     let timeout = hook.child("timeoutSeconds");
-    if timeout.number().is_some_and(|seconds| !(1..=MAX_TIMEOUT).contains(&seconds)) {
+    if timeout.number().is_some_and(|seconds| !(1..=MAX_TIMEOUT_SECS).contains(&seconds)) {
         causes.invalid(&timeout, "the timeout value must be between 1 and 30 seconds");
     }
     conditions(&hook.child("matchConditions"), causes);
@@ -111,7 +111,7 @@ pub(super) fn selectors(parent: &Field<'_>, causes: &mut Causes) {
 
 /// Checks that the expressions of `matchConditions` compile.
 pub(super) fn condition_texts(conditions: &Field<'_>, causes: &mut Causes) {
-    let names = NAMES.map(|name| (name, Shape::Any));
+    let names = VARIABLES.map(|name| (name, Shape::Any));
     for expression in conditions.items().map(|condition| condition.child("expression")) {
         if let Err(why) = Program::compile(expression.text(), &names, Some(Type::Boolean)) {
             causes.invalid(&expression, &format!("compilation failed: {why}"));

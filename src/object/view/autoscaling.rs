@@ -85,7 +85,7 @@ fn apart(mut metrics: Vec<Value>) -> (Option<Value>, Vec<Value>) {
 /// A metric type: its name, its field in both versions, and pairs of a v2 path and a v1 field name. `value_names`
 /// covers the values.
 type Sort = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
-const SORTS: [Sort; 5] = [
+const METRIC_TYPES: [Sort; 5] = [
     (
         "Object",
         "object",
@@ -126,7 +126,7 @@ fn new_current(metric: &Value) -> Value {
 
 /// Converts a v2 metric to v1. A metric of an unknown type is left unchanged.
 fn old(metric: &Value, values: &str) -> Value {
-    let Some((sort, member, names)) = SORTS.iter().find(|(sort, ..)| metric["type"] == *sort) else {
+    let Some((sort, member, names)) = METRIC_TYPES.iter().find(|(sort, ..)| metric["type"] == *sort) else {
         return metric.clone();
     };
     let from = &metric[*member];
@@ -143,7 +143,7 @@ fn old(metric: &Value, values: &str) -> Value {
 
 /// Converts a v1 metric to v2.
 fn new(metric: &Value, values: &str) -> Value {
-    let Some((sort, member, names)) = SORTS.iter().find(|(sort, ..)| metric["type"] == *sort) else {
+    let Some((sort, member, names)) = METRIC_TYPES.iter().find(|(sort, ..)| metric["type"] == *sort) else {
         return metric.clone();
     };
     let from = &metric[*member];

@@ -88,14 +88,14 @@ pub fn apply<'a>(
 /// client-side `kubectl apply` would remove fields that now belong to other managers.
 fn renew_last_applied(object: &mut Value, mut said: Value) {
     /// Maximum size of annotations, in bytes.
-    const MAX: usize = 256 * 1024;
+    const MAX_ANNOTATIONS_BYTES: usize = 256 * 1024;
     let Some(annotations) = object["metadata"].get_mut("annotations").and_then(Value::as_object_mut) else { return };
     if annotations.contains_key(managed::LAST_APPLIED) {
         if let Some(own) = said["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
             own.remove(managed::LAST_APPLIED);
         }
         let text = format!("{said}\n");
-        if text.len() > MAX {
+        if text.len() > MAX_ANNOTATIONS_BYTES {
             annotations.remove(managed::LAST_APPLIED);
         } else {
             annotations.insert(managed::LAST_APPLIED.into(), text.into());

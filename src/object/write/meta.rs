@@ -64,7 +64,7 @@ pub(super) fn place(kind: &Kind, namespace: &str, object: &mut Value) -> Result<
 /// Prepares the metadata of a new object, and generates its name if it has only a `generateName`.
 pub(super) fn begin(object: &mut Value, suffix: &str) -> Result<(), WriteError> {
     /// Maximum length of the prefix, so that the generated name fits a DNS label, as upstream.
-    const MAX_BASE: usize = 63 - SUFFIX_LENGTH;
+    const MAX_PREFIX_LEN: usize = 63 - SUFFIX_LENGTH;
     if !matches!(text(object, "resourceVersion"), "" | "0") {
         return Err(WriteError::BadRequest("resourceVersion should not be set on objects to be created".into()));
     }
@@ -75,7 +75,7 @@ pub(super) fn begin(object: &mut Value, suffix: &str) -> Result<(), WriteError> 
     }
     meta.remove("managedFields");
     if name.is_empty() && !base.is_empty() && !suffix.is_empty() {
-        let base: String = base.chars().take(MAX_BASE).collect();
+        let base: String = base.chars().take(MAX_PREFIX_LEN).collect();
         meta.insert("name".into(), format!("{base}{suffix}").into());
     }
     Ok(())

@@ -23,7 +23,7 @@ use super::routes::Listen;
 use super::{certificates, settings, sleep};
 
 /// Maximum number of node addresses in a status, as limited by the Gateway API.
-const MOST_ADDRESSES: usize = 16;
+const MAX_STATUS_ADDRESSES: usize = 16;
 
 /// The writes and Events computed by [`plan`].
 #[derive(Debug)]
@@ -136,8 +136,8 @@ fn reached_at<'a>(
         open.extend((taken.is_empty() || taken.len() < ports.len()).then_some(member.address));
         closed.extend(taken.iter().map(|port| format!("{port} is taken on node {}", member.name)));
     }
-    open.truncate(MOST_ADDRESSES);
-    closed.truncate(MOST_ADDRESSES);
+    open.truncate(MAX_STATUS_ADDRESSES);
+    closed.truncate(MAX_STATUS_ADDRESSES);
     (open, (!closed.is_empty()).then(|| closed.join("; ")))
 }
 

@@ -17,7 +17,7 @@ use super::guards;
 use super::rule::{Place, Roots, Trust, Upstream};
 
 /// Maximum number of ancestors in a policy status, as limited by the Gateway API.
-const MOST_ANCESTORS: usize = 16;
+const MAX_ANCESTORS: usize = 16;
 const NOT_FOUND: &str = "BackendNotFound";
 
 pub(super) struct Backends<'a> {
@@ -164,7 +164,7 @@ impl<'a> Backends<'a> {
             for key in gateways.iter().map(|gateway| &gateway.entry.key) {
                 let ancestor =
                     json!({"group": gateway::GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name});
-                if ancestors.len() < MOST_ANCESTORS && ancestors.iter().all(|(known, _)| *known != ancestor) {
+                if ancestors.len() < MAX_ANCESTORS && ancestors.iter().all(|(known, _)| *known != ancestor) {
                     ancestors.push((ancestor, conditions.to_vec()));
                 }
             }

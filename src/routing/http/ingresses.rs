@@ -14,7 +14,7 @@ use crate::routes::Listen;
 
 use super::annotations::{Annotations, Canary};
 use super::builder::Builder;
-use super::matching::{CHOICE_SIZE, Choice, OBJECT_SIZE, PATTERN_SIZE, Test};
+use super::matching::{MATCH_OVERHEAD_BYTES, Choice, MAX_OBJECT_BYTES, MAX_PATTERN_BYTES, Test};
 use super::names::Purpose;
 use super::rule::{Filter, Place, Rule, Share};
 use super::web::Mode;
@@ -122,9 +122,9 @@ pub(super) fn fits(ingress: &Object, annotations: &Annotations) -> bool {
             Some(path) => 1 + usize::from(path.contains("(?!")),
             None => 0,
         };
-        CHOICE_SIZE * (1 + for_all) + annotations.size + patterns * PATTERN_SIZE
+        MATCH_OVERHEAD_BYTES * (1 + for_all) + annotations.size + patterns * MAX_PATTERN_BYTES
     };
-    ways(ingress).iter().map(size).fold(0, usize::saturating_add) <= OBJECT_SIZE
+    ways(ingress).iter().map(size).fold(0, usize::saturating_add) <= MAX_OBJECT_BYTES
 }
 
 /// One path of one host in an Ingress. Without a path, it stands for the default backend.

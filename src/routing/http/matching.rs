@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use super::spelling;
 
 /// Maximum compiled size of one regular expression, in bytes.
-pub(super) const PATTERN_SIZE: usize = 64 << 10;
+pub(super) const MAX_PATTERN_BYTES: usize = 64 << 10;
 /// Estimated size of a match in bytes, excluding its strings and expressions.
-pub(super) const CHOICE_SIZE: usize = 1 << 10;
+pub(super) const MATCH_OVERHEAD_BYTES: usize = 1 << 10;
 /// Maximum estimated size of one object's matches, in bytes. Hosts, listeners and matches multiply, so without a limit
 /// one small object could exhaust every node's memory.
-pub(super) const OBJECT_SIZE: usize = 64 << 20;
+pub(super) const MAX_OBJECT_BYTES: usize = 64 << 20;
 
 /// The parts of a request that matching needs besides host and path.
 pub trait Asked {
@@ -79,8 +79,8 @@ impl TryFrom<String> for Pattern {
         };
         RegexBuilder::new(&text)
             .unicode(false)
-            .size_limit(PATTERN_SIZE)
-            .dfa_size_limit(PATTERN_SIZE)
+            .size_limit(MAX_PATTERN_BYTES)
+            .dfa_size_limit(MAX_PATTERN_BYTES)
             .build()
             .map(Self)
             .map_err(why)
@@ -165,9 +165,9 @@ impl Choice {
 
     /// Returns the estimated memory use in bytes.
     pub(super) fn size(&self) -> usize {
-        let size = |test: &Test| if let Test::Pattern(..) = test { PATTERN_SIZE } else { test.length() };
+        let size = |test: &Test| if let Test::Pattern(..) = test { MAX_PATTERN_BYTES } else { test.length() };
         let others = self.headers.iter().chain(&self.query).map(|(name, test)| name.len() + size(test));
-        CHOICE_SIZE + size(&self.path) + others.sum::<usize>()
+        MATCH_OVERHEAD_BYTES + size(&self.path) + others.sum::<usize>()
     }
 
     fn takes(&self, path: &str, alternatives: &[Vec<u8>], asked: &impl Asked) -> bool {

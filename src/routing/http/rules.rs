@@ -7,13 +7,13 @@ use crate::reader::{Object, duration, items, number, text, texts};
 use super::backends::Backends;
 use super::builder::{Builder, Refusal};
 use super::expression::literal_prefix;
-use super::matching::{Choice, OBJECT_SIZE, Pattern, Test};
+use super::matching::{Choice, MAX_OBJECT_BYTES, Pattern, Test};
 use super::rule::{Cors, Edit, Filter, NewPath, Redirect, Rule, Share, Upstream};
 use super::spelling::canonical_expression;
 use super::{guards, path};
 
 /// Upper bound on a route's `retry.attempts`.
-const MOST_RETRIES: u32 = 10;
+const MAX_RETRIES: u32 = 10;
 /// The supported filter types. Any other type may be a guard.
 const FILTERS: [&str; 6] =
     ["CORS", "RequestHeaderModifier", "RequestMirror", "RequestRedirect", "ResponseHeaderModifier", "URLRewrite"];
@@ -27,7 +27,7 @@ pub(super) fn compile(
     copies: usize,
 ) -> (Result<Vec<Choice>, String>, Result<(), Refusal>) {
     let mut reading = Reading { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
-    let (mut choices, mut budget) = (Vec::new(), OBJECT_SIZE / copies.max(1));
+    let (mut choices, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies.max(1));
     let read = items(&route.spec()["rules"]).try_for_each(|spec| {
         let rule = builder.web.rules.len();
         builder.web.rules.push(reading.rule(spec)?);
@@ -65,7 +65,7 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
         let rank = if value.is_empty() { usize::MAX } else { value.len() };
         Choice::of(rule, Test::Begins(literal_prefix(value), rank))
     };
-    let (mut choices, mut budget) = (Vec::new(), OBJECT_SIZE / copies);
+    let (mut choices, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies);
     for wanted in matches {
         let choice = choice(kind, rule, wanted).unwrap_or_else(|_| widest(wanted));
         let Some(left) = budget.checked_sub(choice.size()) else {
@@ -149,7 +149,7 @@ impl Reading<'_, '_> {
             filters: self.filters(spec)?,
             whole: duration(text(&spec["timeouts"]["request"])),
             attempt: duration(text(&spec["timeouts"]["backendRequest"])),
-            retries: retry.is_object().then(|| number(&retry["attempts"]).unwrap_or(2).min(MOST_RETRIES)),
+            retries: retry.is_object().then(|| number(&retry["attempts"]).unwrap_or(2).min(MAX_RETRIES)),
             retry_codes: items(&retry["codes"]).filter_map(number).collect(),
             backoff: duration(text(&retry["backoff"])),
             ..Rule::default()

@@ -14,7 +14,7 @@ use skein_kubelet::devices::{Device, Part};
 use crate::cgroup_parents;
 
 /// The lowest memory limit that Docker accepts.
-const LEAST_MEMORY: i64 = 6 << 20;
+const MIN_MEMORY_BYTES: i64 = 6 << 20;
 /// The kubelet's `cpuCFSQuotaPeriod`, in microseconds.
 const CPU_PERIOD: i64 = 100_000;
 
@@ -161,7 +161,7 @@ fn with_devices(devices: &[Device], mut host: HostConfig) -> HostConfig {
 
 /// Builds the limits of a container that can be updated while it runs.
 pub fn limits(resources: &ResourceSpec) -> ContainerUpdateBody {
-    let memory = resources.memory_limit.map(|bytes| bytes.max(LEAST_MEMORY));
+    let memory = resources.memory_limit.map(|bytes| bytes.max(MIN_MEMORY_BYTES));
     ContainerUpdateBody {
         memory,
         // Equal to the memory limit, which disables swap.

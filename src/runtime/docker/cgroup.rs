@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 const ROOT: &str = "/sys/fs/cgroup";
-const FIRST: &str = "freezer.state";
+const V1_STATE_FILE: &str = "freezer.state";
 
 /// The control file that freezes a container's cgroup.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ impl Switch {
     /// Finds the file from /proc/PID/cgroup of the container's main process, which may have moved to a child cgroup.
     pub fn of(table: &str, container: &str) -> Option<Self> {
         let place = |controller| super::counts::place(table, controller, container);
-        let first = place("freezer").map(|path| Path::new(ROOT).join("freezer").join(path).join(FIRST));
+        let first = place("freezer").map(|path| Path::new(ROOT).join("freezer").join(path).join(V1_STATE_FILE));
         first.or_else(|| Some(Path::new(ROOT).join(place("")?).join("cgroup.freeze"))).map(Self)
     }
 
@@ -26,13 +26,13 @@ impl Switch {
     }
 
     fn word(&self, frozen: bool) -> &'static str {
-        let words = if self.0.ends_with(FIRST) { ["THAWED", "FROZEN"] } else { ["0", "1"] };
+        let words = if self.0.ends_with(V1_STATE_FILE) { ["THAWED", "FROZEN"] } else { ["0", "1"] };
         words[usize::from(frozen)]
     }
 
     /// Returns whether all processes are frozen. A process blocked on disk I/O freezes only after the I/O completes.
     pub fn is_frozen(&self) -> io::Result<bool> {
-        let state = if self.0.ends_with(FIRST) { self.0.clone() } else { self.0.with_file_name("cgroup.events") };
+        let state = if self.0.ends_with(V1_STATE_FILE) { self.0.clone() } else { self.0.with_file_name("cgroup.events") };
         Ok(fs::read_to_string(state)?.lines().any(|line| line == "FROZEN" || line == "frozen 1"))
     }
 }
@@ -77,7 +77,7 @@ mod tests {
     /// Runs on each cgroup version that this machine has.
     #[test]
     fn a_writer_stands_still_until_whoever_has_frozen_it_dies() {
-        let places = [("freezer", FIRST), ("unified", "cgroup.freeze"), ("", "cgroup.freeze")];
+        let places = [("freezer", V1_STATE_FILE), ("unified", "cgroup.freeze"), ("", "cgroup.freeze")];
         let places = places.map(|(name, file)| (Path::new(ROOT).join(name), file));
         let places = Vec::from_iter(places.iter().filter(|(root, _)| root.join("cgroup.procs").exists()));
         assert!(!places.is_empty(), "this machine has no freezer");

@@ -27,9 +27,9 @@ use super::hijack::{self, Hijacked};
 /// Timeout for read-only calls.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for calls that create, start or remove something. On a small machine, dozens of starts may be queued ahead.
-const MAKE: Duration = Duration::from_secs(120);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 /// An image pull fails after this long without progress.
-const PULL_IDLE: Duration = Duration::from_secs(300);
+const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A connection to the daemon. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -100,37 +100,37 @@ impl Client {
     /// Inspects a container including its writable layer's size, for which the daemon walks the whole layer.
     pub async fn inspect_with_size(&self, id: &str) -> Result<ContainerInspectResponse, Error> {
         let options = Some(InspectContainerOptions { size: true });
-        self.call("measure a container's size", MAKE, self.docker.inspect_container(id, options).map(mended)).await
+        self.call("measure a container's size", WRITE_TIMEOUT, self.docker.inspect_container(id, options).map(mended)).await
     }
 
     /// Creates a container and returns its ID.
     pub async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<String, Error> {
         let options = CreateContainerOptionsBuilder::default().name(name).build();
-        let made = self.call("create a container", MAKE, self.docker.create_container(Some(options), body)).await?;
+        let made = self.call("create a container", WRITE_TIMEOUT, self.docker.create_container(Some(options), body)).await?;
         Ok(made.id)
     }
 
     /// Starts a container.
     pub async fn start(&self, id: &str) -> Result<(), Error> {
-        self.call("start a container", MAKE, self.docker.start_container(id, None)).await
+        self.call("start a container", WRITE_TIMEOUT, self.docker.start_container(id, None)).await
     }
 
     /// Changes a container's limits.
     pub async fn update(&self, id: &str, limits: ContainerUpdateBody) -> Result<(), Error> {
-        self.call("change a container's limits", MAKE, self.docker.update_container(id, limits)).await
+        self.call("change a container's limits", WRITE_TIMEOUT, self.docker.update_container(id, limits)).await
     }
 
     /// Sends the image's stop signal and kills the container after `grace`. Succeeds if it is not running.
     pub async fn stop(&self, id: &str, grace: Duration) -> Result<(), Error> {
         let seconds = i32::try_from(grace.as_millis().div_ceil(1_000)).unwrap_or(i32::MAX);
         let options = StopContainerOptionsBuilder::default().t(seconds).build();
-        self.call("stop a container", grace.saturating_add(MAKE), self.docker.stop_container(id, Some(options))).await
+        self.call("stop a container", grace.saturating_add(WRITE_TIMEOUT), self.docker.stop_container(id, Some(options))).await
     }
 
     /// Removes a container, running or not, with its anonymous volumes. Succeeds if it is already gone.
     pub async fn remove(&self, id: &str) -> Result<(), Error> {
         let options = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
-        match self.call("remove a container", MAKE, self.docker.remove_container(id, Some(options))).await {
+        match self.call("remove a container", WRITE_TIMEOUT, self.docker.remove_container(id, Some(options))).await {
             Err(error) if error.is_missing() => Ok(()),
             // Another removal is in progress; wait for it.
             Err(error) if error.is_conflict() => self.await_removal(id, error).await,
@@ -162,7 +162,7 @@ impl Client {
 
     /// Removes an image. The daemon refuses if a container uses it, or if it is tagged in several repositories.
     pub async fn remove_image(&self, id: &str) -> Result<(), Error> {
-        self.call("remove an image", MAKE, self.docker.remove_image(id, None::<RemoveImageOptions>, None))
+        self.call("remove an image", WRITE_TIMEOUT, self.docker.remove_image(id, None::<RemoveImageOptions>, None))
             .await
             .map(drop)
     }
@@ -188,11 +188,11 @@ impl Client {
     async fn drain<T>(&self, stream: impl Stream<Item = Result<T, bollard::errors::Error>>) -> Result<(), Error> {
         let mut stream = std::pin::pin!(stream);
         loop {
-            match tokio::time::timeout(PULL_IDLE, stream.next()).await {
+            match tokio::time::timeout(PULL_IDLE_TIMEOUT, stream.next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(Ok(_))) => {}
                 Ok(Some(Err(error))) => return Err(Error::sort(&self.socket, error)),
-                Err(_) => return Err(Error::Late { what: "make progress on an image", limit: PULL_IDLE }),
+                Err(_) => return Err(Error::Late { what: "make progress on an image", limit: PULL_IDLE_TIMEOUT }),
             }
         }
     }
@@ -218,7 +218,7 @@ impl Client {
             ..Default::default()
         };
         let exec = self.call("prepare a command", READ_TIMEOUT, self.docker.create_exec(container, options)).await?;
-        let started = self.call("run a command", MAKE, self.docker.start_exec(&exec.id, None)).await?;
+        let started = self.call("run a command", WRITE_TIMEOUT, self.docker.start_exec(&exec.id, None)).await?;
         let mut written = Vec::new();
         if let StartExecResults::Attached { mut output, .. } = started {
             while let Some(piece) = output.next().await {
@@ -263,9 +263,9 @@ impl Client {
     }
 
     async fn hijack(&self, what: &'static str, path: &str, body: String) -> Result<Hijacked, Error> {
-        match tokio::time::timeout(MAKE, hijack::open(&self.socket, &format!("{}{path}", self.version), body)).await {
+        match tokio::time::timeout(WRITE_TIMEOUT, hijack::open(&self.socket, &format!("{}{path}", self.version), body)).await {
             Ok(result) => result,
-            Err(_) => Err(Error::Late { what, limit: MAKE }),
+            Err(_) => Err(Error::Late { what, limit: WRITE_TIMEOUT }),
         }
     }
 

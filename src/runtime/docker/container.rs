@@ -18,8 +18,8 @@ struct Failed {
 }
 
 /// Number of retries while an earlier attempt still holds the container name, and the delay between them.
-pub(super) const NAME_TRIES: u32 = 40;
-pub(super) const NAME_PAUSE: std::time::Duration = std::time::Duration::from_millis(250);
+pub(super) const NAME_CONFLICT_RETRIES: u32 = 40;
+pub(super) const NAME_CONFLICT_DELAY: std::time::Duration = std::time::Duration::from_millis(250);
 
 impl From<Error> for Failed {
     fn from(error: Error) -> Self {
@@ -73,7 +73,7 @@ impl Engine {
 
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let _thawed = if self.dir(pod.uid).lasting().exists() { Some(self.thawed.read().await) } else { None };
-        let mut tries = NAME_TRIES;
+        let mut tries = NAME_CONFLICT_RETRIES;
         let made = loop {
             match self.create(&client, pod, &name, body.clone()).await {
                 Err(error) if error.is_conflict() && tries > 0 => {
@@ -82,7 +82,7 @@ impl Engine {
                     }
                     // Docker reserves a name before the container is visible, and for a moment after its removal.
                     tries -= 1;
-                    tokio::time::sleep(NAME_PAUSE).await;
+                    tokio::time::sleep(NAME_CONFLICT_DELAY).await;
                 }
                 other => break other?,
             }

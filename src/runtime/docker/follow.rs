@@ -19,12 +19,12 @@ use super::{Engine, body, dialect, lock};
 
 /// The events that affect a listing. Exec and health check events would be a flood. The last two are Podman's names.
 const ACTIONS: [&str; 6] = ["create", "start", "die", "destroy", "died", "remove"];
-const SHORTEST_WAIT: Duration = Duration::from_millis(250);
-const LONGEST_WAIT: Duration = Duration::from_secs(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Seconds between pings. A hung daemon keeps its event stream open, so only a ping detects it.
-const PING_EVERY: u64 = 5;
+const PING_INTERVAL_SECS: u64 = 5;
 /// Seconds between comparisons of a listing with the state derived from events.
-const COMPARE_EVERY: u64 = 30;
+const RESYNC_INTERVAL_SECS: u64 = 30;
 
 /// Watches the daemon until the shutdown token is cancelled.
 pub async fn run(engine: &Arc<Engine>) {
@@ -33,7 +33,7 @@ pub async fn run(engine: &Arc<Engine>) {
 }
 
 async fn follow_for_ever(engine: &Engine) {
-    let mut wait = SHORTEST_WAIT;
+    let mut wait = MIN_BACKOFF;
     let mut outage = Outage::default();
     loop {
         let began = Instant::now();
@@ -46,8 +46,8 @@ async fn follow_for_ever(engine: &Engine) {
         let message = error.to_string();
         *lock(&engine.client) = Err(message.clone());
         engine.network_ready.store(false, Ordering::Relaxed);
-        if began.elapsed() > LONGEST_WAIT {
-            wait = SHORTEST_WAIT;
+        if began.elapsed() > MAX_BACKOFF {
+            wait = MIN_BACKOFF;
         }
         // Reconnect once after a broken connection before reporting `Down`.
         let broke = session.listed && !matches!(error, Error::Late { .. });
@@ -55,7 +55,7 @@ async fn follow_for_ever(engine: &Engine) {
             engine.reporter.send(Observation::Down { message }).await;
         }
         tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(LONGEST_WAIT);
+        wait = (wait * 2).min(MAX_BACKOFF);
     }
 }
 
@@ -141,13 +141,13 @@ impl Session<'_> {
     }
 
     async fn on_tick(&mut self, client: &Client, age: u64) -> Result<(), Error> {
-        if age.is_multiple_of(PING_EVERY) {
+        if age.is_multiple_of(PING_INTERVAL_SECS) {
             client.ping().await?;
         }
         if self.engine.doubtful.swap(false, Ordering::Relaxed) {
             return self.list(client).await;
         }
-        if age.is_multiple_of(COMPARE_EVERY) && self.engine.phases(client).await? != self.seen {
+        if age.is_multiple_of(RESYNC_INTERVAL_SECS) && self.engine.phases(client).await? != self.seen {
             // An event may just be in flight, but a redundant listing is harmless.
             return self.list(client).await;
         }

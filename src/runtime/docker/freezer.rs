@@ -27,9 +27,9 @@ use super::volumes::failed;
 use super::{Docker, Engine, body, lock, worker};
 
 /// Maximum duration of a freeze, however slow the disk is.
-const LONGEST: Duration = Duration::from_secs(5);
+const MAX_FREEZE: Duration = Duration::from_secs(5);
 /// Time that Docker may take to start an exec after acknowledging it.
-const COMMAND: Duration = Duration::from_millis(300);
+const EXEC_START_DELAY: Duration = Duration::from_millis(300);
 
 impl Writers for Docker {
     fn run_on(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>> {
@@ -64,13 +64,13 @@ async fn hold(
     );
     engine.freezes.fetch_add(1, Ordering::Relaxed);
     let began = Instant::now();
-    let held = timeout(LONGEST, engine.shutdown.run_until_cancelled(keep_frozen(&switches, frozen, released))).await;
+    let held = timeout(MAX_FREEZE, engine.shutdown.run_until_cancelled(keep_frozen(&switches, frozen, released))).await;
     thaw(&switches, &list);
     match held {
         Ok(Some(done)) => done.map(|()| if switches.is_empty() { Duration::ZERO } else { began.elapsed() }),
         Ok(None) => Err(Error::Files("the agent is shutting down".into())),
         Err(_) => Err(Error::Files(format!(
-            "failed to read the files being written within the freeze limit of {LONGEST:?}: the disk is too slow \
+            "failed to read the files being written within the freeze limit of {MAX_FREEZE:?}: the disk is too slow \
              or the files are too large; on XFS or Btrfs their size does not matter"
         ))),
     }
@@ -146,7 +146,7 @@ impl Engine {
     pub(super) async fn make_way_for_command(self: &Arc<Self>) {
         let gate = Arc::clone(&self.thawed).read_owned().await;
         worker::spawn(self, async move {
-            sleep(COMMAND).await;
+            sleep(EXEC_START_DELAY).await;
             drop(gate);
         });
     }

@@ -12,19 +12,19 @@ use super::error::Error;
 use super::{Engine, blocking, lock, usage, weigh};
 
 /// Interval between memory and disk readings.
-const EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of polls between image listings, which pick up external changes.
-const IMAGES_EVERY: u64 = 12;
+const POLLS_PER_IMAGE_LIST: u64 = 12;
 
 /// Reports gauges forever, skipping polls while the daemon is down.
 pub async fn run(engine: &Engine) {
     let mut images = Vec::new();
     for poll in 0_u64.. {
-        let changed = tokio::time::timeout(EVERY, engine.images_changed.notified()).await.is_ok();
+        let changed = tokio::time::timeout(POLL_INTERVAL, engine.images_changed.notified()).await.is_ok();
         if engine.client().is_err() {
             continue;
         }
-        if changed || poll.is_multiple_of(IMAGES_EVERY) {
+        if changed || poll.is_multiple_of(POLLS_PER_IMAGE_LIST) {
             images = list_images(engine).await.unwrap_or(images);
         }
         let (own, daemons, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());

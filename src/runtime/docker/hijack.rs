@@ -22,7 +22,7 @@ use skein_io::Frame;
 use super::error::{Error, reason};
 
 /// Maximum number of payload bytes emitted as one frame.
-const HELD: usize = 1 << 20;
+const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 /// A connection that was upgraded to a process's stdio.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl Decoder for Output {
             if bytes.is_empty() {
                 return Ok(None);
             }
-            let piece = bytes.split_to(bytes.len().min(self.left.1).min(HELD)).freeze();
+            let piece = bytes.split_to(bytes.len().min(self.left.1).min(MAX_CHUNK_BYTES)).freeze();
             self.left.1 -= piece.len();
             return Ok(Some(if self.left.0 == 2 { Frame::Error(piece) } else { Frame::Output(piece) }));
         }

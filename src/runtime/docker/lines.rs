@@ -7,9 +7,9 @@ use bytes::Bytes;
 use skein_base::time::Wall;
 
 /// Maximum size of a chunk.
-const PIECE: usize = 16 << 10;
+const MAX_CHUNK_BYTES: usize = 16 << 10;
 /// Maximum length of a timestamp, including the trailing space.
-const STAMP: usize = 36;
+const MAX_TIMESTAMP_BYTES: usize = 36;
 
 /// Decoder for one log.
 pub struct Lines {
@@ -34,7 +34,7 @@ impl Lines {
     pub fn take(&mut self, piece: LogOutput, now: Wall) -> Bytes {
         let state = &mut self.streams[usize::from(matches!(piece, LogOutput::StdErr { .. }))];
         // Terminal output is unframed and arrives up to the end of a line.
-        let most = if matches!(piece, LogOutput::Console { .. }) { PIECE } else { usize::MAX };
+        let most = if matches!(piece, LogOutput::Console { .. }) { MAX_CHUNK_BYTES } else { usize::MAX };
         let (piece, mut shown) = (piece.into_bytes(), Vec::new());
         let mut rest = &piece[..];
         while let Some((time, length)) = stamp(rest) {
@@ -65,7 +65,7 @@ impl StreamState {
 
 /// Parses a chunk's leading timestamp and returns it with its length.
 fn stamp(piece: &[u8]) -> Option<(jiff::Timestamp, usize)> {
-    let end = piece.iter().take(STAMP).position(|byte| *byte == b' ')?;
+    let end = piece.iter().take(MAX_TIMESTAMP_BYTES).position(|byte| *byte == b' ')?;
     Some((str::from_utf8(&piece[..end]).ok()?.parse().ok()?, end + 1))
 }
 
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn a_long_line_has_one_time() {
         assert_eq!(read(true, 9, &[(1, "a"), (1, "b\n"), (2, "\n")]), at(1, "ab\n") + &at(2, "\n"));
-        let long = "x".repeat(PIECE);
+        let long = "x".repeat(MAX_CHUNK_BYTES);
         let message = (at(1, &long) + &at(1, "y\n")).into();
         assert_eq!(Lines::new(false).take(LogOutput::Console { message }, Wall(0)), long + "y\n");
     }

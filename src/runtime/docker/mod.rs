@@ -74,12 +74,12 @@ use volumes::PodDir;
 use worker::Pod;
 
 /// Maximum concurrent container starts. Starts are CPU-bound, so more would only slow each other down.
-const STARTS: usize = 4;
+const MAX_CONCURRENT_STARTS: usize = 4;
 /// Maximum concurrent pod removals. They are as expensive, and removing hundreds of pods must not starve starts.
-const REMOVALS: usize = 2;
+const MAX_CONCURRENT_REMOVALS: usize = 2;
 
 /// Time that running tasks get to finish at agent shutdown. Partial work is found again by its labels.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Configuration of the Docker runtime.
 #[derive(Clone, Debug)]
@@ -122,8 +122,8 @@ impl Docker {
             executor: tokio::runtime::Handle::current(),
             client: Mutex::new(Err(waiting)),
             pods: Mutex::default(),
-            starts: Semaphore::new(STARTS),
-            removals: Semaphore::new(REMOVALS),
+            starts: Semaphore::new(MAX_CONCURRENT_STARTS),
+            removals: Semaphore::new(MAX_CONCURRENT_REMOVALS),
             doubtful: AtomicBool::new(false),
             network_ready: AtomicBool::new(false),
             systemd: AtomicBool::new(false),
@@ -161,7 +161,7 @@ impl Docker {
         self.engine.thaw_leftovers().await;
         follow::run(&self.engine).await;
         self.engine.tasks.close();
-        if tokio::time::timeout(DRAIN, self.engine.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(DRAIN_TIMEOUT, self.engine.tasks.wait()).await.is_err() {
             tracing::warn!("pod workers were still busy when the agent stopped");
         }
     }

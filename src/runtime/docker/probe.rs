@@ -133,18 +133,18 @@ mod tests {
     use super::super::{Config, Docker};
     use super::*;
 
-    const SOON: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     #[tokio::test]
     async fn tcp_says_whether_somebody_listens() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        assert_eq!(tcp("127.0.0.1", port, SOON).await, Ok(String::new()));
+        assert_eq!(tcp("127.0.0.1", port, TIMEOUT).await, Ok(String::new()));
         drop(listener);
         let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
-        assert_eq!(tcp("127.0.0.1", port, SOON).await, Err(refused));
+        assert_eq!(tcp("127.0.0.1", port, TIMEOUT).await, Err(refused));
         assert_eq!(
-            tcp("no.such.host.invalid", 1, SOON).await,
+            tcp("no.such.host.invalid", 1, TIMEOUT).await,
             Err("dial tcp: lookup no.such.host.invalid: no such host".into())
         );
     }
@@ -166,7 +166,7 @@ mod tests {
         let pod = PodRef { namespace: "default".into(), name: "web".into(), uid: Uid([1; 16]) };
         let mut try_it = async |probe, handler| {
             let id = ProbeId { container: "web".into(), attempt: 0, probe };
-            let spec = ProbeSpec { id, container: "c1".into(), handler, timeout: SOON };
+            let spec = ProbeSpec { id, container: "c1".into(), handler, timeout: TIMEOUT };
             run(docker.engine.clone(), pod.clone(), spec).await;
             match observations.try_recv().ok()? {
                 Observation::Pod { event: PodEvent::Probed { ok, .. }, .. } => Some(ok),

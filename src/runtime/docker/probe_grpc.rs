@@ -16,9 +16,9 @@ use super::probe_http::AGENT;
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
 /// Delay between connection attempts, as in Go's client.
-const AGAIN: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum response size. A real response is a few bytes.
-const ANSWER_LIMIT: usize = 64 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 const UNIMPLEMENTED: u16 = 12;
 const DEADLINE_EXCEEDED: u16 = 4;
 /// gRPC's codes by their numbers, as Go names them.
@@ -53,7 +53,7 @@ pub async fn check(host: &str, port: u16, service: &str, limit: Duration) -> Res
         loop {
             match dial(host, port).await {
                 Ok(stream) => return stream,
-                Err(_) => sleep(AGAIN).await,
+                Err(_) => sleep(RECONNECT_DELAY).await,
             }
         }
     };
@@ -121,7 +121,7 @@ async fn read(answer: Response<hyper::body::Incoming>) -> Result<u64, Failure> {
     }
     // A call that fails immediately sends a trailers-only response.
     outcome(&head.headers)?;
-    let body = Limited::new(body, ANSWER_LIMIT).collect().await.map_err(|e| Failure::Call(13, e.to_string()))?;
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|e| Failure::Call(13, e.to_string()))?;
     match body.trailers() {
         Some(trailers) => outcome(trailers)?,
         None => return Err(Failure::Call(13, "server closed the stream without sending trailers".into())),
@@ -197,7 +197,7 @@ mod tests {
     use hyper::service::service_fn;
     use tokio::net::TcpListener;
 
-    const SOON: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     type Body =
         http_body_util::StreamBody<futures_util::stream::Iter<std::vec::IntoIter<Result<Frame<Bytes>, Infallible>>>>;
@@ -222,7 +222,7 @@ mod tests {
             b"" => 1,
             b"\x0a\x02db" => 2,
             b"\x0a\x04slow" => {
-                sleep(SOON).await;
+                sleep(TIMEOUT).await;
                 1
             }
             b"\x0a\x03old" => {
@@ -258,7 +258,7 @@ mod tests {
     #[tokio::test]
     async fn a_service_says_how_it_is() {
         let port = serve().await;
-        let ask = async |service| check("127.0.0.1", port, service, SOON).await;
+        let ask = async |service| check("127.0.0.1", port, service, TIMEOUT).await;
         assert_eq!(ask("").await, Ok("service healthy".into()));
         assert_eq!(ask("db").await, Err("service unhealthy (responded with \"NOT_SERVING\")".into()));
         let unknown = "error: health rpc probe failed: rpc error: code = NotFound desc = unknown service ü";
@@ -293,7 +293,7 @@ mod tests {
             stream.read_exact(&mut some).await.unwrap();
             stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").await.unwrap();
         });
-        let said = check("127.0.0.1", port, "", SOON).await.unwrap_err();
+        let said = check("127.0.0.1", port, "", TIMEOUT).await.unwrap_err();
         assert!(said.starts_with(&format!("error: failed to connect service at \"127.0.0.1:{port}\": ")), "{said}");
     }
 }

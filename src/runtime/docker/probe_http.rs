@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::probe::{dial, joined};
 
 /// Maximum number of redirects, as in Go's client.
-const REDIRECTS: usize = 10;
+const MAX_REDIRECTS: usize = 10;
 /// Maximum number of body bytes read, as in the kubelet.
 const BODY_LIMIT: usize = 10 * 1024;
 pub const AGENT: &str = "kube-probe/1.33";
@@ -105,7 +105,7 @@ async fn ask(url: Url, headers: &[(String, String)], limit: Duration) -> Result<
 
 async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Answer, String> {
     let mut headers = headers.to_vec();
-    for _ in 0..REDIRECTS {
+    for _ in 0..MAX_REDIRECTS {
         let failed = |e: String| format!("Get \"{url}\": {e}");
         let answer = get_once(&url, &headers).await.map_err(failed)?;
         let Some(location) = &answer.location else { return Ok(answer) };
@@ -116,7 +116,7 @@ async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Ans
         }
         url = next;
     }
-    Err(format!("Get \"{url}\": stopped after {REDIRECTS} redirects"))
+    Err(format!("Get \"{url}\": stopped after {MAX_REDIRECTS} redirects"))
 }
 
 /// Evaluates a response. A success carries a warning message, which is usually empty.
@@ -278,7 +278,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    const SOON: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Serves each response on one connection, and returns the requests received.
     async fn serve(answers: Vec<String>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
@@ -317,7 +317,7 @@ mod tests {
             (503, Err("HTTP probe failed with statuscode: 503".to_string())),
         ] {
             let (port, _) = serve(vec![status(code, "")]).await;
-            assert_eq!(get(url(port, "/"), &[], SOON).await, expected, "{code}");
+            assert_eq!(get(url(port, "/"), &[], TIMEOUT).await, expected, "{code}");
         }
     }
 
@@ -325,7 +325,7 @@ mod tests {
     async fn headers_are_the_kubelets_and_the_users() {
         let (port, asked) = serve(vec![status(200, "")]).await;
         let headers = [("X-Goose".to_string(), "honk".to_string()), ("Host".into(), "shop.example".into())];
-        get(url(port, "ready?now=1"), &headers, SOON).await.unwrap();
+        get(url(port, "ready?now=1"), &headers, TIMEOUT).await.unwrap();
         let asked = asked.await.unwrap().remove(0).to_lowercase();
         assert!(asked.starts_with("get /ready?now=1 http/1.1\r\n"), "{asked}");
         for line in
@@ -334,7 +334,7 @@ mod tests {
             assert!(asked.contains(line), "{line} in {asked}");
         }
         let bad = [("X Y".to_string(), "z".to_string())];
-        let said = get(url(port, "/"), &bad, SOON).await;
+        let said = get(url(port, "/"), &bad, TIMEOUT).await;
         assert!(said.is_err_and(|e| e.contains("invalid header field name")));
     }
 
@@ -378,19 +378,19 @@ mod tests {
     #[tokio::test]
     async fn a_hook_is_told_whatever_is_answered() {
         let (port, _) = serve(vec![status(500, "")]).await;
-        assert_eq!(call_hook(url(port, "/"), &[], SOON).await, Ok(String::new()));
+        assert_eq!(call_hook(url(port, "/"), &[], TIMEOUT).await, Ok(String::new()));
         let (port, _) = serve(vec![String::new()]).await;
-        assert!(call_hook(url(port, "/"), &[], SOON).await.is_err());
+        assert!(call_hook(url(port, "/"), &[], TIMEOUT).await.is_err());
     }
 
     #[tokio::test]
     async fn an_answer_has_to_come_to_its_end() {
         let cut = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok".to_owned();
         let (port, _) = serve(vec![cut]).await;
-        assert!(get(url(port, "/"), &[], SOON).await.is_err());
+        assert!(get(url(port, "/"), &[], TIMEOUT).await.is_err());
         let long = format!("HTTP/1.1 200 OK\r\nContent-Length: 99999\r\n\r\n{}", "x".repeat(20_000));
         let (port, _) = serve(vec![long]).await;
-        assert_eq!(get(url(port, "/"), &[], SOON).await, Ok(String::new()), "its beginning is enough");
+        assert_eq!(get(url(port, "/"), &[], TIMEOUT).await, Ok(String::new()), "its beginning is enough");
     }
 
     #[tokio::test]
@@ -398,7 +398,7 @@ mod tests {
         let to = |location: &str| status(302, &format!("Location: {location}\r\n"));
         let (port, asked) = serve(vec![to("/there"), to("/ü"), status(200, "")]).await;
         let headers = [("Host".to_owned(), "shop.example".to_owned())];
-        get(url(port, "/"), &headers, SOON).await.unwrap();
+        get(url(port, "/"), &headers, TIMEOUT).await.unwrap();
         let asked = asked.await.unwrap();
         assert!(asked.iter().all(|a| a.contains("Host: shop.example\r\n")), "{asked:?}");
         assert!(asked[2].starts_with("GET /%C3%BC "), "{asked:?}");
@@ -407,7 +407,7 @@ mod tests {
         let second = listener.local_addr().unwrap().port();
         drop(listener);
         let (port, _) = serve(vec![to(&format!("http://127.0.0.1:{second}/"))]).await;
-        let refused = get(url(port, "/"), &headers, SOON).await.unwrap_err();
+        let refused = get(url(port, "/"), &headers, TIMEOUT).await.unwrap_err();
         assert!(
             refused.starts_with(&format!("Get \"http://127.0.0.1:{second}/\"")),
             "another port is the same host: {refused}"
@@ -417,15 +417,15 @@ mod tests {
     #[tokio::test]
     async fn redirects_are_followed_on_the_same_host_only() {
         let (port, asked) = serve(vec![status(302, "Location: /there\r\n"), status(404, "")]).await;
-        let said = get(url(port, "/"), &[], SOON).await;
+        let said = get(url(port, "/"), &[], TIMEOUT).await;
         assert_eq!(said, Err("HTTP probe failed with statuscode: 404".into()));
         assert!(asked.await.unwrap()[1].starts_with("GET /there "));
 
         let (port, _) = serve(vec![status(301, "Location: http://elsewhere.invalid/\r\n")]).await;
-        assert!(get(url(port, "/"), &[], SOON).await.is_ok());
+        assert!(get(url(port, "/"), &[], TIMEOUT).await.is_ok());
 
         let (port, _) = serve(vec![status(302, "Location: /\r\n"); 10]).await;
-        assert!(get(url(port, "/"), &[], SOON).await.is_err_and(|e| e.ends_with("stopped after 10 redirects")));
+        assert!(get(url(port, "/"), &[], TIMEOUT).await.is_err_and(|e| e.ends_with("stopped after 10 redirects")));
     }
 
     #[test]
@@ -459,11 +459,11 @@ mod tests {
         );
         assert_eq!(said, expected);
         drop(listener);
-        let said = get(url(port, "/"), &[], SOON).await.unwrap_err();
+        let said = get(url(port, "/"), &[], TIMEOUT).await.unwrap_err();
         let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
         assert_eq!(said, format!("Get \"http://127.0.0.1:{port}/\": {refused}"));
         let (port, _) = serve(vec![String::new()]).await;
-        assert_eq!(get(url(port, "/"), &[], SOON).await, Err(format!("Get \"http://127.0.0.1:{port}/\": EOF")));
+        assert_eq!(get(url(port, "/"), &[], TIMEOUT).await, Err(format!("Get \"http://127.0.0.1:{port}/\": EOF")));
     }
 
     #[tokio::test]
@@ -489,6 +489,6 @@ mod tests {
             let _ = stream.read_u8().await;
         });
         let url = Url { https: true, ..url(port, "/") };
-        assert_eq!(get(url, &[], SOON).await, Ok(String::new()));
+        assert_eq!(get(url, &[], TIMEOUT).await, Ok(String::new()));
     }
 }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use skein_kubelet::action::{ListedSandbox, PodEvent, PodRef, SandboxSpec, labels};
 
 use super::client::Client;
-use super::container::{NAME_PAUSE, NAME_TRIES, is_running, label_of, state_of};
+use super::container::{NAME_CONFLICT_DELAY, NAME_CONFLICT_RETRIES, is_running, label_of, state_of};
 use super::error::Error;
 use super::{Engine, blocking, body, images, wall, worker};
 
@@ -106,10 +106,10 @@ impl Engine {
         let name = body::sandbox_name(pod);
         let body = self.found(pod, spec.held, body::sandbox(&self.config.node, pod, spec, &images::pause()));
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
-        let mut tries = NAME_TRIES;
+        let mut tries = NAME_CONFLICT_RETRIES;
         let made = loop {
             match self.create(client, pod, &name, body.clone()).await {
-                Err(error) if error.is_missing() && tries == NAME_TRIES => {
+                Err(error) if error.is_missing() && tries == NAME_CONFLICT_RETRIES => {
                     images::import_pause(client).await?;
                     tries -= 1;
                 }
@@ -117,7 +117,7 @@ impl Engine {
                 Err(error) if error.is_conflict() && tries > 0 => {
                     client.remove(&name).await?;
                     tries -= 1;
-                    tokio::time::sleep(NAME_PAUSE).await;
+                    tokio::time::sleep(NAME_CONFLICT_DELAY).await;
                 }
                 other => break other?,
             }

@@ -14,7 +14,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 use tokio_util::codec::FramedRead;
 
-use skein_io::{Ended, Frame, PIECE, Session, Streams, Talk, talk};
+use skein_io::{Ended, Frame, MAX_CHUNK_BYTES, Session, Streams, Talk, talk};
 use skein_kubelet::action::labels;
 
 use super::client::Client;
@@ -24,10 +24,10 @@ use super::hijack::{Hijacked, Output};
 use super::{Engine, network};
 
 /// Time to wait for a command's exit code after its output has ended.
-const ENDING: Duration = Duration::from_secs(5);
-const ASK_AGAIN: Duration = Duration::from_millis(10);
+const EXIT_CODE_TIMEOUT: Duration = Duration::from_secs(5);
+const EXIT_CODE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Connect timeout for a port forward.
-const DIAL: Duration = Duration::from_secs(10);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a session with a container managed by this node.
 pub fn begin(engine: Arc<Engine>, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
@@ -97,11 +97,11 @@ impl Process {
     /// pod status instead.
     async fn ended(&self) -> Ended {
         let Self::Command(client, id) = self else { return Ended::Exit(0) };
-        let asked = tokio::time::timeout(ENDING, async {
+        let asked = tokio::time::timeout(EXIT_CODE_TIMEOUT, async {
             loop {
                 match client.exit_code(id).await {
                     Ok(Some(code)) => return Ended::Exit(code),
-                    Ok(None) => tokio::time::sleep(ASK_AGAIN).await,
+                    Ok(None) => tokio::time::sleep(EXIT_CODE_POLL_INTERVAL).await,
                     Err(error) => return Ended::Failed(error.to_string()),
                 }
             }
@@ -128,7 +128,7 @@ async fn converse(stream: Hijacked, streams: Streams, talk: Talk, process: Proce
     let Talk { say, hear } = talk;
     let (reader, writer) = stream.into_split();
     let telling = async {
-        let mut output = FramedRead::with_capacity(reader, Output { tty: streams.tty, left: (0, 0) }, PIECE);
+        let mut output = FramedRead::with_capacity(reader, Output { tty: streams.tty, left: (0, 0) }, MAX_CHUNK_BYTES);
         while let Some(frame) = output.next().await {
             match frame {
                 Ok(frame) => say.send(frame).await.map_err(|_| ())?,
@@ -185,7 +185,7 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Tal
             connected => connected,
         }
     };
-    let dialled = tokio::time::timeout(DIAL, dial).await;
+    let dialled = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
     let failed = |why: String| Error::Refused { status: 502, message: format!("dial tcp {at}: {why}") };
     let stream = dialled.map_err(|_| failed("i/o timeout".into()))?.map_err(|e| failed(reason(&e)))?;
     let (here, there) = talk();
@@ -215,7 +215,7 @@ async fn relay(stream: TcpStream, talk: Talk) -> io::Result<()> {
     };
     let down = async {
         loop {
-            let mut piece = BytesMut::with_capacity(PIECE);
+            let mut piece = BytesMut::with_capacity(MAX_CHUNK_BYTES);
             if reader.read_buf(&mut piece).await? == 0 {
                 return Ok(());
             }

@@ -20,12 +20,12 @@ use super::body::{CONTAINER, node_label};
 use super::counts::{self, Counts};
 
 /// Bounds on the length of a window between two requests.
-const YOUNGEST: Duration = Duration::from_secs(5);
-const OLDEST: Duration = Duration::from_secs(120);
+const MIN_WINDOW: Duration = Duration::from_secs(5);
+const MAX_WINDOW: Duration = Duration::from_secs(120);
 /// Length of a window that starts with the request.
-const SHORT: Duration = Duration::from_secs(1);
+const FRESH_WINDOW: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent inspect calls.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_INSPECTS: usize = 8;
 
 /// The counters at one point in time.
 #[derive(Clone, Debug)]
@@ -49,16 +49,16 @@ pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
         // Concurrent requests wait here and share the cached response.
         let mut meter = engine.meter.lock().await;
         if let Some((at, answer)) = &meter.answer
-            && at.elapsed() < YOUNGEST
+            && at.elapsed() < MIN_WINDOW
         {
             return Ok(answer.clone());
         }
         let mut now = sample(&engine).await?;
-        let usable = |seen: &Seen| (YOUNGEST..=OLDEST).contains(&now.taken.duration_since(seen.taken));
+        let usable = |seen: &Seen| (MIN_WINDOW..=MAX_WINDOW).contains(&now.taken.duration_since(seen.taken));
         let start = match meter.start.take().filter(usable) {
             Some(start) => start,
             None => {
-                tokio::time::sleep(SHORT).await;
+                tokio::time::sleep(FRESH_WINDOW).await;
                 std::mem::replace(&mut now, sample(&engine).await?)
             }
         };
@@ -97,7 +97,7 @@ async fn sample(engine: &Engine) -> Result<Seen, String> {
             Some((id, (whose, counts)))
         }
     });
-    let containers = stream::iter(asked).buffer_unordered(AT_ONCE).filter_map(|found| async move { found }).collect();
+    let containers = stream::iter(asked).buffer_unordered(MAX_CONCURRENT_INSPECTS).filter_map(|found| async move { found }).collect();
     Ok(Seen {
         taken,
         at,

@@ -158,7 +158,7 @@ pub async fn persist<T, F>(what: &str, pod: &PodRef, mut attempt: impl FnMut() -
 where
     F: Future<Output = Result<T, Error>>,
 {
-    const LONGEST: Duration = Duration::from_secs(10);
+    const MAX_BACKOFF: Duration = Duration::from_secs(10);
     let mut wait = Duration::from_millis(250);
     loop {
         match attempt().await {
@@ -166,6 +166,6 @@ where
             Err(error) => tracing::warn!(pod = %pod.name, namespace = %pod.namespace, %error, "failed to {what}; retrying"),
         }
         tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(LONGEST);
+        wait = (wait * 2).min(MAX_BACKOFF);
     }
 }

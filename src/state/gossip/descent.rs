@@ -11,15 +11,15 @@ use crate::store::Range;
 
 use super::Holdings;
 use super::fingerprint::{Difference, Probe, bucket};
-use super::message::{FRAME_IDS, FRAME_RANGES, MOST_RANGES};
-use super::transfer::MOST_IDS;
+use super::message::{MAX_FRAME_IDS, MAX_FRAME_RANGES, MAX_PROBES};
+use super::transfer::MAX_SESSION_IDS;
 
 /// A range with at most this many ids is listed, because splitting it would cost as much.
-const FEW: u64 = 16;
+const LIST_THRESHOLD: u64 = 16;
 /// If the differing ranges hold at most this many ids in total, all of them are listed.
-const FEW_IN_ALL: u64 = 256;
+const TOTAL_LIST_THRESHOLD: u64 = 256;
 /// Maximum number of listed ranges.
-const MOST_LISTED: usize = 16 << 10;
+const MAX_LISTED_RANGES: usize = 16 << 10;
 
 /// The state of a search for differing ranges.
 #[derive(Debug)]
@@ -69,18 +69,18 @@ impl RangeSearch {
     }
 
     fn sort_out(&mut self, found: &[Difference]) {
-        let few = found.iter().map(|found| found.count).sum::<u64>() <= FEW_IN_ALL;
+        let few = found.iter().map(|found| found.count).sum::<u64>() <= TOTAL_LIST_THRESHOLD;
         for Difference { range, count, lacking } in found {
-            let deep = range.depth() + 2 > Range::DEEPEST;
-            if few || *count <= FEW || *lacking || deep {
+            let deep = range.depth() + 2 > Range::MAX_DEPTH;
+            if few || *count <= LIST_THRESHOLD || *lacking || deep {
                 self.listed.push(*range);
             } else {
                 self.asked.insert(*range);
             }
         }
-        self.rest |= self.listed.len() > MOST_LISTED || self.asked.len() > MOST_RANGES;
-        self.listed.truncate(MOST_LISTED);
-        if let Some(first) = self.asked.iter().nth(MOST_RANGES).copied() {
+        self.rest |= self.listed.len() > MAX_LISTED_RANGES || self.asked.len() > MAX_PROBES;
+        self.listed.truncate(MAX_LISTED_RANGES);
+        if let Some(first) = self.asked.iter().nth(MAX_PROBES).copied() {
             self.asked.split_off(&first);
         }
     }
@@ -97,16 +97,16 @@ impl RangeSearch {
         let (mut frames, mut frame, mut count) = (Vec::new(), Frame::default(), 0);
         while let Some(range) = self.listed.pop() {
             let ids = holdings.ids(range);
-            if ids.len() > FRAME_IDS {
+            if ids.len() > MAX_FRAME_IDS {
                 self.listed.extend(range.parts().into_iter().flatten().rev());
                 continue;
             }
             count += ids.len();
-            if count > MOST_IDS {
+            if count > MAX_SESSION_IDS {
                 self.rest = true;
                 break;
             }
-            if frame.ids.len() + ids.len() > FRAME_IDS || frame.ranges.len() == FRAME_RANGES {
+            if frame.ids.len() + ids.len() > MAX_FRAME_IDS || frame.ranges.len() == MAX_FRAME_RANGES {
                 frames.push(std::mem::take(&mut frame));
             }
             frame.ranges.push(range);

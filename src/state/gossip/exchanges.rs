@@ -14,19 +14,19 @@ use super::session::{Context, Outcome, Session};
 use super::{Origin, Output, first_bytes};
 
 /// Maximum number of concurrent sessions.
-const AT_A_TIME: usize = 4;
+const MAX_SESSIONS: usize = 4;
 /// The number of tracked peers at which disconnected ones are dropped. Connected peers are always kept.
-const PEERS: usize = 64;
+const MAX_PEERS: usize = 64;
 /// The interval between periodic sessions, and its maximum random jitter.
-const PERIOD: Duration = Duration::from_secs(15);
-const PERIOD_SPREAD: Duration = Duration::from_secs(15);
+const SYNC_INTERVAL: Duration = Duration::from_secs(15);
+const SYNC_JITTER: Duration = Duration::from_secs(15);
 /// Minimum interval between sessions that this node initiates with one peer.
-const SPACING: Duration = Duration::from_millis(100);
+const MIN_INITIATE_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum interval between sessions accepted from one peer: `MIN_INITIATE_INTERVAL` less an allowance for network
 /// jitter.
-const MIN_SPACING: Duration = Duration::from_millis(20);
+const MIN_ACCEPT_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before retrying a busy peer, and also the maximum random jitter added to it.
-const BUSY: Duration = Duration::from_millis(200);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The anti-entropy sessions of one node.
 #[derive(Debug)]
@@ -162,7 +162,7 @@ impl AntiEntropy {
     pub fn tick(&mut self, cx: &mut Context<'_>) {
         for state in self.peers.values_mut() {
             if state.session.take_if(|session| session.is_stuck(cx.now)).is_some_and(|s| s.outcome().is_none()) {
-                let wait = state.failures.fail(cx.now) + spread(&mut self.random, BUSY);
+                let wait = state.failures.fail(cx.now) + spread(&mut self.random, BUSY_RETRY_DELAY);
                 state.again(cx.now, cx.now + wait);
             }
         }
@@ -171,11 +171,11 @@ impl AntiEntropy {
     }
 
     fn periodic(&mut self, now: Mono) {
-        let next = *self.next.get_or_insert_with(|| now + PERIOD + spread(&mut self.random, PERIOD_SPREAD));
+        let next = *self.next.get_or_insert_with(|| now + SYNC_INTERVAL + spread(&mut self.random, SYNC_JITTER));
         if now < next {
             return;
         }
-        self.next = Some(now + PERIOD + spread(&mut self.random, PERIOD_SPREAD));
+        self.next = Some(now + SYNC_INTERVAL + spread(&mut self.random, SYNC_JITTER));
         let connected = || self.peers.iter().filter(|(_, state)| state.connected).map(|(peer, _)| *peer);
         let after = connected().find(|peer| self.last.is_none_or(|last| *peer > last));
         self.last = after.or_else(|| connected().next());
@@ -188,8 +188,8 @@ impl AntiEntropy {
         let mut running = self.running();
         for (peer, state) in &mut self.peers {
             let due = state.request.is_some_and(|request| request.from <= cx.now);
-            let spaced = state.we_began.is_none_or(|at| cx.now.since(at) >= SPACING);
-            if running == AT_A_TIME || !due || !spaced || !state.connected || state.session.is_some() {
+            let spaced = state.we_began.is_none_or(|at| cx.now.since(at) >= MIN_INITIATE_INTERVAL);
+            if running == MAX_SESSIONS || !due || !spaced || !state.connected || state.session.is_some() {
                 continue;
             }
             running += 1;
@@ -230,7 +230,7 @@ impl AntiEntropy {
                 state.session = None;
             } else if session.is_fresh() {
                 state.session = None;
-                let wait = BUSY + spread(&mut self.random, BUSY);
+                let wait = BUSY_RETRY_DELAY + spread(&mut self.random, BUSY_RETRY_DELAY);
                 state.again(cx.now, cx.now + wait);
             }
             return;
@@ -256,7 +256,7 @@ impl AntiEntropy {
     fn admits(&mut self, from: NodeId, id: SessionId, cx: &mut Context<'_>) -> bool {
         let running = self.running();
         let Some(state) = self.peers.get_mut(&from) else { return false };
-        let too_soon = state.they_began.is_some_and(|at| cx.now.since(at) < MIN_SPACING);
+        let too_soon = state.they_began.is_some_and(|at| cx.now.since(at) < MIN_ACCEPT_INTERVAL);
         let repeated = state.session.as_ref().is_some_and(|s| !s.mine && s.id == id && s.is_fresh());
         if !state.connected || too_soon || (id <= state.newest && !repeated) {
             return false;
@@ -268,7 +268,7 @@ impl AntiEntropy {
                 return false;
             }
             Some(session) => session.mine && !session.is_fresh() && session.outcome().is_none(),
-            None => running >= AT_A_TIME,
+            None => running >= MAX_SESSIONS,
         };
         if busy {
             let message = Message::Exchange { session: id, step: Step::Busy {} };
@@ -279,7 +279,7 @@ impl AntiEntropy {
 
     /// Drops disconnected peers if too many are tracked.
     fn forget_some(&mut self) {
-        if self.peers.len() >= PEERS {
+        if self.peers.len() >= MAX_PEERS {
             self.peers.retain(|_, state| state.connected);
         }
     }

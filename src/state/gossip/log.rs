@@ -7,14 +7,14 @@ use std::time::Duration;
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
-use super::message::PULL_NUMBERS;
+use super::message::MAX_PULL_BATCHES;
 
 /// Maximum number of batches retained for pulls.
-pub(super) const KEPT: usize = 256;
+pub(super) const MAX_RETAINED_BATCHES: usize = 256;
 /// The number of batches past the first missing one that are tracked. A wider gap needs an anti-entropy session.
 const WINDOW: u64 = 1_024;
 /// The time to wait for a missing batch, which may still be in transit, before pulling it.
-const GRACE: Duration = Duration::from_millis(200);
+const PULL_DELAY: Duration = Duration::from_millis(200);
 /// The time to wait for the answer to a pull before sending the next one.
 const PULL_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -95,7 +95,7 @@ impl Log {
         if let Some(former) = self.kept.insert(number, Arc::clone(raws)) {
             self.kept_bytes -= bytes(&former);
         }
-        while self.kept.len() > KEPT || self.kept_bytes > most {
+        while self.kept.len() > MAX_RETAINED_BATCHES || self.kept_bytes > most {
             let Some((_, oldest)) = self.kept.pop_first() else { break };
             self.kept_bytes -= bytes(&oldest);
         }
@@ -179,7 +179,7 @@ impl Log {
         let waits = self.pulled.is_some_and(|(at, _)| now.since(at) < PULL_TIMEOUT);
         // If nothing has arrived yet, the running session will bring most of it.
         let soon = self.upto == 0 && holders.keys().any(|peer| busy(*peer));
-        if now.since(since) < GRACE || waits || soon {
+        if now.since(since) < PULL_DELAY || waits || soon {
             return None;
         }
         let mut order: Vec<_> = holders.into_iter().collect();
@@ -191,7 +191,7 @@ impl Log {
             return Some(Remedy::Exchange(peer));
         }
         let missing = (self.upto + 1..=number).filter(|number| !self.held.contains(number));
-        let missing: Vec<u64> = missing.take(PULL_NUMBERS).collect();
+        let missing: Vec<u64> = missing.take(MAX_PULL_BATCHES).collect();
         self.pulled = Some((now, missing.last().copied().unwrap_or(0)));
         Some(Remedy::Pull(peer, missing))
     }

@@ -8,17 +8,17 @@ use skein_base::time::Mono;
 
 use crate::store::Verified;
 
-use super::log::{self, KEPT, Log, Raws, Remedy};
-use super::message::{Batch, FRAME_BYTES, FRAME_RECORDS, Message, PULL_NUMBERS, Records};
+use super::log::{self, MAX_RETAINED_BATCHES, Log, Raws, Remedy};
+use super::message::{Batch, MAX_FRAME_BYTES, MAX_FRAME_RECORDS, Message, MAX_PULL_BATCHES, Records};
 use super::{Numbers, Origin};
 
 /// Bounds on the number of other origins that are tracked, which is otherwise twice the number of connected peers.
 /// Records from untracked origins are still delivered.
-const ORIGINS: std::ops::RangeInclusive<usize> = 16..=2_048;
+const TRACKED_ORIGINS: std::ops::RangeInclusive<usize> = 16..=2_048;
 /// Maximum size of the batches retained for pulls, per origin and in total. A few origins may use the whole budget,
 /// because an equal share among a thousand would be less than one batch.
-const KEPT_BYTES: usize = 1 << 20;
-const KEPT_BYTES_OF_ALL: usize = 16 << 20;
+const MAX_ORIGIN_BYTES: usize = 1 << 20;
+const MAX_TOTAL_BYTES: usize = 16 << 20;
 /// Maximum number of origins in the version vector. The most recently active ones are included.
 const MAX_ADVERTISED_ORIGINS: usize = 64;
 
@@ -88,10 +88,10 @@ impl Logs {
     fn keep(&mut self, node: NodeId, number: u64, raws: &Raws) {
         let Some(log) = self.logs.get_mut(&node) else { return };
         let before = log.kept_bytes();
-        log.keep(number, raws, KEPT_BYTES);
+        log.keep(number, raws, MAX_ORIGIN_BYTES);
         self.kept_bytes = self.kept_bytes + log.kept_bytes() - before;
         self.kept.push_back((node, number));
-        while self.kept_bytes > KEPT_BYTES_OF_ALL || self.kept.len() > KEPT * self.logs.len() {
+        while self.kept_bytes > MAX_TOTAL_BYTES || self.kept.len() > MAX_RETAINED_BATCHES * self.logs.len() {
             let Some((node, number)) = self.kept.pop_front() else { break };
             let Some(log) = self.logs.get_mut(&node) else { continue };
             let before = log.kept_bytes();
@@ -170,10 +170,10 @@ impl Logs {
     pub fn answer(&self, origin: Origin, numbers: &[u64]) -> Message {
         let log = self.logs.get(&origin.node).filter(|log| log.incarnation == origin.incarnation);
         let (mut batches, mut bytes, mut count) = (Vec::new(), 0, 0);
-        for number in numbers.iter().take(PULL_NUMBERS) {
+        for number in numbers.iter().take(MAX_PULL_BATCHES) {
             let Some(raws) = log.and_then(|log| log.kept(*number)) else { continue };
             (bytes, count) = (bytes + log::bytes(raws), count + raws.len());
-            if !batches.is_empty() && (bytes > FRAME_BYTES || count > FRAME_RECORDS) {
+            if !batches.is_empty() && (bytes > MAX_FRAME_BYTES || count > MAX_FRAME_RECORDS) {
                 break;
             }
             batches.push(Batch { number: *number, records: Records::Raw(Arc::clone(raws)) });
@@ -214,7 +214,7 @@ impl Logs {
         if known.is_some_and(|known| origin.incarnation < known) {
             return None;
         }
-        if known.is_none() && self.logs.len() > (2 * connected.len()).clamp(*ORIGINS.start(), *ORIGINS.end()) {
+        if known.is_none() && self.logs.len() > (2 * connected.len()).clamp(*TRACKED_ORIGINS.start(), *TRACKED_ORIGINS.end()) {
             self.evict_idle(connected)?;
         }
         if known != Some(origin.incarnation) {
@@ -288,8 +288,8 @@ mod tests {
             (1..=30).for_each(|number| logs.keep(*n, number, &raws(1 << 10)));
         }
         let all = |logs: &Logs| logs.logs.values().map(Log::kept_bytes).sum::<usize>();
-        assert!(logs.kept_bytes == all(&logs) && all(&logs) <= KEPT_BYTES_OF_ALL, "{}", all(&logs));
-        assert!(all(&logs) > KEPT_BYTES_OF_ALL - (64 << 10), "{}", all(&logs));
+        assert!(logs.kept_bytes == all(&logs) && all(&logs) <= MAX_TOTAL_BYTES, "{}", all(&logs));
+        assert!(all(&logs) > MAX_TOTAL_BYTES - (64 << 10), "{}", all(&logs));
         assert!(!kept(&logs, me, 8), "the oldest went first");
         assert!(kept(&logs, Origin { node: node(999), incarnation: 1 }, 30));
         // A new run's batches replace those of the previous run.
@@ -297,6 +297,6 @@ mod tests {
         assert_eq!(logs.kept_bytes, all(&logs));
         // The number of batches is bounded too.
         (0..600_000_u64).for_each(|n| logs.keep(node(2), n, &raws(1)));
-        assert!(logs.kept.len() <= KEPT * 1_000 && logs.kept_bytes == all(&logs));
+        assert!(logs.kept.len() <= MAX_RETAINED_BATCHES * 1_000 && logs.kept_bytes == all(&logs));
     }
 }

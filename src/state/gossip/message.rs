@@ -10,19 +10,19 @@ use super::fingerprint::{Buckets, Fingerprint, Mask, Probe};
 use super::{Numbers, Origin, wire};
 
 /// Maximum size of the records or ids in one message, in bytes. A larger record is sent alone.
-pub(super) const FRAME_BYTES: usize = 256 << 10;
+pub(super) const MAX_FRAME_BYTES: usize = 256 << 10;
 /// Maximum number of ids in one message.
-pub(super) const FRAME_IDS: usize = FRAME_BYTES / 16;
+pub(super) const MAX_FRAME_IDS: usize = MAX_FRAME_BYTES / 16;
 /// Maximum number of ranges whose ids one message lists.
-pub(super) const FRAME_RANGES: usize = 1_024;
+pub(super) const MAX_FRAME_RANGES: usize = 1_024;
 /// Maximum number of probes in one message.
-pub(super) const MOST_RANGES: usize = 1_792;
+pub(super) const MAX_PROBES: usize = 1_792;
 /// Maximum number of records in one message.
-pub(super) const FRAME_RECORDS: usize = 2_048;
+pub(super) const MAX_FRAME_RECORDS: usize = 2_048;
 /// Maximum number of batches requested by one pull.
-pub(super) const PULL_NUMBERS: usize = 256;
+pub(super) const MAX_PULL_BATCHES: usize = 256;
 /// Allowance for a message's encoding overhead, in bytes.
-const SLACK: usize = 16 << 10;
+const ENCODING_SLACK_BYTES: usize = 16 << 10;
 
 /// A gossip message. Wire numbers are never reused.
 #[derive(Clone, Debug, Encode, Decode)]
@@ -252,12 +252,12 @@ impl Message {
     /// # Errors
     /// [`Malformed`] if the message as a whole is invalid or too large.
     pub fn of_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
-        if bytes.len() > MAX_RECORD_BYTES + SLACK {
+        if bytes.len() > MAX_RECORD_BYTES + ENCODING_SLACK_BYTES {
             return Err(Malformed(format!("{} bytes", bytes.len())));
         }
         let mut message: Self = minicbor::decode(bytes).map_err(|e| Malformed(e.to_string()))?;
         let count: usize = message.records_mut().map(|records| records.count()).sum();
-        if count > FRAME_RECORDS || (count != 1 && bytes.len() > FRAME_BYTES + SLACK) {
+        if count > MAX_FRAME_RECORDS || (count != 1 && bytes.len() > MAX_FRAME_BYTES + ENCODING_SLACK_BYTES) {
             return Err(Malformed(format!("{count} records in {} bytes", bytes.len())));
         }
         message.records_mut().for_each(Records::verify);

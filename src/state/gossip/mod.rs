@@ -194,15 +194,15 @@ pub trait Holdings {
 
 /// The time allowed for a delivered batch to become durable. A session vouches only for batch numbers at least this
 /// old, because records that are not durable yet are not compared.
-const SETTLING: Duration = Duration::from_secs(5);
+const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval between the samples of the version vector that are used to determine its age.
-const NOTING: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of a batch, in bytes and in records. A larger record is sent in a batch of its own.
-const BATCH_BYTES: usize = 32 << 10;
-const BATCH_RECORDS: usize = 64;
+const MAX_BATCH_BYTES: usize = 32 << 10;
+const MAX_BATCH_RECORDS: usize = 64;
 /// With up to `MAX_DIRECT_PEERS` connected members, the origin sends a batch to each of them. With more, each member
 /// forwards a new batch to `FANOUT` random peers, and members that were missed pull it.
-const DIRECT: usize = 16;
+const MAX_DIRECT_PEERS: usize = 16;
 const FANOUT: usize = 8;
 
 /// The sans-IO gossip state machine of one node.
@@ -277,7 +277,7 @@ impl Gossip {
         let raws: Vec<Arc<[u8]>> = records.iter().map(|record| Arc::clone(&record.record().raw)).collect();
         for records in batches(&raws) {
             let (origin, number) = self.logs.publish(&records);
-            let everybody = self.connected.len() <= DIRECT;
+            let everybody = self.connected.len() <= MAX_DIRECT_PEERS;
             let to = if everybody { self.connected.iter().copied().collect() } else { self.some(&[]) };
             pass(origin, number, &records, &to, out);
         }
@@ -285,7 +285,7 @@ impl Gossip {
 
     fn relay(&mut self, relay: &Relay, out: &mut Vec<Output>) {
         let Relay { from, origin, number, records } = relay;
-        if self.logs.accept(*origin, *number, records) && self.connected.len() > DIRECT {
+        if self.logs.accept(*origin, *number, records) && self.connected.len() > MAX_DIRECT_PEERS {
             pass(*origin, *number, records, &self.some(&[*from, origin.node]), out);
         }
     }
@@ -361,12 +361,12 @@ impl Gossip {
 
     /// Tracks which batch numbers are old enough for their records to be in the compared set.
     fn settle(&mut self, now: Mono) {
-        while self.settling.front().is_some_and(|(at, _)| now.since(*at) >= SETTLING) {
+        while self.settling.front().is_some_and(|(at, _)| now.since(*at) >= SETTLE_DELAY) {
             self.settled = self.settling.pop_front().map(|(_, numbers)| numbers).unwrap_or_default();
         }
         let newest = self.settling.back();
         let noted = newest.map_or(&self.settled, |(_, numbers)| numbers);
-        if newest.is_none_or(|(at, _)| now.since(*at) >= NOTING) && noted != self.logs.numbers() {
+        if newest.is_none_or(|(at, _)| now.since(*at) >= SAMPLE_INTERVAL) && noted != self.logs.numbers() {
             self.settling.push_back((now, self.logs.numbers().clone()));
         }
     }
@@ -390,7 +390,7 @@ fn batches(records: &[Arc<[u8]>]) -> Vec<Arc<[Arc<[u8]>]>> {
     let mut batches = Vec::new();
     let (mut first, mut bytes) = (0, 0);
     for (at, record) in records.iter().enumerate() {
-        if at > first && (bytes + record.len() > BATCH_BYTES || at - first == BATCH_RECORDS) {
+        if at > first && (bytes + record.len() > MAX_BATCH_BYTES || at - first == MAX_BATCH_RECORDS) {
             batches.push(records[first..at].into());
             (first, bytes) = (at, 0);
         }

@@ -9,7 +9,7 @@ use crate::store::{PARTS, Range, RecordId, Sum};
 use super::Holdings;
 
 /// Maximum number of remembered ids. Beyond that, the oldest are forgotten and requested again.
-const MOST: usize = 1_024;
+const MAX_REFUSED: usize = 1_024;
 
 /// The ids of rejected records.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ impl Refused {
             return;
         }
         self.order.push_back(id);
-        if self.order.len() > MOST
+        if self.order.len() > MAX_REFUSED
             && let Some(oldest) = self.order.pop_front()
         {
             self.ids.remove(&oldest);
@@ -107,9 +107,9 @@ mod tests {
             RecordId(bytes)
         };
         let mut refused = Refused::default();
-        (0..2 * MOST).chain(0..2 * MOST).for_each(|n| refused.add(id(n)));
-        assert!(refused.ids.len() == MOST && refused.order.len() == MOST);
-        assert!(refused.ids.iter().eq((MOST..2 * MOST).map(id).collect::<Vec<_>>().iter()));
+        (0..2 * MAX_REFUSED).chain(0..2 * MAX_REFUSED).for_each(|n| refused.add(id(n)));
+        assert!(refused.ids.len() == MAX_REFUSED && refused.order.len() == MAX_REFUSED);
+        assert!(refused.ids.iter().eq((MAX_REFUSED..2 * MAX_REFUSED).map(id).collect::<Vec<_>>().iter()));
         refused.forget(&refused.ids.clone());
         assert!(refused.ids.is_empty() && refused.order.is_empty());
     }

@@ -10,17 +10,17 @@ use crate::store::{Range, RecordId};
 
 use super::descent::{RangeSearch, Watch};
 use super::fingerprint::{Buckets, Difference, Fingerprint, Mask, Probe};
-use super::message::{FRAME_IDS, MOST_RANGES, Message, Part, Records, SessionId, Step};
+use super::message::{MAX_FRAME_IDS, MAX_PROBES, Message, Part, Records, SessionId, Step};
 use super::refused::Known;
 use super::transfer::{List, Outgoing, Parts};
 use super::{Holdings, Numbers, Output, Source};
 
 /// Maximum number of `Records` parts accepted in one session.
-const MOST_PARTS: u32 = 1 << 16;
+const MAX_PARTS: u32 = 1 << 16;
 /// A session is aborted if the peer sends nothing for this long.
-const SILENCE: Duration = Duration::from_secs(3);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum duration of a session. The next session transfers whatever remains.
-const MOST_TIME: Duration = Duration::from_secs(120);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The inputs and outputs of a session step.
 pub(super) struct Context<'a> {
@@ -142,7 +142,7 @@ impl Session {
 
     /// Returns whether the session has timed out.
     pub fn is_stuck(&self, now: Mono) -> bool {
-        now.since(self.heard) > SILENCE || now.since(self.began) > MOST_TIME
+        now.since(self.heard) > IDLE_TIMEOUT || now.since(self.began) > SESSION_TIMEOUT
     }
 
     /// Handles a step from the peer. A step that does not fit the current stage is ignored.
@@ -227,7 +227,7 @@ impl Session {
         let ranges: Vec<Range> = frames.iter().flat_map(|frame| frame.ranges.iter().copied()).collect();
         if let Some(mask) = Mask::of(&ranges) {
             let ids: Vec<RecordId> = frames.into_iter().flat_map(|frame| frame.ids).collect();
-            for (part, ids) in parts(ids.chunks(FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
+            for (part, ids) in parts(ids.chunks(MAX_FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
                 self.say(peer, Step::Ids { part, mask, rest, ids }, cx);
             }
         } else {
@@ -245,7 +245,7 @@ impl Session {
         }
         let mut differing = probes.iter().flat_map(|probe| probe.differing(cx.holdings));
         let answer = |found: Difference| Probe::of(found.range, cx.holdings);
-        let probes = differing.by_ref().take(MOST_RANGES).map(answer).collect();
+        let probes = differing.by_ref().take(MAX_PROBES).map(answer).collect();
         let rest = differing.next().is_some();
         self.say(peer, Step::Probes { rest, probes }, cx);
     }
@@ -266,7 +266,7 @@ impl Session {
         let refused = ranges.iter().flat_map(|range| cx.holdings.refused(*range));
         cx.unheard.extend(refused.filter(|id| !theirs.contains(id)));
         let want: Vec<RecordId> = theirs.difference(&ours).copied().collect();
-        for (part, ids) in parts(want.chunks(FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
+        for (part, ids) in parts(want.chunks(MAX_FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
             self.say(peer, Step::Want { part, ids }, cx);
         }
         let surplus = ours.difference(&theirs).copied().collect();
@@ -302,7 +302,7 @@ impl Session {
     }
 
     fn take_records(&mut self, peer: NodeId, part: Part, gone: bool, records: Records, cx: &mut Context<'_>) {
-        let Some(complete) = self.incoming.take(part, MOST_PARTS) else { return };
+        let Some(complete) = self.incoming.take(part, MAX_PARTS) else { return };
         self.rest |= gone;
         let (records, _) = records.into_verified();
         if !records.is_empty() {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use crate::store::{Range, RecordId};
 
-use super::message::{FRAME_BYTES, FRAME_RECORDS, Part, Records, Step};
+use super::message::{MAX_FRAME_BYTES, MAX_FRAME_RECORDS, Part, Records, Step};
 
 /// Maximum number of ids listed in one session. If more differ, another session follows.
-pub(super) const MOST_IDS: usize = 128 << 10;
+pub(super) const MAX_SESSION_IDS: usize = 128 << 10;
 /// Maximum number of frames in one list. Every frame but the last is at least half full of ids or ranges.
-const MOST_FRAMES: u32 = 48;
+const MAX_LIST_FRAMES: u32 = 48;
 /// Maximum number of unacknowledged `Records` parts.
-const IN_FLIGHT: usize = 4;
+const MAX_IN_FLIGHT: usize = 4;
 
 /// Tracks which parts of a transfer have arrived.
 #[derive(Debug, Default)]
@@ -48,10 +48,10 @@ impl List {
     /// Adds a part: either all ids of `ranges`, or some ids of ranges that are given elsewhere. Returns whether the
     /// list is now complete.
     pub fn take(&mut self, part: Part, ranges: &[Range], ids: &[RecordId]) -> bool {
-        if self.ids.len() + ids.len() > MOST_IDS {
+        if self.ids.len() + ids.len() > MAX_SESSION_IDS {
             return false;
         }
-        let complete = self.parts.take(part, MOST_FRAMES);
+        let complete = self.parts.take(part, MAX_LIST_FRAMES);
         if complete.is_some() {
             self.ids.extend(ids);
             self.ranges.extend(ranges);
@@ -90,15 +90,15 @@ impl Outgoing {
 
     /// Returns the next part, unless the transfer is finished or too many parts are in flight.
     pub fn next(&mut self) -> Option<Step> {
-        if !self.unfinished || self.in_flight.len() == IN_FLIGHT {
+        if !self.unfinished || self.in_flight.len() == MAX_IN_FLIGHT {
             return None;
         }
         let mut bytes = 0;
         let fits = |raw: &&Arc<[u8]>| {
             bytes += raw.len();
-            bytes <= FRAME_BYTES
+            bytes <= MAX_FRAME_BYTES
         };
-        let count = self.queue.iter().take(FRAME_RECORDS).take_while(fits).count();
+        let count = self.queue.iter().take(MAX_FRAME_RECORDS).take_while(fits).count();
         let count = count.max(1).min(self.queue.len());
         let records: Arc<[_]> = self.queue.drain(..count).collect();
         let part = Part { number: self.next, last: self.queue.is_empty() };

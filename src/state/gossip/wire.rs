@@ -9,7 +9,7 @@ use super::Numbers;
 use super::message::Malformed;
 
 /// Maximum number of origins in a version vector.
-const MOST_NUMBERS: u64 = 64;
+const MAX_ORIGINS: u64 = 64;
 
 /// Encodes a version vector.
 pub fn numbers_to_bytes(vector: &Numbers) -> Vec<u8> {
@@ -45,7 +45,7 @@ pub(super) mod numbers {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    use super::{MOST_NUMBERS, Numbers, length, node};
+    use super::{MAX_ORIGINS, Numbers, length, node};
 
     pub fn encode<C, W: Write>(numbers: &Numbers, e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.array(numbers.len() as u64)?;
@@ -57,7 +57,7 @@ pub(super) mod numbers {
 
     pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Numbers, Bad> {
         let mut numbers = Numbers::new();
-        for _ in 0..length(d, MOST_NUMBERS)? {
+        for _ in 0..length(d, MAX_ORIGINS)? {
             if length(d, 3)? != 3 {
                 return Err(Bad::message("a number has three fields"));
             }
@@ -97,7 +97,7 @@ pub(super) mod ids {
 
     use crate::store::RecordId;
 
-    use super::super::message::FRAME_IDS;
+    use super::super::message::MAX_FRAME_IDS;
 
     pub fn encode<C, W: Write>(ids: &[RecordId], e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.bytes(&ids.iter().flat_map(|id| id.0).collect::<Vec<u8>>())?;
@@ -109,8 +109,8 @@ pub(super) mod ids {
         if !rest.is_empty() {
             return Err(Bad::message("not a list of ids"));
         }
-        if ids.len() > FRAME_IDS {
-            return Err(Bad::message(format!("{} ids are listed, at most {FRAME_IDS} may be", ids.len())));
+        if ids.len() > MAX_FRAME_IDS {
+            return Err(Bad::message(format!("{} ids are listed, at most {MAX_FRAME_IDS} may be", ids.len())));
         }
         Ok(ids.iter().map(|id| RecordId(*id)).collect())
     }
@@ -124,7 +124,7 @@ pub(super) mod ranges {
 
     use crate::store::Range;
 
-    use super::super::message::FRAME_RANGES;
+    use super::super::message::MAX_FRAME_RANGES;
 
     pub fn encode<C, W: Write>(ranges: &[Range], e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.bytes(&ranges.iter().flat_map(|range| to_bytes(*range)).collect::<Vec<u8>>())?;
@@ -136,8 +136,8 @@ pub(super) mod ranges {
         if !rest.is_empty() {
             return Err(Bad::message("not a list of ranges"));
         }
-        if ranges.len() > FRAME_RANGES {
-            return Err(Bad::message(format!("{} ranges are listed, at most {FRAME_RANGES} may be", ranges.len())));
+        if ranges.len() > MAX_FRAME_RANGES {
+            return Err(Bad::message(format!("{} ranges are listed, at most {MAX_FRAME_RANGES} may be", ranges.len())));
         }
         ranges.iter().map(of_bytes).collect()
     }
@@ -163,7 +163,7 @@ pub(super) mod probes {
     use crate::store::PARTS;
 
     use super::super::fingerprint::Probe;
-    use super::super::message::MOST_RANGES;
+    use super::super::message::MAX_PROBES;
     use super::ranges;
 
     const BYTES: usize = 9 + 8 * PARTS;
@@ -183,8 +183,8 @@ pub(super) mod probes {
         if !rest.is_empty() {
             return Err(Bad::message("not a list of probes"));
         }
-        if probes.len() > MOST_RANGES {
-            return Err(Bad::message(format!("{} ranges are probed, at most {MOST_RANGES} may be", probes.len())));
+        if probes.len() > MAX_PROBES {
+            return Err(Bad::message(format!("{} ranges are probed, at most {MAX_PROBES} may be", probes.len())));
         }
         probes.iter().map(of_bytes).collect()
     }
@@ -206,7 +206,7 @@ pub(super) mod records {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    use super::super::message::{FRAME_RECORDS, Records};
+    use super::super::message::{MAX_FRAME_RECORDS, Records};
     use super::length;
 
     pub fn encode<C, W: Write>(records: &Records, e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
@@ -228,7 +228,7 @@ pub(super) mod records {
     }
 
     pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Records, Bad> {
-        let count = length(d, FRAME_RECORDS as u64)?;
+        let count = length(d, MAX_FRAME_RECORDS as u64)?;
         let raws: Result<Vec<Arc<[u8]>>, _> = (0..count).map(|_| d.bytes().map(Arc::from)).collect();
         Ok(Records::Raw(raws?.into()))
     }

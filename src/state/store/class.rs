@@ -112,7 +112,7 @@ pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
 /// Returns whether a controller recomputes this kind's status from scratch, which corrects any client write. This is
 /// not so for a Job, whose status is the only record of its finished pods.
 pub fn is_recounted(kind: &Kind) -> bool {
-    const RECOUNTED: [&Kind; 7] = [
+    const RECOMPUTED: [&Kind; 7] = [
         &kinds::DEPLOYMENT,
         &kinds::REPLICA_SET,
         &kinds::REPLICATION_CONTROLLER,
@@ -121,7 +121,7 @@ pub fn is_recounted(kind: &Kind) -> bool {
         &kinds::CRON_JOB,
         &kinds::HORIZONTAL_POD_AUTOSCALER,
     ];
-    RECOUNTED.contains(&kind)
+    RECOMPUTED.contains(&kind)
 }
 
 /// Returns whether a kubelet reports this kind's status.

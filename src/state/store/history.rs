@@ -67,7 +67,7 @@ pub enum CannotUndo {
 }
 
 /// The field that records field ownership.
-const OWNERS: &str = "metadata.managedFields";
+const MANAGED_FIELDS: &str = "metadata.managedFields";
 
 impl Edit {
     /// Returns the change's short name: a prefix of its hash.
@@ -138,7 +138,7 @@ fn fields(before: &Leaves, after: &Leaves) -> Vec<FieldEdit> {
     let paths: BTreeSet<String> = leaves::diff(before, after).into_iter().map(|(path, _)| path).collect();
     let field = |path: String| FieldEdit { before: before.get(&path).cloned(), after: after.get(&path).cloned(), path };
     // `managedFields` changes with every edit and is not an edit of its own.
-    paths.into_iter().filter(|path| spoken(path) != OWNERS).map(field).collect()
+    paths.into_iter().filter(|path| spoken(path) != MANAGED_FIELDS).map(field).collect()
 }
 
 /// Reverts the change called `name` in `shown`, the object as the API serves it. `edits` is the object's history. With

@@ -112,7 +112,7 @@ pub use record::{Credit, MAX_RECORD_BYTES, RecordError, RecordId, Verified};
 pub use restore::{Restored, restore};
 pub use secrets::{Keys, Want};
 pub use state::{Batch, Config, News, Receipt, Store, Ticket};
-pub use tombstones::{Displaced, Watermark, WatermarkProgress, How, KEPT};
+pub use tombstones::{Displaced, Watermark, WatermarkProgress, How, RETAINED_WATERMARKS};
 pub use view::{
     Entry, NODE_UNREACHABLE, RETURNING, Reach, Snapshot, TooOld, UNREACHABLE, WatchEvent, snapshot, visits,
 };

@@ -20,7 +20,7 @@ use super::wire::{Expand, NodeInfo, Number, PluginInfo, RegistrationStatus, call
 use super::{Drivers, text};
 
 /// Poll interval for the plugin registry directory, if it exists.
-const OFTEN: Duration = Duration::from_secs(1);
+const REGISTRY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Upstream's limits on the name of a driver and on its id for a node.
 const MAX_NAME_BYTES: usize = 63;
@@ -59,7 +59,7 @@ impl Drivers {
                 tracing::debug!(%error, "failed to announce CSI drivers; will retry");
             }
             self.expand(volume_manager).await;
-            tokio::time::sleep(OFTEN).await;
+            tokio::time::sleep(REGISTRY_POLL_INTERVAL).await;
         }
     }
 

@@ -18,7 +18,7 @@ use super::item::Shape;
 use super::wire::{Step, at, nonsense};
 
 /// Maximum number of files and directories that are fsynced individually.
-const FEW: usize = 64;
+const MAX_INDIVIDUAL_FSYNCS: usize = 64;
 
 /// The file tree of a replica.
 pub struct Tree {
@@ -38,7 +38,7 @@ impl Tree {
     }
 
     pub fn apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {
-        if self.touched.len() <= FEW {
+        if self.touched.len() <= MAX_INDIVIDUAL_FSYNCS {
             let dir = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or_default()];
             self.touched.extend([path.to_vec(), [dir, b"/."].concat()]);
         }
@@ -48,7 +48,7 @@ impl Tree {
     /// Flushes all applied operations to disk. `syncfs` also flushes the writes of the node's own pods and stalls them.
     /// It is used only for many files, and for symlinks and sockets, which cannot be opened.
     pub fn sync(&self) -> io::Result<()> {
-        if self.touched.len() > FEW {
+        if self.touched.len() > MAX_INDIVIDUAL_FSYNCS {
             return self.sync_all();
         }
         for path in &self.touched {

@@ -12,11 +12,11 @@ use super::index::{Rows, key};
 use super::wire::Step;
 
 /// The unit of comparison and transfer: one PostgreSQL page. Its hash takes about 1/500 of that.
-const BLOCK: usize = 8 << 10;
+const BLOCK_BYTES: usize = 8 << 10;
 /// The unit of reading. Each segment has one row in the index.
-const SEGMENT: u64 = 1 << 20;
+const SEGMENT_BYTES: u64 = 1 << 20;
 /// Number of segments per parallel batch. The changed data of a batch is held in memory.
-const BATCH: usize = 16;
+const BATCH_SEGMENTS: usize = 16;
 
 /// Half of a BLAKE3 hash.
 type Hash = [u8; 16];
@@ -45,7 +45,7 @@ pub fn compare(
     mut send: impl FnMut(Step) -> io::Result<()>,
 ) -> io::Result<()> {
     let (mut buffers, mut from) = (vec![Vec::new(); threads], 0);
-    let (most, key) = (if threads > 1 { BATCH } else { 1 }, |number: u64| key(path, &number.to_be_bytes()));
+    let (most, key) = (if threads > 1 { BATCH_SEGMENTS } else { 1 }, |number: u64| key(path, &number.to_be_bytes()));
     loop {
         let mut batch = Vec::new();
         while batch.len() < most
@@ -70,16 +70,16 @@ pub fn compare(
 
 impl Segment {
     fn compare(&self, file: &File, size: u64, bytes: &mut Vec<u8>) -> io::Result<Difference> {
-        let start = self.number.saturating_mul(SEGMENT);
-        let length = usize::try_from(size.saturating_sub(start).min(SEGMENT)).expect("a segment fits in memory");
+        let start = self.number.saturating_mul(SEGMENT_BYTES);
+        let length = usize::try_from(size.saturating_sub(start).min(SEGMENT_BYTES)).expect("a segment fits in memory");
         read(file, start, length, bytes)?;
-        let hashes = Vec::from_iter(bytes.chunks(BLOCK).map(hash));
+        let hashes = Vec::from_iter(bytes.chunks(BLOCK_BYTES).map(hash));
         // For each changed block, whether it is now all zeros.
         let had = self.known.as_chunks().0.iter().chain(std::iter::repeat(&ZEROS));
         let news: Vec<_> = hashes.iter().zip(had).map(|(is, was)| (is != was).then_some(*is == ZEROS)).collect();
         let (mut steps, mut at) = (Vec::new(), 0);
         for run in news.chunk_by(PartialEq::eq) {
-            let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK)], start + at as u64);
+            let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK_BYTES)], start + at as u64);
             match run[0] {
                 Some(true) => steps.push(Step::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment"))),
                 Some(false) => steps.push(Step::Write(offset, piece.to_vec().into())),
@@ -94,10 +94,10 @@ impl Segment {
 
 /// Finds the next segment in which the file or its replica has data. Holes are skipped, since they may span terabytes.
 fn next(rows: &Rows<'_>, path: &[u8], file: &File, size: u64, from: u64) -> io::Result<Option<u64>> {
-    let start = Some(from.saturating_mul(SEGMENT)).filter(|start| *start < size);
+    let start = Some(from.saturating_mul(SEGMENT_BYTES)).filter(|start| *start < size);
     let data = match start.map(|start| seek(file, SeekFrom::Data(start))).transpose() {
         Err(Errno::NXIO) => None,
-        found => found?.filter(|at| *at < size).map(|at| at / SEGMENT),
+        found => found?.filter(|at| *at < size).map(|at| at / SEGMENT_BYTES),
     };
     if data == Some(from) {
         return Ok(data);
@@ -108,7 +108,7 @@ fn next(rows: &Rows<'_>, path: &[u8], file: &File, size: u64, from: u64) -> io::
 
 /// Reads whole blocks and pads with zeros, since the file may shrink concurrently.
 fn read(file: &File, start: u64, length: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
-    let (blocks, mut have) = (length.next_multiple_of(BLOCK), 0);
+    let (blocks, mut have) = (length.next_multiple_of(BLOCK_BYTES), 0);
     if bytes.len() != blocks || length != blocks {
         *bytes = vec![0; blocks];
     }
@@ -123,6 +123,6 @@ fn read(file: &File, start: u64, length: usize, bytes: &mut Vec<u8>) -> io::Resu
 }
 
 fn hash(block: &[u8]) -> Hash {
-    static EMPTY: [u8; BLOCK] = [0; BLOCK];
+    static EMPTY: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     if block == EMPTY { ZEROS } else { *blake3::hash(block).as_bytes().first_chunk().expect("it has 32 bytes") }
 }

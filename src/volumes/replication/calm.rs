@@ -19,9 +19,9 @@ use super::cores;
 use super::item::Stamp;
 
 /// Memory limit for the digests. Further directories are compared with the index.
-const MOST_BYTES: usize = 4 << 20;
+const MAX_DIGEST_BYTES: usize = 4 << 20;
 /// Memory used per directory in addition to its path.
-const EACH: usize = 64;
+const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// Directories that a pass can skip, each with the sorted paths of its subdirectories.
 pub type Unchanged = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
@@ -45,8 +45,8 @@ impl Calm {
 
     /// Stores the digest of a directory.
     pub fn keep(&mut self, path: &[u8], sum: u64) {
-        self.bytes += path.len() + EACH;
-        if self.bytes <= MOST_BYTES {
+        self.bytes += path.len() + ENTRY_OVERHEAD_BYTES;
+        if self.bytes <= MAX_DIGEST_BYTES {
             self.sums.push((path.to_vec(), sum));
         }
     }

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 /// Maximum number of threads. More would be limited by memory bandwidth.
-const MOST: usize = 8;
+const MAX_THREADS: usize = 8;
 
 /// Returns the number of threads to use.
 pub fn count() -> usize {
-    thread::available_parallelism().map_or(1, usize::from).min(MOST)
+    thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS)
 }
 
 /// Applies `work` to all items and returns the results in order. Each thread gets one element of `states`; the calling

@@ -13,7 +13,7 @@ use super::item::Item;
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows-1");
 /// Size of the in-process cache. The kernel caches the rest.
-const CACHE: usize = 1 << 20;
+const CACHE_BYTES: usize = 1 << 20;
 
 /// The index of one replica. Keep it open between syncs, because opening writes to disk.
 pub struct Index(Database);
@@ -32,7 +32,7 @@ impl Index {
 
     fn of(file: File) -> io::Result<Self> {
         Database::builder()
-            .set_cache_size(CACHE)
+            .set_cache_size(CACHE_BYTES)
             .create_with_backend(redb::backends::FileBackend::new(file))
             .map(Self)
             .map_err(Error::other)

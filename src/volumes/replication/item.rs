@@ -15,9 +15,9 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lgetxattr, llis
 use rustix::io::Errno;
 
 /// Size limit of an xattr name list and of one value. Here it also limits the sum of a file's values.
-const MOST_ATTRIBUTES: usize = 64 << 10;
+const MAX_XATTR_BYTES: usize = 64 << 10;
 /// Time in nanoseconds within which two changes may get the same ctime. Some file systems count whole seconds.
-const BLUR: i128 = 1_100_000_000;
+const CTIME_GRANULARITY_NANOS: i128 = 1_100_000_000;
 
 /// The type of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -63,7 +63,7 @@ pub struct Attributes {
 
 impl Attributes {
     pub fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
-        let (mut extended, mut remaining) = (BTreeMap::new(), MOST_ATTRIBUTES);
+        let (mut extended, mut remaining) = (BTreeMap::new(), MAX_XATTR_BYTES);
         for name in names(path)? {
             let mut value = vec![0; remaining.max(1)];
             match lgetxattr(path, &name[..], &mut value[..]) {
@@ -99,7 +99,7 @@ impl Attributes {
 
 /// Lists extended attributes, except for the host-specific SELinux label and those that NFS synthesizes.
 fn names(path: &Path) -> io::Result<Vec<ByteVec>> {
-    let mut list = Vec::with_capacity(MOST_ATTRIBUTES);
+    let mut list = Vec::with_capacity(MAX_XATTR_BYTES);
     match llistxattr(path, spare_capacity(&mut list)) {
         Ok(_) | Err(Errno::NOTSUP) => {}
         Err(error) => return Err(error.into()),
@@ -122,7 +122,7 @@ impl Stamp {
     /// Returns whether the ctime is old enough that any further change would alter it.
     pub fn is_settled(&self) -> bool {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().cast_signed();
-        (now - i128::from(self.1) * 1_000_000_000 - i128::from(self.2)).abs() > BLUR
+        (now - i128::from(self.1) * 1_000_000_000 - i128::from(self.2)).abs() > CTIME_GRANULARITY_NANOS
     }
 }
 

@@ -28,16 +28,16 @@ use super::scan::{Mode, Scan};
 use super::wire::{Message, Step, VERSION, at, check_version, nonsense, refusal};
 
 /// Number of bytes between free space checks.
-const STRETCH: u64 = 1 << 20;
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// Minimum disk usage of a file.
 const PAGE: u64 = 4 << 10;
 /// Upper bound on the tenth of a disk that is kept free. It is above the threshold at which a node evicts pods.
-const RESERVE: u64 = 2 << 30;
+const MAX_RESERVE_BYTES: u64 = 2 << 30;
 /// Lower bound on the reserve. Without it, a replica that filled a small disk could not build the index needed to learn
 /// what to delete.
-const LEAST_RESERVE: u64 = 4 * STRETCH;
+const MIN_RESERVE_BYTES: u64 = 4 * SPACE_CHECK_BYTES;
 /// A file size that some file systems do not support.
-const HUGE: u64 = 1 << 40;
+const HUGE_FILE_BYTES: u64 = 1 << 40;
 
 /// The state file of a complete replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,13 +206,13 @@ impl Replica {
             Step::Make(_) => PAGE,
             _ => 0,
         };
-        if coming.bytes == coming.looked || coming.looked > 0 && coming.bytes < coming.looked + STRETCH {
+        if coming.bytes == coming.looked || coming.looked > 0 && coming.bytes < coming.looked + SPACE_CHECK_BYTES {
             return Ok(());
         }
         coming.looked = coming.bytes;
         let disk = rustix::fs::statvfs(&self.0)?;
         let (left, reserve) =
-            (disk.f_bavail * disk.f_frsize, (disk.f_blocks * disk.f_frsize / 10).clamp(LEAST_RESERVE, RESERVE));
+            (disk.f_bavail * disk.f_frsize, (disk.f_blocks * disk.f_frsize / 10).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES));
         if left < reserve + if is_deferred { coming.bytes } else { 0 } {
             let why = format!(
                 "the replica's disk is too full: {} MiB are left, of which {} are kept free",
@@ -228,7 +228,7 @@ impl Replica {
     /// any file is touched.
     fn rehearse(&self, step: &Step) -> io::Result<()> {
         let tried = match step {
-            Step::Resize(size) | Step::Make(Shape::File(size)) if *size >= HUGE => nameless(&self.0)?.set_len(*size),
+            Step::Resize(size) | Step::Make(Shape::File(size)) if *size >= HUGE_FILE_BYTES => nameless(&self.0)?.set_len(*size),
             Step::Finish(attributes) if !attributes.extended.is_empty() => {
                 let stage = self.0.join("stage");
                 fs::create_dir_all(&stage)?;

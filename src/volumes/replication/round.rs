@@ -19,9 +19,9 @@ use super::scan::{Mode, Scan};
 use super::wire::{Message, check_version, nonsense, refusal};
 
 /// Maximum number of live passes before the writers are frozen.
-const PASSES: usize = 3;
+const MAX_LIVE_PASSES: usize = 3;
 /// After a pass shorter than this, another live pass would not shorten the freeze.
-const SHORT: Duration = Duration::from_secs(2);
+const SHORT_PASS: Duration = Duration::from_secs(2);
 
 /// A callback that freezes all writers of the directory.
 pub type Freeze<'a> = &'a dyn Fn() -> io::Result<Thaw>;
@@ -95,7 +95,7 @@ impl SyncJob<'_> {
             if !found.touched {
                 break;
             }
-            if pass == PASSES || report.of.elapsed() < SHORT {
+            if pass == MAX_LIVE_PASSES || report.of.elapsed() < SHORT_PASS {
                 self.last_pass(rows, (&root, &found.calm), &mut out, &mut report)?;
                 break;
             }

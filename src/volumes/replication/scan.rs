@@ -19,9 +19,9 @@ use super::wire::{Message, Step, at};
 use super::{blocks, cores};
 
 /// File size from which a reflink clone is faster than reading.
-const LARGE: u64 = 4 << 20;
+const MIN_CLONE_BYTES: u64 = 4 << 20;
 /// Maximum number of clones kept open.
-const MOST_CLONES: usize = 64;
+const MAX_CLONES: usize = 64;
 
 /// The conditions under which a directory is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -228,7 +228,7 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
         let Mode::Frozen(spool) = self.mode else { return None };
-        let clone = (size >= LARGE && self.found.clones.len() < MOST_CLONES).then(|| nameless(spool).ok())??;
+        let clone = (size >= MIN_CLONE_BYTES && self.found.clones.len() < MAX_CLONES).then(|| nameless(spool).ok())??;
         rustix::fs::ioctl_ficlone(&clone, file).ok().map(|()| clone)
     }
 

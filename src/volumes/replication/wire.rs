@@ -13,7 +13,7 @@ use minicbor::{Decode, Encode};
 use super::item::{Attributes, Item, Shape};
 
 /// Maximum message size: one file segment plus headroom.
-const MOST: usize = 2 << 20;
+const MAX_MESSAGE_BYTES: usize = 2 << 20;
 /// The format version of syncs and journals. The earliest builds did not send it.
 pub const VERSION: u32 = 1;
 
@@ -74,10 +74,10 @@ impl Message {
         from.read_exact(head.as_flattened_mut())?;
         let [length, sum] = head.map(u32::from_be_bytes);
         let mut frame = head.concat();
-        frame.resize(8 + Some(length as usize).filter(|length| *length <= MOST).ok_or_else(nonsense)?, 0);
+        frame.resize(8 + Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES).ok_or_else(nonsense)?, 0);
         from.read_exact(&mut frame[8..])?;
         let (size, block) = lz4_flex::block::uncompressed_size(&frame[8..]).map_err(|_| nonsense())?;
-        if size > MOST || crc32fast::hash(&frame[8..]) != sum {
+        if size > MAX_MESSAGE_BYTES || crc32fast::hash(&frame[8..]) != sum {
             return Err(nonsense());
         }
         match minicbor::decode(&lz4_flex::decompress(block, size).map_err(|_| nonsense())?).map_err(|_| nonsense())? {

@@ -31,7 +31,7 @@ const COUNTED: &[&str] = &[
 ];
 
 /// Injected bugs, and the violation messages that detect them.
-const PLANTED: &[(Bug, &[&str])] = &[
+const INJECTED_BUGS: &[(Bug, &[&str])] = &[
     (Bug::LostEvents, &["something is missed"]),
     (Bug::RepeatedEvents, &["something is repeated", "something is missed or repeated"]),
     (Bug::SwappedEvents, &["something is repeated or late", "something is missed or repeated"]),
@@ -79,7 +79,7 @@ async fn long_a_thousand_histories_with_kills_are_whole() {
 /// Verifies that the checker detects each injected bug.
 #[tokio::test]
 async fn a_planted_bug_breaks_a_history() {
-    for (bug, words) in PLANTED {
+    for (bug, words) in INJECTED_BUGS {
         let mut last = String::new();
         for seed in 0..40 {
             last = run(seed, Some(*bug)).await.err().unwrap_or_default();

@@ -26,7 +26,7 @@ use crate::watchers::{Broken, NoLogs, Scope, Truth, Watcher, Way, admin, version
 /// Number of steps in a run.
 const STEPS: u32 = 220;
 /// Number of yields to other tasks per step. More than a request needs to complete.
-const HOPS: u32 = 24;
+const YIELDS_PER_STEP: u32 = 24;
 
 const SCOPES: [Scope; 6] = [
     Scope::All,
@@ -133,7 +133,7 @@ impl Run {
 
     /// Runs all tasks until they wait for the disk or the clock.
     async fn settle(&mut self) -> Result<(), Broken> {
-        for _ in 0..HOPS {
+        for _ in 0..YIELDS_PER_STEP {
             tokio::task::yield_now().await;
             while let Ok((request, answer)) = self.door.requests.try_recv() {
                 self.next = self.next.next();

@@ -38,7 +38,7 @@ pub(super) fn cluster(seed: u64, count: usize, workers: &[usize], level: u32) ->
     }
     pass(&mut world, 12);
     for (name, node) in [("mine", "n4"), ("other", "n1")] {
-        make(&mut world, 0, &secret(name), json!({"data": {"word": WORD}}));
+        make(&mut world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
         let container = json!({"name": "main", "image": "app:1", "envFrom": [{"secretRef": {"name": name}}]});
         let spec = json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [container]});
         make(&mut world, 0, &pod(name), json!({"spec": spec}));
@@ -298,7 +298,7 @@ fn an_event_with_the_uid_of_a_secret_is_not_decrypted() {
     }
     pass(&mut world, 1);
     let mut events = world.hosts[0].view.list(&kinds::EVENT, None);
-    assert!(!events.any(|event| event.value()["data"]["word"] == WORD));
+    assert!(!events.any(|event| event.value()["data"]["word"] == SECRET_VALUE));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::guard::removal::remove;
 use crate::guard::*;
 use crate::stories::ask;
 
-const NEW_WORD: &str = "bmV3";
+const NEW_SECRET_VALUE: &str = "bmV3";
 
 /// Creates three voters and a worker at a feature level, without pods.
 fn empty_world(seed: u64, level: u32) -> World {
@@ -30,7 +30,7 @@ fn empty_world(seed: u64, level: u32) -> World {
 fn run_on_worker(world: &mut World, name: &str, secrets: usize) {
     let names: Vec<String> = (0..secrets).map(|n| format!("{name}-{n}")).collect();
     for name in &names {
-        make(world, 0, &secret(name), json!({"data": {"word": WORD}}));
+        make(world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
     }
     let sources: Vec<Value> = names.iter().map(|name| json!({"secretRef": {"name": name}})).collect();
     let container = json!({"name": "main", "image": "app:1", "envFrom": sources});
@@ -53,7 +53,7 @@ fn delete_pod(world: &mut World, name: &str) {
 
 fn set_word(world: &mut World, host: usize, name: &str) {
     let mut object = world.hosts[host].view.get(&secret(name)).expect("it exists").value();
-    object["data"]["word"] = NEW_WORD.into();
+    object["data"]["word"] = NEW_SECRET_VALUE.into();
     ask(world, host, Change::Update { key: secret(name), object, when: Precondition::default() });
     pass(world, 2);
 }
@@ -201,13 +201,13 @@ fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_vote
         world.storm = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
         pass(&mut world, 30);
-        make(&mut world, 0, &secret("changed"), json!({"data": {"word": WORD}}));
+        make(&mut world, 0, &secret("changed"), json!({"data": {"word": SECRET_VALUE}}));
         pass(&mut world, 2);
         let (off, lost) = (3, 4);
         [off, lost].into_iter().for_each(|host| stop_for_good(&mut world, host));
         pass(&mut world, 10);
         let report = order(&mut world, 0, &remove(lost, true)).unwrap();
-        make(&mut world, 1, &secret("new"), json!({"data": {"word": WORD}}));
+        make(&mut world, 1, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
         set_word(&mut world, 2, "changed");
 
         let thief = &world.hosts[lost];
@@ -223,7 +223,7 @@ fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_vote
 
         world.bring_back(off).expect("no violation");
         pass(&mut world, 30);
-        assert_eq!(word(&world, off, "changed").as_deref(), Some(NEW_WORD));
+        assert_eq!(word(&world, off, "changed").as_deref(), Some(NEW_SECRET_VALUE));
         assert_eq!(node(&world, 0).trust_state().summary.seals.len(), 1);
     }
 }
@@ -233,11 +233,11 @@ fn annotations_that_stood_in_clear_are_encrypted_at_level_8() {
     let mut world = empty_world(7, 7);
     run_on_worker(&mut world, "shop", 1);
     let mut object = world.hosts[0].view.get(&secret("shop-0")).unwrap().value();
-    object["metadata"]["annotations"] = json!({"kapp.k14s.io/original": WORD});
+    object["metadata"]["annotations"] = json!({"kapp.k14s.io/original": SECRET_VALUE});
     ask(&mut world, 0, Change::Update { key: secret("shop-0"), object, when: Precondition::default() });
     pass(&mut world, 2);
     let is_in_clear = |world: &World, host| {
-        node(world, host).records().iter().any(|raw| raw.windows(WORD.len()).any(|window| window == WORD.as_bytes()))
+        node(world, host).records().iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))
     };
     assert!(is_in_clear(&world, WORKER));
     for host in 0..4 {
@@ -249,7 +249,7 @@ fn annotations_that_stood_in_clear_are_encrypted_at_level_8() {
     for host in 0..4 {
         let shown = world.hosts[host].view.get(&secret("shop-0")).unwrap().value();
         assert!(!is_in_clear(&world, host), "host {host}: {:?}", node(&world, host).trust_state().summary);
-        assert_eq!(shown["metadata"]["annotations"]["kapp.k14s.io/original"], WORD);
+        assert_eq!(shown["metadata"]["annotations"]["kapp.k14s.io/original"], SECRET_VALUE);
     }
     assert_eq!(node(&world, 0).trust_state().summary.seals.len(), 1);
 }

@@ -179,7 +179,7 @@ fn one_that_floods_is_cut_off_for_a_minute_and_others_go_on() {
     let mut world = world(3);
     let (leader, worker) = (leader(&world), world.hosts[WORKER].id());
     (0..100).for_each(|_| say(&mut world, leader, ordered(Order::RotateKey)));
-    make(&mut world, leader, &secret("new"), json!({"data": {"word": WORD}}));
+    make(&mut world, leader, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
     pass(&mut world, 1);
     assert!(!world.hosts[leader].peers.contains(&worker) && word(&world, (leader + 1) % 3, "new").is_some());
     assert!(has_event(&world, leader, "cuts it off for a minute"));

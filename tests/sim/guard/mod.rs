@@ -18,7 +18,7 @@ use crate::stories::{make, pass};
 use crate::world::{Plan, World};
 
 const WORKER: usize = 3;
-const WORD: &str = "Y2FuYXJ5LWNhbmFyeQ==";
+const SECRET_VALUE: &str = "Y2FuYXJ5LWNhbmFyeQ==";
 
 /// Creates a cluster in which the worker runs the pod `mine` and n1 the pod `other`, each with a Secret of the same
 /// name.
@@ -28,7 +28,7 @@ fn world(seed: u64) -> World {
     world.hosts[WORKER].role = Role::Worker;
     pass(&mut world, 30);
     for (name, node) in [("mine", "n4"), ("other", "n1")] {
-        make(&mut world, 0, &secret(name), json!({"data": {"word": WORD}}));
+        make(&mut world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
         let container = json!({"name": "main", "image": "app:1", "envFrom": [{"secretRef": {"name": name}}]});
         let spec = json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [container]});
         make(&mut world, 0, &pod(name), json!({"spec": spec}));

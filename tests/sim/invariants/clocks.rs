@@ -9,13 +9,13 @@ use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 
 use crate::host::{Host, WALL};
-use crate::rare::{WRONG, goes_by_the_others};
+use crate::rare::{WRONG_CLOCK_MICROS, goes_by_the_others};
 
 /// Clock error below which no node may report skew, in microseconds.
-const RIGHT: i64 = 4_000_000;
+const TOLERATED_SKEW_MICROS: i64 = 4_000_000;
 
 /// Maximum age of a node Lease's renewal time, in microseconds.
-const RENEWED: i64 = 15_000_000;
+const MAX_RENEWAL_AGE_MICROS: i64 = 15_000_000;
 
 const NAME: &str = "skewed clocks follow the cluster";
 
@@ -27,13 +27,13 @@ pub fn check(now: Duration, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
         let off = (host.error(now) - median).abs();
         let says = goes_by_the_others(host);
-        if (off > WRONG && !says) || (off < RIGHT && says) {
+        if (off > WRONG_CLOCK_MICROS && !says) || (off < TOLERATED_SKEW_MICROS && says) {
             return Err(format!("{NAME}: {} is {off} us off, and says so: {says}", host.name()));
         }
         // The node's Lease reveals which time it uses.
         let right = WALL.0 + i64::try_from(now.as_micros()).expect("time fits in the integer") + median;
         let shown = renewed(host).map(|time| (time.0 - right).abs());
-        if shown.is_none_or(|off| off > WRONG + RENEWED) {
+        if shown.is_none_or(|off| off > WRONG_CLOCK_MICROS + MAX_RENEWAL_AGE_MICROS) {
             return Err(format!("{NAME}: {} renews its Lease {shown:?} us off", host.name()));
         }
     }

@@ -42,7 +42,7 @@ pub const PLANTED: &[(Bug, &str)] = &[
 ];
 
 /// Like [`PLANTED`], for a single-node cluster.
-pub const PLANTED_ALONE: &[(Bug, &str)] = &[
+pub const PLANTED_SINGLE_NODE: &[(Bug, &str)] = &[
     (Bug::LyingDisk, acknowledged::NAME),
     (Bug::LostTombstones, deleted::NAME),
     (Bug::LostRemovals, replicas::NAME),

@@ -23,7 +23,7 @@ use crate::stories::{ask, make, world};
 use crate::volumes::shelves::{NODES, FakeVolumes};
 use crate::world::World;
 
-const STEP: Duration = Duration::from_millis(100);
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Run {
     world: World,
@@ -60,7 +60,7 @@ impl Run {
     fn pass(&mut self, seconds: u64) -> Result<BTreeSet<Option<usize>>, String> {
         let mut answered = BTreeSet::new();
         for step in 0..seconds * 10 {
-            self.world.run_until(self.world.now + STEP)?;
+            self.world.run_until(self.world.now + STEP_INTERVAL)?;
             if step % 5 == 0 {
                 self.keep_volumes()?;
             }

@@ -17,9 +17,9 @@ use sha2::{Digest, Sha256};
 use skein_base::ids::{NodeId, Term};
 use skein_state::store::Verified;
 
-const MARK: &[u8] = b"SKEINBK";
+const MAGIC: &[u8] = b"SKEINBK";
 const VERSION: u8 = b'1';
-const SUM_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 32;
 
 /// The metadata at the start of a backup file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,7 +114,7 @@ fn write_to(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()>
         sum.update(bytes);
         out.write_all(bytes)
     };
-    put(MARK)?;
+    put(MAGIC)?;
     put(&[VERSION])?;
     let header = serde_json::to_vec(header).expect("the header has only string keys");
     for piece in std::iter::once(&header).chain(records) {
@@ -141,7 +141,7 @@ pub fn read(path: &Path) -> Result<(Header, Vec<Vec<u8>>), BadBackup> {
 /// # Errors
 /// See [`read`].
 pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BadBackup> {
-    let rest = bytes.strip_prefix(MARK).ok_or(BadBackup::Foreign)?;
+    let rest = bytes.strip_prefix(MAGIC).ok_or(BadBackup::Foreign)?;
     let (version, mut rest) = rest.split_first().ok_or_else(|| BadBackup::Cut("its first line".into()))?;
     if *version != VERSION {
         return Err(BadBackup::Version(char::from(*version)));
@@ -155,11 +155,11 @@ pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BadBackup> {
         records.push(raw.to_vec());
     }
     match rest.len() {
-        SUM_BYTES => {}
-        0..SUM_BYTES => return Err(BadBackup::Cut("its checksum".into())),
-        more => return Err(BadBackup::Damaged(format!("{} bytes follow its end", more - SUM_BYTES))),
+        CHECKSUM_BYTES => {}
+        0..CHECKSUM_BYTES => return Err(BadBackup::Cut("its checksum".into())),
+        more => return Err(BadBackup::Damaged(format!("{} bytes follow its end", more - CHECKSUM_BYTES))),
     }
-    if Sha256::digest(&bytes[..bytes.len() - SUM_BYTES]).as_slice() != rest {
+    if Sha256::digest(&bytes[..bytes.len() - CHECKSUM_BYTES]).as_slice() != rest {
         return Err(BadBackup::Damaged("its checksum does not match".into()));
     }
     Ok((header, records))

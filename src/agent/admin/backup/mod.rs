@@ -44,7 +44,7 @@ const RESTORING: &str = "restoring";
 /// Name of the cluster state file inside a backup directory that also holds volumes.
 pub const STATE: &str = "cluster.backup";
 /// Number of records per WAL append during a restore.
-const AT_ONCE: usize = 1_024;
+const RESTORE_BATCH_RECORDS: usize = 1_024;
 
 /// The result of [`create`].
 #[derive(Debug)]
@@ -201,7 +201,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
         genesis::endow(&mut files, &genesis, &key_envelope)?;
     }
     let (mut log, _) = Log::open(dir.log_files()?)?;
-    for records in restored.records.chunks(AT_ONCE) {
+    for records in restored.records.chunks(RESTORE_BATCH_RECORDS) {
         log.append(records)?;
         log.sync()?;
     }

@@ -38,7 +38,7 @@ use signature::ReleaseKeys;
 /// The hidden subcommand that prints a build's feature level.
 pub const LEVEL_COMMAND: &str = "feature-level";
 /// Maximum size of a build.
-const LARGEST: u64 = 1 << 30;
+const MAX_BUILD_BYTES: u64 = 1 << 30;
 /// Maximum time to wait for the peer to send data, or for a build to print its feature level.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -191,7 +191,7 @@ impl Upgrader {
     ) -> anyhow::Result<tokio::sync::MutexGuard<'_, ()>> {
         let taking = self.taking.try_lock().ok().filter(|_| !trial::is_on() && !self.trying.is_cancelled());
         let taking = taking.context("another upgrade is under way")?;
-        ensure!(build.size <= LARGEST, "a build may have at most {LARGEST} bytes, but this one has {}", build.size);
+        ensure!(build.size <= MAX_BUILD_BYTES, "a build may have at most {MAX_BUILD_BYTES} bytes, but this one has {}", build.size);
         let unsigned = "it accepts only signed builds: upgrade to a version, or put FILE.minisig next to the file";
         ensure!(self.required_keys.is_none() || signature.is_some(), unsigned);
         let staged = trial::staged(&self.data)?;

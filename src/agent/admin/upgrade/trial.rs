@@ -24,14 +24,14 @@ use skein_base::features;
 
 use crate::agent::host::warden;
 
-const VARIABLE: &str = "SKEIN_TRIAL";
+const ROLE_VARIABLE: &str = "SKEIN_TRIAL";
 /// Maximum duration of a trial.
-pub const TIME: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for the trial build to stop.
-const STOPPING: Duration = Duration::from_secs(12);
+const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 
 fn said(role: &str) -> Option<String> {
-    Some(std::env::var(VARIABLE).ok()?.strip_prefix(role)?.strip_prefix(':')?.to_owned())
+    Some(std::env::var(ROLE_VARIABLE).ok()?.strip_prefix(role)?.strip_prefix(':')?.to_owned())
 }
 
 /// Returns whether this process is a build on trial.
@@ -76,8 +76,8 @@ pub fn staged(data: &Path) -> io::Result<PathBuf> {
 /// Builds a command that runs `program` with this process's arguments and the given trial role.
 fn again(program: &Path, role: Option<String>) -> Command {
     let (mut arguments, mut command) = (std::env::args_os(), Command::new(program));
-    command.arg0(arguments.next().unwrap_or_else(|| "agent".into())).args(arguments).env_remove(VARIABLE);
-    command.envs(role.map(|role| (VARIABLE, role)));
+    command.arg0(arguments.next().unwrap_or_else(|| "agent".into())).args(arguments).env_remove(ROLE_VARIABLE);
+    command.envs(role.map(|role| (ROLE_VARIABLE, role)));
     command
 }
 
@@ -128,7 +128,7 @@ async fn watch(staged: &Path) -> io::Result<bool> {
         (listen(Signal::SIGUSR1)?, listen(Signal::SIGTERM)?, listen(Signal::SIGINT)?, listen(Signal::SIGPWR)?);
     let mut command = tokio::process::Command::from(again(staged, Some(format!("run:{}", features::LEVEL))));
     let mut child = command.env_remove("NOTIFY_SOCKET").spawn()?;
-    let (end, mut ticks) = (Instant::now() + TIME, interval(Duration::from_secs(2)));
+    let (end, mut ticks) = (Instant::now() + TIMEOUT, interval(Duration::from_secs(2)));
     let (outcome, passed_on) = loop {
         tokio::select! {
             _ = ticks.tick() => drop(sd_notify::notify(&[NotifyState::Watchdog])),
@@ -141,7 +141,7 @@ async fn watch(staged: &Path) -> io::Result<bool> {
         }
     };
     // During a machine shutdown, wait as long as the pods need.
-    stop(&mut child, passed_on, if passed_on == Signal::SIGINT { STOPPING } else { Duration::MAX }).await;
+    stop(&mut child, passed_on, if passed_on == Signal::SIGINT { STOP_TIMEOUT } else { Duration::MAX }).await;
     outcome
 }
 

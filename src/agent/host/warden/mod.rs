@@ -34,9 +34,9 @@ pub const COMMAND: &str = "warden";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between checks while a pod is expired. If Docker carries out a long-delayed start, the container is killed
 /// while it is still being created.
-const WATCH: Duration = Duration::from_millis(20);
+const EXPIRED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time without any running pod after which the fencer exits.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The parent of the directories for state that does not survive a reboot.
 const RUN: &str = "/run";
 
@@ -148,11 +148,11 @@ pub fn run(dir: &Path) -> anyhow::Result<()> {
                 eprintln!("agent warden: the run-lease of pod {pod} has expired; killed its processes");
             }
         }
-        if now.since(active) > IDLE {
+        if now.since(active) > IDLE_TIMEOUT {
             return Ok(());
         }
         let over = known.values().any(|until| *until <= now);
-        std::thread::sleep(if over { WATCH } else { POLL_INTERVAL });
+        std::thread::sleep(if over { EXPIRED_POLL_INTERVAL } else { POLL_INTERVAL });
     }
 }
 

@@ -4,7 +4,7 @@ use super::world::{FINE, World, node};
 
 const NODES: u8 = 5;
 /// Time limit for electing a leader, in milliseconds.
-const WITHIN: u64 = 2000;
+const MAX_ELECTION_MILLIS: u64 = 2000;
 
 /// Lists the links between five nodes.
 fn links() -> Vec<(u8, u8)> {
@@ -28,7 +28,7 @@ fn watch(graph: u32) -> u64 {
         }
     }
     let cut = world.now;
-    world.run_until(cut + WITHIN, |world| world.leads_majority());
+    world.run_until(cut + MAX_ELECTION_MILLIS, |world| world.leads_majority());
     assert!(world.leads_majority(), "graph {graph:010b}: no leader in time");
     let took = world.now - cut;
     let before = world.count["leaders"];
@@ -41,7 +41,7 @@ fn watch(graph: u32) -> u64 {
 
 #[test]
 fn with_a_connected_majority_there_is_one_leader_that_stays() {
-    assert!((0..1024).step_by(41).filter(|graph| has_majority(*graph)).all(|graph| watch(graph) <= WITHIN));
+    assert!((0..1024).step_by(41).filter(|graph| has_majority(*graph)).all(|graph| watch(graph) <= MAX_ELECTION_MILLIS));
 }
 
 #[test]

@@ -10,11 +10,11 @@ use crate::election::rule::Rule;
 use super::world::{FINE, Faults, ROUGH, World, node};
 
 /// Delays so long that a voter campaigns before it hears of another candidate.
-const SLOW: Faults = Faults { delay: 300, ..ROUGH };
+const LONG_DELAYS: Faults = Faults { delay: 300, ..ROUGH };
 
 /// Runs one simulation: up to five members, random faults, then a fault-free period.
 fn run(seed: u64, broken: Option<Rule>) -> World {
-    let mut world = World::new(seed, if broken == Some(Rule::VoteOnce) { SLOW } else { ROUGH });
+    let mut world = World::new(seed, if broken == Some(Rule::VoteOnce) { LONG_DELAYS } else { ROUGH });
     world.broken = broken;
     world.most = if seed.is_multiple_of(3) { 5 } else { 3 };
     world.start(1);

@@ -11,7 +11,7 @@ use skein_state::store::Snapshot;
 
 use super::super::volumes::{doing, telling};
 use super::super::{Plan, edit};
-use super::{CHOSEN, COMPLETED};
+use super::{BOUND_BY_CONTROLLER, BIND_COMPLETED};
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONERS: [&str; 2] =
@@ -74,7 +74,7 @@ fn named(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
             None => return bind(view, claim, &volume),
             Some(why) => ("VolumeMismatch", format!("Cannot bind to requested volume {name:?}: {why}")),
         },
-        _ if edit::annotation(&claim.object, COMPLETED).is_some() => return lost(claim),
+        _ if edit::annotation(&claim.object, BIND_COMPLETED).is_some() => return lost(claim),
         Some(_) => ("FailedBinding", format!("volume {name:?} already bound to a different claim.")),
         None => ("FailedBinding", format!("persistentvolume {name:?} not found")),
     };
@@ -96,7 +96,7 @@ fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
             let mut object = volume.object.clone();
             object["spec"]["claimRef"] = claim.reference();
             if !volume.is_reserved() {
-                edit::annotate(&mut object, CHOSEN, "yes");
+                edit::annotate(&mut object, BOUND_BY_CONTROLLER, "yes");
             }
             doing([edit::update(&volume.entry, object)])
         }

@@ -13,9 +13,9 @@ use super::volumes::{doing, telling};
 use super::{Plan, edit};
 
 /// Annotation on a claim that is or was bound.
-const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Annotation on a claim or volume that was bound by the controller rather than by a user.
-const CHOSEN: &str = "pv.kubernetes.io/bound-by-controller";
+const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 
 /// Reconciles the claim at `key`, one step at a time.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
@@ -24,9 +24,9 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     if let Some(volume) = &volume {
         if claim.volume_name().is_none() {
             object["spec"]["volumeName"] = volume.name().into();
-            edit::annotate(&mut object, CHOSEN, "yes");
+            edit::annotate(&mut object, BOUND_BY_CONTROLLER, "yes");
         }
-        edit::annotate(&mut object, COMPLETED, "yes");
+        edit::annotate(&mut object, BIND_COMPLETED, "yes");
     }
     if !claim.entry.terminating {
         storage::protect(&mut object, CLAIM_PROTECTION);

@@ -6,7 +6,7 @@ use skein_base::time::Wall;
 use skein_object::cron::{Schedule, Zone};
 
 /// Number of missed starts above which a warning about possible clock skew is recorded.
-const MANY: i64 = 100;
+const MAX_MISSED_STARTS: i64 = 100;
 
 /// A run whose scheduled time has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub fn find(
     // Estimate as upstream does: assume all runs are as far apart as the first two.
     let apart = second.map_or(i64::MAX, |second| (second.0 - first.0).max(1));
     let missed = (now.0 - first.max(oldest).0) / apart + 1;
-    Ok(Some(Due { at, is_one_of_many: missed > MANY }))
+    Ok(Some(Due { at, is_one_of_many: missed > MAX_MISSED_STARTS }))
 }
 
 /// Returns the time until the next scheduled run after `now`, capped at `max`.

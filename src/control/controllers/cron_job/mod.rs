@@ -33,7 +33,7 @@ const COMPONENT: &str = "cronjob-controller";
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay of a run after its scheduled time, in microseconds. As upstream, this keeps it from being early by a slightly
 /// slow clock.
-const DELAY: i64 = 100_000;
+const SCHEDULE_DELAY_MICROS: i64 = 100_000;
 
 /// A CronJob under reconciliation.
 struct Sync<'a> {
@@ -116,7 +116,7 @@ impl Sync<'_> {
         };
         let since = self.status.last_schedule_time.as_ref().map_or(created, Wall::of);
         let deadline = self.spec.starting_deadline_seconds;
-        let now = Wall(self.now.wall.0 - DELAY);
+        let now = Wall(self.now.wall.0 - SCHEDULE_DELAY_MICROS);
         match due::find(&schedule, &zone, since, deadline, now) {
             Err(why) => self.warn("InvalidSchedule", format!("invalid schedule: {text} : {why}")),
             Ok(found) => {

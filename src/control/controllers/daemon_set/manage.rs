@@ -12,8 +12,8 @@ use super::create::FAILURES;
 use super::{Daemon, Site, Step};
 
 /// Initial delay before replacing a pod whose predecessor also terminated. Doubles with each failure.
-const FIRST: Duration = Duration::from_secs(1);
-const MOST: Duration = Duration::from_secs(15 * 60);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 
 /// Creates the node's pod if it is missing, replaces a finished one, and deletes surplus pods.
 pub fn manage(step: &mut Step<'_>, node: &str, site: &Site) {
@@ -75,13 +75,13 @@ fn created(daemon: &Daemon) -> Wall {
 fn failures(daemon: &Daemon, now: Wall) -> u32 {
     let annotations = daemon.pod.metadata.annotations.as_ref();
     let count = annotations.and_then(|all| all.get(FAILURES)?.parse().ok()).unwrap_or(0);
-    if now > created(daemon) + 2 * MOST { 0 } else { count }
+    if now > created(daemon) + 2 * MAX_BACKOFF { 0 } else { count }
 }
 
 /// Returns the remaining backoff, counted from the pod's creation, or `None` if the pod may be deleted.
 fn wait(daemon: &Daemon, before: u32, now: Wall) -> Option<Duration> {
     let doublings = before.checked_sub(1)?.min(16);
-    let backoff = FIRST.saturating_mul(1 << doublings).min(MOST);
+    let backoff = INITIAL_BACKOFF.saturating_mul(1 << doublings).min(MAX_BACKOFF);
     let left = (created(daemon) + backoff).0.saturating_sub(now.0);
     // Cap the wait so that a wrong clock cannot extend it to days.
     u64::try_from(left).ok().filter(|left| *left > 0).map(|left| Duration::from_micros(left).min(backoff))

@@ -14,7 +14,7 @@ use skein_state::store::{Entry, RETURNING, Snapshot, UNREACHABLE, WatchEvent};
 use crate::controllers::node::NO_EXECUTE;
 
 /// Key and effect of the tolerations added to every daemon pod.
-const TOLERATED: [(&str, &str); 6] = [
+const DEFAULT_TOLERATIONS: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", NO_EXECUTE),
     (UNREACHABLE, NO_EXECUTE),
     ("node.kubernetes.io/disk-pressure", "NoSchedule"),
@@ -23,7 +23,7 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
 /// Additional toleration for pods with `hostNetwork`.
-const WITHOUT_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+const HOST_NETWORK_TOLERATION: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 /// The eligibility of one node for one DaemonSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl<'a> Needs<'a> {
 
 /// Returns the default daemon pod tolerations.
 pub fn tolerated(host_network: bool) -> impl Iterator<Item = Toleration> {
-    let all = TOLERATED.into_iter().chain(host_network.then_some(WITHOUT_NETWORK));
+    let all = DEFAULT_TOLERATIONS.into_iter().chain(host_network.then_some(HOST_NETWORK_TOLERATION));
     all.map(|(key, effect)| exists(key, effect))
 }
 

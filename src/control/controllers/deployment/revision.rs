@@ -27,7 +27,7 @@ const NOT_COPIED: [&str; 6] = [
     "deprecated.deployment.rollback.to",
 ];
 /// Maximum length of a ReplicaSet name.
-const LONGEST: usize = 253;
+const MAX_NAME_LEN: usize = 253;
 
 /// Hashes a pod template together with the Deployment's `collisionCount`.
 pub fn hash(template: &Value, collisions: i32) -> String {
@@ -54,7 +54,7 @@ pub fn newest(sets: &[Set], template: &Value, name: &str) -> Option<usize> {
 
 /// Returns the name of the ReplicaSet for a template hash.
 pub fn set_name(deployment: &str, hash: &str) -> String {
-    let kept: String = deployment.chars().take(LONGEST - 1 - hash.len()).collect();
+    let kept: String = deployment.chars().take(MAX_NAME_LEN - 1 - hash.len()).collect();
     format!("{kept}-{hash}")
 }
 
@@ -150,6 +150,6 @@ mod tests {
     #[test]
     fn long_names_leave_room_for_the_hash() {
         assert_eq!(set_name("web", "abcdefghij"), "web-abcdefghij");
-        assert_eq!(set_name(&"x".repeat(253), "abcdefghij").len(), LONGEST);
+        assert_eq!(set_name(&"x".repeat(253), "abcdefghij").len(), MAX_NAME_LEN);
     }
 }

@@ -6,7 +6,7 @@ use k8s_openapi::api::apps::v1::{DeploymentSpec, RollingUpdateDeployment};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 /// The value of `progressDeadlineSeconds` or `revisionHistoryLimit` that means "no limit" (`MaxInt32` upstream).
-const NONE: i32 = i32::MAX;
+const NO_LIMIT: i32 = i32::MAX;
 
 /// The resolved parameters of a Deployment's spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Wanted {
 
 fn limit(value: Option<i32>, default: u32) -> Option<u32> {
     match value {
-        Some(NONE) => None,
+        Some(NO_LIMIT) => None,
         Some(n) => u32::try_from(n).ok(),
         None => Some(default),
     }

@@ -12,7 +12,7 @@ use super::status::StatusBuilder;
 /// Default scale-down stabilization window, as upstream.
 const DOWN_WINDOW: Duration = Duration::from_secs(300);
 /// The longest window or period that validation accepts.
-const LONGEST: Duration = Duration::from_secs(3600);
+const MAX_WINDOW: Duration = Duration::from_secs(3600);
 
 /// Recent recommendations and scale events of one autoscaler. Kept only in the leader's memory; a new leader starts
 /// from the current replica count.
@@ -44,7 +44,7 @@ impl Memory {
         bounds: (i32, i32),
         status_builder: &mut StatusBuilder<'_>,
     ) -> i32 {
-        let old = |at: Mono| now.since(at) > LONGEST;
+        let old = |at: Mono| now.since(at) > MAX_WINDOW;
         while self.wanted.pop_front_if(|(at, _)| old(*at)).is_some() {}
         while self.changes.pop_front_if(|(at, _)| old(*at)).is_some() {}
         if self.wanted.is_empty() {

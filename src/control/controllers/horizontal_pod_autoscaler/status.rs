@@ -90,8 +90,8 @@ impl<'a> StatusBuilder<'a> {
 
 /// Returns whether two statuses are equal, allowing metric values to differ by up to 10%.
 fn is_about(old: &Value, new: &Value) -> bool {
-    const SHARE: f64 = 0.1;
-    let near = |old: f64, new: f64| (old - new).abs() <= SHARE * old.abs().max(new.abs());
+    const TOLERANCE: f64 = 0.1;
+    let near = |old: f64, new: f64| (old - new).abs() <= TOLERANCE * old.abs().max(new.abs());
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             old.len() == new.len()

@@ -24,9 +24,9 @@ use super::{Measured, PodUse};
 /// Relative deviation from the target within which no scaling happens.
 const TOLERANCE: f64 = 0.1;
 /// Period after a pod's start during which its CPU usage may reflect startup rather than load.
-const STARTING: Duration = Duration::from_secs(300);
+const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
 /// Period after a pod's start during which readiness changes count as initial readiness.
-const FIRST_READY: Duration = Duration::from_secs(30);
+const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
 /// The pods of a workload and their measured usage.
 pub(super) struct Pods<'a> {
@@ -227,11 +227,11 @@ impl Source<'_> {
         };
         let since = ready.last_transition_time.as_ref().map_or(Wall(0), Wall::of);
         let is_ready = ready.status == "True";
-        let unready = if start + STARTING > now {
+        let unready = if start + CPU_INITIALIZATION_PERIOD > now {
             // A window that overlaps startup does not measure load.
             !is_ready || measured.at < since + measured.window
         } else {
-            !is_ready && start + FIRST_READY > since
+            !is_ready && start + INITIAL_READINESS_DELAY > since
         };
         if unready { Standing::Unready } else { Standing::Ready }
     }

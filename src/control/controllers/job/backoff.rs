@@ -7,8 +7,8 @@ use skein_base::time::Wall;
 use super::attempts::{Attempt, State};
 use super::left;
 
-const FIRST: Duration = Duration::from_secs(10);
-const MOST: Duration = Duration::from_secs(6 * 60);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(6 * 60);
 
 /// Returns the remaining backoff, or `None` if a new pod may be created. Only failures since the last success count.
 pub fn remaining(attempts: &[Attempt], now: Wall) -> Option<Duration> {
@@ -21,5 +21,5 @@ pub fn remaining(attempts: &[Attempt], now: Wall) -> Option<Duration> {
 /// Returns the remaining backoff after `failures` failures, the latest at `last`, or `None` if it has elapsed.
 pub fn left_after(failures: u32, last: Wall, now: Wall) -> Option<Duration> {
     let doublings = failures.saturating_sub(1).min(16);
-    left(last + FIRST.saturating_mul(1 << doublings).min(MOST), now)
+    left(last + INITIAL_BACKOFF.saturating_mul(1 << doublings).min(MAX_BACKOFF), now)
 }

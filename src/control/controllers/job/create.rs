@@ -17,10 +17,10 @@ use super::{Sync, TRACKING, backoff, number};
 
 /// Maximum length of a pod name, since its hostname must fit in a DNS label. `SUFFIX_LEN` of that is the generated
 /// suffix.
-const LONGEST: usize = 63;
-const DRAWN: usize = 5;
+const MAX_NAME_LEN: usize = 63;
+const SUFFIX_LEN: usize = 5;
 /// Environment variable with an indexed pod's completion index.
-const VARIABLE: &str = "JOB_COMPLETION_INDEX";
+const INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
 
 /// Deletes surplus pods or creates missing ones.
 pub fn manage(sync: &mut Sync<'_>) {
@@ -125,9 +125,9 @@ fn pod(template: &Value, job: &Entry, key: &Key, index: Option<i32>) -> Value {
 /// Adds `JOB_COMPLETION_INDEX` to a container, unless it defines that variable.
 fn add_index_env(container: &mut Value) {
     let source = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": format!("metadata.labels['{INDEX}']")}});
-    let variable = json!({"name": VARIABLE, "valueFrom": source});
+    let variable = json!({"name": INDEX_ENV, "valueFrom": source});
     match container["env"].as_array_mut() {
-        Some(env) if env.iter().any(|v| v["name"] == VARIABLE) => {}
+        Some(env) if env.iter().any(|v| v["name"] == INDEX_ENV) => {}
         Some(env) => env.push(variable),
         None => container["env"] = json!([variable]),
     }
@@ -141,14 +141,14 @@ fn prefix(job: &Entry, index: Option<i32>) -> String {
 /// Returns a pod key that is unused in the snapshot and in this plan. See `names::free_pod` for the choice of hash
 /// inputs.
 fn free_key(sync: &Sync<'_>, index: Option<i32>, named: &BTreeSet<Key>) -> Key {
-    let base: String = prefix(sync.entry, index).chars().take(LONGEST - DRAWN).collect();
+    let base: String = prefix(sync.entry, index).chars().take(MAX_NAME_LEN - SUFFIX_LEN).collect();
     let draw = |attempt: u64| {
         let mut hash = Sha256::new();
         hash.update(sync.entry.uid.0);
         hash.update(sync.view.revision().0.to_be_bytes());
         hash.update((named.len() as u64).to_be_bytes());
         hash.update(attempt.to_be_bytes());
-        names::letters(&hash.finalize(), DRAWN)
+        names::letters(&hash.finalize(), SUFFIX_LEN)
     };
     (0_u64..)
         .map(|attempt| Key::new(&kinds::POD, sync.entry.key.namespace.clone(), format!("{base}{}", draw(attempt))))

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 /// Maximum number of indexes in a Job, as upstream.
-const MOST: i32 = 100_000;
+const MAX_INDEXES: i32 = 100_000;
 
 /// Parses an index set, skipping malformed parts.
 pub fn read(text: &str) -> BTreeSet<i32> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let (first, last): (i32, i32) = (first.parse().ok()?, last.parse().ok()?);
-        Some(first.clamp(0, MOST)..=last.clamp(-1, MOST))
+        Some(first.clamp(0, MAX_INDEXES)..=last.clamp(-1, MAX_INDEXES))
     };
     text.split(',').filter_map(range).flatten().collect()
 }

@@ -42,7 +42,7 @@ const COMPONENT: &str = "job-controller";
 /// The finalizer of a pod that is not counted yet.
 pub const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 /// The value of `managedBy` that means this controller.
-const OURSELVES: &str = "kubernetes.io/job-controller";
+const CONTROLLER_NAME: &str = "kubernetes.io/job-controller";
 
 /// A Job under reconciliation.
 struct Sync<'a> {
@@ -66,7 +66,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(job) = entry.typed::<Job>() else { return Plan::default() };
     let Some(spec) = &job.spec else { return Plan::default() };
     let Some(selector) = spec.selector.as_ref().and_then(owner::selector) else { return Plan::default() };
-    if spec.managed_by.as_ref().is_some_and(|by| by != OURSELVES) {
+    if spec.managed_by.as_ref().is_some_and(|by| by != CONTROLLER_NAME) {
         return Plan::default();
     }
     let claimed = owner::claim(view, entry, &selector, &kinds::POD, |_| true);

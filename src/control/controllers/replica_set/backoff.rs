@@ -16,26 +16,26 @@ use skein_state::store::{Entry, Snapshot};
 
 use crate::controllers::pod;
 
-const LEAST: Duration = Duration::from_secs(10);
-const MOST: Duration = Duration::from_secs(300);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Age after which a rejection no longer counts.
-const RESET: Duration = Duration::from_secs(900);
+const RESET_AFTER: Duration = Duration::from_secs(900);
 /// Pods rejected within this interval count as one batch.
-const TOGETHER: Duration = Duration::from_secs(5);
+const BATCH_WINDOW: Duration = Duration::from_secs(5);
 
 /// Returns the time until `set` may create pods again.
 pub fn left(view: &Snapshot, set: &Entry, spec: &ReplicaSetSpec, now: Now) -> Duration {
     let ended = view.controlled_by(set.uid, &kinds::POD).filter(|pod| pod::finished(pod));
     let mut refused: Vec<Wall> = ended.filter_map(|pod| pod::refused_at(&pod.typed::<Pod>()?)).collect();
-    refused.retain(|at| *at + RESET > now.wall);
+    refused.retain(|at| *at + RESET_AFTER > now.wall);
     refused.sort_unstable();
     let template = spec.template.as_ref().and_then(|template| template.spec.as_ref());
     let names_node = template.is_some_and(|spec| spec.node_name.as_ref().is_some_and(|node| !node.is_empty()));
     let free = if names_node { 0 } else { usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0) };
     let Some(last) = refused.last().copied().filter(|_| refused.len() > free) else { return Duration::ZERO };
-    let before = refused.into_iter().rev().find(|at| *at + TOGETHER < last);
+    let before = refused.into_iter().rev().find(|at| *at + BATCH_WINDOW < last);
     let waited = before.map_or(Duration::ZERO, |before| between(before, last));
-    between(now.wall, last + (waited * 2).clamp(LEAST, MOST))
+    between(now.wall, last + (waited * 2).clamp(INITIAL_BACKOFF, MAX_BACKOFF))
 }
 
 fn between(from: Wall, to: Wall) -> Duration {

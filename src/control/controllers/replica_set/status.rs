@@ -14,7 +14,7 @@ use super::{Plan, Replica, pod};
 /// Condition type: missing pods could not be created.
 const FAILURE: &str = "ReplicaFailure";
 /// Maximum age of a `FailedCreate` Event that still counts. A rejected create is retried sooner than this.
-const RECENT: Duration = Duration::from_secs(60);
+const MAX_FAILURE_AGE: Duration = Duration::from_secs(60);
 
 /// Plans a status update if it changed, and a requeue for when the next pod passes `minReadySeconds`. `short` is
 /// whether pods are missing.
@@ -87,7 +87,7 @@ fn refusal(view: &Snapshot, set: &Entry, now: Now) -> Option<String> {
     let recent = events.filter(|event| event.reason.as_deref() == Some(pod::FAILED_CREATE)).filter_map(|event| {
         let at = Wall::of(event.last_timestamp.as_ref()?);
         let why = event.message?.strip_prefix(pod::ERROR_CREATING)?.to_owned();
-        (at + RECENT > now.wall).then_some((at, why))
+        (at + MAX_FAILURE_AGE > now.wall).then_some((at, why))
     });
     recent.max().map(|(_, why)| why)
 }

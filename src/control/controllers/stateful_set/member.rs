@@ -21,7 +21,7 @@ pub fn ordinal(set: &str, pod: &str) -> Option<u64> {
 }
 
 /// Delay before replacing a pod that its node rejected. Without it, replacements would be rejected in a tight loop.
-const REST: Duration = Duration::from_secs(10);
+const REJECTION_BACKOFF: Duration = Duration::from_secs(10);
 
 /// A pod of a StatefulSet.
 #[derive(Debug)]
@@ -117,8 +117,8 @@ impl Members {
 /// Returns the remaining backoff of a pod rejected at `refused`. A time in the future came from a wrong clock and is
 /// ignored.
 fn rest(refused: Wall, now: Wall) -> Duration {
-    let left = u64::try_from((refused + REST).0.saturating_sub(now.0)).unwrap_or(0);
-    Some(Duration::from_micros(left)).filter(|left| *left <= REST).unwrap_or_default()
+    let left = u64::try_from((refused + REJECTION_BACKOFF).0.saturating_sub(now.0)).unwrap_or(0);
+    Some(Duration::from_micros(left)).filter(|left| *left <= REJECTION_BACKOFF).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::controllers::{Controller, reconcile_as_caretaker, reconcile};
 use super::cluster::Cluster;
 
 /// The minute since the Unix epoch at which the test cluster starts (12:13:20), as used in Job names.
-const FIRST: u64 = 1_763_900_000 / 60;
+const START_MINUTE: u64 = 1_763_900_000 / 60;
 
 fn cron(c: &mut Cluster, spec: &Value) -> Key {
     let mut object = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "tidy", "namespace": "shop"},
@@ -27,11 +27,11 @@ fn cron(c: &mut Cluster, spec: &Value) -> Key {
 /// Returns each Job's scheduled time in minutes since the start.
 fn runs(c: &Cluster) -> Vec<u64> {
     let minute = |name: &str| name.strip_prefix("tidy-").and_then(|n| n.parse::<u64>().ok());
-    c.entries(&kinds::JOB).iter().filter_map(|job| Some(minute(&job.key.name)? - FIRST)).collect()
+    c.entries(&kinds::JOB).iter().filter_map(|job| Some(minute(&job.key.name)? - START_MINUTE)).collect()
 }
 
 fn run(minute: u64) -> Key {
-    Key::new(&kinds::JOB, "shop", format!("tidy-{}", FIRST + minute))
+    Key::new(&kinds::JOB, "shop", format!("tidy-{}", START_MINUTE + minute))
 }
 
 /// Returns the Jobs in `status.active`, in the format of [`runs`].
@@ -41,7 +41,7 @@ fn active(c: &Cluster, cron: &Key) -> Vec<u64> {
     let found = active.as_array().into_iter().flatten().map(|job| {
         let entry = all.iter().find(|e| job["uid"] == e.uid.to_string().as_str()).expect("the Job exists");
         assert_eq!((&job["kind"], &job["apiVersion"]), (&json!("Job"), &json!("batch/v1")));
-        entry.key.name["tidy-".len()..].parse::<u64>().unwrap() - FIRST
+        entry.key.name["tidy-".len()..].parse::<u64>().unwrap() - START_MINUTE
     });
     found.collect()
 }

@@ -56,7 +56,7 @@ fn a_pod_in_the_ledger_is_no_healthy_one_until_its_time_is_over() {
     c.settle();
     assert_eq!(numbers(&c, &key), [1, 1, 2, 0]);
     assert_eq!(c.value(&key)["status"]["disruptedPods"], json!(ledger), "the status lists the counted evictions");
-    c.wait(u64::try_from(disruption::HELD_FOR).unwrap());
+    c.wait(u64::try_from(disruption::DELETION_TIMEOUT_SECS).unwrap());
     assert_eq!((numbers(&c, &key), c.value(&key)["status"].get("disruptedPods")), ([2, 1, 2, 1], None));
 }
 

@@ -125,7 +125,7 @@ fn running_pods_on_a_live_node_are_none_of_its_business() {
 fn only_so_many_finished_pods_are_kept() {
     let mut c = Cluster::new(6);
     c.kubelets = false;
-    let kept = super::super::pod_garbage::FINISHED_KEPT;
+    let kept = super::super::pod_garbage::MAX_FINISHED_PODS;
     for i in 0..kept {
         c.create(pod(&format!("p{i}"), Some("n1"), if i % 2 == 0 { "Failed" } else { "Succeeded" }));
     }

@@ -12,7 +12,7 @@ use super::{Plan, note};
 /// Source component of these controllers' Events.
 const COMPONENT: &str = "persistentvolume-controller";
 /// Interval at which an Event is repeated while its cause persists, since Events expire.
-const REMINDER: Duration = Duration::from_secs(300);
+const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Returns a plan with only these changes.
 pub fn doing(changes: impl IntoIterator<Item = Change>) -> Plan {
@@ -21,5 +21,5 @@ pub fn doing(changes: impl IntoIterator<Item = Change>) -> Plan {
 
 /// Returns a plan that records an Event and requeues, so that it repeats while its cause persists.
 pub fn telling(about: &Entry, kind: NoteType, reason: &'static str, message: impl Into<String>) -> Plan {
-    Plan { notes: vec![note(about, kind, COMPONENT, reason, message.into())], again: Some(REMINDER), ..Plan::default() }
+    Plan { notes: vec![note(about, kind, COMPONENT, reason, message.into())], again: Some(EVENT_REPEAT_INTERVAL), ..Plan::default() }
 }

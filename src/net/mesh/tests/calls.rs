@@ -89,7 +89,7 @@ async fn too_many_calls_are_refused_and_the_connection_lives() {
         }
     };
     assert_eq!(error.kind(), std::io::ErrorKind::QuotaExceeded);
-    assert_eq!(open.len(), crate::mesh::limits::CALLS);
+    assert_eq!(open.len(), crate::mesh::limits::MAX_CALLS);
     open.clear();
     // The peer must first notice that the calls have closed.
     let until = Instant::now() + TEST_TIMEOUT;

@@ -105,7 +105,7 @@ async fn dials_that_cross_settle_without_a_gap() {
         one.connected(id(m)).await;
         two.connected(id(n)).await;
         let _heartbeats = (one.heartbeat(two.id), two.heartbeat(one.id));
-        let until = Instant::now() + limits::SETTLE + 3 * limits::TICK;
+        let until = Instant::now() + limits::DUPLICATE_GRACE + 3 * limits::TICK_INTERVAL;
         while let Some(left) = until.checked_duration_since(Instant::now()) {
             let event = timeout(left, async {
                 tokio::select! { e = one.events.recv() => e, e = two.events.recv() => e }

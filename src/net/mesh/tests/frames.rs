@@ -16,8 +16,8 @@ async fn members_connect_and_exchange_frames_on_both_lanes() {
     let (mut one, mut two) = pair().await;
     one.mesh.send(two.id, Lane::Control, Bytes::from_static(b"hello"));
     assert_eq!(two.frame(one.id).await.as_ref(), b"hello");
-    two.mesh.send(one.id, Lane::Bulk, Bytes::from(vec![7; limits::BULK_FRAME]));
-    assert_eq!(one.frame(two.id).await, vec![7; limits::BULK_FRAME]);
+    two.mesh.send(one.id, Lane::Bulk, Bytes::from(vec![7; limits::MAX_BULK_FRAME_BYTES]));
+    assert_eq!(one.frame(two.id).await, vec![7; limits::MAX_BULK_FRAME_BYTES]);
     for n in 0..100_u8 {
         one.mesh.send(two.id, Lane::Control, Bytes::from(vec![n; usize::from(n)]));
     }
@@ -29,7 +29,7 @@ async fn members_connect_and_exchange_frames_on_both_lanes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_over_the_cap_are_refused_and_those_after_them_arrive() {
     let (one, mut two) = pair().await;
-    one.mesh.send(two.id, Lane::Control, Bytes::from(vec![0; limits::CONTROL_FRAME + 1]));
+    one.mesh.send(two.id, Lane::Control, Bytes::from(vec![0; limits::MAX_CONTROL_FRAME_BYTES + 1]));
     one.mesh.send(two.id, Lane::Control, Bytes::from_static(b"short"));
     assert_eq!(two.frame(one.id).await.as_ref(), b"short");
 }

@@ -42,15 +42,15 @@ pub(super) const FIRST_BYTE: u8 = 0x16;
 const PROTOCOL: &[u8] = b"skein-trunk/1";
 const REVERSE_PROTOCOL: &[u8] = b"skein-trunk-reverse/1";
 /// The flow control window of one stream, which bounds the memory used by a client that does not read.
-const WINDOW: u32 = 1 << 20;
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The connection's flow control window: the HTTP/2 maximum, so that stalled clients do not block others.
-const ALL_WINDOWS: u32 = (1 << 31) - 1;
-const FRAME: u32 = 128 << 10;
-const STREAMS: u32 = 32_768;
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+const MAX_FRAME_BYTES: u32 = 128 << 10;
+const MAX_STREAMS: u32 = 32_768;
 /// Time without a TCP acknowledgement after which a tunnel connection is closed.
-const SILENCE: Duration = Duration::from_secs(3);
+const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time that calls wait for a tunnel connection that is being dialed.
-const WAIT: Duration = Duration::from_millis(200);
+const DIAL_WAIT: Duration = Duration::from_millis(200);
 
 type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
 type DialledStream = tokio_rustls::client::TlsStream<BufReader<TcpStream>>;
@@ -97,7 +97,7 @@ impl TunnelConns {
             open: OpenTunnelConns::default(),
             directory,
             dialled,
-            handshakes: Semaphore::new(limits::PENDING),
+            handshakes: Semaphore::new(limits::MAX_HANDSHAKES),
         })
     }
 
@@ -155,10 +155,10 @@ impl TunnelConns {
     fn tunnel_conn(&self, node: &str) -> Option<TunnelConn> {
         let mut all = self.dialled.lock().unwrap_or_else(PoisonError::into_inner);
         let wait = match all.get(node).map(|tunnel_conn| (tunnel_conn, tunnel_conn.sender.peek())) {
-            Some((_, Some(Some(sender)))) if matches!(sender.clone().ready().now_or_never(), Some(Err(_))) => WAIT,
-            Some((tunnel_conn, Some(None))) if tunnel_conn.since.elapsed() > limits::REDIAL => Duration::ZERO,
+            Some((_, Some(Some(sender)))) if matches!(sender.clone().ready().now_or_never(), Some(Err(_))) => DIAL_WAIT,
+            Some((tunnel_conn, Some(None))) if tunnel_conn.since.elapsed() > limits::REDIAL_INTERVAL => Duration::ZERO,
             Some((tunnel_conn, _)) => return Some(tunnel_conn.clone()),
-            None => WAIT,
+            None => DIAL_WAIT,
         };
         let (id, addresses) = self.find(node)?;
         let dials = addresses.into_iter().map(|address| {
@@ -178,7 +178,7 @@ impl TunnelConns {
     fn find(&self, node: &str) -> Option<(NodeId, Vec<SocketAddrV4>)> {
         let directory = self.directory.borrow();
         let (id, peer) = directory.iter().find(|(_, peer)| peer.name == node && !peer.addresses.is_empty())?;
-        Some((*id, peer.addresses.iter().take(limits::ADDRESSES).copied().collect()))
+        Some((*id, peer.addresses.iter().take(limits::MAX_ADDRESSES).copied().collect()))
     }
 
     /// Serves a tunnel connection dialed by a member. After `leaving` is cancelled, it stays open until its calls
@@ -240,7 +240,7 @@ impl TunnelConns {
             answer.await.ok().map(drop)
         };
         let release = Some(Arc::new(AbortOnDropHandle::new(tokio::spawn(release))));
-        let tunnel_conn = TunnelConn { since: Instant::now(), wait: WAIT, sender, _release: release };
+        let tunnel_conn = TunnelConn { since: Instant::now(), wait: DIAL_WAIT, sender, _release: release };
         self.dialled.lock().unwrap_or_else(PoisonError::into_inner).insert(name, tunnel_conn);
     }
 
@@ -284,10 +284,10 @@ async fn dial(tls: TlsConnector, address: SocketAddrV4, expected: NodeId) -> io:
 
 async fn start_server<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> io::Result<h2::server::Connection<S, Bytes>> {
     let mut settings = h2::server::Builder::new();
-    settings.initial_window_size(WINDOW).initial_connection_window_size(ALL_WINDOWS).max_frame_size(FRAME);
-    settings.max_concurrent_streams(STREAMS).max_header_list_size(limits::CALL_HEAD as u32);
+    settings.initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES).max_frame_size(MAX_FRAME_BYTES);
+    settings.max_concurrent_streams(MAX_STREAMS).max_header_list_size(limits::MAX_CALL_HEADER_BYTES as u32);
     // Clients that reset connections by the thousand must not close the shared tunnel connection.
-    settings.max_pending_accept_reset_streams(STREAMS as usize).max_local_error_reset_streams(None);
+    settings.max_pending_accept_reset_streams(MAX_STREAMS as usize).max_local_error_reset_streams(None);
     settings.handshake(stream).await.map_err(io::Error::other)
 }
 
@@ -298,7 +298,7 @@ async fn start_client(
     open: OpenTunnelConns,
 ) -> io::Result<SendRequest<Bytes>> {
     let mut settings = h2::client::Builder::new();
-    settings.initial_window_size(WINDOW).initial_connection_window_size(ALL_WINDOWS).max_frame_size(FRAME);
+    settings.initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES).max_frame_size(MAX_FRAME_BYTES);
     let (sender, mut connection) =
         settings.max_local_error_reset_streams(None).handshake(stream).await.map_err(io::Error::other)?;
     let mut pings = connection.ping_pong().ok_or(io::ErrorKind::Other)?;
@@ -316,16 +316,16 @@ async fn start_client(
 
 /// Returns the authenticated peer, and raises the TLS buffer limit so that a whole frame can be written at once.
 fn proven<Side>(connection: &mut rustls::ConnectionCommon<Side>) -> Option<NodeId> {
-    connection.set_buffer_limit(Some(2 * FRAME as usize));
+    connection.set_buffer_limit(Some(2 * MAX_FRAME_BYTES as usize));
     identity::node_of(&peer_of(connection.peer_certificates()?.first()?).ok()?)
 }
 
 fn tuned(socket: TcpStream) -> io::Result<BufReader<TcpStream>> {
     let raw = SockRef::from(&socket);
     raw.set_tcp_nodelay(true)?;
-    raw.set_tcp_notsent_lowat(limits::UNSENT)?;
-    raw.set_tcp_user_timeout(Some(SILENCE))?;
-    raw.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE / 3).with_interval(SILENCE / 3))?;
+    raw.set_tcp_notsent_lowat(limits::MAX_UNSENT_BYTES)?;
+    raw.set_tcp_user_timeout(Some(ACK_TIMEOUT))?;
+    raw.set_tcp_keepalive(&TcpKeepalive::new().with_time(ACK_TIMEOUT / 3).with_interval(ACK_TIMEOUT / 3))?;
     // rustls reads 4 KiB at a time.
-    Ok(BufReader::with_capacity(FRAME as usize, socket))
+    Ok(BufReader::with_capacity(MAX_FRAME_BYTES as usize, socket))
 }

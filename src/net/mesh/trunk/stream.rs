@@ -11,7 +11,7 @@ use h2::{RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Maximum time for written data to be sent after the stream is dropped.
-const LINGER: Duration = Duration::from_secs(600);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) struct Bodies {
     incoming: Option<RecvStream>,
@@ -69,7 +69,7 @@ impl AsyncWrite for Bodies {
             ready!(out.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
         }
         // h2 buffers data beyond the capacity, and grants no more until it has been sent.
-        let length = bytes.len().min(super::FRAME as usize);
+        let length = bytes.len().min(super::MAX_FRAME_BYTES as usize);
         Poll::Ready(out.send_data(Bytes::copy_from_slice(&bytes[..length]), false).map(|()| length).map_err(broken))
     }
 
@@ -89,7 +89,7 @@ impl Drop for Bodies {
     /// which discards unsent data.
     fn drop(&mut self) {
         if let Some(mut incoming) = self.incoming.take().filter(|incoming| self.finished && !incoming.is_end_stream()) {
-            tokio::spawn(tokio::time::timeout(LINGER, async move { incoming.data().await }));
+            tokio::spawn(tokio::time::timeout(LINGER_TIMEOUT, async move { incoming.data().await }));
         }
     }
 }

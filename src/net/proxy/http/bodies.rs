@@ -17,7 +17,7 @@ use super::lines::Lent;
 use super::log::Visit;
 
 /// Maximum body size of a mirrored request, in bytes. Larger requests are not mirrored.
-const MIRRORED: usize = 1 << 20;
+const MAX_MIRROR_BYTES: usize = 1 << 20;
 
 type Next = Poll<Option<io::Result<Frame<Bytes>>>>;
 
@@ -72,7 +72,7 @@ impl Coming {
             self.progress.moved.store(true, Ordering::Relaxed);
             self.progress.too_long.store(data.len() as u64 > self.left, Ordering::Relaxed);
             self.left = self.left.checked_sub(data.len() as u64).ok_or(io::Error::from(io::ErrorKind::FileTooLarge))?;
-            if self.mirrors.is_empty() || self.copy.len() + data.len() > MIRRORED {
+            if self.mirrors.is_empty() || self.copy.len() + data.len() > MAX_MIRROR_BYTES {
                 self.mirrors.clear();
             } else {
                 self.copy.extend_from_slice(data);

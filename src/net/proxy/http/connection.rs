@@ -30,11 +30,11 @@ use super::exchange;
 use super::tls::{self, Greeted};
 
 /// Timeout for the TLS handshake, and for the head of the first request.
-const FIRST: Duration = Duration::from_secs(10);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between idle checks. A connection with no request in flight between two checks is closed.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum size of a request or response head, and the read size for bodies, in bytes.
-pub(super) const BUFFER: usize = 64 * 1024;
+pub(super) const BUFFER_BYTES: usize = 64 * 1024;
 
 pub(super) struct Connection {
     pub shared: Arc<Shared>,
@@ -60,7 +60,7 @@ impl Connection {
 
     /// Completes once the connection has been idle for too long. This also limits slowly sent request heads.
     async fn idle(&self) {
-        sleep(FIRST).await;
+        sleep(FIRST_REQUEST_TIMEOUT).await;
         let mut ended = 0;
         while self.begun.load(Ordering::Relaxed) != ended {
             ended = self.ended.load(Ordering::Relaxed);
@@ -80,7 +80,7 @@ pub(in crate::proxy) async fn serve(
     if !tls {
         return requests(Box::new(stream), client, listen, None, shared).await;
     }
-    match timeout(FIRST, Box::pin(tls::greet(stream, listen, shared))).await?? {
+    match timeout(FIRST_REQUEST_TIMEOUT, Box::pin(tls::greet(stream, listen, shared))).await?? {
         (name, Greeted::Http(stream)) => requests(stream, client, listen, Some(name), shared).await,
         (name, greeted) => Box::pin(hand_on(greeted, &name, client, listen, shared)).await,
     }
@@ -130,8 +130,8 @@ async fn requests(
     });
     let service = service_fn(|request| exchange::answer(Arc::clone(&connection), request).map(Ok::<_, Infallible>));
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().max_buf_size(BUFFER).header_read_timeout(None).title_case_headers(true);
-    builder.http2().max_header_list_size(BUFFER as u32).max_send_buf_size(BUFFER);
+    builder.http1().max_buf_size(BUFFER_BYTES).header_read_timeout(None).title_case_headers(true);
+    builder.http2().max_header_list_size(BUFFER_BYTES as u32).max_send_buf_size(BUFFER_BYTES);
     let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let stopping = async {
         shared.stopping.cancelled().await;
@@ -167,5 +167,5 @@ pub(in crate::proxy) async fn health(stream: TcpStream, backends: &Backends) -> 
     let serving = hyper::server::conn::http1::Builder::new()
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service_fn(answer));
-    timeout(FIRST, serving).await?.map_err(io::Error::other)
+    timeout(FIRST_REQUEST_TIMEOUT, serving).await?.map_err(io::Error::other)
 }

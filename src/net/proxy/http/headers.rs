@@ -15,7 +15,7 @@ use super::connection::Connection;
 /// Header counting how often a request was sent to a non-pod address, which may be a gateway of this cluster. Detects
 /// loops.
 pub(super) const HOPS: HeaderName = HeaderName::from_static("x-skein-hops");
-const MOST_HOPS: usize = 8;
+const MAX_HOPS: usize = 8;
 
 /// A request head, as the routing rules read it.
 pub(super) struct RequestHead<'a>(pub &'a Parts);
@@ -48,7 +48,7 @@ pub(super) fn receive(head: &mut Parts, connection: &Connection) -> Result<Heade
     if count(HOST) > 1 || headers.get(TRANSFER_ENCODING).is_some_and(is_odd) || head.method == Method::CONNECT {
         return Err(400);
     }
-    if count(HOPS) > MOST_HOPS {
+    if count(HOPS) > MAX_HOPS {
         return Err(508);
     }
     let host = match head.uri.authority() {

@@ -25,17 +25,17 @@ use crate::proxy::shared::{Shared, lock};
 use crate::proxy::target::Pick;
 
 use super::bodies::Question;
-use super::connection::BUFFER;
+use super::connection::BUFFER_BYTES;
 
 /// Maximum number of pooled connections in total.
-const MOST: usize = 1_024;
+const MAX_IDLE_CONNECTIONS: usize = 1_024;
 /// Minimum time for which an idle connection is kept.
-const KEPT: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum idle time of a connection used for a non-retryable request. Servers close idle connections after as little
 /// as two seconds.
-const FRESH: Duration = Duration::from_secs(1);
+const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_secs(1);
 /// Maximum concurrent requests per HTTP/2 connection: the minimum that servers are advised to allow.
-const STREAMS: usize = 100;
+const MAX_STREAMS: usize = 100;
 
 pub(super) enum Line {
     One(http1::SendRequest<Question>, Option<BoxFuture<'static, ()>>),
@@ -50,14 +50,14 @@ impl Line {
             // The connection window covers all streams, so a client that stops reading does not block the others.
             builder
                 .initial_stream_window_size(256 << 10)
-                .initial_connection_window_size((256 << 10) * (STREAMS as u32 + 1));
+                .initial_connection_window_size((256 << 10) * (MAX_STREAMS as u32 + 1));
             let (sender, connection) =
-                builder.max_header_list_size(BUFFER as u32).handshake(TokioIo::new(stream)).await?;
+                builder.max_header_list_size(BUFFER_BYTES as u32).handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection);
             return Ok(Self::Two(sender, Arc::default()));
         }
         let (sender, connection) =
-            http1::Builder::new().title_case_headers(true).max_buf_size(BUFFER).handshake(TokioIo::new(stream)).await?;
+            http1::Builder::new().title_case_headers(true).max_buf_size(BUFFER_BYTES).handshake(TokioIo::new(stream)).await?;
         // Connection errors are reported through the request.
         Ok(Self::One(sender, Some(connection.with_upgrades().map(drop).boxed())))
     }
@@ -83,7 +83,7 @@ impl Line {
 
     fn share(&self) -> Option<Self> {
         let Self::Two(sender, users) = self else { return None };
-        (sender.is_ready() && Arc::strong_count(users) <= STREAMS).then(|| Self::Two(sender.clone(), Arc::clone(users)))
+        (sender.is_ready() && Arc::strong_count(users) <= MAX_STREAMS).then(|| Self::Two(sender.clone(), Arc::clone(users)))
     }
 }
 
@@ -107,7 +107,7 @@ impl Pool {
             return lines.iter_mut().find_map(|(used, line)| line.share().inspect(|_| *used = Instant::now()));
         }
         loop {
-            let (_, mut line) = lines.pop_if(|(used, _)| repeatable || used.elapsed() < FRESH)?;
+            let (_, mut line) = lines.pop_if(|(used, _)| repeatable || used.elapsed() < MAX_IDLE_WITHOUT_RETRY)?;
             *count -= 1;
             if line.is_ready() {
                 return Some(line);
@@ -117,7 +117,7 @@ impl Pool {
 
     fn put(&self, key: Key, line: Line) {
         let mut idle = lock(&self.0);
-        if idle.count < MOST {
+        if idle.count < MAX_IDLE_CONNECTIONS {
             idle.count += 1;
             idle.lines.entry(key).or_default().push((Instant::now(), line));
         }
@@ -125,7 +125,7 @@ impl Pool {
 
     pub fn tidy(&self) {
         let Idle { lines, count } = &mut *lock(&self.0);
-        lines.values_mut().for_each(|lines| lines.retain_mut(|(used, line)| used.elapsed() < KEPT && line.is_ready()));
+        lines.values_mut().for_each(|lines| lines.retain_mut(|(used, line)| used.elapsed() < IDLE_TIMEOUT && line.is_ready()));
         lines.retain(|_, lines| !lines.is_empty());
         *count = lines.values().map(Vec::len).sum();
     }

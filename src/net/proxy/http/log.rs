@@ -17,9 +17,9 @@ use crate::proxy::shared::{Complaints, lock};
 use super::connection::Connection;
 
 /// File size in bytes at which the log is rotated. Also the limit on bytes buffered for a slow disk.
-const MOST: usize = 4 << 20;
+const MAX_LOG_BYTES: usize = 4 << 20;
 /// Interval at which buffered lines are written.
-const GATHER: Duration = Duration::from_millis(100);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Log {
     path: PathBuf,
@@ -40,7 +40,7 @@ impl Log {
             tokio::task::spawn_blocking(move || log.write_all());
             Vec::new()
         });
-        if lines.len() < MOST && serde_json::to_writer(&mut *lines, line).is_ok() {
+        if lines.len() < MAX_LOG_BYTES && serde_json::to_writer(&mut *lines, line).is_ok() {
             lines.push(b'\n');
         }
     }
@@ -48,7 +48,7 @@ impl Log {
     fn write_all(&self) {
         let mut spare = Vec::new();
         loop {
-            std::thread::sleep(GATHER);
+            std::thread::sleep(FLUSH_INTERVAL);
             match &mut *lock(&self.lines) {
                 Some(lines) if !lines.is_empty() => std::mem::swap(lines, &mut spare),
                 none => return *none = None,
@@ -62,7 +62,7 @@ impl Log {
     }
 
     fn write(&self, lines: &[u8]) -> io::Result<()> {
-        if self.path.metadata().is_ok_and(|file| file.is_file() && file.len() >= MOST as u64) {
+        if self.path.metadata().is_ok_and(|file| file.is_file() && file.len() >= MAX_LOG_BYTES as u64) {
             std::fs::rename(&self.path, self.path.with_added_extension("1"))?;
         }
         OpenOptions::new().create(true).append(true).mode(0o600).open(&self.path)?.write_all(lines)
@@ -103,14 +103,14 @@ pub(super) struct Visit {
 impl Visit {
     pub fn begin<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
         /// nginx's status for a client that closed the connection before the response.
-        const LEFT: u16 = 499;
+        const CLIENT_CLOSED_REQUEST: u16 = 499;
         connection.begun.fetch_add(1, Ordering::Relaxed);
         let (method, uri, host) = (request.method().clone(), request.uri().clone(), HeaderValue::from_static(""));
         Box::new(Self {
             connection,
             host,
             uri,
-            status: LEFT,
+            status: CLIENT_CLOSED_REQUEST,
             bytes: 0,
             route: String::new(),
             pod: None,

@@ -20,7 +20,7 @@ use skein_routing::routes::Listen;
 
 use crate::proxy::shared::{Shared, lock};
 
-use super::connection::BUFFER;
+use super::connection::BUFFER_BYTES;
 
 /// ALPN protocol of the ACME TLS-ALPN-01 challenge (RFC 8737).
 const ACME: &[u8] = b"acme-tls/1";
@@ -69,7 +69,7 @@ async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut read) = (Acceptor::default(), Vec::new());
     // Read no more than the acceptor consumes in one call, so that nothing is left over once it has enough.
     let mut piece = [0; 2_048];
-    while read.len() < BUFFER
+    while read.len() < BUFFER_BYTES
         && let length @ 1.. = stream.read(&mut piece).await?
     {
         read.extend(&piece[..length]);

@@ -23,7 +23,7 @@ use crate::proxy::shared::lock;
 
 use super::tls::is_for;
 
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Loads the host's trusted CAs. `SSL_CERT_FILE` overrides them.
 pub fn system_roots() -> RootCertStore {
@@ -45,7 +45,7 @@ impl Connectors {
         };
         // rustls sends no SNI for an IP address.
         let name = ServerName::try_from(trust.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
-        Ok(Box::new(tokio::time::timeout(HANDSHAKE, TlsConnector::from(config).connect(name, stream)).await??))
+        Ok(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, stream)).await??))
     }
 
     pub fn tidy(&self) {

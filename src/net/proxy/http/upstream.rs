@@ -23,15 +23,15 @@ use crate::proxy::target::Pick;
 use crate::proxy::tcp::prepare;
 
 use super::bodies::{Answer, Progress, Question};
-use super::connection::{BUFFER, Connection};
+use super::connection::{BUFFER_BYTES, Connection};
 use super::headers::HOPS;
 use super::lines::{Key, Lent, Line};
 use super::resolve;
 
 /// Number of retries for idempotent requests if the route sets none.
-const RETRIES: u32 = 2;
+const DEFAULT_RETRIES: u32 = 2;
 /// Timeout for reading a request body that is buffered for retries.
-const BODY: Duration = Duration::from_secs(60);
+const BODY_BUFFER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maps an error to the status code for the client.
 pub(super) fn status(error: &io::Error, rule: &Rule) -> u16 {
@@ -54,9 +54,9 @@ pub(super) async fn ask(
     mut body: Question,
 ) -> io::Result<Response<Answer>> {
     let deadline = rule.whole.map(|whole| Instant::now() + whole);
-    let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { RETRIES } else { 0 });
-    if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER as u64).contains(&length)) {
-        let until = deadline.into_iter().fold(Instant::now() + BODY, Instant::min);
+    let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { DEFAULT_RETRIES } else { 0 });
+    if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
+        let until = deadline.into_iter().fold(Instant::now() + BODY_BUFFER_TIMEOUT, Instant::min);
         body = Question::Whole(
             Box::pin(timeout_at(until, body.collect())).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes(),
         );

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::leases::record::{MAX_LEASES, size};
+use crate::leases::record::{MAX_TOTAL_LEASE_BYTES, size};
 
 use super::limits::{Pool, SYSTEM_NAMESPACE, capacity_and_reserve};
 
@@ -132,8 +132,8 @@ impl Usage {
         // A leader of an older build would refuse even renewals above this.
         if !state.is_large && matches!(pool, Pool::Leases | Pool::Bindings) {
             let all: usize = self.tallies_of(Pool::Leases).chain(self.tallies_of(Pool::Bindings)).map(used).sum();
-            if all + growth > MAX_LEASES {
-                let full = is_full(MAX_LEASES);
+            if all + growth > MAX_TOTAL_LEASE_BYTES {
+                let full = is_full(MAX_TOTAL_LEASE_BYTES);
                 return Err(format!(
                     "{full} is the limit of all Leases and volume bindings until all nodes are upgraded"
                 ));

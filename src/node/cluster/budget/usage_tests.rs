@@ -66,7 +66,7 @@ fn below_level_8_leases_and_bindings_stay_within_what_an_old_leader_renews() {
     for (pool, n) in [Pool::Bindings, Pool::Leases].into_iter().flat_map(|pool| (0..9).map(move |n| (pool, n))) {
         fill(&mut usage, pool, &format!("tenant-{n}"), 400, false);
     }
-    assert!((MAX_LEASES - 600..=MAX_LEASES).contains(&bytes(&usage)));
+    assert!((MAX_TOTAL_LEASE_BYTES - 600..=MAX_TOTAL_LEASE_BYTES).contains(&bytes(&usage)));
 }
 
 #[test]

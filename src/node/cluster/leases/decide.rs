@@ -16,7 +16,7 @@ use super::record::{self, LeaseWrite, Refusal, version_of};
 /// Number of writes that may queue behind others to the same Lease, in total and per namespace.
 const QUEUE_LIMITS: Limits = Limits { tiers: &[(512, 128), (960, 8)], reserve: 64 };
 /// Number of request IDs remembered per member.
-const REMEMBERED: usize = 1_024;
+const MAX_RECENT_IDS: usize = 1_024;
 
 /// The origin of a Lease write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Node {
         if !taken.insert(id) {
             return;
         }
-        if taken.len() > REMEMBERED {
+        if taken.len() > MAX_RECENT_IDS {
             taken.pop_first();
         }
         if self.cluster.leading.is_leader() && !self.may_ask_for(now, from, &write) {

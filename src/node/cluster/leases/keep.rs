@@ -15,7 +15,7 @@ use crate::ledger::Ledger;
 
 use super::decide::Asker;
 use super::record::{
-    LeaseWrite, MAX_LEASE, REGISTERS, Record, Version, key_of, register_of, split_register, uid_of, version_of,
+    LeaseWrite, MAX_LEASE_BYTES, REGISTERS, Record, Version, key_of, register_of, split_register, uid_of, version_of,
 };
 
 /// Interval between the leader's maintenance passes.
@@ -90,8 +90,8 @@ impl Node {
                 meta.remove("resourceVersion");
             }
             let record = Record::new(&object, 1, self.ledger.store.namespace_uid(&key));
-            if record.object.len() > MAX_LEASE {
-                tracing::warn!(%key, "failed to migrate a Lease of {} bytes to a register: the limit is {MAX_LEASE}", record.object.len());
+            if record.object.len() > MAX_LEASE_BYTES {
+                tracing::warn!(%key, "failed to migrate a Lease of {} bytes to a register: the limit is {MAX_LEASE_BYTES}", record.object.len());
                 continue;
             }
             let write = LeaseWrite { register, expected: None, record: Some(record.to_bytes()) };

@@ -37,13 +37,13 @@ use crate::ledger::{Ledger, Waiter};
 use crate::message::Message;
 
 use decide::Asker;
-use record::{LeaseWrite, MAX_LEASE, Record, Refusal, Version, register_of};
+use record::{LeaseWrite, MAX_LEASE_BYTES, Record, Refusal, Version, register_of};
 
 /// Timeout for a write to be committed and visible on this node.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after startup in which a node stores no Lease as a document. A cluster of new builds reaches its feature level
 /// within it.
-const YOUNG: Duration = Duration::from_secs(5);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The Leases visible on this node, and the writes in flight.
 #[derive(Default)]
@@ -106,7 +106,7 @@ impl Cluster {
     fn prepare(&mut self, now: Now, ledger: &mut Ledger, change: Change) -> Result<Prepared, Rejected> {
         let key = change.key().clone();
         if self.may_have_missed_leases() {
-            return Err(no_leader(&key, NOBODY_LEADS));
+            return Err(no_leader(&key, NO_LEADER_MESSAGE));
         }
         let creates = matches!(change, Change::Create { .. });
         let decision = ledger.store.plan_decided(now, change)?;
@@ -123,7 +123,7 @@ impl Cluster {
             return Err(no_leader(&key, "it is being moved to the voters' registers: try again"));
         }
         let Some(leader) = self.leading.leader(ledger.store.node_id()) else {
-            return Err(no_leader(&key, NOBODY_LEADS));
+            return Err(no_leader(&key, NO_LEADER_MESSAGE));
         };
         let makes = record.is_some().then_some(Version { uid: decision.uid, number });
         let write = LeaseWrite { register, expected, record };
@@ -175,11 +175,11 @@ impl Node {
         let rejected = match refusal {
             Refusal::Stale if asked.creates => Rejected::AlreadyExists { key },
             Refusal::Stale => Rejected::Stale { key },
-            Refusal::NotLeader => no_leader(&key, NOBODY_LEADS),
+            Refusal::NotLeader => no_leader(&key, NO_LEADER_MESSAGE),
             Refusal::QueueFull(message) => Rejected::NoLeader { key, message },
             Refusal::OverBudget(message) => Rejected::NoSpace { key, message },
             Refusal::NoRoom => {
-                let most = record::MAX_LEASES;
+                let most = record::MAX_TOTAL_LEASE_BYTES;
                 let message = format!("all Leases together may have {most} bytes, and there is no room for more");
                 Rejected::NoSpace { key, message }
             }
@@ -223,7 +223,7 @@ impl Node {
 
     /// Fails the writes that have timed out or whose leader has changed.
     pub(crate) fn give_up_on_leases(&mut self, now: Now) {
-        let until = *self.cluster.leases.young_until.get_or_insert(now.mono + YOUNG);
+        let until = *self.cluster.leases.young_until.get_or_insert(now.mono + STARTUP_GRACE_PERIOD);
         self.cluster.leases.is_young = now.mono < until;
         let leader = self.cluster.leading.leader(self.ledger.store.node_id());
         let lost = |asked: &Asked| {
@@ -265,8 +265,8 @@ struct Ask {
 fn record_of(key: &Key, decision: &Decision, version: u64) -> Result<Option<Vec<u8>>, Rejected> {
     let After::Object(object) = &decision.after else { return Ok(None) };
     let size = size_of(object);
-    if size > MAX_LEASE {
-        let message = format!("is too large: {size} bytes, at most {MAX_LEASE} are allowed for a Lease");
+    if size > MAX_LEASE_BYTES {
+        let message = format!("is too large: {size} bytes, at most {MAX_LEASE_BYTES} are allowed for a Lease");
         let (field, value) = ("metadata".into(), key.name.clone());
         return Err(Rejected::Invalid { key: key.clone(), field, value, message });
     }
@@ -278,7 +278,7 @@ fn size_of(object: &Value) -> usize {
 }
 
 /// Error message for a write while there is no leader.
-const NOBODY_LEADS: &str =
+const NO_LEADER_MESSAGE: &str =
     "a Lease is written by a majority of the cluster's voters, and this node hears no leader: try again";
 
 fn no_leader(key: &Key, message: &str) -> Rejected {

@@ -12,11 +12,11 @@ use skein_object::{Key, json, kinds};
 /// Name prefix of the Lease registers.
 pub const REGISTERS: &str = "lease/";
 /// Maximum size of a Lease's JSON, in bytes.
-pub const MAX_LEASE: usize = 16 * 1024;
+pub const MAX_LEASE_BYTES: usize = 16 * 1024;
 /// Bytes that all Leases, volume bindings included, may take below [`skein_base::features::Feature::VolumeBindings`].
-pub const MAX_LEASES: usize = skein_consensus::election::MAX_ALL / 2;
+pub const MAX_TOTAL_LEASE_BYTES: usize = skein_consensus::election::MAX_ALL / 2;
 /// Maximum bytes of a record in addition to the object.
-const FRAME: usize = 128;
+const MAX_RECORD_OVERHEAD: usize = 128;
 
 /// The value of a Lease's register. The fields that a renewal changes are adjacent, which keeps the journal's deltas
 /// small.
@@ -141,7 +141,7 @@ impl LeaseWrite {
     /// Returns whether a request received from a peer is well-formed.
     pub fn is_sound(&self) -> bool {
         let Some(bytes) = &self.record else { return self.expected.is_some() && self.register.starts_with(REGISTERS) };
-        if bytes.len() > MAX_LEASE + FRAME {
+        if bytes.len() > MAX_LEASE_BYTES + MAX_RECORD_OVERHEAD {
             return false;
         }
         let Some((record, object)) = Record::read(bytes) else { return false };

@@ -43,7 +43,7 @@ fn a_peer_cannot_skip_a_version_take_another_name_or_grow_without_bound() {
     assert!(!write(None, 2).is_sound() && !write(Some(4), 4).is_sound() && !write(Some(u64::MAX), 1).is_sound());
     assert!(!LeaseWrite { register: "member/x".into(), ..write(None, 1) }.is_sound());
     assert!(!LeaseWrite { register: "lease/shop/b".into(), ..write(None, 1) }.is_sound());
-    assert!(!LeaseWrite { record: Some(vec![0; MAX_LEASE + 1_000]), ..write(None, 1) }.is_sound());
+    assert!(!LeaseWrite { record: Some(vec![0; MAX_LEASE_BYTES + 1_000]), ..write(None, 1) }.is_sound());
     assert!(!LeaseWrite { record: Some(Vec::new()), ..write(None, 1) }.is_sound());
     let other = Some(Version { uid: Uid([8; 16]), number: 4 });
     assert!(!LeaseWrite { expected: other, ..write(Some(4), 5) }.is_sound());

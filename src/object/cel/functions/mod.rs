@@ -15,7 +15,7 @@ pub use numbers::arithmetic;
 pub use texts::shown;
 
 /// Supported functions: name, whether it is a method, and the minimum and maximum number of arguments.
-const KNOWN: &[(&str, bool, usize, usize)] = &[
+const FUNCTIONS: &[(&str, bool, usize, usize)] = &[
     ("bool", false, 1, 1),
     ("bytes", false, 1, 1),
     ("cidr", false, 1, 1),
@@ -108,7 +108,7 @@ const KNOWN: &[(&str, bool, usize, usize)] = &[
 ];
 
 /// Kubernetes CEL functions that are not implemented. An expression that uses one is valid but is not evaluated.
-const MISSING: &[&str] = &[
+const UNSUPPORTED: &[&str] = &[
     "allowed",
     "authorizer",
     "base64",
@@ -141,7 +141,7 @@ const MISSING: &[&str] = &[
 ];
 
 /// Function namespaces, such as `optional` in `optional.of`.
-const FAMILIES: &[&str] = &["ip", "optional", "sets"];
+const NAMESPACES: &[&str] = &["ip", "optional", "sets"];
 
 /// The result of looking up a function signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,8 +160,8 @@ pub fn known(name: &str, method: bool, args: usize) -> Known {
         *n == name && *m == method && (*least..=*most).contains(&args)
     };
     match () {
-        () if KNOWN.iter().any(fits) => Known::Yes,
-        () if MISSING.contains(&name) => Known::Missing,
+        () if FUNCTIONS.iter().any(fits) => Known::Yes,
+        () if UNSUPPORTED.contains(&name) => Known::Missing,
         () => Known::No,
     }
 }
@@ -169,7 +169,7 @@ pub fn known(name: &str, method: bool, args: usize) -> Known {
 /// Returns the qualified name of a namespaced function, such as `optional.of`.
 pub fn of_family(call: &Call) -> Option<String> {
     let Some(Expr::Name(family)) = &call.target else { return None };
-    FAMILIES.contains(&family.name.as_str()).then(|| format!("{}.{}", family.name, call.name))
+    NAMESPACES.contains(&family.name.as_str()).then(|| format!("{}.{}", family.name, call.name))
 }
 
 /// Returns whether `name` is a function namespace that is not implemented.

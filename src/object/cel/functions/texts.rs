@@ -14,7 +14,7 @@ use super::super::value::{Text, Val, double};
 use super::{count, kubernetes};
 
 /// Cost of compiling a regular expression that is not a literal in the expression.
-const READING: u64 = 10_000;
+const REGEX_COMPILE_COST: u64 = 10_000;
 
 /// Calls a function whose receiver or first argument is a string.
 pub fn call<'a>(run: &mut Run<'a, '_>, name: &str, values: &[Val<'a>]) -> Answer<'a> {
@@ -68,7 +68,7 @@ fn form_of<'a>(run: &mut Run<'a, '_>, form: &Text<'a>, text: &str) -> Result<Cow
     if let Some(known) = run.patterns.get(&**form).and_then(|pattern| pattern.regex()) {
         return Ok(Cow::Borrowed(known));
     }
-    run.budget.spend(READING)?;
+    run.budget.spend(REGEX_COMPILE_COST)?;
     pattern(form).map(Cow::Owned).map_err(|why| Fault::Error(format!("error parsing regexp: {why}")))
 }
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{Breach, Pod, containers, setters, text};
 
 /// Capabilities that the baseline level allows adding, because containers have them by default.
-const COMMON: [&str; 13] = [
+const DEFAULT_CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",
     "CHOWN",
     "DAC_OVERRIDE",
@@ -50,7 +50,7 @@ fn must_not_add(bad: &[&str], capabilities: &BTreeSet<&str>) -> String {
 }
 
 pub(super) fn added_capabilities(pod: &Pod<'_>, _: u64) -> Option<Breach> {
-    let (bad, capabilities) = added(pod, &COMMON);
+    let (bad, capabilities) = added(pod, &DEFAULT_CAPABILITIES);
     (!bad.is_empty()).then(|| Breach { reason: "non-default capabilities", detail: must_not_add(&bad, &capabilities) })
 }
 

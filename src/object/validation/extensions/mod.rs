@@ -225,9 +225,9 @@ fn plain(path: &Field<'_>, causes: &mut Causes) {
 }
 
 fn selectable(fields: &Field<'_>, causes: &mut Causes) {
-    const MOST: usize = 8;
-    if fields.len() > MOST {
-        causes.too_many(fields, MOST);
+    const MAX_SELECTABLE_FIELDS: usize = 8;
+    if fields.len() > MAX_SELECTABLE_FIELDS {
+        causes.too_many(fields, MAX_SELECTABLE_FIELDS);
     }
     for field in fields.items() {
         let path = field.child("jsonPath");

@@ -60,7 +60,7 @@ fn all_agree_after_a_storm() {
         // The links are still lossy.
         let took = world.settle(ms(40_000));
         worst = worst.max(took);
-        world.weather = FAIR;
+        world.weather = NO_FAULTS;
         world.run(ms(20_000));
         let numbers: Vec<_> = (0..world.nodes.len()).map(|at| numbers(&world, at)).collect();
         assert!(numbers.iter().all(|of| *of == numbers[0]), "seed {seed}: {numbers:?}");

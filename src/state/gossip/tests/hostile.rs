@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::gossip::message::{FRAME_BYTES, FRAME_RECORDS};
+use crate::gossip::message::{MAX_FRAME_BYTES, MAX_FRAME_RECORDS};
 use crate::gossip::*;
 
 use super::world::*;
@@ -128,8 +128,8 @@ fn messages_that_are_too_large_are_refused() {
         Message::of_bytes(&message.to_bytes())
     };
     assert!(of(10, &raw).is_ok());
-    assert!(of(FRAME_RECORDS + 1, &raw).is_err());
-    let large: Arc<[u8]> = vec![0; FRAME_BYTES].into();
+    assert!(of(MAX_FRAME_RECORDS + 1, &raw).is_err());
+    let large: Arc<[u8]> = vec![0; MAX_FRAME_BYTES].into();
     assert!(of(2, &large).is_err());
     assert!(of(1, &large).is_ok(), "one record may be larger; this one is unsigned and dropped");
     assert!(Message::of_bytes(&vec![0; 6 << 20]).is_err());

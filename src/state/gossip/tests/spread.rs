@@ -14,8 +14,8 @@ use crate::store::record::{Draft, RecordWriter};
 
 use super::world::{Held, TICK, ms};
 
-const DISK: Duration = Duration::from_millis(5);
-const NANOSECONDS_A_BYTE: u64 = 80;
+const DISK_LATENCY: Duration = Duration::from_millis(5);
+const NANOS_PER_BYTE: u64 = 80;
 
 enum Event {
     Arrives { from: usize, to: usize, message: Message },
@@ -102,7 +102,7 @@ impl Cluster {
             return;
         }
         self.members[at].held.insert(self.now, &record.record().raw);
-        let took = self.now.since(self.writes[&record.id()].0) + DISK;
+        let took = self.now.since(self.writes[&record.id()].0) + DISK_LATENCY;
         let slowest = self.slowest.entry(record.id()).or_default();
         *slowest = took.max(*slowest);
         self.shown += 1;
@@ -120,7 +120,7 @@ impl Cluster {
                 self.sent += 1;
                 let bytes = message.to_bytes().len() as u64 + 60;
                 let start = self.members[from].busy.max(self.now);
-                self.members[from].busy = start + Duration::from_nanos(bytes * NANOSECONDS_A_BYTE);
+                self.members[from].busy = start + Duration::from_nanos(bytes * NANOS_PER_BYTE);
                 if !self.random.random_ratio(1, 100) {
                     let at = self.members[from].busy + self.link(from, to);
                     let message = self.read(message);

@@ -69,7 +69,7 @@ fn a_lost_batch_is_pulled_within_a_second() {
 fn a_batch_that_is_merely_late_is_not_pulled() {
     let mut world = World::connected(3, 1);
     world.sent.clear();
-    world.weather = Weather { jitter: ms(150), ..FAIR };
+    world.weather = Weather { jitter: ms(150), ..NO_FAULTS };
     for _ in 0..50 {
         world.publish(0, 1, 100);
         world.run(ms(170));
@@ -166,7 +166,7 @@ fn of_two_that_begin_at_once_neither_waits_for_what_the_other_gave_up() {
     let mut slowest = Duration::ZERO;
     for seed in 0..200 {
         let mut world = World::connected(2, seed);
-        world.weather = Weather { jitter: ms(20), ..FAIR };
+        world.weather = Weather { jitter: ms(20), ..NO_FAULTS };
         for (at, peer) in [(1, 0), (0, 1)] {
             world.input(at, Input::Exchange(world.nodes[peer].id));
             world.run(ms(seed % 20));
@@ -255,7 +255,7 @@ fn a_newcomer_among_many_is_served_though_few_exchanges_go_at_a_time() {
     world.run(ms(100));
     world.restart(7);
     world.nodes[7].held = Held::default();
-    world.weather = Weather { delay: ms(20), ..FAIR };
+    world.weather = Weather { delay: ms(20), ..NO_FAULTS };
     (0..7).for_each(|other| world.connect(other, 7));
     world.run(ms(2_500));
     let with: BTreeSet<usize> = world.nodes[7].exchanged.iter().map(|(_, peer)| *peer).collect();

@@ -17,7 +17,7 @@ use crate::store::record::{Draft, RecordWriter};
 use crate::store::{Index, PARTS, Range, Sum};
 
 pub const TICK: Duration = Duration::from_millis(100);
-const PROBE: Duration = Duration::from_millis(400);
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 
 pub fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -96,7 +96,7 @@ pub struct Weather {
     pub jitter: Duration,
 }
 
-pub const FAIR: Weather = Weather { lost: 0, twice: 0, delay: Duration::from_millis(1), jitter: Duration::ZERO };
+pub const NO_FAULTS: Weather = Weather { lost: 0, twice: 0, delay: Duration::from_millis(1), jitter: Duration::ZERO };
 
 enum Event {
     Message(usize, usize, Vec<u8>),
@@ -142,7 +142,7 @@ impl World {
         Self {
             now,
             nodes: keys.into_iter().map(node).collect(),
-            weather: FAIR,
+            weather: NO_FAULTS,
             random: StdRng::seed_from_u64(seed),
             links: BTreeMap::new(),
             queue: BTreeMap::new(),
@@ -309,7 +309,7 @@ impl World {
             self.input(at, Input::Tick);
         }
         if self.now >= self.next_probe {
-            self.next_probe = self.now + PROBE;
+            self.next_probe = self.now + PROBE_INTERVAL;
             for (a, b) in self.links.keys().copied().collect::<Vec<_>>() {
                 for (from, to) in [(a, b), (b, a)] {
                     let numbers = numbers_to_bytes(self.nodes[from].gossip.numbers());

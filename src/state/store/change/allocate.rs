@@ -103,8 +103,8 @@ impl Allocations {
         }
         if let Some(had) = health_port(spec).filter(|had| taken(self.node_ports.get(had))) {
             let number = self.free_port(key, uid, given.len(), &given)?;
-            moves.push(format!("{HEALTH} {had} becomes {number}"));
-            spec.insert(HEALTH.into(), number.into());
+            moves.push(format!("{HEALTH_PORT_FIELD} {had} becomes {number}"));
+            spec.insert(HEALTH_PORT_FIELD.into(), number.into());
         }
         Ok(moves)
     }
@@ -243,14 +243,14 @@ impl Allocations {
         }
         if kind == "LoadBalancer" && spec.get("externalTrafficPolicy").is_some_and(|policy| policy == "Local") {
             let before = old.and_then(health_port);
-            let number = match (spec.get(HEALTH).and_then(Value::as_u64).filter(|n| *n != 0), before) {
+            let number = match (spec.get(HEALTH_PORT_FIELD).and_then(Value::as_u64).filter(|n| *n != 0), before) {
                 (Some(asked), _) if before.map(u64::from) != Some(asked) => {
                     self.check_port(key, uid, "spec.healthCheckNodePort", asked)?
                 }
                 (_, Some(before)) => before,
                 (_, None) => self.free_port(key, uid, given.len(), &given)?,
             };
-            spec.insert(HEALTH.into(), number.into());
+            spec.insert(HEALTH_PORT_FIELD.into(), number.into());
         }
         Ok(())
     }
@@ -318,10 +318,10 @@ fn node_ports(intent: &Map<String, Value>) -> Vec<u16> {
     ports.into_iter().flatten().filter_map(number).chain(health).collect()
 }
 
-const HEALTH: &str = "healthCheckNodePort";
+const HEALTH_PORT_FIELD: &str = "healthCheckNodePort";
 
 fn health_port(spec: &Map<String, Value>) -> Option<u16> {
-    u16::try_from(spec.get(HEALTH)?.as_u64()?).ok().filter(|port| *port != 0)
+    u16::try_from(spec.get(HEALTH_PORT_FIELD)?.as_u64()?).ok().filter(|port| *port != 0)
 }
 
 fn ports_by_name(spec: &Map<String, Value>) -> BTreeMap<String, u16> {

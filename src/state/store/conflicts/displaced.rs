@@ -22,9 +22,9 @@ const METADATA: &str = "skein.dev/displaced-metadata";
 /// The data key that holds the manifest of a displaced object of any other kind.
 const MANIFEST: &str = "manifest.json";
 /// Maximum size of the original's labels and annotations, in bytes. Larger ones are omitted.
-const MOST_METADATA: usize = 64 << 10;
+const MAX_METADATA_BYTES: usize = 64 << 10;
 /// Maximum number of characters of the original's name that appear in the copy's name.
-const MOST_NAME: usize = 200;
+const MAX_NAME_CHARS: usize = 200;
 
 /// Returns whether `key` follows the naming scheme of copies.
 pub fn is_copy_name(key: &Key) -> bool {
@@ -34,7 +34,7 @@ pub fn is_copy_name(key: &Key) -> bool {
 /// Returns the key in `namespace` for the copy of the object with this `key` and `uid`.
 pub fn copy_key(key: &Key, uid: Uid, namespace: &str) -> Key {
     let kind = if *key.kind == kinds::SECRET { &kinds::SECRET } else { &kinds::CONFIG_MAP };
-    let stem: String = key.name.chars().take(MOST_NAME).collect();
+    let stem: String = key.name.chars().take(MAX_NAME_CHARS).collect();
     // A name must end in a letter or digit, which the uid prefix does.
     let name = format!("displaced-{}-{stem}-{}", key.kind.singular, &uid.to_string()[..8]);
     Key::new(kind, namespace, name)
@@ -55,7 +55,7 @@ pub fn copy(key: &Key, uid: Uid, original: Value, copy: &Key) -> Value {
         let meta =
             json!({"labels": original["metadata"]["labels"], "annotations": original["metadata"]["annotations"]});
         let meta = meta.to_string();
-        if meta.len() <= MOST_METADATA {
+        if meta.len() <= MAX_METADATA_BYTES {
             annotations[METADATA] = meta.into();
         }
         for field in ["type", "data", "binaryData"] {
@@ -73,7 +73,7 @@ pub fn copy(key: &Key, uid: Uid, original: Value, copy: &Key) -> Value {
 
 /// Strips the server-managed fields from an object so that it can be applied again.
 fn bare(mut object: Value) -> Value {
-    const GIVEN: [&str; 8] = [
+    const SERVER_FIELDS: [&str; 8] = [
         "uid",
         "resourceVersion",
         "creationTimestamp",
@@ -88,7 +88,7 @@ fn bare(mut object: Value) -> Value {
             map.retain(|field, _| !fields.contains(&&**field));
         }
     };
-    strip("metadata", &GIVEN);
+    strip("metadata", &SERVER_FIELDS);
     if object["kind"] == "Service" && object["spec"]["clusterIP"] != "None" {
         // Another Service may be using the address by now.
         if let Some(Value::Object(spec)) = object.get_mut("spec") {

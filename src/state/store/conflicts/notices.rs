@@ -15,9 +15,9 @@ use super::repair::Settled;
 /// The reporting component of these Events.
 pub(super) const COMPONENT: &str = "skein-merge";
 /// Maximum number of characters of a value quoted in a message.
-const SHOWN: usize = 60;
+const MAX_VALUE_CHARS: usize = 60;
 /// Maximum number of lost fields reported for one merge.
-const MOST: usize = 10;
+const MAX_LOSSES: usize = 10;
 
 /// Merge warnings that have not been reported yet.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl Store {
         let homeless = after.1.strays.difference(&before.1.strays);
         let homeless = homeless.filter(|path| after.0.author(path).is_some_and(|author| ours.contains(&author)));
         let homeless = homeless.map(|path| (path.clone(), "MergeRepaired", stray(shape, path, after.0)));
-        let mut losses: Vec<_> = gave_way.filter(|(path, ..)| !is_order(path)).chain(homeless).take(MOST).collect();
+        let mut losses: Vec<_> = gave_way.filter(|(path, ..)| !is_order(path)).chain(homeless).take(MAX_LOSSES).collect();
         if after.1.alone.is_some() && before.1.alone.is_none() && self.lost_alone(uid, after.1) {
             let message = format!(
                 "concurrent changes merge into an invalid {}: the last writer's version is kept, and this node's \
@@ -128,10 +128,10 @@ fn shown(leaf: &Leaf) -> String {
         Leaf::Text(text) => format!("{text:?}"),
         Leaf::Json(json) => String::from_utf8_lossy(json).into_owned(),
     };
-    if text.chars().count() <= SHOWN {
+    if text.chars().count() <= MAX_VALUE_CHARS {
         return text;
     }
-    let start: String = text.chars().take(SHOWN).collect();
+    let start: String = text.chars().take(MAX_VALUE_CHARS).collect();
     format!("{start}...")
 }
 
@@ -163,6 +163,6 @@ mod tests {
             "spec.template.spec.containers[web].ports[80,TCP].hostPort"
         );
         assert_eq!(shown_path("/metadata/annotations/skein.dev~1slot"), "metadata.annotations[skein.dev/slot]");
-        assert_eq!(shown(&Leaf::Text("x".repeat(200))).len(), SHOWN + 3);
+        assert_eq!(shown(&Leaf::Text("x".repeat(200))).len(), MAX_VALUE_CHARS + 3);
     }
 }

@@ -24,9 +24,9 @@ use super::displaced::{copy, copy_key, of_intent};
 use super::notices::COMPONENT;
 
 /// Maximum number of names processed per call.
-const AT_ONCE: usize = 200;
+const MAX_NAMES_PER_PASS: usize = 200;
 /// The namespace for copies whose own namespace is gone. Only administrators normally have access to it.
-const LAST_RESORT: &str = "kube-system";
+const FALLBACK_NAMESPACE: &str = "kube-system";
 /// The ServiceAccount that every namespace is given.
 const DEFAULT_ACCOUNT: &str = "default";
 
@@ -123,7 +123,7 @@ impl Store {
         self.advance(now);
         let release = std::mem::take(&mut self.disorder.bereaved).into_iter().collect();
         let mut orders = Orders { notes: Vec::new(), release };
-        let keys: Vec<Key> = self.disorder.unsettled.iter().take(AT_ONCE).cloned().collect();
+        let keys: Vec<Key> = self.disorder.unsettled.iter().take(MAX_NAMES_PER_PASS).cloned().collect();
         for key in keys {
             if let Step::Done = self.settle_name(term, &key, &mut orders) {
                 self.disorder.unsettled.remove(&key);
@@ -232,7 +232,7 @@ impl Store {
     /// Creates or finds the copy of an object. Returns the copy's key and uid once it is published.
     fn ensure_copy(&mut self, term: Term, key: &Key, uid: Uid, parts: &Parts) -> Result<Option<(Key, Uid)>, String> {
         let own = copy_key(key, uid, &key.namespace);
-        let at = if key.kind.namespaced && self.namespace_for(&own).is_ok() { own } else { copy_key(key, uid, LAST_RESORT) };
+        let at = if key.kind.namespaced && self.namespace_for(&own).is_ok() { own } else { copy_key(key, uid, FALLBACK_NAMESPACE) };
         if let Some((copy_uid, found)) = self.holder(&at) {
             return match of_intent(&found.working.intent()) {
                 Some(of) if of == uid => Ok(found.shown.is_some().then_some((at, copy_uid))),

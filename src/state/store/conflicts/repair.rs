@@ -17,7 +17,7 @@ use skein_object::{Key, defaults, kinds};
 use crate::store::class;
 use crate::store::document::{Document, Hash, Leaf, Leaves, Segment, Shape, flatten, inflate, parse};
 use crate::store::parts::intent_of;
-use crate::store::secrets::MARK;
+use crate::store::secrets::ENCRYPTED_FIELD;
 
 /// Maximum number of repair rounds before falling back to a single branch.
 const MAX_ROUNDS: usize = 32;
@@ -37,7 +37,7 @@ pub struct Settled {
 pub fn settle(shape: Shape, key: &Key, document: &Document) -> Settled {
     let merged = inflate(shape, document.leaves());
     // Skip encrypted Secrets: not every node can decrypt them, and all nodes must get the same result.
-    let is_sealed = || *key.kind == kinds::SECRET && merged.get(MARK).is_some();
+    let is_sealed = || *key.kind == kinds::SECRET && merged.get(ENCRYPTED_FIELD).is_some();
     if !document.is_forked() || class::has_decided_spec(key.kind) || is_sealed() {
         return Settled { intent: merged, strays: BTreeSet::new(), alone: None };
     }

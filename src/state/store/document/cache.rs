@@ -10,11 +10,11 @@ use super::live::Document;
 
 /// Limits on the number of cached documents and the total size of their changes. The most recent document is always
 /// kept.
-const ALIVE: usize = 128;
-const ALIVE_BYTES: usize = 4 << 20;
+const MAX_DOCUMENTS: usize = 128;
+const MAX_BYTES: usize = 4 << 20;
 /// An unused document is evicted after one to two times this duration. A loaded document takes several times the memory
 /// of its changes.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The most recently used documents.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Cache {
     pub fn put(&mut self, uid: Uid, document: Document) {
         self.bytes += document.bytes;
         self.alive.push_back((uid, document));
-        while self.alive.len() > ALIVE || self.bytes > ALIVE_BYTES && self.alive.len() > 1 {
+        while self.alive.len() > MAX_DOCUMENTS || self.bytes > MAX_BYTES && self.alive.len() > 1 {
             self.remove(0);
         }
     }
@@ -52,7 +52,7 @@ impl Cache {
 
     /// Evicts idle documents.
     pub fn tick(&mut self, now: Mono) {
-        if now.since(self.swept) < IDLE {
+        if now.since(self.swept) < IDLE_TIMEOUT {
             return;
         }
         for _ in 0..self.idle {
@@ -89,7 +89,7 @@ mod tests {
         };
         let mut cache = Cache::default();
         (0..200).for_each(|n| cache.put(uid(n), document(10)));
-        assert_eq!(alive(&cache), ALIVE);
+        assert_eq!(alive(&cache), MAX_DOCUMENTS);
         (0..10).for_each(|n| cache.put(uid(n), document(1 << 20)));
         assert_eq!(alive(&cache), 3);
         assert!(cache.take(uid(9)).is_some());
@@ -104,13 +104,13 @@ mod tests {
         let (used, idle) = (Uid([1; 16]), Uid([2; 16]));
         let mut cache = Cache::default();
         [used, idle].into_iter().for_each(|uid| cache.put(uid, Document::default()));
-        cache.tick(Mono(IDLE));
+        cache.tick(Mono(IDLE_TIMEOUT));
         assert!(cache.has(idle));
         let document = cache.take(used).unwrap();
         cache.put(used, document);
-        cache.tick(Mono(2 * IDLE));
+        cache.tick(Mono(2 * IDLE_TIMEOUT));
         assert_eq!((cache.has(used), cache.has(idle)), (true, false));
-        cache.tick(Mono(3 * IDLE));
+        cache.tick(Mono(3 * IDLE_TIMEOUT));
         assert!(!cache.has(used));
     }
 }

@@ -11,7 +11,7 @@ use super::leaves::{Leaf, Leaves};
 use super::live::{Document, leaf_of, leaves_in};
 
 /// Maximum number of branches examined. Only a cluster split into more partitions than this produces more.
-const SIDES: usize = 16;
+const MAX_BRANCHES: usize = 16;
 
 /// One branch of a forked document.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ impl Document {
             let leaves = guarded(|| leaves_in(self.doc.map_range_at(ROOT, .., &[*head]))).ok()?;
             Some(Side { head: head.0, leaves })
         };
-        heads.iter().take(SIDES).filter_map(side).collect()
+        heads.iter().take(MAX_BRANCHES).filter_map(side).collect()
     }
 
     /// Lists the values that lost to concurrent writes.

@@ -21,8 +21,8 @@ pub const MAX_LEAVES: usize = 10_000;
 const MAX_MERGED_LEAVES: usize = 3 * MAX_LEAVES;
 const MAX_MERGED_BYTES: usize = 8 << 20;
 /// Documents with more bytes or changes than this skip the save-and-load check after each merge.
-const RELOADED_BYTES: usize = 4 << 20;
-const RELOADED_CHANGES: usize = 2_048;
+const MAX_RELOAD_BYTES: usize = 4 << 20;
+const MAX_RELOAD_CHANGES: usize = 2_048;
 
 /// A change written by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Document {
         if copy.leaves.len() > MAX_MERGED_LEAVES || leaves::size(&copy.leaves) > MAX_MERGED_BYTES {
             return Err(refused("the object would be too large"));
         }
-        if copy.bytes > RELOADED_BYTES || copy.changes > RELOADED_CHANGES {
+        if copy.bytes > MAX_RELOAD_BYTES || copy.changes > MAX_RELOAD_CHANGES {
             return Ok(copy);
         }
         let reloaded = guarded(|| Automerge::load(&copy.doc.save_nocompress()).map(|doc| leaves_of(&doc)));

@@ -16,7 +16,7 @@ pub const MAX_PARENTS: usize = 256;
 /// Maximum number of actors that a change references besides its own.
 pub const MAX_ACTORS: usize = 256;
 /// Maximum length of an actor id, a change message or a key, in bytes.
-const MAX_NAME: usize = 4 << 10;
+const MAX_NAME_BYTES: usize = 4 << 10;
 /// Maximum sequence or operation number: far above any real count, and far below overflow.
 const MAX_NUMBER: u64 = 1 << 31;
 
@@ -115,14 +115,14 @@ fn header<'a>(input: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, Refused> {
         }
     }
     input.signed()?; // time
-    within(input.prefixed()?.len() as u64, MAX_NAME, "messages")?;
+    within(input.prefixed()?.len() as u64, MAX_NAME_BYTES, "messages")?;
     let others = input.unsigned()?;
     within(others, MAX_ACTORS, "actors")?;
     for _ in 0..others {
         actors.push(input.prefixed()?);
     }
     let longest = actors.iter().map(|actor| actor.len()).max().unwrap_or(0);
-    within(longest as u64, MAX_NAME, "actors")?;
+    within(longest as u64, MAX_NAME_BYTES, "actors")?;
     Ok(actors)
 }
 
@@ -158,7 +158,7 @@ fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, Refused> {
 impl<'a> Columns<'a> {
     fn ops(&self, actors: usize) -> Result<Vec<Op<'a>>, Refused> {
         let keys = texts(self.key, MAX_ROWS)?;
-        if keys.iter().any(|key| key.len() > MAX_NAME) {
+        if keys.iter().any(|key| key.len() > MAX_NAME_BYTES) {
             return Err(Refused::TooLong("keys"));
         }
         if keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {

@@ -10,7 +10,7 @@ use crate::store::parts::{Kept, spec_changes};
 use super::decision::{Epoch, Serial};
 
 /// Maximum size of a base change, in bytes. A record is limited to 4 MiB and has other fields too.
-const MOST_BYTES: usize = 3 << 20;
+const MAX_BASE_BYTES: usize = 3 << 20;
 
 /// The starting state of an epoch.
 pub(super) struct Begun {
@@ -47,7 +47,7 @@ pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, dec
     let generation = former.map_or(0, |former| former.decision.generation) + spec_changes(decided);
     let leaves = document.leaves().iter().map(|(path, leaf)| (path.clone(), Some(leaf.clone())));
     let chunk = Document::default().write_once(&Actor::of_birth(uid, number, &heads), leaves.collect()).chunk;
-    let taken = chunk.len() <= MOST_BYTES && Chunk::of_peer(&chunk).is_ok();
+    let taken = chunk.len() <= MAX_BASE_BYTES && Chunk::of_peer(&chunk).is_ok();
     taken.then_some(Begun { heads, generation, chunk })
 }
 

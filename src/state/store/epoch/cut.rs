@@ -6,22 +6,22 @@ use skein_base::time::Now;
 use crate::store::parts::{Kept, Object};
 use crate::store::record::{Draft, Record};
 use crate::store::state::Store;
-use crate::store::tombstones::KEPT;
+use crate::store::tombstones::RETAINED_WATERMARKS;
 
 use super::begin::{begin, joined};
-use super::decision::{Clock, Decision, Epoch, MOST_EPOCHS, MOST_RUNS};
+use super::decision::{Clock, Decision, Epoch, MAX_EPOCH, MAX_RUNS};
 
 /// A history with more changes than this is compacted.
-pub const MOST_CHANGES: usize = 256;
+pub const MAX_CHANGES: usize = 256;
 /// A history is also compacted when it is this many times larger than a fresh copy of its object.
-const TIMES_FRESH: usize = 4;
+const MAX_GROWTH_FACTOR: usize = 4;
 /// Minimum history size for size-based compaction, in bytes, so that small objects are not compacted constantly.
-const LEAST_BYTES: usize = 8 << 10;
+const MIN_COMPACTION_BYTES: usize = 8 << 10;
 /// Above this total size in bytes, the retained records of the previous epoch count too. Otherwise old versions of a
 /// large object would stay in memory until its next write.
-const LEAST_FORMER_BYTES: usize = 1 << 20;
+const MIN_RETAINED_BYTES: usize = 1 << 20;
 /// Approximate overhead of a change record for its signature, envelope and columns, in bytes.
-const OVERHEAD: usize = 512;
+const RECORD_OVERHEAD_BYTES: usize = 512;
 
 /// An object whose history should be compacted, and the state of that history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Store {
         };
         let refused = self.epochs.refused(at.uid);
         let next = number(object).max(refused) + 1;
-        if number(object) != at.epoch || at.changes > object.changes.len() || next > MOST_EPOCHS {
+        if number(object) != at.epoch || at.changes > object.changes.len() || next > MAX_EPOCH {
             return false;
         }
         let count = joined(object.epoch.as_deref(), &object.changes[..at.changes]);
@@ -83,7 +83,7 @@ impl Store {
         let mut clock = former.map_or_else(Clock::default, |former| former.decision.clock.clone());
         decided.iter().for_each(|kept| clock.raise(kept.serial(), watermark));
         clock.forget(watermark);
-        if clock.runs.len() > MOST_RUNS || clock.ended.len() > MOST_RUNS {
+        if clock.runs.len() > MAX_RUNS || clock.ended.len() > MAX_RUNS {
             return false;
         }
         let birth = object.working.birth.clone();
@@ -107,7 +107,7 @@ impl Store {
                 .epoch
                 .as_ref()
                 .map_or(0, |epoch| epoch.decision.clock.runs.values().map(|(_, raised)| *raised).max().unwrap_or(0));
-            if decided.saturating_add(KEPT) < watermark {
+            if decided.saturating_add(RETAINED_WATERMARKS) < watermark {
                 object.former = Vec::new();
             }
         }
@@ -119,15 +119,15 @@ fn number(object: &Object) -> u64 {
 }
 
 fn is_overgrown(object: &Object) -> bool {
-    if object.changes.len() > MOST_CHANGES {
+    if object.changes.len() > MAX_CHANGES {
         return true;
     }
-    let most = TIMES_FRESH * (object.working.intent.len() + OVERHEAD);
+    let most = MAX_GROWTH_FACTOR * (object.working.intent.len() + RECORD_OVERHEAD_BYTES);
     let size = |kept: &Kept| kept.record.len() + kept.image.as_ref().map_or(0, |image| image.chunk.len());
     let bytes: usize = object.changes.iter().map(size).sum();
     // Each compaction retains the previous decision, which is far larger than the JSON if many short leaves have long
     // paths.
     let left = object.epoch.as_ref().map_or(0, |epoch| 2 * epoch.record.len());
     let former: usize = object.former.iter().map(|record| record.len()).sum();
-    bytes > LEAST_BYTES.max(most) || bytes + former > LEAST_FORMER_BYTES.max(most).max(left)
+    bytes > MIN_COMPACTION_BYTES.max(most) || bytes + former > MIN_RETAINED_BYTES.max(most).max(left)
 }

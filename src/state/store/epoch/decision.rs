@@ -16,12 +16,12 @@ use skein_base::ids::{NodeId, Uid};
 use crate::store::document::{Actor, Chunk, Document, DocumentError, Hash};
 use crate::store::parts::Birth;
 use crate::store::record::{Body, Record};
-use crate::store::tombstones::KEPT;
+use crate::store::tombstones::RETAINED_WATERMARKS;
 
 /// Maximum epoch number. A higher one can only be an attempt to outrank all future decisions, and is rejected.
-pub const MOST_EPOCHS: u64 = 1 << 40;
+pub const MAX_EPOCH: u64 = 1 << 40;
 /// Maximum number of entries in each of a clock's two maps, `runs` and `ended`.
-pub const MOST_RUNS: usize = 4_096;
+pub const MAX_RUNS: usize = 4_096;
 
 /// Identifies a record by its author, the author's run, and its sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,7 +99,7 @@ impl Clock {
         }
         let ended = &mut self.ended;
         self.runs.retain(|(author, run), (_, raised)| {
-            let keep = last[author] == *run || raised.saturating_add(KEPT) >= watermark;
+            let keep = last[author] == *run || raised.saturating_add(RETAINED_WATERMARKS) >= watermark;
             if !keep {
                 let floor = ended.entry(*author).or_default();
                 *floor = (*floor).max(*run);
@@ -157,7 +157,7 @@ impl Epoch {
 
     fn read(uid: Uid, birth: &Birth, decision: &Decision, raw: &Arc<[u8]>) -> Result<Self, DocumentError> {
         let refused = |why: &str| Err(DocumentError::Refused(why.into()));
-        if !(2..=MOST_EPOCHS).contains(&decision.number) {
+        if !(2..=MAX_EPOCH).contains(&decision.number) {
             return refused("invalid epoch number");
         }
         let chunk = Chunk::of_peer(&raw[decision.chunk.clone()])?;

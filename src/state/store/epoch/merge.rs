@@ -16,7 +16,7 @@ use crate::store::state::Store;
 
 use super::assemble::assemble;
 use super::begin::begin;
-use super::decision::{Epoch, Judged, MOST_EPOCHS, Serial};
+use super::decision::{Epoch, Judged, MAX_EPOCH, Serial};
 use super::images::{Found, NoImage};
 
 /// The way an incoming change fits into an object's history.
@@ -99,7 +99,7 @@ impl Store {
         let number = epoch.name.number;
         let refused = number <= self.epochs.refused(uid);
         // The highest epoch number leaves no room for a correction, so such a decision is always accepted.
-        if number < MOST_EPOCHS && (refused || self.contradicts(uid, &epoch)) {
+        if number < MAX_EPOCH && (refused || self.contradicts(uid, &epoch)) {
             // Nodes that cannot verify the decision adopt it. A further epoch, computed from this node's state,
             // corrects them.
             self.epochs.refuse(uid, number);

@@ -30,7 +30,7 @@ mod pending;
 
 pub(super) use assemble::assemble;
 pub use cut::Overgrown;
-pub use decision::{Clock, Decision, Epoch, Judged, MOST_EPOCHS, MOST_RUNS, Name, Serial};
+pub use decision::{Clock, Decision, Epoch, Judged, MAX_EPOCH, MAX_RUNS, Name, Serial};
 pub(super) use images::{Found, NoImage};
 pub(super) use merge::Place;
 pub(super) use pending::Pending;

@@ -16,15 +16,15 @@ use crate::store::state::Store;
 use super::merge::MergeError;
 
 /// Maximum number of refused records remembered per author. The oldest are dropped first.
-pub const MOST_OF_ONE: usize = 1_024;
+pub const MAX_PER_AUTHOR: usize = 1_024;
 /// Maximum number of refused records remembered in total.
-pub const MOST: usize = 4_096;
+pub const MAX_QUARANTINED: usize = 4_096;
 /// Maximum number of authors with a refusal counter.
-const MOST_AUTHORS: usize = 256;
+const MAX_AUTHORS: usize = 256;
 /// Maximum number of refusals queued for reporting. Further ones are only counted.
-const MOST_UNTOLD: usize = 64;
+const MAX_UNREPORTED: usize = 64;
 /// Maximum length of a reason, in bytes.
-const REASON: usize = 256;
+const MAX_REASON_BYTES: usize = 256;
 
 /// A record that was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,9 +62,9 @@ impl Quarantine {
         if self.held.contains_key(&id) {
             return false;
         }
-        if self.by_author.get(&author).is_some_and(|ids| ids.len() >= MOST_OF_ONE) {
+        if self.by_author.get(&author).is_some_and(|ids| ids.len() >= MAX_PER_AUTHOR) {
             self.forget_oldest_of(author);
-        } else if self.held.len() >= MOST {
+        } else if self.held.len() >= MAX_QUARANTINED {
             // Evict from the author with the most entries.
             let most = self.by_author.iter().max_by_key(|(_, ids)| ids.len()).map(|(author, _)| *author);
             most.into_iter().for_each(|author| self.forget_oldest_of(author));
@@ -74,10 +74,10 @@ impl Quarantine {
         }
         self.held.insert(id, (uid, change));
         self.by_author.entry(author).or_default().push_back(id);
-        if self.counts.len() < MOST_AUTHORS || self.counts.contains_key(&author) {
+        if self.counts.len() < MAX_AUTHORS || self.counts.contains_key(&author) {
             *self.counts.entry(author).or_default() += 1;
         }
-        if self.untold.len() < MOST_UNTOLD {
+        if self.untold.len() < MAX_UNREPORTED {
             self.untold.push(refused);
         }
         true
@@ -228,7 +228,7 @@ fn change_hash(chunk: &[u8]) -> Option<Hash> {
 }
 
 fn crop(text: &str) -> &str {
-    let end = (0..=REASON.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
+    let end = (0..=MAX_REASON_BYTES.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
 
@@ -257,14 +257,14 @@ mod tests {
             quarantine.add(refused(2, n), None);
         }
         assert!(quarantine.has(refused(1, 0).id) && quarantine.has_change(Uid([1; 16]), [9; 32]));
-        assert_eq!(quarantine.held.len(), MOST_OF_ONE + 1);
+        assert_eq!(quarantine.held.len(), MAX_PER_AUTHOR + 1);
         assert_eq!(quarantine.counts[&NodeId([2; 32])], 10_000);
         for author in 3..100 {
             for n in 0..1_024 {
                 quarantine.add(refused(author, n), Some([author; 32]));
             }
         }
-        assert!(quarantine.held.len() <= MOST && quarantine.untold.len() == MOST_UNTOLD);
+        assert!(quarantine.held.len() <= MAX_QUARANTINED && quarantine.untold.len() == MAX_UNREPORTED);
         assert!(quarantine.changes.len() <= quarantine.held.len());
         assert!(quarantine.has(refused(1, 0).id), "the author with the fewest entries keeps them");
     }
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn reasons_are_cut_between_characters() {
         assert_eq!(crop("short"), "short");
-        assert_eq!(crop(&"é".repeat(300)).len(), REASON);
-        assert_eq!(crop(&format!("x{}", "é".repeat(300))).len(), REASON - 1);
+        assert_eq!(crop(&"é".repeat(300)).len(), MAX_REASON_BYTES);
+        assert_eq!(crop(&format!("x{}", "é".repeat(300))).len(), MAX_REASON_BYTES - 1);
     }
 }

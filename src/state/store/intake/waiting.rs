@@ -7,9 +7,9 @@ use skein_base::ids::Uid;
 use crate::store::record::Record;
 
 /// Maximum number of waiting records.
-pub const MOST: usize = 4_096;
+pub const MAX_WAITING: usize = 4_096;
 /// Maximum total size of the waiting records, in bytes.
-pub const MOST_BYTES: usize = 16 << 20;
+pub const MAX_WAITING_BYTES: usize = 16 << 20;
 
 /// The waiting records. When the buffer is full the oldest are dropped, and the next anti-entropy session fetches them
 /// again.
@@ -32,7 +32,7 @@ impl Waiting {
         self.bytes += record.raw.len();
         queue.push_back((self.serial, record));
         self.oldest.insert(self.serial, uid);
-        while self.oldest.len() > MOST || self.bytes > MOST_BYTES {
+        while self.oldest.len() > MAX_WAITING || self.bytes > MAX_WAITING_BYTES {
             let Some((_, uid)) = self.oldest.pop_first() else { break };
             self.drop_first(uid);
         }

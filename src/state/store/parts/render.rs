@@ -14,7 +14,7 @@ use super::register::{Register, Slot};
 use super::status::{self, Layer};
 
 /// Server-managed metadata fields, which are never part of the intent.
-const GIVEN: &[&str] = &[
+const SERVER_FIELDS: &[&str] = &[
     "uid",
     "resourceVersion",
     "creationTimestamp",
@@ -33,7 +33,7 @@ pub fn intent_of(kind: &skein_object::Kind, object: Value) -> Map<String, Value>
     intent.remove("kind");
     if kind.is_custom() {
         // Without a status subresource, the status is an ordinary field.
-        strip(&mut intent, "metadata", GIVEN);
+        strip(&mut intent, "metadata", SERVER_FIELDS);
         return intent;
     }
     let qos = intent.remove("status").and_then(|status| status.get("qosClass").cloned());
@@ -41,7 +41,7 @@ pub fn intent_of(kind: &skein_object::Kind, object: Value) -> Map<String, Value>
         // The QoS class is derived from the pod's spec at creation.
         intent.insert("status".into(), json!({"qosClass": qos}));
     }
-    strip(&mut intent, "metadata", GIVEN);
+    strip(&mut intent, "metadata", SERVER_FIELDS);
     if *kind == kinds::NODE {
         crate::store::view::strip_taints(&mut intent);
     }

@@ -17,9 +17,9 @@ use crate::store::record::RecordId;
 use super::range::{PARTS, Range, Sum, digit};
 
 /// A range with more ids than this is split.
-const MOST: u64 = 128;
+const SPLIT_THRESHOLD: u64 = 128;
 /// A split range with fewer ids than this is merged again.
-const FEWEST: u64 = 64;
+const MERGE_THRESHOLD: u64 = 64;
 
 /// The replicated records by id, with sums over id ranges.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Index {
 
     fn recount(&self, range: Range) -> [Sum; PARTS] {
         let mut sums = [Sum::default(); PARTS];
-        if range.depth() < Range::DEEPEST {
+        if range.depth() < Range::MAX_DEPTH {
             self.ids(range).for_each(|id| sums[range.part_of(id)].add(id));
         }
         sums
@@ -134,7 +134,7 @@ impl Node {
 
     /// Splits the range if it holds more than `SPLIT_THRESHOLD` ids.
     fn divide(&mut self, range: Range, records: &BTreeMap<RecordId, Arc<[u8]>>) {
-        let Some(ranges) = range.parts().filter(|_| self.sum.count > MOST) else { return };
+        let Some(ranges) = range.parts().filter(|_| self.sum.count > SPLIT_THRESHOLD) else { return };
         let mut parts: Box<[Self; PARTS]> = Box::default();
         for (id, _) in records.range(range.ends()) {
             parts[range.part_of(id)].sum.add(id);
@@ -147,7 +147,7 @@ impl Node {
         let (mut node, mut depth) = (self, 0);
         loop {
             node.sum.take(id);
-            if node.sum.count < FEWEST {
+            if node.sum.count < MERGE_THRESHOLD {
                 node.parts = None;
             }
             let Some(parts) = &mut node.parts else { return };
@@ -231,7 +231,7 @@ mod tests {
     fn an_id_costs_few_bytes() {
         // A B-tree leaf holds 11 entries and is two thirds full on average. Inner nodes add an eighth.
         let id = (size_of::<RecordId>() + size_of::<Arc<[u8]>>()) * 3 / 2 * 9 / 8;
-        let sums = size_of::<Node>() as u64 * 2 / FEWEST;
+        let sums = size_of::<Node>() as u64 * 2 / MERGE_THRESHOLD;
         println!("an id in the index: about {id} bytes, of sums {sums}");
         assert!(id as u64 + sums <= 64);
     }

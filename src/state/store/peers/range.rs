@@ -28,13 +28,13 @@ impl Range {
     /// The range of all ids.
     pub const ALL: Self = Self { path: 0, depth: 0 };
     /// Maximum prefix length, in hex digits.
-    pub const DEEPEST: u8 = 16;
+    pub const MAX_DEPTH: u8 = 16;
 
     /// Creates the range for the first `depth` digits of `path`. Returns `None` if `depth` is too large or the
     /// remaining digits are not zero.
     pub fn new(path: u64, depth: u8) -> Option<Self> {
         let behind = u64::MAX.checked_shr(4 * u32::from(depth)).unwrap_or(0);
-        (depth <= Self::DEEPEST && path & behind == 0).then_some(Self { path, depth })
+        (depth <= Self::MAX_DEPTH && path & behind == 0).then_some(Self { path, depth })
     }
 
     /// Returns the left-aligned prefix.
@@ -114,7 +114,7 @@ mod tests {
     fn a_range_holds_what_its_parts_hold_and_no_more() {
         let mut range = Range::ALL;
         assert_eq!((range.whole(), range.ends()), (None, RecordId([0; 16])..=RecordId([255; 16])));
-        for depth in 1..=Range::DEEPEST {
+        for depth in 1..=Range::MAX_DEPTH {
             let parts = range.parts().unwrap();
             assert_eq!(parts[0].ends().start(), range.ends().start());
             assert_eq!(parts[15].ends().end(), range.ends().end());

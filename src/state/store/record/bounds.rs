@@ -2,9 +2,9 @@
 
 use crate::store::change::MAX_OBJECT_BYTES;
 use crate::store::document::{MAX_DEPTH, MAX_PARENTS};
-use crate::store::epoch::MOST_RUNS;
+use crate::store::epoch::MAX_RUNS;
 use crate::store::parts::Birth;
-use crate::store::tombstones::MOST_SEALED;
+use crate::store::tombstones::MAX_BATCH_TOMBSTONES;
 
 use super::envelope::{Body, Record};
 
@@ -31,7 +31,7 @@ fn check(body: &Body, raw: &[u8]) -> Result<(), &'static str> {
         Body::Change { birth: Some(birth), .. } | Body::Tombstone { birth, .. } => check_birth(birth),
         Body::Epoch { birth, decision, .. } => {
             let clock = &decision.clock;
-            if clock.runs.len() > MOST_RUNS || clock.ended.len() > MOST_RUNS || decision.heads.len() > 1 {
+            if clock.runs.len() > MAX_RUNS || clock.ended.len() > MAX_RUNS || decision.heads.len() > 1 {
                 return Err("an epoch decision with too many runs or heads");
             }
             check_birth(birth)
@@ -46,7 +46,7 @@ fn check(body: &Body, raw: &[u8]) -> Result<(), &'static str> {
         Body::Mark { mark, .. } if mark.finalizers.len() > MAX_FINALIZERS => Err("too many finalizers"),
         Body::Event { key, .. } => check_key(&key.namespace, &key.name, true),
         Body::Unreadable { .. } => Err("it cannot be read"),
-        Body::Sealed { uids, .. } if uids.len() > MOST_SEALED => Err("too many tombstones"),
+        Body::Sealed { uids, .. } if uids.len() > MAX_BATCH_TOMBSTONES => Err("too many tombstones"),
         Body::Change { birth: None, .. }
         | Body::Mark { .. }
         | Body::Ceiling { .. }

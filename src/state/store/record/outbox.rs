@@ -10,7 +10,7 @@ use crate::store::state::Batch;
 use super::envelope::RecordId;
 
 /// A record above this size counts as large. A few large records are enough to make an early cleanup worthwhile.
-const LARGE: usize = 64 << 10;
+const LARGE_RECORD_BYTES: usize = 64 << 10;
 
 /// The records that are not on disk yet.
 #[derive(Debug, Default)]
@@ -108,7 +108,7 @@ impl Unsaved {
     fn add(&mut self, batch: PersistId, record: &Arc<[u8]>) {
         if self.ids.insert(RecordId::of(record)) {
             self.bytes += record.len();
-            self.large += u64::from(record.len() > LARGE);
+            self.large += u64::from(record.len() > LARGE_RECORD_BYTES);
             self.order.push_back((batch, Arc::clone(record)));
         }
     }

@@ -14,9 +14,9 @@ use super::epoch_of;
 use super::text::{self, Padding};
 
 /// The intent field that marks a Secret as encrypted. Its value is the first epoch whose history has no plaintext.
-pub(in crate::store) const MARK: &str = "sealed";
+pub(in crate::store) const ENCRYPTED_FIELD: &str = "sealed";
 /// Prefix of the status parts that hold a Secret's previous key, wrapped with a later one.
-pub(super) const CARRIED: &str = "field/sealed-";
+pub(super) const WRAPPED_KEY_PREFIX: &str = "field/sealed-";
 
 /// Values are padded to a multiple of this size, so that all shorter passwords have the same length.
 const BLOCK_BYTES: usize = 64;
@@ -80,7 +80,7 @@ impl Keys {
     /// Decrypts a Secret or its intent in place. Returns whether all values were decrypted.
     pub(super) fn open(&self, parts: &Parts, secret: &mut Map<String, Value>) -> bool {
         secret.remove("status");
-        if secret.remove(MARK).is_none() {
+        if secret.remove(ENCRYPTED_FIELD).is_none() {
             return true;
         }
         let open =
@@ -91,9 +91,9 @@ impl Keys {
     /// Encrypts a Secret's intent in place. An unchanged value keeps its ciphertext, so it is not an edit that could
     /// conflict with another. Returns `false` if a required key is missing.
     pub(super) fn close(&self, key: &Key, before: Option<&Object>, now: Wall, intent: &mut Map<String, Value>) -> bool {
-        intent.remove(MARK);
+        intent.remove(ENCRYPTED_FIELD);
         let mut old = before.map(|object| object.working.intent()).unwrap_or_default();
-        let mark = old.get(MARK).and_then(Value::as_u64);
+        let mark = old.get(ENCRYPTED_FIELD).and_then(Value::as_u64);
         let Some((id, encryption_key)) = self.current.as_ref().and_then(|id| Some((id, self.given(id, key)?))) else {
             return mark.is_none();
         };
@@ -118,7 +118,7 @@ impl Keys {
         }
         // Compaction retains the previous epoch for late changes, so it takes two to purge the plaintext.
         let clean_from = mark.filter(|_| is_clean).or(before.map(|object| epoch_of(object) + 2));
-        intent.insert(MARK.into(), clean_from.unwrap_or_default().into());
+        intent.insert(ENCRYPTED_FIELD.into(), clean_from.unwrap_or_default().into());
         true
     }
 }
@@ -139,7 +139,7 @@ fn salt(before: Option<&Object>, replaced: Option<&String>, now: Wall) -> [u8; 8
 
 /// Returns the encrypted values of a Secret by their labels.
 fn encrypted_values(intent: &mut Map<String, Value>) -> BTreeMap<String, String> {
-    let is_marked = intent.contains_key(MARK);
+    let is_marked = intent.contains_key(ENCRYPTED_FIELD);
     let values = text::values(intent, false).into_iter();
     let encrypted = values.filter(|(label, value)| is_marked && text::key_of(label, value).is_some());
     encrypted.map(|(label, value)| (label, value.clone())).collect()
@@ -147,13 +147,13 @@ fn encrypted_values(intent: &mut Map<String, Value>) -> BTreeMap<String, String>
 
 /// Returns whether every value of a Secret that should be encrypted is.
 pub(super) fn is_all_encrypted(intent: &mut Map<String, Value>, all_annotations: bool) -> bool {
-    intent.contains_key(MARK)
+    intent.contains_key(ENCRYPTED_FIELD)
         && text::values(intent, all_annotations).iter().all(|(label, value)| text::key_of(label, value).is_some())
 }
 
 /// Returns the wrapped key with this `id` that is stored in a Secret.
 pub(super) fn carried(id: &str, parts: &Parts) -> Option<String> {
-    serde_json::from_slice(parts.client_status.get(&format!("{CARRIED}{id}"))?.value.as_deref()?).ok()
+    serde_json::from_slice(parts.client_status.get(&format!("{WRAPPED_KEY_PREFIX}{id}"))?.value.as_deref()?).ok()
 }
 
 /// Lists the ids of the keys that a Secret's values are encrypted with.

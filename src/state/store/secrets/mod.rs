@@ -31,7 +31,7 @@ use super::parts::{Object, Parts, render, to_json};
 use super::state::Store;
 
 pub use keys::Keys;
-pub(super) use keys::MARK;
+pub(super) use keys::ENCRYPTED_FIELD;
 
 /// The work that a Secret needs before an old cluster key can be destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl Store {
             if self.can_encrypt(uid, object) {
                 return Some(Want::Sealing);
             }
-        } else if intent[MARK].as_u64().is_some_and(|clean_from| epoch_of(object) < clean_from) {
+        } else if intent[ENCRYPTED_FIELD].as_u64().is_some_and(|clean_from| epoch_of(object) < clean_from) {
             return Some(Want::Cutting);
         }
         (!self.to_carry(parts, keys::in_use(&mut intent)).is_empty()).then_some(Want::Carrying)
@@ -142,7 +142,7 @@ impl Store {
             let (secret_key, former) = (self.keys.given(current, &parts.birth.key)?, self.keys.find(&id, parts)?);
             let text = text::close(current, &secret_key, &id, &hex::encode(former.0), None);
             (keys::carried(&id, parts).as_ref() != Some(&text))
-                .then(|| (format!("{}{id}", keys::CARRIED), Some(to_json(&text.into()))))
+                .then(|| (format!("{}{id}", keys::WRAPPED_KEY_PREFIX), Some(to_json(&text.into()))))
         };
         used.into_iter().filter_map(carry).collect()
     }

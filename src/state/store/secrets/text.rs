@@ -19,7 +19,7 @@ use crate::store::displaced;
 const PREFIX: &str = "sealed:";
 const ANNOTATION_PREFIX: &str = "skein-encrypted:";
 /// Annotations that contain copies of the Secret's values.
-const TELLTALES: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", "skein.dev/displaced-metadata"];
+const MIRROR_ANNOTATIONS: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", "skein.dev/displaced-metadata"];
 /// Annotations that stay in plaintext, because the store reads them on nodes that lack the key.
 const CLEAR: [&str; 1] = [displaced::UID];
 /// The format byte. `BYTES` means that the value was base64 and was decoded to save space; `TEXT` means that it is
@@ -66,7 +66,7 @@ pub(super) fn values(secret: &mut Map<String, Value>, all_annotations: bool) -> 
 
 /// Returns whether a label belongs to an annotation that is encrypted only when padding is enabled.
 pub(super) fn is_other_annotation(label: &str) -> bool {
-    label.strip_prefix("metadata/").is_some_and(|name| !TELLTALES.contains(&name))
+    label.strip_prefix("metadata/").is_some_and(|name| !MIRROR_ANNOTATIONS.contains(&name))
 }
 
 fn prefix(label: &str) -> &'static str {

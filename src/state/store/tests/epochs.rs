@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::super::document::{Actor, Document, Leaf};
-use super::super::epoch::{Clock, Decision, MOST_EPOCHS, Serial};
+use super::super::epoch::{Clock, Decision, MAX_EPOCH, Serial};
 use super::super::record::{Body, Draft, Record, RecordId, RecordWriter};
 use super::merge::pair;
 use super::*;
@@ -353,13 +353,13 @@ fn the_last_epoch_of_all_stands_and_can_be_written_to() {
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
     let head = a.store.objects[&a.entry(&map_key("x")).uid].changes[0].serial();
-    let record = lie(&a, "x", MOST_EPOCHS, head, head);
+    let record = lie(&a, "x", MAX_EPOCH, head, head);
     assert_eq!((a.merge(&record), b.merge(&record)), (Ok(Merged::New), Ok(Merged::New)));
     a.flush();
     b.flush();
     assert!(!cut(&mut a, "x"), "there is no higher epoch");
     set(&mut a, "x", "k", "right again");
-    assert!(matches!(a.merge(&lie(&b, "x", MOST_EPOCHS + 1, head, head)), Err(MergeError::Document { .. })));
+    assert!(matches!(a.merge(&lie(&b, "x", MAX_EPOCH + 1, head, head)), Err(MergeError::Document { .. })));
     let mut nodes = [a, b];
     converge(&mut nodes);
     same(&nodes);

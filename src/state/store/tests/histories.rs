@@ -20,7 +20,7 @@ use super::*;
 /// The number of operations in one history.
 const LENGTH: usize = 250;
 /// The total number of operations in the default (non-long) test.
-const GATE: usize = 10_000;
+const TOTAL_OPERATIONS: usize = 10_000;
 
 type Counts = BTreeMap<&'static str, u64>;
 
@@ -484,7 +484,7 @@ fn assert_all_happened(counts: &Counts) {
 
 #[test]
 fn merging_commutes_associates_is_idempotent_and_makes_what_is_valid() {
-    let counts = histories(0..(GATE / LENGTH) as u64);
+    let counts = histories(0..(TOTAL_OPERATIONS / LENGTH) as u64);
     assert_all_happened(&counts);
 }
 

@@ -10,7 +10,7 @@ use crate::store::record::{Draft, RecordId};
 use super::horizon::{Watermark, WatermarkProgress};
 
 /// A batch whose number is more than this far ahead of the known watermark is ignored.
-const AHEAD: u64 = 64;
+const MAX_AHEAD: u64 = 64;
 
 /// This node's view of the GC watermark and its batches.
 #[derive(Debug, Default)]
@@ -178,7 +178,7 @@ impl Batches {
 
     /// Returns whether a received batch should be stored.
     pub(super) fn wants(&self, id: RecordId, number: u64) -> bool {
-        let ahead = number > self.watermark.number.saturating_add(AHEAD);
+        let ahead = number > self.watermark.number.saturating_add(MAX_AHEAD);
         !self.by_id.contains_key(&id) && !ahead && !self.is_over(id, number)
     }
 

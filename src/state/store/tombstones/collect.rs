@@ -28,7 +28,7 @@ use super::horizon::{Watermark, WatermarkProgress};
 use super::kept::Tombstone;
 
 /// Maximum number of tombstones in a batch. The rest wait for the next one.
-pub const MOST_SEALED: usize = 100_000;
+pub const MAX_BATCH_TOMBSTONES: usize = 100_000;
 
 impl Store {
     /// Returns the number of the cluster's GC watermark as known to this node. It starts at 0 and never decreases.
@@ -109,7 +109,7 @@ impl Store {
     pub fn close_gc_batch(&mut self, now: Now) -> Option<RecordId> {
         self.advance(now);
         let number = self.batches.watermark().number + 1;
-        let uids: Vec<Uid> = self.sealable().take(MOST_SEALED).collect();
+        let uids: Vec<Uid> = self.sealable().take(MAX_BATCH_TOMBSTONES).collect();
         if uids.is_empty() {
             return None;
         }

@@ -13,12 +13,12 @@ use minicbor::{Decode, Encode};
 use crate::store::record::RecordId;
 
 /// The number of watermarks that a member may fall behind before it is too old.
-pub const KEPT: u64 = 30;
+pub const RETAINED_WATERMARKS: u64 = 30;
 /// The number of recent watermarks whose batches the register names. It exceeds `2 * RETAINED_WATERMARKS`, so a member
 /// that is not too old finds every batch that it still has to drop.
-const NAMED: u64 = 96;
+const NAMED_BATCHES: u64 = 96;
 /// Maximum number of batch names accepted when decoding the register.
-const MOST_NAMES: usize = 256;
+const MAX_NAMES: usize = 256;
 
 /// The GC watermark, as stored in the quorum register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -71,7 +71,7 @@ impl Watermark {
     pub fn of_bytes(bytes: &[u8]) -> Option<Self> {
         let watermark: Self = crate::store::record::of_cbor(bytes).ok()?;
         let sound = watermark.cleared <= watermark.floor && watermark.floor <= watermark.number;
-        (sound && watermark.names.len() <= MOST_NAMES).then_some(watermark)
+        (sound && watermark.names.len() <= MAX_NAMES).then_some(watermark)
     }
 
     /// Returns a key that only grows, so that the later of two register values compares higher.
@@ -92,10 +92,10 @@ impl Watermark {
     pub fn advanced(&self, acked: u64, batch: RecordId) -> Self {
         let number = self.number + 1;
         let mut names = self.names.clone();
-        names.retain(|name| name.number <= acked && name.number + NAMED > number);
+        names.retain(|name| name.number <= acked && name.number + NAMED_BATCHES > number);
         names.push(Name { number, batch: batch.0 });
-        let floor = self.floor.max(number.saturating_sub(KEPT));
-        let cleared = self.cleared.max(number.saturating_sub(2 * KEPT));
+        let floor = self.floor.max(number.saturating_sub(RETAINED_WATERMARKS));
+        let cleared = self.cleared.max(number.saturating_sub(2 * RETAINED_WATERMARKS));
         Self { number, floor, cleared, slices: 0, names }
     }
 

@@ -22,8 +22,8 @@ mod manifests;
 mod rejoin;
 
 pub(super) use batches::Batches;
-pub(super) use collect::MOST_SEALED;
-pub use horizon::{Watermark, WatermarkProgress, KEPT};
+pub(super) use collect::MAX_BATCH_TOMBSTONES;
+pub use horizon::{Watermark, WatermarkProgress, RETAINED_WATERMARKS};
 pub(super) use kept::{Tombstone, Tombstones};
 pub(super) use manifests::Manifests;
 pub use rejoin::{Displaced, How};

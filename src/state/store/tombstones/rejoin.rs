@@ -21,7 +21,7 @@ use crate::store::state::Store;
 use crate::store::view::What;
 
 /// Maximum number of ids in one `Forgotten` record.
-const MOST_IDS: usize = 100_000;
+const MAX_IDS: usize = 100_000;
 
 /// A change that only this node held and that was discarded.
 #[derive(Clone, Debug, PartialEq)]
@@ -114,11 +114,11 @@ impl Store {
             }
         }
         let uids: Vec<Uid> = affected.iter().copied().collect();
-        for uids in uids.chunks(MOST_IDS) {
+        for uids in uids.chunks(MAX_IDS) {
             let record = self.record_writer.write(Draft::Forgotten(uids, &[]));
             self.save(record);
         }
-        for batches in batches.chunks(MOST_IDS) {
+        for batches in batches.chunks(MAX_IDS) {
             let record = self.record_writer.write(Draft::Forgotten(&[], batches));
             self.save(record);
         }

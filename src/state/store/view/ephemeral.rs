@@ -19,9 +19,9 @@ use crate::store::record::{Body, Record};
 use crate::store::state::{Receipt, Store, entry_of};
 
 /// The lifetime of an Event after its last write.
-pub const KEPT: Duration = Duration::from_secs(3_600);
+pub const EVENT_TTL: Duration = Duration::from_secs(3_600);
 /// Maximum number of stored Events, including deleted ones.
-pub const MOST: usize = 5_000;
+pub const MAX_EVENTS: usize = 5_000;
 
 /// The ephemeral objects. The last write to a key wins, and deletions are retained as long as objects are.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl Ephemerals {
     /// Removes the oldest entry if it has expired or there are too many.
     fn pop(&mut self, now: Mono) -> Option<Key> {
         let (written, _, key) = self.by_age.first()?;
-        if now.since(*written) < KEPT && self.by_key.len() <= MOST {
+        if now.since(*written) < EVENT_TTL && self.by_key.len() <= MAX_EVENTS {
             return None;
         }
         let key = key.clone();
@@ -133,7 +133,7 @@ impl Store {
         let stamp = Stamp { major: *time, minor: 0, author: record.author };
         let at = Wall(i64::try_from(*time).unwrap_or(i64::MAX));
         let age = Duration::from_micros(u64::try_from(self.now.wall.0.saturating_sub(at.0)).unwrap_or(0));
-        if age >= KEPT || self.ephemerals.last(key).is_some_and(|last| last.stamp >= stamp) {
+        if age >= EVENT_TTL || self.ephemerals.last(key).is_some_and(|last| last.stamp >= stamp) {
             return Ok(Merged::Known);
         }
         let object = match object {

@@ -21,7 +21,7 @@ use super::snapshot::Entry;
 use super::visits;
 
 /// Maximum number of entries scanned per list when choosing the shortest list for an insert.
-const ENOUGH: usize = 32;
+const MAX_SCAN: usize = 32;
 
 /// An indexed property of an object.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -119,7 +119,7 @@ impl Facets {
             return Some(*only);
         }
         let mut lists: Vec<_> = hooks.iter().map(|hook| self.of(*hook, key.kind, Some(&key.namespace))).collect();
-        let ended = (0..ENOUGH).find_map(|_| lists.iter_mut().position(|list| list.next().is_none()));
+        let ended = (0..MAX_SCAN).find_map(|_| lists.iter_mut().position(|list| list.next().is_none()));
         hooks.get(ended.unwrap_or_default()).copied()
     }
 }

@@ -17,7 +17,7 @@ use super::unsaved::Unsaved;
 use super::visits;
 use super::watch_history::{Histories, History};
 
-pub use super::watch_history::MOST_EVENTS as HISTORY_PER_KIND;
+pub use super::watch_history::MAX_EVENTS as HISTORY_PER_KIND;
 
 /// A published object: its canonical JSON and its most frequently used fields.
 #[derive(Clone, Debug, PartialEq)]

@@ -14,15 +14,15 @@ use skein_object::Kind;
 use super::snapshot::{Entry, WatchEvent};
 
 /// Maximum number of events retained per kind. A watcher that falls further behind has to list again.
-pub const MOST_EVENTS: usize = 1_024;
+pub const MAX_EVENTS: usize = 1_024;
 /// Maximum size of one kind's events, in bytes. It exceeds the size of any object, so a watcher that keeps up misses
 /// nothing.
-const MOST_BYTES: usize = 4 << 20;
+const MAX_KIND_BYTES: usize = 4 << 20;
 /// Maximum size of all kinds' events together, in bytes. The largest kind is trimmed first.
-const MOST_BYTES_OF_ALL: usize = 8 << 20;
+const MAX_TOTAL_BYTES: usize = 8 << 20;
 /// Approximate overhead in bytes of an entry beyond its JSON, and of an event beyond its objects.
-const ENTRY: usize = 384;
-const EVENT: usize = 64;
+const ENTRY_OVERHEAD_BYTES: usize = 384;
+const EVENT_OVERHEAD_BYTES: usize = 64;
 
 /// The newest events of all kinds. Clones share almost everything.
 #[derive(Clone, Debug, Default)]
@@ -58,11 +58,11 @@ impl Histories {
         self.change(kind, |history| {
             history.bytes += cost(&event);
             history.events.push_back(event);
-            while history.events.len() > MOST_EVENTS || history.bytes > MOST_BYTES && history.events.len() > 1 {
+            while history.events.len() > MAX_EVENTS || history.bytes > MAX_KIND_BYTES && history.events.len() > 1 {
                 history.forget_oldest();
             }
         });
-        while self.bytes > MOST_BYTES_OF_ALL {
+        while self.bytes > MAX_TOTAL_BYTES {
             let largest = self.kinds.iter().filter(|(_, history)| history.events.len() > 1);
             let Some(kind) = largest.max_by_key(|(_, history)| history.bytes).map(|(kind, _)| *kind) else { break };
             self.change(kind, History::forget_oldest);
@@ -104,8 +104,8 @@ impl History {
 }
 
 fn cost(event: &WatchEvent) -> usize {
-    let entry = |entry: &Arc<Entry>| entry.json.len() + ENTRY;
-    EVENT + event.old.as_ref().map_or(0, entry)
+    let entry = |entry: &Arc<Entry>| entry.json.len() + ENTRY_OVERHEAD_BYTES;
+    EVENT_OVERHEAD_BYTES + event.old.as_ref().map_or(0, entry)
 }
 
 #[cfg(test)]
@@ -142,7 +142,7 @@ mod tests {
     fn small_objects_are_bounded_by_their_number() {
         let mut snapshot = Snapshot::starting_at(Revision(0));
         (1..=3_000).for_each(|n| show(&mut snapshot, &CONFIG_MAP, n, 10));
-        assert_eq!(events(&snapshot, &CONFIG_MAP).len(), MOST_EVENTS);
+        assert_eq!(events(&snapshot, &CONFIG_MAP).len(), MAX_EVENTS);
     }
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
         }
         let events_of_all = KINDS.iter().flat_map(|kind| events(&snapshot, kind));
         let all: usize = events_of_all.filter_map(|event| Some(event.old.as_ref()?.json.len())).sum();
-        assert!(all <= MOST_BYTES_OF_ALL && all > MOST_BYTES_OF_ALL - 400_000, "{all}");
+        assert!(all <= MAX_TOTAL_BYTES && all > MAX_TOTAL_BYTES - 400_000, "{all}");
         assert_eq!(events(&snapshot, &POD).len(), 100);
         assert!(!events(&snapshot, &SECRET).is_empty());
     }

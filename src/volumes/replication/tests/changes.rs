@@ -5,7 +5,7 @@ use super::super::item::{Item, Stamp};
 use super::*;
 
 /// Longer than the ctime granularity, after which a stamp is trusted.
-const SETTLE: Duration = Duration::from_millis(1_200);
+const SETTLE_TIME: Duration = Duration::from_millis(1_200);
 
 #[test]
 fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
@@ -36,7 +36,7 @@ fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
         symlink("file", at.join("link")).unwrap();
     }
     fs::hard_link(pair.from.join("linked/file"), pair.from.join("linked/below/second")).unwrap();
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_TIME);
 
     let (root, index) = (skein_io::safe_fs::enter(&pair.from).unwrap(), Index::passing(pair.top.path()).unwrap());
     let calm = index.with(|rows| Scan::new(rows, &mut io::sink(), Mode::Live).run(&root)).unwrap().calm;
@@ -91,10 +91,10 @@ fn long_of_a_dense_file_of_ten_gigabytes_one_block_travels() {
         piece[..8].copy_from_slice(&number.to_be_bytes());
         file.write_all_at(&piece, number << 20).unwrap();
     }
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_TIME);
     assert!(pair.run(&nobody_writes).unwrap().sent > 10 << 30);
     file.write_all_at(b"new", (7 << 30) + 5_000_000).unwrap();
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_TIME);
     let report = pair.run(&stopwatch).unwrap();
     println!("{report:?}");
     assert!(report.sent < 9_000 && report.frozen < Duration::from_millis(200));

@@ -35,9 +35,9 @@ use state::State;
 /// Number of seeds in a default run.
 const SEEDS: u64 = 4;
 /// Interval between attacks. If it were much shorter, the worker would be disconnected for most of the run.
-const STEP: Duration = Duration::from_millis(200);
+const ATTACK_INTERVAL: Duration = Duration::from_millis(200);
 /// Cluster size at which members gossip about liveness and forward batches. Too slow for the default seeds.
-const MANY: usize = 19;
+const LARGE_CLUSTER_HOSTS: usize = 19;
 
 /// The part of a run that does not depend on the attacker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,7 +106,7 @@ impl Attacker {
 
 impl Scenario {
     fn of(seed: u64) -> Self {
-        Self { seed: seed / 16, hosts: if seed % 16 == 7 { MANY } else { 5 }, lost: seed % 2 == 1 }
+        Self { seed: seed / 16, hosts: if seed % 16 == 7 { LARGE_CLUSTER_HOSTS } else { 5 }, lost: seed % 2 == 1 }
     }
 
     fn set_up(self) -> World {
@@ -142,12 +142,12 @@ impl Scenario {
                     let key = Key::new(&kinds::CONFIG_MAP, "default", format!("written-{step}"));
                     make(world, step % 3, &key, json!({"data": {"step": step.to_string()}}));
                 }
-                world.run_until(world.now + STEP).expect("invariants hold");
+                world.run_until(world.now + ATTACK_INTERVAL).expect("invariants hold");
                 state::check_indexes(world);
             }
         };
         // Forged batch numbers can delay a forwarded record until the next anti-entropy session.
-        let rest = if self.hosts == MANY { 35 } else { 5 };
+        let rest = if self.hosts == LARGE_CLUSTER_HOSTS { 35 } else { 5 };
         go_on(&mut world, 100, false);
         pass(&mut world, rest);
         let before = State::of(&world, &start);

@@ -45,7 +45,7 @@ pub enum Harm {
 }
 
 /// The name of each invariant, with its violation.
-pub const HARMS: [(&str, Harm); 4] = [
+pub const INVARIANTS: [(&str, Harm); 4] = [
     ("one leader a term", Harm::TwoLeaders),
     ("one value of a decision", Harm::TwoValues),
     ("a leader has what was decided", Harm::DecisionLost),
@@ -259,10 +259,10 @@ impl Model for Cluster {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(HARMS[0].0, |_, state: &State| state.harm != Some(HARMS[0].1)),
-            Property::always(HARMS[1].0, |_, state: &State| state.harm != Some(HARMS[1].1)),
-            Property::always(HARMS[2].0, |_, state: &State| state.harm != Some(HARMS[2].1)),
-            Property::always(HARMS[3].0, |_, state: &State| state.harm != Some(HARMS[3].1)),
+            Property::always(INVARIANTS[0].0, |_, state: &State| state.harm != Some(INVARIANTS[0].1)),
+            Property::always(INVARIANTS[1].0, |_, state: &State| state.harm != Some(INVARIANTS[1].1)),
+            Property::always(INVARIANTS[2].0, |_, state: &State| state.harm != Some(INVARIANTS[2].1)),
+            Property::always(INVARIANTS[3].0, |_, state: &State| state.harm != Some(INVARIANTS[3].1)),
             Property::sometimes("something is decided", |_, state: &State| state.value != 0),
         ]
     }

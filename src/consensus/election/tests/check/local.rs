@@ -17,7 +17,7 @@ use crate::election::pace::Pace;
 use crate::election::recall::Recall;
 use crate::election::tests::world::{node, nodes};
 use crate::election::{
-    Ballot, Election, Input, MOST_VOTERS, Message, Output, ProposalId, Register, Registers, Role, Stamp, Timing, Voters,
+    Ballot, Election, Input, MAX_VOTERS, Message, Output, ProposalId, Register, Registers, Role, Stamp, Timing, Voters,
 };
 
 use super::cluster::Bounds;
@@ -92,7 +92,7 @@ impl Local {
         let all: BTreeSet<NodeId> = nodes(1..=bounds.members);
         local.input(
             NOW,
-            Input::Members { all: all.clone(), reachable: all, witnesses: BTreeSet::new(), most: MOST_VOTERS },
+            Input::Members { all: all.clone(), reachable: all, witnesses: BTreeSet::new(), most: MAX_VOTERS },
             &mut step,
         );
         (local, step)

@@ -31,7 +31,7 @@ fn count(bounds: Bounds, most: usize) -> usize {
     let (states, depth) = (checker.unique_state_count(), checker.max_depth());
     println!("{states} states, {depth} steps deep; of one node, messages, steps: {:?}", checker.model().sizes());
     let found = checker.discoveries();
-    for (name, _) in cluster::HARMS {
+    for (name, _) in cluster::INVARIANTS {
         let path = found.get(name).map(|path| path.clone().into_actions());
         assert!(path.is_none(), "{name}: {path:#?}");
     }

@@ -9,14 +9,14 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::election::rule::Rule;
 
-use super::cluster::{Bounds, Cluster, HARMS};
+use super::cluster::{Bounds, Cluster, INVARIANTS};
 use super::{SHRINKING, STEADY};
 
 /// Time limit for finding a violation.
-const SOON: Duration = Duration::from_secs(60);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-const AGAIN: Bounds = Bounds { elections: 2, ..STEADY };
-const SLOW: Bounds = Bounds { slow: true, crashes: 1, ..STEADY };
+const TWO_ELECTIONS: Bounds = Bounds { elections: 2, ..STEADY };
+const SLOW_DISK: Bounds = Bounds { slow: true, crashes: 1, ..STEADY };
 
 /// A rule, the invariant that fails without it, and the bounds that expose the failure.
 type Row = (Rule, &'static str, Bounds);
@@ -25,26 +25,26 @@ type Row = (Rule, &'static str, Bounds);
 const QUICK: [Row; 5] = [
     (Rule::VoteOnce, "one leader a term", STEADY),
     (Rule::VoteMajority, "one leader a term", STEADY),
-    (Rule::StepDown, "one leader a term", AGAIN),
-    (Rule::SaveFirst, "one leader a term", SLOW),
-    (Rule::WriteMajority, "a leader has what was decided", AGAIN),
+    (Rule::StepDown, "one leader a term", TWO_ELECTIONS),
+    (Rule::SaveFirst, "one leader a term", SLOW_DISK),
+    (Rule::WriteMajority, "a leader has what was decided", TWO_ELECTIONS),
 ];
 
 /// Mutants that take a million states to catch.
-const DEAR: [Row; 5] = [
-    (Rule::NewerVoters, "a leader has what was decided", Bounds { crashes: 1, ..AGAIN }),
-    (Rule::ReadMajority, "a leader has what was decided", AGAIN),
-    (Rule::AcksOfTerm, "a leader has what was decided", AGAIN),
-    (Rule::OwnState, "a leader has what was decided", AGAIN),
+const EXPENSIVE: [Row; 5] = [
+    (Rule::NewerVoters, "a leader has what was decided", Bounds { crashes: 1, ..TWO_ELECTIONS }),
+    (Rule::ReadMajority, "a leader has what was decided", TWO_ELECTIONS),
+    (Rule::AcksOfTerm, "a leader has what was decided", TWO_ELECTIONS),
+    (Rule::OwnState, "a leader has what was decided", TWO_ELECTIONS),
     (Rule::SettledFirst, "a leader has what was decided", SHRINKING),
 ];
 
 /// Disables a rule. Returns the violated invariant and the length of the counterexample.
 fn harm(rule: Rule, bounds: Bounds) -> Option<(&'static str, usize)> {
     let cluster = Cluster::new(Bounds { broken: Some(rule), ..bounds });
-    let checker = cluster.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SOON);
+    let checker = cluster.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SEARCH_TIMEOUT);
     let found = checker.spawn_bfs().join().discoveries();
-    let (name, path) = HARMS.into_iter().find_map(|(name, _)| Some((name, found.get(name)?)))?;
+    let (name, path) = INVARIANTS.into_iter().find_map(|(name, _)| Some((name, found.get(name)?)))?;
     Some((name, path.clone().into_actions().len()))
 }
 
@@ -66,5 +66,5 @@ fn a_rule_that_is_left_out_is_missed() {
 #[ignore = "long: millions of states"]
 fn long_each_rule_that_is_left_out_is_missed() {
     is_missed(&QUICK);
-    is_missed(&DEAR);
+    is_missed(&EXPENSIVE);
 }

@@ -231,12 +231,12 @@ pub struct Config {
     /// Options for the pods on this machine.
     pub kubelet: kubelet::Options,
     /// The cluster-related settings that were set explicitly. A member takes the others from its cluster.
-    pub given: Given,
+    pub given: ExplicitSettings,
 }
 
 /// Explicitly set values of the settings that the cluster also stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct ExplicitSettings {
     /// The node's name.
     pub node_name: Option<String>,
     /// The range of all pods.
@@ -332,7 +332,7 @@ impl Settings {
         let range = |given: Option<Ipv4Net>, default: &str| {
             given.unwrap_or_else(|| default.parse().expect("the default is a range")).trunc()
         };
-        let given = Given {
+        let given = ExplicitSettings {
             node_name: self.node_name.clone(),
             pods: self.pods.map(|range| range.trunc()),
             services: self.services.map(|range| range.trunc()),

@@ -9,14 +9,14 @@ use skein_auth::trust::{Member, Token, User};
 use skein_base::transport::Lane;
 use skein_consensus::{election, membership};
 use skein_node::message;
-use skein_object::cel::{Budget, Program, Shape, Val};
+use skein_object::cel::{Budget, Program, StaticType, Val};
 use skein_object::patch::PatchType;
 use skein_object::selector::FieldSelector;
-use skein_object::write::{self, By, FieldValidation, How, Part};
+use skein_object::write::{self, WriteInfo, FieldValidation, ApplyOptions, Part};
 use skein_object::{Key, Kind, Quantity, Selector, kinds, protobuf};
 use skein_state::{gossip, store};
 
-use crate::disk::{Files, Identity, Joining, Log, MemoryFiles, Registry, Vote, identity, registry, sealed};
+use crate::disk::{Files, Identity, Joining, Wal, MemoryFiles, Registry, Vote, identity, registry, sealed};
 
 /// A fuzz target. It must not panic on any input.
 pub type Target = fn(&[u8]);
@@ -80,7 +80,7 @@ fn log(bytes: &[u8]) {
     for bytes in [bytes.to_vec(), [b"SKEINLG1", bytes].concat()] {
         let mut files = MemoryFiles::default();
         files.append("000000000001.log", &bytes).expect("memory can be written");
-        let (_, recovered) = Log::open(files).expect("memory can be read");
+        let (_, recovered) = Wal::open(files).expect("memory can be read");
         let read: usize = recovered.records.iter().map(Vec::len).sum();
         assert!(read <= bytes.len(), "no record is read twice");
     }
@@ -131,8 +131,8 @@ fn patch(bytes: &[u8]) {
     let part = [Part::Spec, Part::Status, Part::Scale][usize::from(which / 3 % 3)];
     let kind: &'static Kind = &kinds::DEPLOYMENT;
     if *which >= 128 {
-        let by = By { manager: "fuzz", subresource: part.subresource(), now: jiff::Timestamp::UNIX_EPOCH };
-        let how = How { part, validation: FieldValidation::Warn, by, force: which % 2 == 0 };
+        let by = WriteInfo { manager: "fuzz", subresource: part.subresource(), now: jiff::Timestamp::UNIX_EPOCH };
+        let how = ApplyOptions { part, validation: FieldValidation::Warn, by, force: which % 2 == 0 };
         let key = Key::new(kind, "default", "web");
         if let Ok(written) = write::apply(key.kind, &key, Some(&deployment()), body, how) {
             drop(write::apply(key.kind, &key, Some(&written.object), body, how));
@@ -162,7 +162,7 @@ fn quantity(bytes: &[u8]) {
 /// Evaluates the bytes as a CEL expression on a Deployment, within a step budget.
 fn expression(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    if let Ok(program) = Program::compile(&text, &[("self", Shape::Any)], None) {
+    if let Ok(program) = Program::compile(&text, &[("self", StaticType::Any)], None) {
         let deployment = deployment();
         drop(program.run(&[("self", Val::of(&deployment, None))], &mut Budget::new(20_000)));
     }

@@ -34,11 +34,11 @@ use crate::disk::identity::IDENTITY;
 
 use admin::{backup, farewell, upgrade};
 use bootstrap::genesis::{self, BootState};
-pub use bootstrap::join::Ticket;
+pub use bootstrap::join::JoinOptions;
 use bootstrap::{checks, join, settings, waiting};
 use driver::{ShutdownSignals, damage, stopping};
 use host::{clock, machine, routes};
-use parts::Site;
+use parts::StartupContext;
 
 /// Maximum time a leader waits at shutdown for another voter to take over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -53,7 +53,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Fails if the agent cannot start, is refused by the cluster, or has been removed from it ([`Removed`]).
-pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<()> {
+pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Result<()> {
     let dir = enter(&config, ticket.as_ref()).await?;
     if let Some(why) = upgrade::trial::failure() {
         tracing::warn!("rolled back the new build: {why}");
@@ -72,7 +72,7 @@ pub async fn run(mut config: Config, ticket: Option<Ticket>) -> anyhow::Result<(
     routes::keep_in_main(&config, &genesis, true).await;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
     let stop_signals = ShutdownSignals { grace: config.shutdown_grace, ..ShutdownSignals::default() };
-    let site = Site {
+    let site = StartupContext {
         config: &config,
         boot: &genesis,
         dir: &dir,
@@ -112,7 +112,7 @@ pub struct Removed(String);
 ///
 /// # Errors
 /// See [`run`].
-pub async fn enter(config: &Config, ticket: Option<&Ticket>) -> anyhow::Result<DataDir> {
+pub async fn enter(config: &Config, ticket: Option<&JoinOptions>) -> anyhow::Result<DataDir> {
     checks::root()?;
     // Check this first, so that a join token is not spent on a machine that cannot start.
     upgrade::required_keys(config)?;

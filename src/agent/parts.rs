@@ -28,35 +28,35 @@ use skein_net::datapath::DataPathClient;
 use skein_net::firewall::firewalld;
 use skein_net::mesh::{self, Directory, Mesh};
 use skein_node::Node;
-use skein_runtime::{Docker, Nothing, Runtime};
+use skein_runtime::{Docker, NoopRuntime, Runtime};
 use skein_volumes::{VolumeManager, Mounter};
 
 use crate::config::Config;
-use crate::disk::{DataDir, DirFiles, Log, Votes, Writer};
+use crate::disk::{DataDir, DirFiles, Wal, VoteWriter, WalWriter};
 
 use super::admin::upgrade::{self, Upgrader};
 use super::admin::{farewell, orders};
 use super::bootstrap::genesis::{self, BootState};
 use super::bootstrap::settings;
 use super::bootstrap::welcome::JoinServer;
-use super::driver::damage::Damage;
-use super::driver::frames::{self, Inlets};
+use super::driver::damage::DamageReport;
+use super::driver::frames::{self, PeerInputs};
 use super::driver::keepsakes::DisplacedFiles;
 use super::driver::pulse::Watchdog;
-use super::driver::{Driver, ShutdownSignals, Verdict};
-use super::host::open_files::Shares;
-use super::host::warden::Board;
+use super::driver::{Driver, ShutdownSignals, JoinResult};
+use super::host::open_files::FileBudgets;
+use super::host::warden::DeadlineFile;
 use super::host::{address, clock, machine, static_pods};
-use super::peer::callee::{Callee, Local};
-use super::peer::places::{self, Places};
-use super::peer::reach::Reach;
+use super::peer::callee::{CallServer, LocalServices};
+use super::peer::places::{self, AddressBook};
+use super::peer::reach::ClusterContainers;
 use super::peer::relay;
-use super::pki::access::Access;
-use super::pki::account_secrets::{self, Filler};
-use super::pki::authority::{self, Keyholder};
-use super::pki::certificates::{Certificates, more_names};
+use super::pki::access::KubeconfigWriter;
+use super::pki::account_secrets::{self, TokenSecretWriter};
+use super::pki::authority::{self, CaProvider};
+use super::pki::certificates::{NodeCertManager, more_names};
 use super::pki::signer;
-use super::traffic::{Feed, StatusWriter};
+use super::traffic::{RouteFeed, StatusWriter};
 use super::{announce, notify_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
@@ -67,7 +67,7 @@ const REPORT_QUEUE_CAPACITY: usize = 64;
 const JOIN_QUEUE_CAPACITY: usize = 16;
 
 /// The inputs shared by all components during startup.
-pub struct Site<'a> {
+pub struct StartupContext<'a> {
     /// The agent's settings.
     pub config: &'a Config,
     /// The node's identity and election state.
@@ -86,38 +86,38 @@ pub struct Site<'a> {
 struct Watched {
     address: watch::Sender<Ipv4Addr>,
     directory: watch::Sender<Arc<Directory>>,
-    places: watch::Sender<Places>,
+    places: watch::Sender<AddressBook>,
 }
 
 type Pods = (Arc<dyn Runtime>, Arc<dyn Containers>, Option<Arc<VolumeManager>>);
-type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>;
+type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<JoinResult>)>;
 
 /// Starts all tasks and returns the handle to the node. The API is served on `listener`.
 ///
 /// # Errors
 /// Fails if a component cannot start.
-pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
+pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
     let (address, seeds) = site.find_addresses();
     announce(site.config, site.boot, address);
     let (node, log, damage) = site.open_node(address, seeds)?;
     let (handle, inbox) = handle::channel(node.snapshot().clone());
     inbox.trust_state.send_replace(node.trust_state());
     let (identity, ca_key) = (&site.boot.identity, site.boot.authority_key());
-    let keyholder = Keyholder::new(site.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
+    let keyholder = CaProvider::new(site.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
     let (observer, observations) = mpsc::channel(OBSERVATION_QUEUE_CAPACITY);
 
     let own = address::to_dial(address, site.config.mesh_port, site.config.address);
     let watched = Watched {
         address: watch::Sender::new(address),
         directory: watch::Sender::default(),
-        places: watch::Sender::new(Places::of(own, &Directory::default())),
+        places: watch::Sender::new(AddressBook::of(own, &Directory::default())),
     };
     let (events_in, events) = mpsc::channel(frames::EVENT_QUEUE_CAPACITY);
     let mesh = site.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (exit, feed) = site.start_traffic(&handle, Arc::clone(&calls), keyholder.clone(), &watched).await?;
     let (runtime, local, volume_manager) = site.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
-    let reach = Reach { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
+    let reach = ClusterContainers { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
     let api = site.api(&handle, Arc::new(reach))?;
     let relays = api::Relays::default();
     if site.is_trusted() {
@@ -136,7 +136,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), site.stop_signals.trying.clone());
     let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(site.config)?));
     let local =
-        Local { exit, containers: local, volume_manager, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
+        LocalServices { exit, containers: local, volume_manager, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
     let callee = site.callee(local, keyholder.clone(), joins_in, &watched);
     site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
     site.until_shutdown(authority::keep(handle.clone(), site.files()?, identity.clone(), ca_key));
@@ -144,16 +144,16 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     let admin_server = orders::AdminServer { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader, feed };
     site.until_shutdown(admin_server.serve(dir));
     site.until_shutdown(firewalld::trust([site.config.api_port, site.config.mesh_port]));
-    let inlets = Inlets { urgent: urgent_in, bulk: bulk_in };
+    let inlets = PeerInputs { urgent: urgent_in, bulk: bulk_in };
     site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));
 
     let (reporter, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
     let also = reporter.clone();
     // Sending only fails at shutdown, when nothing waits for the report.
-    let writer = Writer::spawn(log, move |report| drop(reporter.blocking_send(report)));
+    let writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
     let (vote, registers) = (site.boot.vote.clone(), site.boot.registers.clone());
     let (files, owed) = (site.files()?, site.boot.owed);
-    let votes = Votes::spawn(files, vote, registers, owed, move |report| drop(also.blocking_send(report)));
+    let votes = VoteWriter::spawn(files, vote, registers, owed, move |report| drop(also.blocking_send(report)));
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
     site.watch(watched);
     let (resolver_in, resolver) = watch::channel(machine::resolv_conf(site.config.dns_address()));
@@ -170,7 +170,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
         reports,
         observations,
         runtime,
-        board: Board::new(site.dir.path()),
+        board: DeadlineFile::new(site.dir.path()),
         mesh,
         urgent,
         bulk,
@@ -191,7 +191,7 @@ pub async fn start(site: &Site<'_>, listener: TcpListener) -> anyhow::Result<Han
     Ok(handle)
 }
 
-impl Site<'_> {
+impl StartupContext<'_> {
     fn is_trusted(&self) -> bool {
         genesis::role_of(&self.boot.identity) != Role::Worker
     }
@@ -202,7 +202,7 @@ impl Site<'_> {
 
     /// Returns this host's address and the seed addresses of members.
     fn find_addresses(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
-        let places = Places::read(self.dir.path());
+        let places = AddressBook::read(self.dir.path());
         let (last, seen) = places.map_or((None, Vec::new()), |places| (Some(*places.own.ip()), places.others));
         let seeds = self.seeds(&seen);
         let found = address::find(self.config.address, &seeds, last);
@@ -216,14 +216,14 @@ impl Site<'_> {
         &self,
         address: Ipv4Addr,
         seeds: Vec<SocketAddrV4>,
-    ) -> anyhow::Result<(Node, Log<DirFiles>, Damage)> {
-        let (log, mut recovered) = Log::open(self.dir.log_files()?).context("failed to read the write-ahead log")?;
+    ) -> anyhow::Result<(Node, Wal<DirFiles>, DamageReport)> {
+        let (log, mut recovered) = Wal::open(self.dir.log_files()?).context("failed to read the write-ahead log")?;
         let config = settings::node_config(self.config, self.boot, address, seeds);
         let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
         if let Some(envelope) = super::driver::grant_file::load(&self.files()?) {
             node.load_grant(clock::now(), &envelope);
         }
-        let damage = Damage::note(self.dir.path(), &recovered, &report, clock::now().wall);
+        let damage = DamageReport::note(self.dir.path(), &recovered, &report, clock::now().wall);
         if !damage.lines().is_empty() {
             node.lost_records(damage.lines().to_vec());
         }
@@ -243,11 +243,11 @@ impl Site<'_> {
         observer: mpsc::Sender<Observation>,
         handle: &Handle,
         calls: Arc<dyn Calls>,
-        feed: Arc<Feed>,
+        feed: Arc<RouteFeed>,
     ) -> Pods {
         if self.boot.identity.witness {
             tracing::info!("running as a witness: this node votes but runs no pods");
-            let nothing = Arc::new(Nothing::new(&observer));
+            let nothing = Arc::new(NoopRuntime::new(&observer));
             return (Arc::clone(&nothing) as _, nothing, None);
         }
         let config = settings::docker_config(self.config, self.boot);
@@ -283,13 +283,13 @@ impl Site<'_> {
         &self,
         handle: &Handle,
         calls: Arc<dyn Calls>,
-        keyholder: Keyholder,
+        keyholder: CaProvider,
         watched: &Watched,
-    ) -> anyhow::Result<(DataPathClient, Arc<Feed>)> {
+    ) -> anyhow::Result<(DataPathClient, Arc<RouteFeed>)> {
         let door = DataPathClient::new(settings::data_path(self.config, self.boot)?);
         let attached = door.attach().await?;
         let (members, own_pods) = (watched.directory.subscribe(), self.boot.identity.pod_range);
-        let feed = Arc::new(Feed::new(handle.clone(), members, self.config, own_pods));
+        let feed = Arc::new(RouteFeed::new(handle.clone(), members, self.config, own_pods));
         let status_writer = Arc::new(StatusWriter::new(handle.clone(), self.config, self.is_trusted()));
         self.until_shutdown(door.clone().lend(calls)?);
         self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&status_writer)));
@@ -312,12 +312,12 @@ impl Site<'_> {
 
     fn certificates(
         &self,
-        keyholder: Keyholder,
+        keyholder: CaProvider,
         calls: Arc<dyn Calls>,
         watched: &Watched,
-    ) -> anyhow::Result<Certificates> {
+    ) -> anyhow::Result<NodeCertManager> {
         let node = (self.boot.node_id(), self.config.node_name.clone(), self.config.api_address());
-        Ok(Certificates::open(
+        Ok(NodeCertManager::open(
             node,
             keyholder,
             calls,
@@ -344,7 +344,7 @@ impl Site<'_> {
         listener: TcpListener,
         handle: &Handle,
         api: Arc<api::Api>,
-        mut certificates: Certificates,
+        mut certificates: NodeCertManager,
         relays: api::Relays,
         watched: &Watched,
     ) -> anyhow::Result<()> {
@@ -352,13 +352,13 @@ impl Site<'_> {
         let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
         certificates.more = Box::new(move || more_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
-        let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(Shares::now().api);
+        let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
         self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
 
         let address = *watched.address.borrow();
         // A node that has no CA key and no stored certificate asks its peers once they connect.
         let first = certificates.refresh(address).await;
-        let access = Access {
+        let access = KubeconfigWriter {
             dir: self.dir.path().to_owned(),
             node: (self.config.node_name.clone(), self.config.api_port),
             handle: handle.clone(),
@@ -386,14 +386,14 @@ impl Site<'_> {
     }
 
     /// Starts the task that fills service account token Secrets, and returns its request queue.
-    fn start_filler(&self, handle: &Handle, keyholder: Keyholder) -> mpsc::Sender<Unsigned> {
-        let filler = Filler { handle: handle.clone(), issuer: Issuer::new(self.boot.key.clone()), keyholder };
+    fn start_filler(&self, handle: &Handle, keyholder: CaProvider) -> mpsc::Sender<Unsigned> {
+        let filler = TokenSecretWriter { handle: handle.clone(), issuer: Issuer::new(self.boot.key.clone()), keyholder };
         let (wanted_in, wanted) = mpsc::channel(account_secrets::QUEUE_CAPACITY);
         self.tasks.spawn(filler.run(wanted, self.shutdown.clone()));
         wanted_in
     }
 
-    fn callee(&self, local: Local, keyholder: Keyholder, joins: Joins, watched: &Watched) -> Callee {
+    fn callee(&self, local: LocalServices, keyholder: CaProvider, joins: Joins, watched: &Watched) -> CallServer {
         let identity = &self.boot.identity;
         let join_server = JoinServer {
             chain: identity.chain.clone(),
@@ -404,7 +404,7 @@ impl Site<'_> {
             joins,
         };
         let places = watched.places.subscribe();
-        Callee::new(local, keyholder, join_server, places, self.tasks.clone(), self.shutdown.clone())
+        CallServer::new(local, keyholder, join_server, places, self.tasks.clone(), self.shutdown.clone())
     }
 
     /// Starts the tasks that poll this host's address and store the address book.

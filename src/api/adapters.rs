@@ -16,13 +16,13 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
-use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
-use skein_node::{Answer, Question};
+use skein_auth::trust::service_account::{BoundObject, Claims, ISSUER, KubernetesClaims};
+use skein_node::{MetricResult, MetricQuery};
 use skein_object::adapter::{self, CUSTOM, EXTERNAL, Server};
 use skein_object::kinds::API_SERVICE;
 use skein_object::{Key, Quantity};
 
-use super::asked::Asked;
+use super::asked::RequestInfo;
 use super::clock::now;
 use super::proxied::encrypted;
 use super::state::{Api, Call};
@@ -35,7 +35,7 @@ const MAX_CONCURRENT_QUERIES: usize = 8;
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 
 /// Runs all metric queries of the autoscalers.
-pub async fn ask_all(api: &Api, questions: BTreeSet<Question>) -> BTreeMap<Question, Answer> {
+pub async fn ask_all(api: &Api, questions: BTreeSet<MetricQuery>) -> BTreeMap<MetricQuery, MetricResult> {
     let until = Instant::now() + QUERY_TIMEOUT;
     let asked = stream::iter(questions).map(|question| async move {
         let answer = timeout_at(until, ask(api, &question)).await;
@@ -44,7 +44,7 @@ pub async fn ask_all(api: &Api, questions: BTreeSet<Question>) -> BTreeMap<Quest
     asked.buffer_unordered(MAX_CONCURRENT_QUERIES).collect().await
 }
 
-async fn ask(api: &Api, Question { group, path }: &Question) -> Answer {
+async fn ask(api: &Api, MetricQuery { group, path }: &MetricQuery) -> MetricResult {
     let found =
         ["v1beta2", "v1beta1"].into_iter().find_map(|version| Some((version, registered(api, group, version)?)));
     let (version, adapter) = found.ok_or_else(|| format!("no APIService for {group} is registered"))?;
@@ -71,7 +71,7 @@ pub async fn pass(api: &Api, call: Call) -> Result<Response<Body>, Status> {
     let climbs = percent_decode_str(call.head.uri.path()).decode_utf8_lossy().split('/').any(|step| step == "..");
     let found = found.filter(|_| call.head.method == Method::GET && !climbs);
     let (group, adapter) = found.ok_or_else(Status::no_such_path)?;
-    api.authorize(&call.who, &Asked { verb: "get".into(), group, resource: "*", ..Asked::default() })?;
+    api.authorize(&call.who, &RequestInfo { verb: "get".into(), group, resource: "*", ..RequestInfo::default() })?;
     let (status, body) = get(api, &adapter, path).await.map_err(Status::unavailable)?;
     Ok(answer::with_type(status, "application/json", body))
 }
@@ -104,7 +104,7 @@ async fn get(api: &Api, (service, spec): &(Key, Value), path: &str) -> Result<(S
 fn token(api: &Api) -> Option<String> {
     let (issuer, account) = (&api.tokens.as_ref()?.issuer, adapter::account());
     let uid = api.handle.snapshot().get(&account)?.uid.to_string();
-    let serviceaccount = Bound { name: account.name, uid };
-    let whose = Kubernetes { namespace: account.namespace, node: None, pod: None, secret: None, serviceaccount };
+    let serviceaccount = BoundObject { name: account.name, uid };
+    let whose = KubernetesClaims { namespace: account.namespace, node: None, pod: None, secret: None, serviceaccount };
     Some(issuer.sign(&Claims::new(issuer.id(), whose, vec![ISSUER.to_owned()], now(), Some(TOKEN_TTL))))
 }

@@ -11,7 +11,7 @@ use super::routes::{Route, subresource_name};
 
 /// The verb and target of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct RequestInfo {
     /// The API verb, such as `get`, `list` or `create`. For a non-resource path, the lowercase HTTP method.
     pub verb: String,
     /// API group; empty for core.
@@ -30,7 +30,7 @@ pub struct Asked {
     pub path: Option<String>,
 }
 
-impl Asked {
+impl RequestInfo {
     /// Derives the attributes of a request. An unknown route counts as a non-resource path.
     pub fn of(route: Option<&Route>, method: &Method, path: &str, params: &Params) -> Self {
         match route {

@@ -15,7 +15,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureS
 use skein_auth::trust::{Credential, TrustState, User};
 use skein_base::time::Wall;
 
-use super::authenticate::Shown;
+use super::authenticate::ClientCert;
 use super::tls::{ApiError, certificates, tls_error};
 
 /// Accepts any certificate in the handshake if the client has its key, and verifies it afterwards.
@@ -36,15 +36,15 @@ impl Verifier {
     }
 
     /// Verifies the chain of a completed handshake. Returns the result and, if it is valid, the credential.
-    pub fn shown(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> (Shown, Option<Credential>) {
+    pub fn shown(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> (ClientCert, Option<Credential>) {
         if chain.is_empty() {
-            return (Shown::Nothing, None);
+            return (ClientCert::Nothing, None);
         }
         match self.check(chain, trust_state, now) {
-            Ok((user, credential)) => (Shown::Proven(user), Some(credential)),
+            Ok((user, credential)) => (ClientCert::Proven(user), Some(credential)),
             Err(why) => {
                 tracing::debug!(why, "client certificate rejected");
-                (Shown::Worthless, None)
+                (ClientCert::Worthless, None)
             }
         }
     }
@@ -120,7 +120,7 @@ mod tests {
 
     use rcgen::KeyPair;
 
-    use skein_auth::trust::credential::Entry;
+    use skein_auth::trust::credential::CredentialEntry;
     use skein_auth::trust::fixtures::{cluster, id, key, signed_member};
     use skein_auth::trust::{CaBundle, Ca, Members, Removal};
 
@@ -139,10 +139,10 @@ mod tests {
 
     fn holds((ca, certificate): &(Ca, String), trust_state: &TrustState, on: u64) -> bool {
         let verifier = Verifier::new(ca.pem(), Arc::new(rustls::crypto::ring::default_provider())).unwrap();
-        matches!(verifier.shown(&certificates(certificate).unwrap(), trust_state, day(on)).0, Shown::Proven(_))
+        matches!(verifier.shown(&certificates(certificate).unwrap(), trust_state, day(on)).0, ClientCert::Proven(_))
     }
 
-    fn noting(entry: Entry) -> TrustState {
+    fn noting(entry: CredentialEntry) -> TrustState {
         let mut trust_state = TrustState::default();
         trust_state.credentials.0.insert(entry.register(), entry);
         trust_state
@@ -152,7 +152,7 @@ mod tests {
     fn an_administrators_certificate_holds_for_thirty_days_from_its_last_use() {
         let admin = issued();
         assert_eq!([29, 31].map(|on| holds(&admin, &TrustState::default(), on)), [true, false]);
-        let seen = |revoked| Entry::Seen { credential: Credential::of_pem(&admin.1).unwrap(), used: day(100), revoked };
+        let seen = |revoked| CredentialEntry::Seen { credential: Credential::of_pem(&admin.1).unwrap(), used: day(100), revoked };
         assert_eq!([129, 131].map(|on| holds(&admin, &noting(seen(false)), on)), [true, false]);
         assert!(!holds(&admin, &noting(seen(true)), 1));
         assert!(!holds(&(issued().0, admin.1.clone()), &noting(seen(false)), 101), "it is still verified");
@@ -161,8 +161,8 @@ mod tests {
     #[test]
     fn it_ends_with_its_user_and_with_its_member() {
         let (admin, user) = (issued(), skein_auth::trust::authority::ADMIN);
-        assert!(!holds(&admin, &noting(Entry::Barred { user: user.into(), at: day(0) }), 1));
-        assert!(holds(&admin, &noting(Entry::Barred { user: user.into(), at: Wall(0) }), 1));
+        assert!(!holds(&admin, &noting(CredentialEntry::Barred { user: user.into(), at: day(0) }), 1));
+        assert!(holds(&admin, &noting(CredentialEntry::Barred { user: user.into(), at: Wall(0) }), 1));
         let removal = Removal { at: day(0), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));
         let members = Members::of(cluster(), [&signed_member(1, 1)[..], &removal]);
         assert!(!holds(&admin, &TrustState { members, ..TrustState::default() }, 1));

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, header};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
-use skein_auth::trust::service_account::{self, Bound, Claims, ISSUER};
+use skein_auth::trust::service_account::{self, BoundObject, Claims, ISSUER};
 use skein_auth::trust::{Issuer, Role, TrustState, User};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
@@ -19,7 +19,7 @@ use super::status::Status;
 
 /// The result of verifying a connection's client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum ClientCert {
     /// No certificate.
     Nothing,
     /// An invalid certificate.
@@ -80,13 +80,13 @@ fn is_of_pod_on(view: &Snapshot, claims: &Claims, node: &str, now: Wall) -> bool
 /// Checks that the ServiceAccount and the bound objects still exist. A token is invalid once they are deleted.
 fn lives(view: &Snapshot, claims: &Claims) -> Result<(), String> {
     let kubernetes = &claims.kubernetes;
-    let is = |key: Key, bound: &Bound| match view.get(&key) {
+    let is = |key: Key, bound: &BoundObject| match view.get(&key) {
         Some(entry) if entry.uid.to_string() == bound.uid => Ok(()),
         Some(entry) => Err(format!("{key} UID ({}) does not match claim ({})", entry.uid, bound.uid)),
         None => Err(format!("service account token has been invalidated: {key} is gone")),
     };
     let namespace = kubernetes.namespace.as_str();
-    let within = |kind, bound: &Bound| Key::new(kind, namespace, bound.name.as_str());
+    let within = |kind, bound: &BoundObject| Key::new(kind, namespace, bound.name.as_str());
     is(within(&SERVICE_ACCOUNT, &kubernetes.serviceaccount), &kubernetes.serviceaccount)?;
     if let Some(pod) = &kubernetes.pod {
         is(within(&POD, pod), pod)?;
@@ -106,13 +106,13 @@ fn lives(view: &Snapshot, claims: &Claims) -> Result<(), String> {
 /// # Errors
 /// 401 if the credentials are invalid.
 pub fn user(
-    shown: &Shown,
+    shown: &ClientCert,
     headers: &HeaderMap,
     tokens: Option<&Tokens>,
     view: &Snapshot,
     now: Wall,
 ) -> Result<User, Status> {
-    if let Shown::Proven(user) = shown {
+    if let ClientCert::Proven(user) = shown {
         return Ok(user.clone().authenticated());
     }
     if let Some(token) = bearer(headers) {
@@ -126,7 +126,7 @@ pub fn user(
         }
         return Ok(claims.user());
     }
-    if *shown == Shown::Worthless { Err(Status::unauthorized()) } else { Ok(User::anonymous()) }
+    if *shown == ClientCert::Worthless { Err(Status::unauthorized()) } else { Ok(User::anonymous()) }
 }
 
 /// Reads `Authorization: Bearer ...`. Other schemes are ignored, as upstream.

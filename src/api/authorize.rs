@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use skein_auth::authorization::escalation::{self, Refused};
+use skein_auth::authorization::escalation::{self, EscalationError};
 use skein_auth::authorization::{Attributes, Decision, Rules, Versions};
 use skein_auth::trust::User;
 use skein_object::Key;
 use skein_object::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, ROLE, SERVICE, Subresource};
 
-use super::asked::Asked;
+use super::asked::RequestInfo;
 use super::routes::subresource_name;
 use super::state::{Api, Indexed};
 use super::status::{Details, Status};
@@ -41,9 +41,9 @@ impl Api {
     ///
     /// # Errors
     /// 403 with upstream's message.
-    pub(super) fn authorize(&self, user: &User, asked: &Asked) -> Result<String, Status> {
+    pub(super) fn authorize(&self, user: &User, asked: &RequestInfo) -> Result<String, Status> {
         // A WebSocket session starts with a GET, but is more than a read.
-        let opened = is_session(asked).then(|| Asked { verb: "create".into(), ..asked.clone() });
+        let opened = is_session(asked).then(|| RequestInfo { verb: "create".into(), ..asked.clone() });
         let asked = opened.as_ref().unwrap_or(asked);
         let decision = self.decide(user, &asked.attributes());
         if decision.allowed { Ok(decision.reason) } else { Err(refused(user, asked, &decision.reason)) }
@@ -73,11 +73,11 @@ impl Api {
             return Ok(());
         }
         escalation::check(&self.rules().1, user, key, before, after).map_err(|why| match why {
-            Refused::Escalation(text) => Status::forbidden(key, &text),
-            Refused::NoRole { resource, name } if resource == ROLE.plural => {
+            EscalationError::Escalation(text) => Status::forbidden(key, &text),
+            EscalationError::NoRole { resource, name } if resource == ROLE.plural => {
                 Status::not_found(&Key::new(&ROLE, key.namespace.as_str(), name))
             }
-            Refused::NoRole { name, .. } => Status::not_found(&Key::cluster(&CLUSTER_ROLE, name)),
+            EscalationError::NoRole { name, .. } => Status::not_found(&Key::cluster(&CLUSTER_ROLE, name)),
         })
     }
 }
@@ -128,13 +128,13 @@ impl Api {
     }
 }
 
-fn is_session(asked: &Asked) -> bool {
+fn is_session(asked: &RequestInfo) -> bool {
     let sessions = [Subresource::Exec, Subresource::Attach, Subresource::PortForward].map(subresource_name);
     asked.resource == "pods" && asked.verb == "get" && sessions.contains(&asked.subresource.as_str())
 }
 
 /// Builds the 403 for a denied request.
-pub(super) fn refused(user: &User, asked: &Asked, reason: &str) -> Status {
+pub(super) fn refused(user: &User, asked: &RequestInfo, reason: &str) -> Status {
     let attributes = asked.attributes();
     let mut text = attributes.refusal(&user.name);
     if !reason.is_empty() {

@@ -51,9 +51,9 @@ pub struct QuotaRequest {
 }
 
 /// The quotas of a namespace and their usage, including pending reservations.
-pub struct Book(Vec<(Quota, Uid, Resources)>);
+pub struct QuotaUsage(Vec<(Quota, Uid, Resources)>);
 
-impl Book {
+impl QuotaUsage {
     /// Reads the quotas of a namespace and sums their visible usage and the outstanding part of `charges`.
     fn of<'a>(view: &Snapshot, namespace: &str, charges: impl Iterator<Item = &'a Charge>) -> Self {
         let now = now();
@@ -111,10 +111,10 @@ fn open(view: &Snapshot, charge: &Charge) -> Option<Resources> {
 pub fn try_on(view: &Snapshot, request: &QuotaRequest) -> Result<(), Status> {
     let ledger = view.get(&ledger_of(&request.key.namespace)).map(|lease| Ledger::of(&lease.value(), now()));
     let others = ledger.iter().flat_map(|ledger| &ledger.0).filter(|charge| charge.uid != request.uid);
-    Book::of(view, &request.key.namespace, others).take(request)
+    QuotaUsage::of(view, &request.key.namespace, others).take(request)
 }
 
-type Answer = Result<(), Status>;
+type ReserveResult = Result<(), Status>;
 
 /// This node's pending quota requests, by namespace.
 #[derive(Default)]
@@ -123,15 +123,15 @@ pub struct Charges(Mutex<BTreeMap<String, Arc<NamespaceQueue>>>);
 /// The pending requests of one namespace. The task that holds `state` processes all of them.
 #[derive(Default)]
 struct NamespaceQueue {
-    waiting: Mutex<Vec<(QuotaRequest, oneshot::Sender<Answer>)>>,
+    waiting: Mutex<Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>>,
     /// Charges whose objects were not created after all.
     void: Mutex<BTreeSet<Uid>>,
-    state: tokio::sync::Mutex<Notes>,
+    state: tokio::sync::Mutex<LocalState>,
 }
 
 /// This node's local state about charges.
 #[derive(Default)]
-struct Notes {
+struct LocalState {
     /// The time at which this node first saw each charge. Other nodes' clocks may differ.
     seen: BTreeMap<Uid, Instant>,
     /// Charges granted without a leader, which are not in the ledger.
@@ -139,7 +139,7 @@ struct Notes {
 }
 
 /// The reason why a ledger write did not succeed.
-enum Undecided {
+enum LedgerError {
     /// A concurrent write won, or the outcome is unknown. Retry.
     Before,
     /// The batch does not fit in the ledger.
@@ -160,7 +160,7 @@ impl Charges {
     ///
     /// # Errors
     /// 403 with upstream's message if a quota is exceeded; 503 if the ledger is unavailable.
-    pub async fn charge(&self, handle: &Handle, request: QuotaRequest) -> Answer {
+    pub async fn charge(&self, handle: &Handle, request: QuotaRequest) -> ReserveResult {
         let queue = self.queue(handle, &request.key.namespace);
         loop {
             let (sender, mut answer) = oneshot::channel();
@@ -196,7 +196,7 @@ impl Charges {
 
 impl NamespaceQueue {
     /// Processes all pending requests as one batch. A request that gets no result has to be resubmitted.
-    async fn work(&self, notes: &mut Notes, handle: &Handle, namespace: &str) {
+    async fn work(&self, notes: &mut LocalState, handle: &Handle, namespace: &str) {
         let mut waiting = std::mem::take(&mut *lock(&self.waiting));
         waiting.retain(|(_, sender)| !sender.is_closed());
         // A write that is retried after a conflict requests the same charge again, so do not count it twice.
@@ -207,8 +207,8 @@ impl NamespaceQueue {
             let view = snapshots.borrow_and_update().clone();
             let charges = self.charges(notes, &view, namespace);
             let others = charges.0.iter().chain(&notes.own).filter(|charge| !asked.contains(&charge.uid));
-            let mut book = Book::of(&view, namespace, others);
-            let judged: Vec<Answer> = waiting.iter().map(|(request, _)| book.take(request)).collect();
+            let mut book = QuotaUsage::of(&view, namespace, others);
+            let judged: Vec<ReserveResult> = waiting.iter().map(|(request, _)| book.take(request)).collect();
             let granted: Vec<Charge> = waiting
                 .iter()
                 .zip(&judged)
@@ -222,20 +222,20 @@ impl NamespaceQueue {
             };
             match written {
                 Ok(()) => return answer(waiting, judged),
-                Err(Undecided::NoLeader) if has_caretaker(&view) => {
+                Err(LedgerError::NoLeader) if has_caretaker(&view) => {
                     notes.own.extend(granted);
                     return answer(waiting, judged);
                 }
-                Err(Undecided::Not(status)) => {
+                Err(LedgerError::Not(status)) => {
                     let judged = judged.into_iter().map(|answer| answer.and(Err(status.clone()))).collect();
                     return answer(waiting, judged);
                 }
-                Err(Undecided::TooMany | Undecided::OverBudget(_)) if waiting.len() > 1 => {
+                Err(LedgerError::TooMany | LedgerError::OverBudget(_)) if waiting.len() > 1 => {
                     waiting.truncate(waiting.len() / 2);
                 }
                 Err(why) if Instant::now() >= until => {
                     let text = match why {
-                        Undecided::OverBudget(limit) => format!("failed to reserve quota in a Lease: {limit}"),
+                        LedgerError::OverBudget(limit) => format!("failed to reserve quota in a Lease: {limit}"),
                         _ => format!("failed to check the quotas of namespace {namespace:?}: try again"),
                     };
                     let judged =
@@ -248,7 +248,7 @@ impl NamespaceQueue {
     }
 
     /// Returns the charges that still count, and drops the others.
-    fn charges(&self, notes: &mut Notes, view: &Snapshot, namespace: &str) -> Ledger {
+    fn charges(&self, notes: &mut LocalState, view: &Snapshot, namespace: &str) -> Ledger {
         let lease = view.get(&ledger_of(namespace)).map(|lease| lease.value());
         let mut ledger = lease.map(|lease| Ledger::of(&lease, now())).unwrap_or_default();
         let at = Instant::now();
@@ -267,7 +267,7 @@ impl NamespaceQueue {
     }
 }
 
-fn answer(waiting: Vec<(QuotaRequest, oneshot::Sender<Answer>)>, judged: Vec<Answer>) {
+fn answer(waiting: Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>, judged: Vec<ReserveResult>) {
     for ((_, sender), answer) in waiting.into_iter().zip(judged) {
         // The requester may have disconnected.
         drop(sender.send(answer));
@@ -275,7 +275,7 @@ fn answer(waiting: Vec<(QuotaRequest, oneshot::Sender<Answer>)>, judged: Vec<Ans
 }
 
 /// Builds the charge for a request, with only the resources that a quota limits.
-fn charge(book: &Book, request: &QuotaRequest) -> Charge {
+fn charge(book: &QuotaUsage, request: &QuotaRequest) -> Charge {
     let mut cost = request.cost.clone();
     cost.takes.retain(|name, _| book.limits(name));
     Charge { uid: request.uid, key: request.by_key.then(|| request.key.stored()), at: now(), cost, grows: request.grows }
@@ -285,17 +285,17 @@ async fn write(
     handle: &Handle,
     view: &Snapshot,
     namespace: &str,
-    book: &Book,
+    book: &QuotaUsage,
     mut ledger: Ledger,
     granted: &[Charge],
-) -> Result<(), Undecided> {
+) -> Result<(), LedgerError> {
     // Replace charges left by an earlier attempt or by a write with an unknown outcome.
     ledger.0.retain(|old| granted.iter().all(|new| new.uid != old.uid));
     ledger.0.extend(granted.iter().cloned());
     let key = ledger_of(namespace);
     let lease = view.get(&key);
     let quotas: Vec<(String, Uid)> = book.0.iter().map(|(quota, uid, _)| (quota.name.clone(), *uid)).collect();
-    let object = ledger.written(&key, lease.map(|lease| lease.value()), &quotas).ok_or(Undecided::TooMany)?;
+    let object = ledger.written(&key, lease.map(|lease| lease.value()), &quotas).ok_or(LedgerError::TooMany)?;
     let change = match lease {
         Some(lease) => Change::Update { key, object, when: Precondition::unchanged(lease) },
         None => Change::Create { key, object },
@@ -303,16 +303,16 @@ async fn write(
     match handle.commit(change, false).await {
         // The store will reject the object itself with the proper error.
         Ok(_) | Err(Rejected::NamespaceTerminating { .. } | Rejected::NoNamespace { .. }) => Ok(()),
-        Err(Rejected::NoLeader { .. }) => Err(Undecided::NoLeader),
+        Err(Rejected::NoLeader { .. }) => Err(LedgerError::NoLeader),
         Err(
             Rejected::Stale { .. }
             | Rejected::AlreadyExists { .. }
             | Rejected::NotFound { .. }
             | Rejected::Unknown { .. }
             | Rejected::NotYet { .. },
-        ) => Err(Undecided::Before),
-        Err(Rejected::NoSpace { message, .. }) => Err(Undecided::OverBudget(message)),
-        Err(other) => Err(Undecided::Not(other.into())),
+        ) => Err(LedgerError::Before),
+        Err(Rejected::NoSpace { message, .. }) => Err(LedgerError::OverBudget(message)),
+        Err(other) => Err(LedgerError::Not(other.into())),
     }
 }
 

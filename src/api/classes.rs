@@ -11,7 +11,7 @@ use skein_object::write::Part;
 use skein_state::storage;
 use skein_state::storage::class::{self, Class};
 
-use super::admission::Proposed;
+use super::admission::ProposedWrite;
 use super::state::Api;
 use super::status::Status;
 
@@ -20,7 +20,7 @@ impl Api {
     ///
     /// # Errors
     /// 403 if the class does not exist or the object's values contradict it.
-    pub(super) fn classify(&self, asked: &Proposed<'_>, object: &mut Value) -> Result<(), Status> {
+    pub(super) fn classify(&self, asked: &ProposedWrite<'_>, object: &mut Value) -> Result<(), Status> {
         if asked.operation != Operation::Create || asked.part != Part::Spec {
             return Ok(());
         }
@@ -37,7 +37,7 @@ impl Api {
     ///
     /// # Errors
     /// 403 if it does not.
-    pub(super) fn check_growth(&self, asked: &Proposed<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+    pub(super) fn check_growth(&self, asked: &ProposedWrite<'_>, new: &Value, old: &Value) -> Result<(), Status> {
         let size = |claim: &Value| storage::bytes(&claim["spec"]["resources"]["requests"]["storage"]);
         if *asked.key.kind != PERSISTENT_VOLUME_CLAIM || old["status"]["phase"] != "Bound" || size(new) <= size(old) {
             return Ok(());
@@ -54,7 +54,7 @@ impl Api {
     ///
     /// # Errors
     /// 403 if a default class already exists.
-    pub(super) fn check_default_class(&self, asked: &Proposed<'_>, object: &Value) -> Result<(), Status> {
+    pub(super) fn check_default_class(&self, asked: &ProposedWrite<'_>, object: &Value) -> Result<(), Status> {
         if *asked.key.kind != PRIORITY_CLASS || object["globalDefault"] != true {
             return Ok(());
         }

@@ -18,11 +18,11 @@ static BUILT_IN: LazyLock<Vec<Arc<Definition>>> =
 
 /// Cache of the most recently built catalog.
 #[derive(Debug, Default)]
-pub struct CrdCache(ArcSwapOption<Read>);
+pub struct CrdCache(ArcSwapOption<CachedCatalog>);
 
 /// The CRD catalog at one revision.
 #[derive(Debug, Default)]
-pub struct Read {
+pub struct CachedCatalog {
     /// Revision of the last CRD change that the catalog includes.
     revision: Revision,
     /// The served kinds.
@@ -33,7 +33,7 @@ pub struct Read {
 
 impl CrdCache {
     /// Returns the current catalog, rebuilding it if a CRD has changed.
-    pub fn now(&self, handle: &Handle) -> Arc<Read> {
+    pub fn now(&self, handle: &Handle) -> Arc<CachedCatalog> {
         let snapshot = handle.snapshot();
         let revision = snapshot.last_change(&CUSTOM_RESOURCE_DEFINITION);
         let before = self.0.load_full();
@@ -52,7 +52,7 @@ impl CrdCache {
         let stored = || definitions.values().map(|(_, definition)| definition);
         let built_in = BUILT_IN.iter().filter(|ours| stored().all(|theirs| theirs.name != ours.name));
         let catalog = Catalog::of(stored().chain(built_in).cloned());
-        let read = Arc::new(Read { revision, catalog, definitions });
+        let read = Arc::new(CachedCatalog { revision, catalog, definitions });
         self.0.store(Some(Arc::clone(&read)));
         read
     }

@@ -14,13 +14,13 @@ use skein_object::write::Part;
 use skein_object::{Key, Kind, json};
 
 use super::answer::{self, warn};
-use super::asked::Asked;
-use super::audit::{Outside, Pending, Trace};
-use super::authenticate::{self, Shown, Tokens};
+use super::asked::RequestInfo;
+use super::audit::{HttpInfo, Pending, Trace};
+use super::authenticate::{self, ClientCert, Tokens};
 use super::clock::now;
 use super::openapi::v2;
 use super::params::Params;
-use super::places::Place;
+use super::places::ConnPermit;
 use super::relays::Relay;
 use super::routes::{self, Route};
 use super::state::{Api, Call, REQUEST_TIMEOUT};
@@ -32,15 +32,15 @@ use super::{adapters, body, discovery, forward, impersonate, logs, metrics, prox
 impl Api {
     /// Handles a request from `user`, or an anonymous one.
     pub async fn answer(&self, request: Request<Body>, user: Option<&User>) -> Response<Body> {
-        self.answer_to(request, &user.map_or(Shown::Nothing, |user| Shown::Proven(user.clone()))).await
+        self.answer_to(request, &user.map_or(ClientCert::Nothing, |user| ClientCert::Proven(user.clone()))).await
     }
 
     /// Handles a request on a connection with the given client certificate. The client's address may be in the
     /// request's extensions.
-    pub async fn answer_to(&self, request: Request<Body>, shown: &Shown) -> Response<Body> {
+    pub async fn answer_to(&self, request: Request<Body>, shown: &ClientCert) -> Response<Body> {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let from = request.extensions().get::<SocketAddr>().copied();
-        let outside = self.audit.as_ref().map(|_| Outside::of(request.uri(), request.headers(), from, now()));
+        let outside = self.audit.as_ref().map(|_| HttpInfo::of(request.uri(), request.headers(), from, now()));
         let mut pending = Pending::new(self.audit.as_ref().zip(outside));
         if let Some(relay) = request.extensions().get::<Relay>() {
             pending.trace.notes.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
@@ -54,7 +54,7 @@ impl Api {
         answer
     }
 
-    async fn route(&self, request: Request<Body>, shown: &Shown, trace: &mut Trace) -> Result<Response<Body>, Status> {
+    async fn route(&self, request: Request<Body>, shown: &ClientCert, trace: &mut Trace) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         let params = Params::parse(head.uri.query().unwrap_or_default());
         let path = head.uri.path().to_owned();
@@ -65,7 +65,7 @@ impl Api {
         let who = if open {
             authenticate::user(shown, &head.headers, self.tokens.as_ref(), &self.handle.snapshot(), now())?
         } else {
-            let asked = Asked::of(route.as_ref(), &head.method, &path, &params);
+            let asked = RequestInfo::of(route.as_ref(), &head.method, &path, &params);
             trace.long = asked.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if goes_on(*sub, &params));
             let entitled = self.entitled(&asked, &head, shown, trace);
             trace.asked = Some(asked);
@@ -129,11 +129,11 @@ impl Api {
     }
 
     /// Authenticates, applies impersonation and authorizes. Returns the effective user.
-    fn entitled(&self, asked: &Asked, head: &Parts, shown: &Shown, trace: &mut Trace) -> Result<User, Status> {
+    fn entitled(&self, asked: &RequestInfo, head: &Parts, shown: &ClientCert, trace: &mut Trace) -> Result<User, Status> {
         let view = self.handle.snapshot();
         let user = authenticate::user(shown, &head.headers, self.tokens.as_ref(), &view, now())?;
         trace.user = Some(user.clone());
-        if let Some(place) = head.extensions.get::<Arc<Place>>().filter(|_| !user.is_anonymous()) {
+        if let Some(place) = head.extensions.get::<Arc<ConnPermit>>().filter(|_| !user.is_anonymous()) {
             place.keep();
         }
         let user = match impersonate::wanted(&head.headers)? {

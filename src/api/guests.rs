@@ -11,9 +11,9 @@ use skein_handle::Handle;
 use skein_node::Order;
 
 use super::auth::Verifier;
-use super::authenticate::Shown;
+use super::authenticate::ClientCert;
 use super::clock::now;
-use super::places::Place;
+use super::places::ConnPermit;
 
 /// Interval between checks without a trust state change, since expiry produces no event.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -21,30 +21,30 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 type Chain = Vec<CertificateDer<'static>>;
 
 /// The open connections and their client certificate chains.
-pub(super) struct Guests {
+pub(super) struct ClientTracker {
     verifier: Arc<Verifier>,
     handle: Handle,
-    all: Mutex<Vec<(Weak<Place>, Chain)>>,
+    all: Mutex<Vec<(Weak<ConnPermit>, Chain)>>,
 }
 
-impl Guests {
+impl ClientTracker {
     pub fn new(verifier: Arc<Verifier>, handle: Handle) -> Self {
         Self { verifier, handle, all: Mutex::default() }
     }
 
     /// Registers a new connection and verifies its certificate chain.
-    pub fn greet(&self, place: &Arc<Place>, chain: Chain) -> Shown {
+    pub fn greet(&self, place: &Arc<ConnPermit>, chain: Chain) -> ClientCert {
         // Hold the lock while verifying, so that a concurrent revocation is seen either here or by `watch`.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         let shown = self.judge(&chain, &self.handle.trust_state());
         if all.len() == all.capacity() {
             all.retain(|(place, _)| place.strong_count() > 0);
         }
-        all.push((Arc::downgrade(place), if shown == Shown::Worthless { Chain::new() } else { chain }));
+        all.push((Arc::downgrade(place), if shown == ClientCert::Worthless { Chain::new() } else { chain }));
         shown
     }
 
-    fn judge(&self, chain: &Chain, trust_state: &TrustState) -> Shown {
+    fn judge(&self, chain: &Chain, trust_state: &TrustState) -> ClientCert {
         let (shown, credential) = self.verifier.shown(chain, trust_state, now());
         if let Some(credential) = credential.filter(|credential| trust_state.credentials.is_news(credential, now())) {
             self.handle.suggest(Order::Seen(credential));
@@ -62,7 +62,7 @@ impl Guests {
             let tokens_end = std::mem::replace(&mut removed, trust_state.members.removed().count()) != removed;
             let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
             for (place, chain) in all.iter().filter_map(|(place, chain)| Some((place.upgrade()?, chain))) {
-                if if chain.is_empty() { tokens_end } else { self.judge(chain, &trust_state) == Shown::Worthless } {
+                if if chain.is_empty() { tokens_end } else { self.judge(chain, &trust_state) == ClientCert::Worthless } {
                     place.ended.cancel();
                 }
             }

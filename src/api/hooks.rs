@@ -25,7 +25,7 @@ const SOURCES: [&Kind; 4] = [
 
 /// All webhooks and policies at one revision, in call order.
 #[derive(Debug, Default)]
-pub struct Configured {
+pub struct AdmissionConfig {
     /// Revision of the last included change of each of [`SOURCES`].
     at: [Revision; 4],
     /// Mutating webhooks.
@@ -36,7 +36,7 @@ pub struct Configured {
     pub policies: Vec<(Policy, Vec<Binding>)>,
 }
 
-impl Configured {
+impl AdmissionConfig {
     fn of(view: &Snapshot, at: [Revision; 4]) -> Self {
         let hooks = |kind: &'static Kind| {
             // The snapshot lists configurations in name order.
@@ -61,17 +61,17 @@ impl Configured {
 
 /// Cache of the most recently built [`AdmissionConfig`].
 #[derive(Debug, Default)]
-pub struct Hooks(ArcSwapOption<Configured>);
+pub struct Hooks(ArcSwapOption<AdmissionConfig>);
 
 impl Hooks {
     /// Returns the current configuration, rebuilding it if it has changed.
-    pub fn now(&self, handle: &Handle) -> Arc<Configured> {
+    pub fn now(&self, handle: &Handle) -> Arc<AdmissionConfig> {
         let view = handle.snapshot();
         let at = SOURCES.map(|kind| view.last_change(kind));
         if let Some(known) = self.0.load_full().filter(|known| known.at == at) {
             return known;
         }
-        let read = Arc::new(Configured::of(&view, at));
+        let read = Arc::new(AdmissionConfig::of(&view, at));
         self.0.store(Some(Arc::clone(&read)));
         read
     }

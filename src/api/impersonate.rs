@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, header};
 use skein_auth::trust::User;
 use skein_auth::trust::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 
-use super::asked::Asked;
+use super::asked::RequestInfo;
 use super::authorize::refused;
 use super::params::decode;
 use super::state::Api;
@@ -80,8 +80,8 @@ impl Api {
 }
 
 /// Returns the permissions needed to impersonate `other`: one per claimed attribute.
-fn rights(other: &User) -> Vec<Asked> {
-    let on = |group: &'static str, resource: &'static str, subresource: &str, namespace: &str, name: &str| Asked {
+fn rights(other: &User) -> Vec<RequestInfo> {
+    let on = |group: &'static str, resource: &'static str, subresource: &str, namespace: &str, name: &str| RequestInfo {
         verb: "impersonate".into(),
         group,
         version: "v1",

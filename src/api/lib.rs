@@ -86,7 +86,7 @@ use skein_handle::Handle;
 use skein_io::Containers;
 
 pub use audit::Audit;
-pub use authenticate::{Shown, Tokens};
+pub use authenticate::{ClientCert, Tokens};
 pub use body::MAX_BODY;
 pub use relays::{Relay, RelayGuard, Relays};
 pub use server::Server;

@@ -12,8 +12,8 @@ use axum::http::{Method, Response, StatusCode};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use skein_io::{Amounts, Usage};
-use skein_node::{Measured, PodUse, Survey};
+use skein_io::{ResourceUsage, Usage};
+use skein_node::{CollectedMetrics, PodUsage, MetricsRequest};
 use skein_object::fit::Resources;
 use skein_object::kinds::{NODE, POD};
 use skein_object::time::KubeTime;
@@ -77,22 +77,22 @@ pub async fn metrics(
 
 impl Api {
     /// Collects the autoscalers' metrics from nodes and adapters. A node that does not respond is omitted.
-    pub async fn measure(&self, Survey { nodes, questions, rivals }: Survey) -> Measured {
+    pub async fn measure(&self, MetricsRequest { nodes, questions, rivals }: MetricsRequest) -> CollectedMetrics {
         let (nodes, answers) = tokio::join!(measured(self, nodes), super::adapters::ask_all(self, questions));
         let mut pods = BTreeMap::new();
         for usage in nodes.into_values() {
             let (at, window) = (usage.at, usage.window);
             for container in usage.containers {
-                let nothing = || PodUse { at, window, containers: BTreeMap::new() };
+                let nothing = || PodUsage { at, window, containers: BTreeMap::new() };
                 let pod = pods.entry((container.namespace, container.pod)).or_insert_with(nothing);
                 pod.containers.insert(container.name, resources(container.amounts));
             }
         }
-        Measured { pods, answers, rivals }
+        CollectedMetrics { pods, answers, rivals }
     }
 }
 
-fn resources(amounts: Amounts) -> Resources {
+fn resources(amounts: ResourceUsage) -> Resources {
     let signed = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
     let cpu = Quantity::nanos(signed(amounts.nano_cores));
     Resources::from([("cpu".to_owned(), cpu), ("memory".to_owned(), Quantity::binary(signed(amounts.bytes)))])
@@ -141,6 +141,6 @@ fn object(kind: &'static Kind, entry: &Entry, usages: &BTreeMap<String, Usage>) 
 }
 
 /// Formats amounts as upstream does: `1234567n` and `1234Ki`.
-fn amounts(amounts: Amounts) -> Value {
+fn amounts(amounts: ResourceUsage) -> Value {
     json!({"cpu": format!("{}n", amounts.nano_cores), "memory": format!("{}Ki", amounts.bytes / 1024)})
 }

@@ -29,14 +29,14 @@ pub enum View {
 
 /// The negotiated encoding and representation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct Negotiated {
     /// The encoding.
     pub form: Form,
     /// The representation.
     pub view: View,
 }
 
-impl Wanted {
+impl Negotiated {
     /// Full objects in JSON: the default without an `Accept` header.
     pub const PLAIN: Self = Self { form: Form::Json, view: View::Whole };
 }
@@ -54,11 +54,11 @@ pub const FULL_ONLY: &[View] = &[View::Whole];
 ///
 /// # Errors
 /// 406 if there is none.
-pub fn negotiate(headers: &HeaderMap, offered: &[View]) -> Result<Wanted, Status> {
+pub fn negotiate(headers: &HeaderMap, offered: &[View]) -> Result<Negotiated, Status> {
     let accept: Vec<&str> = headers.get_all(ACCEPT).iter().filter_map(|v| v.to_str().ok()).collect();
     let accept = accept.join(",");
     if accept.trim().is_empty() {
-        return Ok(Wanted::PLAIN);
+        return Ok(Negotiated::PLAIN);
     }
     let mut ranges: Vec<Range<'_>> = accept.split(',').map(Range::parse).filter(|r| r.quality > 0).collect();
     ranges.sort_by_key(|r| std::cmp::Reverse(r.quality));
@@ -94,7 +94,7 @@ impl<'a> Range<'a> {
         range
     }
 
-    fn wanted(&self) -> Option<Wanted> {
+    fn wanted(&self) -> Option<Negotiated> {
         let form = match self.media {
             "application/json" | "application/*" | "*/*" => Form::Json,
             "application/yaml" => Form::Yaml,
@@ -107,7 +107,7 @@ impl<'a> Range<'a> {
             (Some("APIGroupDiscoveryList"), "apidiscovery.k8s.io", "v2") => View::Aggregated,
             _ => return None,
         };
-        Some(Wanted { form, view })
+        Some(Negotiated { form, view })
     }
 }
 

@@ -20,16 +20,16 @@ const MAX_CLOSING: usize = 16;
 
 /// The connection limiter of a server.
 #[derive(Debug)]
-pub struct Places {
+pub struct ConnLimiter {
     known: usize,
     max_unauthenticated: usize,
-    taken: Mutex<Taken>,
+    taken: Mutex<LimiterState>,
     /// Notified when an evicted connection has closed.
     gone: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct LimiterState {
     known: usize,
     /// The shared pool by address, then by sequence number (oldest first). The token closes the connection.
     unauthenticated: BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>,
@@ -38,7 +38,7 @@ struct Taken {
     leaving: usize,
 }
 
-impl Taken {
+impl LimiterState {
     fn leave(&mut self, from: IpAddr, seq: u64) -> Option<CancellationToken> {
         let of_one = self.unauthenticated.get_mut(&from)?;
         let left = of_one.remove(&seq);
@@ -55,7 +55,7 @@ impl Taken {
     }
 }
 
-impl Places {
+impl ConnLimiter {
     /// Creates a limiter for `connections` connections. Half of them form the shared pool, up to
     /// [`MAX_UNAUTHENTICATED`].
     pub fn new(connections: usize) -> Arc<Self> {
@@ -65,7 +65,7 @@ impl Places {
     }
 
     /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.
-    pub fn enter(self: &Arc<Self>, from: IpAddr) -> Arc<Place> {
+    pub fn enter(self: &Arc<Self>, from: IpAddr) -> Arc<ConnPermit> {
         let (from, ended) = (host(from), CancellationToken::new());
         let mut taken = self.taken();
         taken.last_seq += 1;
@@ -80,7 +80,7 @@ impl Places {
             taken.leaving += 1;
         }
         drop(taken);
-        Arc::new(Place { places: Arc::clone(self), from, seq, ended })
+        Arc::new(ConnPermit { places: Arc::clone(self), from, seq, ended })
     }
 
     /// Waits until at most `MAX_CLOSING` evicted connections are still open.
@@ -90,7 +90,7 @@ impl Places {
         }
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
+    fn taken(&self) -> MutexGuard<'_, LimiterState> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -106,15 +106,15 @@ pub fn host(from: IpAddr) -> IpAddr {
 
 /// A connection's slot in the limiter, released on drop.
 #[derive(Debug)]
-pub struct Place {
-    places: Arc<Places>,
+pub struct ConnPermit {
+    places: Arc<ConnLimiter>,
     from: IpAddr,
     seq: u64,
     /// Cancelled when the connection must be closed.
     pub ended: CancellationToken,
 }
 
-impl Place {
+impl ConnPermit {
     /// Moves the connection to the authenticated pool, if that has room.
     pub fn keep(&self) {
         let mut taken = self.places.taken();
@@ -124,7 +124,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnPermit {
     fn drop(&mut self) {
         let mut taken = self.places.taken();
         if self.ended.is_cancelled() {
@@ -144,13 +144,13 @@ mod tests {
         address.parse().unwrap()
     }
 
-    fn open(places: &[Arc<Place>]) -> usize {
+    fn open(places: &[Arc<ConnPermit>]) -> usize {
         places.iter().filter(|place| !place.ended.is_cancelled()).count()
     }
 
     #[test]
     fn strangers_give_way_the_oldest_of_the_most_first() {
-        let places = Places::new(200);
+        let places = ConnLimiter::new(200);
         let first = places.enter(at("192.0.2.1"));
         let many: Vec<_> = (0..1_400).map(|_| places.enter(at("192.0.2.2"))).collect();
         assert_eq!((open(&many), many[1_399].ended.is_cancelled()), (50, false), "half of the shared pool");
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn the_known_are_not_pushed_out() {
-        let places = Places::new(200);
+        let places = ConnLimiter::new(200);
         let known: Vec<_> = (0..100).map(|_| places.enter(at("192.0.2.1"))).inspect(|place| place.keep()).collect();
         let more: Vec<_> = (0..100).map(|_| places.enter(at("192.0.2.1"))).inspect(|place| place.keep()).collect();
         assert_eq!((open(&known), open(&more)), (100, 50), "the overflow stays in the shared pool");
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn nothing_is_left_behind() {
-        let places = Places::new(8);
+        let places = ConnLimiter::new(8);
         for round in 0..100 {
             let some: Vec<_> = (0..10).map(|_| places.enter(at("::1"))).collect();
             some.iter().filter(|_| round % 2 == 0).for_each(|place| place.keep());

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use skein_object::Key;
 use skein_object::kinds::{NAMESPACE, POD};
-use skein_object::pod_security::{self, DEFAULT, MAX_PODS, Rules, SYSTEM, Survey, Verdict};
+use skein_object::pod_security::{self, DEFAULT, MAX_PODS, Rules, SYSTEM, ExistingPodsCheck, Verdict};
 use skein_object::write::Part;
 use skein_state::store::Entry;
 
-use super::admission::{Objects, Proposed};
-use super::audit::Notes;
+use super::admission::{Objects, ProposedWrite};
+use super::audit::AuditAnnotations;
 use super::state::Api;
 use super::status::{Cause, Details, Status};
 
@@ -25,9 +25,9 @@ impl Api {
     /// 403 for a pod that violates its namespace's level, 422 for a namespace with invalid labels.
     pub(super) fn secure(
         &self,
-        asked: &Proposed<'_>,
+        asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
-        notes: Option<&Notes>,
+        notes: Option<&AuditAnnotations>,
     ) -> Result<Vec<String>, Status> {
         let kind = asked.key.kind.stored();
         let verdict = match asked.part {
@@ -77,7 +77,7 @@ impl Api {
             let causes = new.1.iter().map(cause).collect();
             return Err(Status::invalid(Details { causes, ..Details::of_kind(&NAMESPACE, name) }));
         }
-        let survey = if objects.old.is_null() { None } else { Survey::of(&old.0, &new.0) };
+        let survey = if objects.old.is_null() { None } else { ExistingPodsCheck::of(&old.0, &new.0) };
         let Some(mut survey) = survey else { return Ok(Vec::new()) };
         let pods: Vec<_> = one_of_each_first(view.list(&POD, Some(name)));
         let until = Instant::now() + POD_CHECK_TIMEOUT;

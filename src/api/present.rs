@@ -15,18 +15,18 @@ use skein_object::{Kind, json, view};
 use skein_state::store::Entry;
 
 use super::answer;
-use super::negotiate::{Form, OBJECTS, View, Wanted, negotiate};
+use super::negotiate::{Form, OBJECTS, View, Negotiated, negotiate};
 use super::params::Params;
 use super::status::Status;
 use super::table::{self, Include, custom};
 
 /// Renders the objects of one kind for one request.
 #[derive(Clone, Debug)]
-pub struct Lens {
+pub struct Renderer {
     kind: &'static Kind,
     /// The served version, for a custom kind.
     version: Option<Arc<Version>>,
-    wanted: Wanted,
+    wanted: Negotiated,
     include: Include,
     /// The current time, for age columns.
     now: Wall,
@@ -43,7 +43,7 @@ pub struct ListMeta {
     pub remaining: Option<usize>,
 }
 
-impl Lens {
+impl Renderer {
     /// Creates a renderer from the request's `Accept` header and `includeObject` parameter.
     ///
     /// # Errors

@@ -14,19 +14,19 @@ use skein_object::write::Part;
 use skein_object::{Key, limits};
 use skein_state::store::has_random_uid;
 
-use super::admission::{Objects, Proposed};
+use super::admission::{Objects, ProposedWrite};
 use super::charges::{QuotaRequest, try_on};
 use super::state::Api;
 use super::status::Status;
 
 impl Api {
     /// Returns whether a LimitRange may apply defaults to the object.
-    pub(super) fn is_completed(&self, asked: &Proposed<'_>) -> bool {
+    pub(super) fn is_completed(&self, asked: &ProposedWrite<'_>) -> bool {
         *asked.key.kind == POD && asked.operation == Operation::Create && !self.ranges(asked).is_empty()
     }
 
     /// Applies LimitRange defaults to a new pod.
-    pub(super) fn complete(&self, asked: &Proposed<'_>, object: &mut Value) {
+    pub(super) fn complete(&self, asked: &ProposedWrite<'_>, object: &mut Value) {
         if *asked.key.kind == POD && asked.operation == Operation::Create {
             for range in self.ranges(asked) {
                 limits::complete(&range, object);
@@ -38,7 +38,7 @@ impl Api {
     ///
     /// # Errors
     /// 403 with upstream's message.
-    pub(super) fn limit(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<(), Status> {
+    pub(super) fn limit(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<(), Status> {
         if !matches!(asked.part, Part::Spec | Part::Resize) || !limits::concern(asked.key.kind) {
             return Ok(());
         }
@@ -48,7 +48,7 @@ impl Api {
         self.ranges(asked).into_iter().find_map(breach).map_or(Ok(()), |why| Err(Status::forbidden(asked.key, &why)))
     }
 
-    fn ranges(&self, asked: &Proposed<'_>) -> Vec<LimitRange> {
+    fn ranges(&self, asked: &ProposedWrite<'_>) -> Vec<LimitRange> {
         let view = self.handle.snapshot();
         view.list(&LIMIT_RANGE, Some(&asked.key.namespace)).filter_map(|entry| entry.typed()).collect()
     }
@@ -58,7 +58,7 @@ impl Api {
     ///
     /// # Errors
     /// 403 with upstream's message if a quota is exceeded; 503 if the ledger is unavailable.
-    pub(super) async fn charge(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<Option<Uid>, Status> {
+    pub(super) async fn charge(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Option<Uid>, Status> {
         let (kind, view) = (asked.key.kind.stored(), self.handle.snapshot());
         let grows = !objects.old.is_null();
         // A pod's usage changes only on create and resize.

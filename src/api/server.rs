@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::auth::Verifier;
-use super::authenticate::Shown;
-use super::guests::Guests;
-use super::places::{MAX_CONNECTIONS, Place, Places};
+use super::authenticate::ClientCert;
+use super::guests::ClientTracker;
+use super::places::{MAX_CONNECTIONS, ConnPermit, ConnLimiter};
 use super::relays::{Relay, Relays};
 use super::socket::Socket;
 use super::state::Api;
@@ -63,9 +63,9 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub struct Server {
     api: Arc<Api>,
     acceptor: TlsAcceptor,
-    guests: Guests,
+    guests: ClientTracker,
     connections: auto::Builder<TokioExecutor>,
-    places: Arc<Places>,
+    places: Arc<ConnLimiter>,
     relays: Relays,
 }
 
@@ -94,9 +94,9 @@ impl Server {
             .with_client_cert_verifier(Arc::clone(&verifier) as Arc<dyn ClientCertVerifier>)
             .with_cert_resolver(Arc::new(certificate));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let (acceptor, places) = (TlsAcceptor::from(Arc::new(config)), Places::new(MAX_CONNECTIONS));
+        let (acceptor, places) = (TlsAcceptor::from(Arc::new(config)), ConnLimiter::new(MAX_CONNECTIONS));
         Ok(Self {
-            guests: Guests::new(verifier, api.handle.clone()),
+            guests: ClientTracker::new(verifier, api.handle.clone()),
             api,
             acceptor,
             connections: connections(),
@@ -108,7 +108,7 @@ impl Server {
     /// Limits the number of concurrent connections. Each uses one file descriptor.
     #[must_use]
     pub fn with_max_connections(mut self, connections: usize) -> Self {
-        self.places = Places::new(connections.min(MAX_CONNECTIONS));
+        self.places = ConnLimiter::new(connections.min(MAX_CONNECTIONS));
         self
     }
 
@@ -156,7 +156,7 @@ impl Server {
         stream: TcpStream,
         from: SocketAddr,
         relay: Option<Relay>,
-        place: Arc<Place>,
+        place: Arc<ConnPermit>,
         shutdown: CancellationToken,
     ) {
         keep_alive(&stream);
@@ -172,7 +172,7 @@ impl Server {
         };
         let shown =
             Arc::new(self.guests.greet(&place, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
-        if matches!(*shown, Shown::Proven(_)) {
+        if matches!(*shown, ClientCert::Proven(_)) {
             place.keep();
         }
         let socket = Socket::new(stream, Arc::clone(&place));

@@ -13,7 +13,7 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use skein_io::{Ended, Frame, Session, Streams, Talk};
+use skein_io::{SessionEnd, Frame, Session, Streams, SessionChannel};
 use skein_object::Key;
 
 use super::containers::{container, running};
@@ -87,7 +87,7 @@ async fn open(
                 Ok(talk) => converse(socket, talk, &node).await,
                 Err(why) => {
                     let (mut sink, stream) = socket.split();
-                    send_status(&mut sink, &Ended::Failed(why)).await;
+                    send_status(&mut sink, &SessionEnd::Failed(why)).await;
                     close(sink, stream).await;
                 }
             }
@@ -116,7 +116,7 @@ fn place(api: &Api, key: &Key, named: Option<&str>) -> Result<(String, String), 
 }
 
 /// Relays frames in both directions until either side closes.
-async fn converse(socket: WebSocket, talk: Talk, node: &str) {
+async fn converse(socket: WebSocket, talk: SessionChannel, node: &str) {
     let (mut sink, mut stream) = socket.split();
     tokio::select! {
         () = listen(&mut stream, talk.say) => {}
@@ -163,7 +163,7 @@ async fn relay_output(sink: &mut SplitSink<WebSocket, Message>, mut hear: mpsc::
             Some(Frame::Error(bytes)) => (STDERR, bytes),
             Some(Frame::Ended(ended)) => break ended,
             Some(Frame::Input(_) | Frame::InputEnd | Frame::Resize(..)) => continue,
-            None => break Ended::Failed(format!("the connection to node {node} was lost")),
+            None => break SessionEnd::Failed(format!("the connection to node {node} was lost")),
         };
         if sink.send(message(channel, &bytes)).await.is_err() {
             return;
@@ -173,21 +173,21 @@ async fn relay_output(sink: &mut SplitSink<WebSocket, Message>, mut hear: mpsc::
 }
 
 /// Sends the session's final status.
-async fn send_status(sink: &mut SplitSink<WebSocket, Message>, ended: &Ended) {
+async fn send_status(sink: &mut SplitSink<WebSocket, Message>, ended: &SessionEnd) {
     let _ = sink.send(message(STATUS, status_of(ended).to_string().as_bytes())).await;
 }
 
 /// Formats a process's exit as the kubelet's `remotecommand` status.
-fn status_of(ended: &Ended) -> Value {
+fn status_of(ended: &SessionEnd) -> Value {
     match ended {
-        Ended::Exit(0) => json!({"metadata": {}, "status": "Success"}),
-        Ended::Exit(code) => json!({
+        SessionEnd::Exit(0) => json!({"metadata": {}, "status": "Success"}),
+        SessionEnd::Exit(code) => json!({
             "metadata": {}, "status": "Failure",
             "message": format!("command terminated with non-zero exit code: exit status {code}"),
             "reason": "NonZeroExitCode",
             "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]},
         }),
-        Ended::Failed(why) => json!({
+        SessionEnd::Failed(why) => json!({
             "metadata": {}, "status": "Failure",
             "message": format!("Internal error occurred: error executing command in container: {why}"),
             "reason": "InternalError",
@@ -230,8 +230,8 @@ mod tests {
 
     #[test]
     fn an_exit_code_is_told_as_clients_read_it() {
-        assert_eq!(status_of(&Ended::Exit(0))["status"], "Success");
-        let failure = status_of(&Ended::Exit(3));
+        assert_eq!(status_of(&SessionEnd::Exit(0))["status"], "Success");
+        let failure = status_of(&SessionEnd::Exit(3));
         assert_eq!(
             (&failure["reason"], &failure["details"]["causes"][0]["message"]),
             (&json!("NonZeroExitCode"), &json!("3"))

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use super::places::Place;
+use super::places::ConnPermit;
 
 /// Time that a client gets to close its side after the server has closed its own.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ const MAX_LINGER_BYTES: u64 = 16 << 20;
 pub struct Socket {
     /// `None` only during drop.
     stream: Option<TlsStream<TcpStream>>,
-    place: Arc<Place>,
+    place: Arc<ConnPermit>,
     given_up: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Whether the client has closed the connection.
     over: bool,
@@ -31,7 +31,7 @@ pub struct Socket {
 
 impl Socket {
     /// Wraps a connection that has completed its handshake.
-    pub fn new(stream: TlsStream<TcpStream>, place: Arc<Place>) -> Self {
+    pub fn new(stream: TlsStream<TcpStream>, place: Arc<ConnPermit>) -> Self {
         let given_up = Box::pin(place.ended.clone().cancelled_owned());
         Self { stream: Some(stream), place, given_up, over: false }
     }

@@ -21,12 +21,12 @@ use super::audit::Audit;
 use super::authenticate::Tokens;
 use super::charges::Charges;
 use super::clock::now;
-use super::customs::{CrdCache, Read};
+use super::customs::{CrdCache, CachedCatalog};
 use super::hooks::Hooks;
 use super::lists::Lists;
 use super::openapi::{Documents, OpenApi};
 use super::params::Params;
-use super::present::Lens;
+use super::present::Renderer;
 use super::status::Status;
 use super::watch::{self, Hub};
 
@@ -141,7 +141,7 @@ impl Api {
     }
 
     /// Returns the current CRD catalog.
-    pub(super) fn crds(&self) -> Arc<Read> {
+    pub(super) fn crds(&self) -> Arc<CachedCatalog> {
         self.crds.now(&self.handle)
     }
 
@@ -149,8 +149,8 @@ impl Api {
     ///
     /// # Errors
     /// As [`Renderer::of`]; 404 if the kind's CRD has just been deleted.
-    pub(super) fn lens(&self, kind: &'static Kind, headers: &HeaderMap, params: &Params) -> Result<Lens, Status> {
-        let lens = Lens::of(kind, headers, params, now())?;
+    pub(super) fn lens(&self, kind: &'static Kind, headers: &HeaderMap, params: &Params) -> Result<Renderer, Status> {
+        let lens = Renderer::of(kind, headers, params, now())?;
         if !kind.is_custom() {
             return Ok(lens);
         }

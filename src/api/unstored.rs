@@ -43,12 +43,12 @@ pub struct Review {
     /// The key of its definition in the schema.
     pub definition: &'static str,
     /// The type of review.
-    pub question: Question,
+    pub question: ReviewType,
 }
 
 /// The type of a [`Review`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum ReviewType {
     /// Returns the requester's identity.
     Who,
     /// Authenticates a token.
@@ -72,7 +72,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectreview",
         namespaced: false,
         definition: "io.k8s.api.authentication.v1.SelfSubjectReview",
-        question: Question::Who,
+        question: ReviewType::Who,
     },
     Review {
         group: "authentication.k8s.io",
@@ -82,7 +82,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "tokenreview",
         namespaced: false,
         definition: "io.k8s.api.authentication.v1.TokenReview",
-        question: Question::Whose,
+        question: ReviewType::Whose,
     },
     Review {
         group: "authorization.k8s.io",
@@ -92,7 +92,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "localsubjectaccessreview",
         namespaced: true,
         definition: "io.k8s.api.authorization.v1.LocalSubjectAccessReview",
-        question: Question::May { named: true },
+        question: ReviewType::May { named: true },
     },
     Review {
         group: "authorization.k8s.io",
@@ -102,7 +102,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectaccessreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SelfSubjectAccessReview",
-        question: Question::May { named: false },
+        question: ReviewType::May { named: false },
     },
     Review {
         group: "authorization.k8s.io",
@@ -112,7 +112,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectrulesreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SelfSubjectRulesReview",
-        question: Question::What,
+        question: ReviewType::What,
     },
     Review {
         group: "authorization.k8s.io",
@@ -122,6 +122,6 @@ pub static REVIEWS: &[Review] = &[
         singular: "subjectaccessreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SubjectAccessReview",
-        question: Question::May { named: true },
+        question: ReviewType::May { named: true },
     },
 ];

@@ -116,12 +116,12 @@ impl Backoff {
 
 /// A clock that can be slowed down. A state machine driven by it runs all of its timers less often.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Slowed {
+pub struct ScaledClock {
     last: Option<Mono>,
     behind: Duration,
 }
 
-impl Slowed {
+impl ScaledClock {
     /// Returns the scaled time. The clock is taken to have run `times` times slower than real time since the previous
     /// call.
     pub fn at(&mut self, now: Mono, times: u32) -> Mono {

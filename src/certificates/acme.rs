@@ -13,7 +13,7 @@ use x509_parser::extensions::GeneralName;
 
 use skein_object::kinds;
 use skein_routing::certificates::Failure;
-use skein_routing::http::{Pair, data};
+use skein_routing::http::{TlsPair, data};
 
 use super::clerk::{CertIssuer, ours};
 use super::client::{Client, Error};
@@ -23,7 +23,7 @@ const CHALLENGE_PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
 const ACCOUNT_DOES_NOT_EXIST: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
-pub(super) async fn obtain(cert_issuer: &CertIssuer, server: &str, hosts: &[String]) -> Result<Pair, Failure> {
+pub(super) async fn obtain(cert_issuer: &CertIssuer, server: &str, hosts: &[String]) -> Result<TlsPair, Failure> {
     let client = Client::new(cert_issuer.clock);
     let obtained = async {
         let names: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
@@ -99,13 +99,13 @@ async fn prove(cert_issuer: &CertIssuer, order: &mut Order, kind: &ChallengeType
     Err("the server gave no reason".into())
 }
 
-async fn finish(mut order: Order, hosts: &[String]) -> Result<Pair, Error> {
+async fn finish(mut order: Order, hosts: &[String]) -> Result<TlsPair, Error> {
     let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(hosts)?);
     params.distinguished_name = rcgen::DistinguishedName::new();
     order.finalize_csr(params.serialize_request(&key)?.der()).await?;
     let chain = order.poll_certificate(&POLLING).await?;
     check_names(&chain, hosts)?;
-    Ok(Pair { chain, key: key.serialize_pem() })
+    Ok(TlsPair { chain, key: key.serialize_pem() })
 }
 
 /// Rejects a certificate that lacks one of the ordered names, because it would replace a working one.

@@ -12,12 +12,12 @@ use skein_auth::trust::Ca;
 use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 use skein_routing::certificates::{GATEWAY_CA, Order};
-use skein_routing::http::Pair;
+use skein_routing::http::TlsPair;
 
 use super::clerk::CertIssuer;
 
 /// A certificate with its key, plus the gateway CA's certificate if that CA signed it.
-pub(super) type Issued = (Pair, Option<String>);
+pub(super) type Issued = (TlsPair, Option<String>);
 
 /// Issues the certificate of an order, and creates the gateway CA when it is first needed.
 pub(super) async fn issue(cert_issuer: &CertIssuer, order: &Order) -> Result<Issued, String> {
@@ -32,7 +32,7 @@ pub(super) async fn issue(cert_issuer: &CertIssuer, order: &Order) -> Result<Iss
 async fn gateway_ca(cert_issuer: &CertIssuer, now: Wall) -> Result<Ca, String> {
     let key = Key::new(&kinds::SECRET, "kube-system", GATEWAY_CA);
     if let Some(secret) = cert_issuer.handle.snapshot().get(&key) {
-        let Pair { chain, key } = Pair::of(&secret.value());
+        let TlsPair { chain, key } = TlsPair::of(&secret.value());
         return Ca::of_pem(&chain, &key).map_err(|error| {
             format!("failed to load Secret kube-system/{GATEWAY_CA}: {error}; delete it for a new CA")
         });
@@ -50,10 +50,10 @@ async fn gateway_ca(cert_issuer: &CertIssuer, now: Wall) -> Result<Ca, String> {
     Ok(ca)
 }
 
-fn sign(ca: &Ca, hosts: &[String], now: Wall) -> Result<Pair, String> {
+fn sign(ca: &Ca, hosts: &[String], now: Wall) -> Result<TlsPair, String> {
     let key = KeyPair::generate().map_err(|error| error.to_string())?;
     let chain = ca.server(&key, hosts, &[], now).map_err(|error| error.to_string())?;
-    Ok(Pair { chain, key: key.serialize_pem() })
+    Ok(TlsPair { chain, key: key.serialize_pem() })
 }
 
 /// Returns whether the cluster CA signed `current` for all of `hosts` and for no IP address.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 
-use crate::agent::admin::backup::{self, Vault};
+use crate::agent::admin::backup::{self, BackupDir};
 use crate::config::Config;
 
 use super::client::{self, Client};
@@ -25,10 +25,10 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
 /// Writes the state and all local volumes to a directory or URL. A failed volume does not stop the others.
 pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(dir)?)?))?;
-    let vault = Vault::open(to).with_context(|| format!("failed to write {}", to.display()))?;
+    let vault = BackupDir::open(to).with_context(|| format!("failed to write {}", to.display()))?;
     create(dir, &vault.dir.join(backup::STATE), key)?;
     let mut failed = 0;
-    for volume::Local { name, claim, .. } in &volumes {
+    for volume::LocalVolume { name, claim, .. } in &volumes {
         match vault.fetch(&backup::socket(dir), name) {
             Ok(()) => println!("the volume of {claim} is in {}", to.join(name).display()),
             Err(why) => {

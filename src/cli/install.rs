@@ -9,7 +9,7 @@ use serde_yaml_ng::{Mapping, Value};
 
 use crate::agent::admin::vacate;
 use crate::agent::bootstrap::checks;
-use crate::agent::{self, Ticket};
+use crate::agent::{self, JoinOptions};
 use crate::config::{self, Config, typed};
 
 const UNIT: &str = "skein.service";
@@ -27,7 +27,7 @@ const FILES: [(&str, &str); 4] = [
 ];
 
 /// Installs and starts the service. `flags` are the settings that were passed, which are added to the config file.
-pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&Ticket>) -> anyhow::Result<()> {
+pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&JoinOptions>) -> anyhow::Result<()> {
     checks::root()?;
     ensure!(
         has_systemd(),

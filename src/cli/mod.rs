@@ -109,7 +109,7 @@ enum Command {
         #[arg(long, env = "SKEIN_RELEASE_KEY", value_name = "KEY|FILE", value_delimiter = ',')]
         release_key: Option<Vec<String>>,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
     /// Print a shell completion script
     Completions {
@@ -131,7 +131,7 @@ enum Command {
     /// Show the status of this agent and its cluster
     Status {
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
@@ -139,7 +139,7 @@ enum Command {
     /// Print the cluster's admin kubeconfig
     Kubeconfig {
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
     /// Write this node's copy of the cluster state to a file
     ///
@@ -158,7 +158,7 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
     /// Create a new cluster on this machine from a backup
     ///
@@ -183,7 +183,7 @@ enum Command {
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
     #[command(hide = true, name = agent::host::warden::COMMAND)]
     PodFencer {
@@ -204,7 +204,7 @@ enum Command {
         #[command(flatten)]
         primary: history::NamespaceArgs,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
     /// Manage local volumes
     Volume {
@@ -222,12 +222,12 @@ enum Command {
         #[arg(long)]
         lost: bool,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
     /// Remove this machine from its cluster; drain it first
     Leave {
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
     /// List and revoke certificates, and rotate the CA or the Secret encryption key
     Access {
@@ -242,7 +242,7 @@ enum Command {
         /// The new pace; omit it to show the current one
         pace: Option<access::Pace>,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
     /// Show or change cluster-wide settings
     ///
@@ -265,13 +265,13 @@ enum Command {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
 }
 
 /// The arguments that locate the agent.
 #[derive(clap::Args)]
-struct Place {
+struct DataDirArgs {
     /// The agent's data directory [default: /var/lib/skein]
     #[arg(long, env = "SKEIN_DATA", value_name = "FOLDER")]
     data: Option<PathBuf>,
@@ -286,7 +286,7 @@ pub fn main() -> ExitCode {
     let result = match cli.command {
         Command::Up { settings, log_json } => up(settings, None, log_json, cli.config),
         Command::Join { token, witness, settings, log_json } => {
-            up(settings, Some(agent::Ticket { token, witness }), log_json, cli.config)
+            up(settings, Some(agent::JoinOptions { token, witness }), log_json, cli.config)
         }
         Command::Install { .. } if cli.config.as_ref().is_some_and(|file| file != crate::config::FILE) => {
             Err(anyhow::anyhow!("the service reads {}: put the settings there instead of passing --config", crate::config::FILE))
@@ -296,7 +296,7 @@ pub fn main() -> ExitCode {
             install::install(
                 &config,
                 &given_to_install(),
-                token.map(|token| agent::Ticket { token, witness: false }).as_ref(),
+                token.map(|token| agent::JoinOptions { token, witness: false }).as_ref(),
             )
         }),
         Command::Uninstall { delete_volumes, force, settings } => {
@@ -333,10 +333,10 @@ pub fn main() -> ExitCode {
         }
         Command::Leave { place } => resolve_data_dir(place, cli.config).and_then(|f| access::leave(&f)),
         Command::Access { command, data } => {
-            resolve_data_dir(Place { data }, cli.config).and_then(|f| access::run(&f, &command.into()))
+            resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|f| access::run(&f, &command.into()))
         }
         Command::Settings { command, data } => {
-            resolve_data_dir(Place { data }, cli.config).and_then(|f| settings::run(&f, &command))
+            resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|f| settings::run(&f, &command))
         }
         Command::Pace { pace, place } => resolve_data_dir(place, cli.config)
             .and_then(|f| access::run(&f, &AdminCommand::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
@@ -366,7 +366,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn up(settings: Settings, ticket: Option<agent::Ticket>, log_json: bool, file: Option<PathBuf>) -> anyhow::Result<()> {
+fn up(settings: Settings, ticket: Option<agent::JoinOptions>, log_json: bool, file: Option<PathBuf>) -> anyhow::Result<()> {
     #[cfg(target_env = "gnu")]
     agent::host::heap::give_back();
     log_to(std::io::stderr, log_json);
@@ -419,7 +419,7 @@ fn from_file(file: Option<PathBuf>) -> anyhow::Result<Settings> {
     Ok(file.map(|path| Settings::read(&path)).transpose()?.unwrap_or_default())
 }
 
-fn resolve_data_dir(place: Place, file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+fn resolve_data_dir(place: DataDirArgs, file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let configured = from_file(file)?.data;
     Ok(place.data.or(configured).unwrap_or_else(|| crate::config::DATA.into()))
 }

@@ -11,7 +11,7 @@ use skein_auth::trust;
 
 use crate::agent::admin::invite;
 
-use super::Place;
+use super::DataDirArgs;
 
 /// Maximum lifetime of a token.
 const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -36,7 +36,7 @@ pub enum Command {
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
 }
 

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::agent::admin::invite;
 use crate::agent::admin::orders::{self, AdminCommand};
-use crate::agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, Standing, Step, signature, trial};
+use crate::agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, UpgradeStatus, UpgradeRequest, signature, trial};
 use crate::agent::peer::wire;
 
 use super::releases::{self, Download};
@@ -41,7 +41,7 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
         let nodes = names.lines().map(|name| Node { dir, name: name.into() });
         let (workers, trusted): (Vec<_>, Vec<_>) =
             nodes.partition(|node| members.workers().any(|worker| worker.name == node.name));
-        let mut left_out = LeftOut::default();
+        let mut left_out = SkippedNodes::default();
         upgrade_trusted(trusted, &mut builds, &mut left_out).await?;
         upgrade_workers(workers, &mut builds, &mut left_out).await;
         left_out.into_result()
@@ -49,10 +49,10 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
 }
 
 /// Upgrades trusted members. Changes nothing unless there is a build for each, and stops at the first failure.
-async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut LeftOut) -> anyhow::Result<()> {
+async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut SkippedNodes) -> anyhow::Result<()> {
     let mut plan = Vec::new();
     for node in nodes {
-        let Ok((before, _)) = node.ask(&Step::Status).await else {
+        let Ok((before, _)) = node.ask(&UpgradeRequest::Status).await else {
             left_out.silent.push(node.name);
             continue;
         };
@@ -71,13 +71,13 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
 }
 
 /// Upgrades workers, reporting failures and continuing. No response from a worker may block another node's upgrade.
-async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut LeftOut) {
+async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut SkippedNodes) {
     let reconnected = Instant::now() + RECONNECT_GRACE;
     for node in nodes {
-        let mut answer = node.ask(&Step::Status).await.map(|(standing, _)| standing);
+        let mut answer = node.ask(&UpgradeRequest::Status).await.map(|(standing, _)| standing);
         while answer.is_err() && Instant::now() < reconnected {
             sleep(Duration::from_millis(200)).await;
-            answer = node.ask(&Step::Status).await.map(|(standing, _)| standing);
+            answer = node.ask(&UpgradeRequest::Status).await.map(|(standing, _)| standing);
         }
         let Ok(before) = answer else {
             left_out.silent.push(node.name);
@@ -96,12 +96,12 @@ async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
 
 /// Names of the nodes that were not upgraded.
 #[derive(Default)]
-struct LeftOut {
+struct SkippedNodes {
     silent: Vec<String>,
     failed: Vec<String>,
 }
 
-impl LeftOut {
+impl SkippedNodes {
     fn into_result(self) -> anyhow::Result<()> {
         let groups = [
             ("left out because they do not answer or their agents predate this command", self.silent),
@@ -163,31 +163,31 @@ struct Node<'a> {
 }
 
 impl Node<'_> {
-    async fn upgrade(&self, before: &Standing, Binary { offer, file }: &Binary) -> anyhow::Result<String> {
+    async fn upgrade(&self, before: &UpgradeStatus, Binary { offer, file }: &Binary) -> anyhow::Result<String> {
         let build = &offer.build;
         if before.build == *build && !before.on_trial {
             return Ok(format!("already has this build of {}", before.version.escape_debug()));
         }
-        let (_, mut stream) = self.ask(&Step::Take(offer.clone())).await?;
+        let (_, mut stream) = self.ask(&UpgradeRequest::Take(offer.clone())).await?;
         timeout(STEP_TIMEOUT, send(file, &mut stream))
             .await
             .unwrap_or_else(|late| Err(late.into()))
             .context("failed to send the build")?;
         timeout(STALL_TIMEOUT, answer(&mut stream)).await.context("it does not answer")??;
         drop(stream);
-        let is_well = |now: &Standing| now.build == *build && (now.ready || !before.ready);
+        let is_well = |now: &UpgradeStatus| now.build == *build && (now.ready || !before.ready);
         self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_well(now) && now.on_trial).await?;
-        self.ask(&Step::Keep).await?;
+        self.ask(&UpgradeRequest::Keep).await?;
         let after = self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_well(now) && !now.on_trial).await?;
         Ok(format!("upgraded from {} to {}", before.version.escape_debug(), after.version.escape_debug()))
     }
 
     /// Waits until `condition` has held for `MIN_HEALTHY_DURATION`, for at most `limit`.
-    async fn until(&self, limit: Duration, is_so: impl Fn(&Standing) -> bool) -> anyhow::Result<Standing> {
+    async fn until(&self, limit: Duration, is_so: impl Fn(&UpgradeStatus) -> bool) -> anyhow::Result<UpgradeStatus> {
         let (end, mut since) = (Instant::now() + limit, None);
         while Instant::now() < end {
-            match self.ask(&Step::Status).await.map(|(standing, _)| standing) {
-                Ok(Standing { failed: Some(why), .. }) => {
+            match self.ask(&UpgradeRequest::Status).await.map(|(standing, _)| standing) {
+                Ok(UpgradeStatus { failed: Some(why), .. }) => {
                     bail!("it rolled back to its previous build because the new one failed: {}", why.escape_debug())
                 }
                 Ok(now) if is_so(&now) => {
@@ -202,7 +202,7 @@ impl Node<'_> {
         bail!("it is not healthy after {} s: check its log", limit.as_secs())
     }
 
-    async fn ask(&self, step: &Step) -> anyhow::Result<(Standing, UnixStream)> {
+    async fn ask(&self, step: &UpgradeRequest) -> anyhow::Result<(UpgradeStatus, UnixStream)> {
         let asked = async {
             let (_, mut stream) = orders::send(self.dir, &AdminCommand::Upgrade(self.name.clone())).await?;
             wire::write(&mut stream, step).await?;
@@ -220,8 +220,8 @@ async fn send(file: &Path, stream: &mut UnixStream) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn answer(stream: &mut UnixStream) -> anyhow::Result<Standing> {
-    let answer: Result<Standing, String> = wire::read(stream).await.context("it does not answer")?;
+async fn answer(stream: &mut UnixStream) -> anyhow::Result<UpgradeStatus> {
+    let answer: Result<UpgradeStatus, String> = wire::read(stream).await.context("it does not answer")?;
     answer.map_err(|why| anyhow!(why.replace(char::is_control, " ")))
 }
 
@@ -245,8 +245,8 @@ mod tests {
             "refuser" => build("arm64", "old"),
             _ => build("arm64", "new"),
         };
-        let standing = Standing { build, version: "1".into(), on_trial: false, ready: true, failed: None };
-        let is_query = matches!(wire::read(&mut stream).await?, Step::Status);
+        let standing = UpgradeStatus { build, version: "1".into(), on_trial: false, ready: true, failed: None };
+        let is_query = matches!(wire::read(&mut stream).await?, UpgradeRequest::Status);
         wire::write(&mut stream, &if is_query { Ok(standing) } else { Err("no") }).await
     }
 
@@ -264,7 +264,7 @@ mod tests {
             |names: &[&str]| names.iter().map(|name| Node { dir: data.path(), name: (*name).into() }).collect();
         let binary = Binary { offer: Offer { build: build("arm64", "new"), signature: None }, file: PathBuf::new() };
         let mut builds = Builds { known: [("arm64".into(), binary)].into(), download: None };
-        let mut left_out = LeftOut::default();
+        let mut left_out = SkippedNodes::default();
         upgrade_workers(nodes(&["liar", "done", "refuser"]), &mut builds, &mut left_out).await;
         let stopped = upgrade_trusted(nodes(&["refuser", "done"]), &mut builds, &mut left_out).await;
         std::fs::remove_dir_all(run).unwrap();

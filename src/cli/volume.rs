@@ -11,7 +11,7 @@ use skein_state::storage::{PRIMARY, PROMOTE, copies, items, text};
 use crate::agent::admin::orders::{self, AdminCommand};
 
 use super::client::{self, Client};
-use super::{Place, kubeconfig};
+use super::{DataDirArgs, kubeconfig};
 
 #[derive(clap::Subcommand)]
 pub enum Command {
@@ -28,12 +28,12 @@ pub enum Command {
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
-        place: Place,
+        place: DataDirArgs,
     },
 }
 
 /// A local volume.
-pub struct Local {
+pub struct LocalVolume {
     pub name: String,
     /// The claim, as `namespace/name`.
     pub claim: String,
@@ -41,12 +41,12 @@ pub struct Local {
 }
 
 /// Lists all local volumes.
-pub async fn local(client: &Client) -> anyhow::Result<Vec<Local>> {
+pub async fn local(client: &Client) -> anyhow::Result<Vec<LocalVolume>> {
     let list = client.get(&format!("/api/v1/persistentvolumes?labelSelector={PRIMARY}")).await?;
     let all = items(&list["items"]).map(|volume| {
         let (metadata, claim) = (&volume["metadata"], &volume["spec"]["claimRef"]);
         let claim = format!("{}/{}", text(&claim["namespace"]), text(&claim["name"]));
-        Local { name: text(&metadata["name"]).into(), claim, primary: text(&metadata["labels"][PRIMARY]).into() }
+        LocalVolume { name: text(&metadata["name"]).into(), claim, primary: text(&metadata["labels"][PRIMARY]).into() }
     });
     Ok(all.collect())
 }

@@ -33,14 +33,14 @@ pub const MAX_RECORD_BYTES: usize = 4 << 20;
 
 /// The first frame of a segment, which describes the segments before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Preface {
+pub(super) struct SegmentHeader {
     /// Whether this segment is the result of a compaction and replaces all earlier ones.
     pub whole: bool,
     /// The number and durable length of each earlier segment.
     pub before: Vec<(u64, u64)>,
 }
 
-impl Preface {
+impl SegmentHeader {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = SEGMENT_HEADER_MAGIC.to_vec();
         bytes.push(u8::from(self.whole));
@@ -77,8 +77,8 @@ fn checksum(length: [u8; 4], payload: &[u8]) -> u32 {
 
 /// The result of scanning a segment.
 #[derive(Debug, Default)]
-pub(super) struct Found {
-    pub preface: Option<Preface>,
+pub(super) struct SegmentScan {
+    pub preface: Option<SegmentHeader>,
     pub records: Vec<Vec<u8>>,
     /// The offset of each record.
     pub places: Vec<u64>,
@@ -102,8 +102,8 @@ pub(super) struct Gap {
 }
 
 /// Scans a segment, collecting its valid frames and the gaps between them.
-pub(super) fn read(bytes: &[u8]) -> Found {
-    let mut found = Found::default();
+pub(super) fn read(bytes: &[u8]) -> SegmentScan {
+    let mut found = SegmentScan::default();
     let mut at = SEGMENT_MAGIC.len();
     if bytes.get(..at) != Some(SEGMENT_MAGIC.as_slice()) {
         at = 0;
@@ -115,7 +115,7 @@ pub(super) fn read(bytes: &[u8]) -> Found {
                 marked = true;
                 found.sure = at as u64;
             }
-            match Preface::read(payload) {
+            match SegmentHeader::read(payload) {
                 Some(preface) => found.preface = Some(preface),
                 None => {
                     found.records.push(payload.to_vec());

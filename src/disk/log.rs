@@ -27,7 +27,7 @@ use std::io;
 
 use super::files::{Files, remove_if_there};
 pub use super::frame::MAX_RECORD_BYTES;
-use super::frame::{self, Found, Preface, SEGMENT_MAGIC};
+use super::frame::{self, SegmentScan, SegmentHeader, SEGMENT_MAGIC};
 
 /// Size beyond which a new segment is started.
 pub const SEGMENT_BYTES: u64 = 4 << 20;
@@ -36,7 +36,7 @@ const PROBE_BYTES: usize = 1 << 18;
 
 /// A write-ahead log that is open for appending.
 #[derive(Debug)]
-pub struct Log<F> {
+pub struct Wal<F> {
     files: F,
     /// The number and durable length of each earlier segment, oldest first.
     old: Vec<(u64, u64)>,
@@ -61,21 +61,21 @@ pub struct Recovered {
     /// Every readable record, in write order.
     pub records: Vec<Vec<u8>>,
     /// Every damaged or missing part.
-    pub damage: Vec<Piece>,
+    pub damage: Vec<DamagedRange>,
     /// One message for each torn write, which was never acknowledged.
     pub torn: Vec<String>,
 }
 
 /// A damaged or missing part of the WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Piece {
+pub struct DamagedRange {
     /// A message with the location and the problem.
     pub what: String,
     /// The raw bytes; empty if they are missing.
     pub bytes: Vec<u8>,
 }
 
-impl<F: Files> Log<F> {
+impl<F: Files> Wal<F> {
     /// Opens the WAL and reads all of it.
     ///
     /// First syncs what a killed process may have left in the page cache, because the caller relies on what is read.
@@ -217,7 +217,7 @@ impl<F: Files> Log<F> {
     fn beginning(&self, whole: bool) -> Vec<u8> {
         let before = if whole { Vec::new() } else { self.old.clone() };
         let mut bytes = SEGMENT_MAGIC.to_vec();
-        frame::write(&Preface { whole, before }.to_bytes(), true, &mut bytes);
+        frame::write(&SegmentHeader { whole, before }.to_bytes(), true, &mut bytes);
         bytes
     }
 
@@ -261,7 +261,7 @@ fn unless_read_only(synced: io::Result<()>) -> io::Result<()> {
 }
 
 /// Collects the records of all segments, and reports damage, missing data and torn writes.
-fn gather(segments: &mut [(u64, Found)]) -> Recovered {
+fn gather(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     let mut recovered = Recovered::default();
     // Segments that a compaction replaced do not count as missing.
     let whole = segments.first().filter(|(_, found)| found.preface.as_ref().is_some_and(|preface| preface.whole));
@@ -283,13 +283,13 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
                 recovered.torn.push(format!("{prefix} an unfinished write"));
                 found.end = found.end.min(gap.from);
             } else {
-                recovered.damage.push(Piece { what: format!("{prefix} damaged"), bytes: gap.bytes.clone() });
+                recovered.damage.push(DamagedRange { what: format!("{prefix} damaged"), bytes: gap.bytes.clone() });
             }
         }
         let reported = found.gaps.last().is_some_and(|gap| gap.to > end);
         if let Some(good) = listed.filter(|good| *good > end && !reported) {
             let what = format!("{name}: its end is missing, from offset {end} to {good}");
-            recovered.damage.push(Piece { what, bytes: Vec::new() });
+            recovered.damage.push(DamagedRange { what, bytes: Vec::new() });
         }
         // Later headers must not list bytes that were never known to be durable.
         found.end = if sure > SEGMENT_MAGIC.len() as u64 { found.end.min(sure) } else { 0 };
@@ -297,7 +297,7 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
     }
     for (number, good) in promised {
         let what = format!("{}: missing, {good} bytes", segment_name(number));
-        recovered.damage.push(Piece { what, bytes: Vec::new() });
+        recovered.damage.push(DamagedRange { what, bytes: Vec::new() });
     }
     recovered
 }
@@ -307,7 +307,7 @@ fn gather(segments: &mut [(u64, Found)]) -> Recovered {
 /// A failed sync leaves pages readable that never reach the disk, and the process that saw the error may be gone. This
 /// affects the newest segment's records after its last sync marker. Those of older segments have been rewritten
 /// already.
-fn in_doubt(segments: &[(u64, Found)], recovered: &Recovered) -> Vec<Vec<u8>> {
+fn in_doubt(segments: &[(u64, SegmentScan)], recovered: &Recovered) -> Vec<Vec<u8>> {
     let Some((_, newest)) = segments.last() else { return Vec::new() };
     let count = newest.places.iter().filter(|at| **at >= newest.sure).count();
     recovered.records[recovered.records.len() - count..].to_vec()
@@ -337,14 +337,14 @@ fn read_all(files: &(impl Files + ?Sized)) -> io::Result<Recovered> {
     Ok(gather(&mut segments))
 }
 
-fn read_segments(files: &(impl Files + ?Sized)) -> io::Result<Vec<(u64, Found)>> {
+fn read_segments(files: &(impl Files + ?Sized)) -> io::Result<Vec<(u64, SegmentScan)>> {
     let numbers = files.list()?.into_iter().filter_map(|name| segment_number(&name));
     numbers.map(|number| Ok((number, frame::read(&files.read(&segment_name(number))?)))).collect()
 }
 
 /// Removes the segments that a compaction has replaced from `segments`, and returns their numbers.
-fn take_dead(segments: &mut Vec<(u64, Found)>) -> Vec<u64> {
-    let is_whole = |found: &Found| found.preface.as_ref().is_some_and(|preface| preface.whole);
+fn take_dead(segments: &mut Vec<(u64, SegmentScan)>) -> Vec<u64> {
+    let is_whole = |found: &SegmentScan| found.preface.as_ref().is_some_and(|preface| preface.whole);
     let first = segments.iter().rposition(|(_, found)| is_whole(found)).unwrap_or_default();
     segments.drain(..first).map(|(number, _)| number).collect()
 }
@@ -367,13 +367,13 @@ mod tests {
     }
 
     fn reopen(files: &MemoryFiles) -> Recovered {
-        Log::open(files.clone()).expect("opens").1
+        Wal::open(files.clone()).expect("opens").1
     }
 
     #[test]
     fn a_retry_after_a_full_disk_loses_nothing() {
         let files = MemoryFiles::default();
-        let (mut log, _) = Log::open(files.clone()).expect("opens");
+        let (mut log, _) = Wal::open(files.clone()).expect("opens");
         log.append([&record(1)]).and_then(|()| log.sync()).expect("writes");
         files.fail_after(0);
         log.append([&record(2)]).expect_err("the disk is full");
@@ -387,7 +387,7 @@ mod tests {
     #[test]
     fn retries_on_a_full_disk_leave_no_litter() {
         let files = MemoryFiles::default();
-        let (mut log, _) = Log::open(files.clone()).expect("opens");
+        let (mut log, _) = Wal::open(files.clone()).expect("opens");
         log.append([&record(1)]).and_then(|()| log.sync()).expect("writes");
         for _ in 0..10 {
             files.fail_after(1);
@@ -403,14 +403,14 @@ mod tests {
     #[test]
     fn what_a_failed_sync_has_left_is_written_once_more_by_the_next_process() {
         let files = MemoryFiles::default();
-        let (mut log, _) = Log::open(files.clone()).expect("opens");
+        let (mut log, _) = Wal::open(files.clone()).expect("opens");
         log.append([&record(1)]).and_then(|()| log.sync()).expect("writes");
         log.append([&record(2)]).expect("writes");
         files.fail_at(files.operations());
         log.sync().expect_err("the disk is broken");
         drop(log);
         // The page cache still holds data that never reached the disk.
-        let (mut log, recovered) = Log::open(files.clone()).expect("opens");
+        let (mut log, recovered) = Wal::open(files.clone()).expect("opens");
         assert_eq!(recovered.records, [record(1), record(2)]);
         log.append([&record(3)]).and_then(|()| log.sync()).expect("writes");
         files.crash(0);
@@ -421,7 +421,7 @@ mod tests {
     #[test]
     fn one_damaged_byte_costs_at_most_one_record() {
         let pristine = MemoryFiles::default();
-        let (mut log, _) = Log::open(pristine.clone()).expect("opens");
+        let (mut log, _) = Wal::open(pristine.clone()).expect("opens");
         let all: Vec<_> = (0..8).map(record).collect();
         log.append(&all).and_then(|()| log.sync()).expect("writes");
         let size = pristine.read("000000000001.log").expect("is there").len();
@@ -438,7 +438,7 @@ mod tests {
     #[test]
     fn compaction_forgets_the_dead_and_keeps_what_follows() {
         let files = MemoryFiles::default();
-        let (mut log, _) = Log::open(files.clone()).expect("opens");
+        let (mut log, _) = Wal::open(files.clone()).expect("opens");
         let all: Vec<_> = (0..100).map(record).collect();
         log.append(&all).and_then(|()| log.sync()).expect("writes");
         let before = log.bytes();

@@ -23,7 +23,7 @@ struct Disk {
     /// The inode of each name after a crash.
     durable: BTreeMap<String, u64>,
     /// Name changes since the directory was last synced.
-    renames: Vec<Renamed>,
+    renames: Vec<NameChange>,
     /// File contents by inode.
     files: BTreeMap<u64, Contents>,
     next: u64,
@@ -49,7 +49,7 @@ struct Contents {
 
 /// A change to a directory entry.
 #[derive(Clone, Debug)]
-enum Renamed {
+enum NameChange {
     Made(String, u64),
     Moved(String, String, u64),
     Removed(String),
@@ -182,7 +182,7 @@ impl Contents {
     }
 }
 
-impl Renamed {
+impl NameChange {
     fn apply(self, names: &mut BTreeMap<String, u64>) {
         match self {
             Self::Made(name, inode) => drop(names.insert(name, inode)),
@@ -224,7 +224,7 @@ impl Disk {
         Ok(self.files.get_mut(inode).expect("every name has its file"))
     }
 
-    fn rename(&mut self, change: Renamed) {
+    fn rename(&mut self, change: NameChange) {
         change.clone().apply(&mut self.live);
         self.renames.push(change);
     }
@@ -249,7 +249,7 @@ impl Files for MemoryFiles {
             let inode = disk.next;
             disk.next += 1;
             disk.files.insert(inode, Contents::default());
-            disk.rename(Renamed::Made(name.to_owned(), inode));
+            disk.rename(NameChange::Made(name.to_owned(), inode));
         }
         let written = if spent.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
         disk.written += written.len() as u64;
@@ -277,7 +277,7 @@ impl Files for MemoryFiles {
         let mut disk = self.disk();
         disk.spend().0?;
         let inode = *disk.live.get(from).ok_or(io::ErrorKind::NotFound)?;
-        disk.rename(Renamed::Moved(from.to_owned(), to.to_owned(), inode));
+        disk.rename(NameChange::Moved(from.to_owned(), to.to_owned(), inode));
         Ok(())
     }
 
@@ -288,7 +288,7 @@ impl Files for MemoryFiles {
             return Err(io::ErrorKind::StorageFull.into());
         }
         disk.named(name)?;
-        disk.rename(Renamed::Removed(name.to_owned()));
+        disk.rename(NameChange::Removed(name.to_owned()));
         Ok(())
     }
 

@@ -72,7 +72,7 @@ mod tests {
     use skein_consensus::election::{Register, Stamp};
 
     use super::super::identity::REGISTERS;
-    use super::super::registry::{self, Ledger};
+    use super::super::registry::{self, RegistryWriter};
     use super::super::{Files, MemoryFiles, sealed};
     use super::*;
 
@@ -89,8 +89,8 @@ mod tests {
         Registry { voters: Voters::default(), registers: leases.chain(levels).collect() }
     }
 
-    fn saved(registry: &Registry) -> (MemoryFiles, Ledger) {
-        let (mut files, mut ledger) = (MemoryFiles::default(), Ledger::default());
+    fn saved(registry: &Registry) -> (MemoryFiles, RegistryWriter) {
+        let (mut files, mut ledger) = (MemoryFiles::default(), RegistryWriter::default());
         ledger.save(&mut files, registry).unwrap();
         (files, ledger)
     }

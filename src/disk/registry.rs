@@ -47,7 +47,7 @@ struct Edit {
 /// The changes of one save, which form one journal frame.
 #[derive(Debug, PartialEq, Encode, Decode)]
 #[cbor(map)]
-struct Save {
+struct JournalEntry {
     #[n(0)]
     edits: Vec<Edit>,
     /// The stamp up to which uncommitted writes became committed. Applied before the edits.
@@ -57,7 +57,7 @@ struct Save {
 
 /// Writes a [`Registry`] incrementally, tracking what is already on disk.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct RegistryWriter {
     durable: Registry,
     /// The open journal; `None` if the next save must write a checkpoint.
     journal: Option<Journal>,
@@ -71,7 +71,7 @@ struct Journal {
     most: usize,
 }
 
-impl Ledger {
+impl RegistryWriter {
     /// Creates a writer for the registry that is on disk. The first save writes a checkpoint.
     pub fn new(durable: Registry) -> Self {
         Self { durable, journal: None }
@@ -111,7 +111,7 @@ fn begin(files: &mut dyn Files, registry: &Registry) -> Result<Journal, FileErro
 }
 
 impl Journal {
-    fn append(self, files: &mut dyn Files, save: &Save) -> Result<Self, FileError> {
+    fn append(self, files: &mut dyn Files, save: &JournalEntry) -> Result<Self, FileError> {
         let payload = minicbor::to_vec(save).expect("encoding into a Vec cannot fail");
         let sum = checksum(self.last, &payload);
         let mut bytes = if self.bytes == 0 { self.last.to_le_bytes().to_vec() } else { Vec::new() };
@@ -138,7 +138,7 @@ fn checksum(before: u32, payload: &[u8]) -> u32 {
 
 /// Updates `before` to equal `now` without copying all registers, and returns the change. Returns `None`, leaving
 /// `before` partly updated, if a journal cannot express it because registers were removed or the voters changed.
-fn catch_up(before: &mut Registry, now: &Registry) -> Option<Save> {
+fn catch_up(before: &mut Registry, now: &Registry) -> Option<JournalEntry> {
     if before.voters != now.voters {
         return None;
     }
@@ -158,7 +158,7 @@ fn catch_up(before: &mut Registry, now: &Registry) -> Option<Save> {
         edits.push(edit(&key, before_of(base, &key), &register));
         base.insert(key, register);
     }
-    Some(Save { edits, known })
+    Some(JournalEntry { edits, known })
 }
 
 /// Returns the value that a register's delta is based on: its previous value, or the committed one for a new
@@ -185,7 +185,7 @@ pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry
     let Some((sum, _)) = sealed::sum(files, name)? else { return Ok(None) };
     let journals = [REGISTERS_LOG, REGISTERS_LOG_COPY].map(|name| files.read(name).unwrap_or_default());
     let saves = journals.iter().map(|journal| saves(journal, sum)).max_by_key(Vec::len).unwrap_or_default();
-    for Save { edits, known } in saves {
+    for JournalEntry { edits, known } in saves {
         if let Some(known) = known {
             election::settle(&mut registry.registers, known);
         }
@@ -201,7 +201,7 @@ pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry
 #[doc(hidden)]
 pub fn fuzz(payloads: &[u8]) -> usize {
     let mut files = super::memory::MemoryFiles::default();
-    let mut ledger = Ledger::new(Registry::default());
+    let mut ledger = RegistryWriter::new(Registry::default());
     ledger.save(&mut files, &Registry::default()).expect("memory can be written");
     let Ok(Some((sum, _))) = sealed::sum(&files, REGISTERS) else { return 0 };
     let (mut journal, mut last, mut rest) = (sum.to_le_bytes().to_vec(), sum, payloads);
@@ -220,7 +220,7 @@ pub fn fuzz(payloads: &[u8]) -> usize {
 }
 
 /// Reads the entries of a journal that continues the checkpoint with the checksum `sum`.
-fn saves(journal: &[u8], sum: u32) -> Vec<Save> {
+fn saves(journal: &[u8], sum: u32) -> Vec<JournalEntry> {
     let (mut saves, mut last) = (Vec::new(), sum);
     let Some(mut rest) = journal.strip_prefix(&sum.to_le_bytes()[..]) else { return saves };
     let word = |bytes: &[u8]| u32::from_le_bytes(bytes.try_into().expect("four bytes"));
@@ -228,7 +228,7 @@ fn saves(journal: &[u8], sum: u32) -> Vec<Save> {
         let length = usize::try_from(word(&header[..4])).unwrap_or(usize::MAX);
         let Some((payload, behind)) = behind.split_at_checked(length) else { break };
         let found = word(&header[4..]);
-        let save = (checksum(last, payload) == found).then(|| minicbor::decode::<Save>(payload).ok()).flatten();
+        let save = (checksum(last, payload) == found).then(|| minicbor::decode::<JournalEntry>(payload).ok()).flatten();
         let Some(save) = save else { break };
         saves.push(save);
         (last, rest) = (found, behind);
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn what_the_fuzz_target_is_given_is_read() {
-        let save = Save { edits: vec![edit("a", &[], &register(1, "abc"))], known: Some(Stamp::default()) };
+        let save = JournalEntry { edits: vec![edit("a", &[], &register(1, "abc"))], known: Some(Stamp::default()) };
         let payload = minicbor::to_vec(save).expect("encodes");
         let frame = [&u16::try_from(payload.len()).expect("short").to_le_bytes()[..], &payload].concat();
         assert_eq!(fuzz(&[&frame[..], &frame, b"\x05\x00nodes"].concat()), 2);
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn a_lease_renewed_every_two_seconds_for_a_day_writes_under_10_mb() {
         let mut files = MemoryFiles::default();
-        let mut ledger = Ledger::new(Registry::default());
+        let mut ledger = RegistryWriter::new(Registry::default());
         ledger.save(&mut files, &registry(0)).expect("writes");
         let before = files.written();
         for n in 1..=43_200 {
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn what_was_saved_survives_a_crash_at_any_operation() {
         let run = |files: &mut MemoryFiles| -> Option<u64> {
-            let mut ledger = Ledger::new(Registry::default());
+            let mut ledger = RegistryWriter::new(Registry::default());
             let mut last = None;
             for n in 0..6 {
                 let mut registry = registry(n);
@@ -354,7 +354,7 @@ mod tests {
             registry
         };
         let run = |files: &mut MemoryFiles| -> Option<u64> {
-            let mut ledger = Ledger::default();
+            let mut ledger = RegistryWriter::default();
             (0..9).take_while(|n| ledger.save(files, &voter(*n)).is_ok()).last()
         };
         let mut whole = MemoryFiles::default();
@@ -376,7 +376,7 @@ mod tests {
     #[test]
     fn a_flipped_byte_of_either_journal_loses_nothing_and_neither_does_a_lost_file() {
         let mut files = MemoryFiles::default();
-        let mut ledger = Ledger::new(Registry::default());
+        let mut ledger = RegistryWriter::new(Registry::default());
         for n in 0..4 {
             ledger.save(&mut files, &registry(n)).expect("writes");
         }
@@ -396,7 +396,7 @@ mod tests {
     #[test]
     fn after_a_write_that_failed_all_is_written_anew() {
         let mut files = MemoryFiles::default();
-        let mut ledger = Ledger::new(Registry::default());
+        let mut ledger = RegistryWriter::new(Registry::default());
         ledger.save(&mut files, &registry(0)).expect("writes");
         for failing in 0..8 {
             files.fail_at(files.operations() + failing);

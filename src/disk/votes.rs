@@ -11,35 +11,35 @@ use skein_consensus::election::{Ballot, Registers, SaveId, Voters};
 
 use super::files::Files;
 use super::identity::{Registry, VOTE, Vote};
-use super::registry::Ledger;
+use super::registry::RegistryWriter;
 use super::sealed::{self, FileError};
-use super::writer::{Place, Report};
+use super::writer::{WriterKind, DiskReport};
 
 /// Delay before retrying a failed write.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The handle to the vote writer thread. Dropping it writes the pending save and joins the thread.
 #[derive(Debug)]
-pub struct Votes {
+pub struct VoteWriter {
     queue: Arc<SaveQueue>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
 struct SaveQueue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<PendingSave>,
     bell: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingSave {
     last: Option<SaveId>,
     ballot: Option<Ballot>,
     registers: Option<Registers>,
     closed: bool,
 }
 
-impl Votes {
+impl VoteWriter {
     /// Starts the thread. `vote` and `registers` are the current contents of the files. With `vote_unsaved`, the vote
     /// is not in its file yet and is written first. `report` is called on the thread.
     pub fn spawn(
@@ -47,12 +47,12 @@ impl Votes {
         vote: Vote,
         registers: Registers,
         owed: bool,
-        report: impl FnMut(Report) + Send + 'static,
+        report: impl FnMut(DiskReport) + Send + 'static,
     ) -> Self {
         let queue = Arc::new(SaveQueue::default());
         let voters = vote.ballot.as_ref().map(|b| b.voters.clone()).unwrap_or_default();
         let registry = Registry { voters, registers };
-        let ledger = Ledger::new(registry.clone());
+        let ledger = RegistryWriter::new(registry.clone());
         let worker = VoteWorker { files, vote, registry, ledger, owed, report, queue: Arc::clone(&queue) };
         let thread = std::thread::Builder::new().name("votes".into()).spawn(move || worker.run());
         Self { queue, thread: Some(thread.expect("the system can start a thread")) }
@@ -68,7 +68,7 @@ impl Votes {
     }
 }
 
-impl Drop for Votes {
+impl Drop for VoteWriter {
     fn drop(&mut self) {
         self.queue.lock().closed = true;
         self.queue.bell.notify_one();
@@ -79,13 +79,13 @@ impl Drop for Votes {
 }
 
 impl SaveQueue {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, PendingSave> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for the pending save and takes it. Returns `None` once the queue is closed and empty.
     fn take(&self) -> Option<(SaveId, Option<Ballot>, Option<Registers>)> {
-        let idle = |w: &mut Waiting| w.last.is_none() && !w.closed;
+        let idle = |w: &mut PendingSave| w.last.is_none() && !w.closed;
         let mut waiting = self.bell.wait_while(self.lock(), idle).unwrap_or_else(PoisonError::into_inner);
         Some((waiting.last.take()?, waiting.ballot.take(), waiting.registers.take()))
     }
@@ -104,13 +104,13 @@ struct VoteWorker<F, R> {
     files: F,
     vote: Vote,
     registry: Registry,
-    ledger: Ledger,
+    ledger: RegistryWriter,
     owed: bool,
     report: R,
     queue: Arc<SaveQueue>,
 }
 
-impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
+impl<F: Files, R: FnMut(DiskReport)> VoteWorker<F, R> {
     fn run(mut self) {
         if self.owed && !self.insist(true, false) {
             return;
@@ -132,7 +132,7 @@ impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
             if !self.insist(new_vote, new_registry) {
                 return;
             }
-            (self.report)(Report::Saved(id));
+            (self.report)(DiskReport::Saved(id));
         }
     }
 
@@ -147,14 +147,14 @@ impl<F: Files, R: FnMut(Report)> VoteWorker<F, R> {
                     let message = format!("failed to write the vote: {error}");
                     if last_error.as_ref() != Some(&message) {
                         last_error = Some(message.clone());
-                        (self.report)(Report::Failed(Place::Votes, message));
+                        (self.report)(DiskReport::Failed(WriterKind::Votes, message));
                     }
                     std::thread::sleep(RETRY_INTERVAL);
                 }
             }
         }
         if last_error.is_some() {
-            (self.report)(Report::Recovered(Place::Votes));
+            (self.report)(DiskReport::Recovered(WriterKind::Votes));
         }
         true
     }
@@ -182,10 +182,10 @@ mod tests {
     use super::super::registry;
     use super::*;
 
-    fn start(files: &MemoryFiles) -> (Votes, Receiver<Report>) {
+    fn start(files: &MemoryFiles) -> (VoteWriter, Receiver<DiskReport>) {
         let (reports, seen) = channel();
         let vote = Vote { incarnation: 3, ..Vote::default() };
-        (Votes::spawn(files.clone(), vote, Registers::new(), false, move |r| drop(reports.send(r))), seen)
+        (VoteWriter::spawn(files.clone(), vote, Registers::new(), false, move |r| drop(reports.send(r))), seen)
     }
 
     fn ballot(term: u64) -> Ballot {
@@ -207,7 +207,7 @@ mod tests {
         let files = MemoryFiles::default();
         let (votes, seen) = start(&files);
         votes.save(SaveId(1), Some(ballot(7)), Some(registers(1)));
-        assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(1)));
+        assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
         files.crash(0);
         assert_eq!(vote(&files), Vote { incarnation: 3, ballot: Some(ballot(7)), term: Term(0) });
         let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
@@ -221,7 +221,7 @@ mod tests {
         votes.save(SaveId(1), Some(ballot(1)), Some(registers(1)));
         votes.save(SaveId(2), None, Some(registers(2)));
         votes.save(SaveId(3), Some(ballot(9)), None);
-        while seen.recv().expect("a report") != Report::Saved(SaveId(3)) {}
+        while seen.recv().expect("a report") != DiskReport::Saved(SaveId(3)) {}
         assert_eq!(vote(&files).ballot, Some(ballot(9)));
         let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
         assert_eq!((kept.voters, kept.registers), (ballot(9).voters, registers(2)));
@@ -238,9 +238,9 @@ mod tests {
             };
             let (votes, seen) = start(&files);
             votes.save(SaveId(1), Some(of(7)), Some(registers(1)));
-            assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(1)));
+            assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
             votes.save(SaveId(2), Some(of(8)), None);
-            assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(2)));
+            assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(2)));
             let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
             assert_eq!((kept.voters == of(8).voters, vote(&files).ballot), (written, Some(of(8))));
         }
@@ -252,10 +252,10 @@ mod tests {
         let (votes, seen) = start(&files);
         files.fail_after(0);
         votes.save(SaveId(1), Some(ballot(1)), None);
-        assert!(matches!(seen.recv().expect("a report"), Report::Failed(Place::Votes, _)));
+        assert!(matches!(seen.recv().expect("a report"), DiskReport::Failed(WriterKind::Votes, _)));
         files.repair();
-        assert_eq!(seen.recv().expect("a report"), Report::Recovered(Place::Votes));
-        assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(1)));
+        assert_eq!(seen.recv().expect("a report"), DiskReport::Recovered(WriterKind::Votes));
+        assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
         assert_eq!(vote(&files).ballot, Some(ballot(1)));
     }
 
@@ -265,12 +265,12 @@ mod tests {
         files.fail_after(0);
         let (reports, seen) = channel();
         let owed = Vote { incarnation: 9, ballot: Some(ballot(3)), ..Vote::default() };
-        let votes = Votes::spawn(files.clone(), owed.clone(), Registers::new(), true, move |r| drop(reports.send(r)));
-        assert!(matches!(seen.recv().expect("a report"), Report::Failed(Place::Votes, _)), "reported immediately");
+        let votes = VoteWriter::spawn(files.clone(), owed.clone(), Registers::new(), true, move |r| drop(reports.send(r)));
+        assert!(matches!(seen.recv().expect("a report"), DiskReport::Failed(WriterKind::Votes, _)), "reported immediately");
         votes.save(SaveId(1), None, Some(registers(1)));
         files.repair();
-        assert_eq!(seen.recv().expect("a report"), Report::Recovered(Place::Votes));
-        assert_eq!(seen.recv().expect("a report"), Report::Saved(SaveId(1)));
+        assert_eq!(seen.recv().expect("a report"), DiskReport::Recovered(WriterKind::Votes));
+        assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
         assert_eq!(vote(&files), owed);
     }
 

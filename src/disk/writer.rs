@@ -17,7 +17,7 @@ use skein_base::ids::PersistId;
 use skein_consensus::election::SaveId;
 
 use super::files::Files;
-use super::log::Log;
+use super::log::Wal;
 
 /// Capacity of the job queue.
 pub const QUEUE_CAPACITY: usize = 1_024;
@@ -36,7 +36,7 @@ pub const MAX_BACKLOG_BYTES: usize = 16 << 20;
 
 /// A request to the writer thread.
 #[derive(Debug)]
-pub enum Job {
+pub enum WalJob {
     /// Appends a batch.
     Append {
         /// The batch's id. Ids must be in order.
@@ -52,7 +52,7 @@ pub enum Job {
 
 /// A report from the WAL writer or the vote writer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum DiskReport {
     /// All batches up to this one are durable.
     Persisted(PersistId),
     /// All saves of the ballot and registers up to this one are durable.
@@ -60,14 +60,14 @@ pub enum Report {
     /// Requests a compaction, because the WAL has grown far beyond its live records or the backlog was dropped.
     Grown,
     /// A write failed, and the writer keeps retrying. Sent once for each distinct error message.
-    Failed(Place, String),
+    Failed(WriterKind, String),
     /// The disk works again.
-    Recovered(Place),
+    Recovered(WriterKind),
 }
 
 /// Identifies one of the two writer threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum WriterKind {
     /// The WAL writer.
     Log,
     /// The writer of the ballot and registers.
@@ -76,16 +76,16 @@ pub enum Place {
 
 /// The handle to the WAL writer thread. Dropping it writes all pending records and joins the thread.
 #[derive(Debug)]
-pub struct Writer {
-    jobs: Option<SyncSender<Job>>,
+pub struct WalWriter {
+    jobs: Option<SyncSender<WalJob>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Writer {
+impl WalWriter {
     /// Starts the thread. `report` is called on that thread.
-    pub fn spawn<F: Files + 'static>(log: Log<F>, report: impl FnMut(Report) + Send + 'static) -> Self {
+    pub fn spawn<F: Files + 'static>(log: Wal<F>, report: impl FnMut(DiskReport) + Send + 'static) -> Self {
         let (jobs, inbox) = sync_channel(QUEUE_CAPACITY);
-        let state = State::new(log, report);
+        let state = WriterState::new(log, report);
         let thread = std::thread::Builder::new()
             .name("log".into())
             .spawn(move || state.run(&inbox))
@@ -94,7 +94,7 @@ impl Writer {
     }
 
     /// Submits a job. Blocks while [`QUEUE_CAPACITY`] jobs are waiting.
-    pub fn write(&self, job: Job) {
+    pub fn write(&self, job: WalJob) {
         if let Some(jobs) = &self.jobs {
             // Sending cannot fail, because the thread exits only after this sender is dropped.
             let _ = jobs.send(job);
@@ -102,7 +102,7 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for WalWriter {
     fn drop(&mut self) {
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
@@ -111,8 +111,8 @@ impl Drop for Writer {
     }
 }
 
-pub(super) struct State<F, R> {
-    log: Log<F>,
+pub(super) struct WriterState<F, R> {
+    log: Wal<F>,
     report: R,
     /// All records since the last sync, kept in case they must be written again.
     unsynced: Vec<Vec<u8>>,
@@ -132,15 +132,15 @@ pub(super) struct State<F, R> {
     asked: bool,
 }
 
-impl<F: Files, R: FnMut(Report)> State<F, R> {
-    pub(super) fn new(log: Log<F>, report: R) -> Self {
+impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
+    pub(super) fn new(log: Wal<F>, report: R) -> Self {
         let limit = COMPACT_BYTES;
         let (unsynced, appended, bytes) = (Vec::new(), 0, 0);
         let (forgotten, last_error, asked) = (false, None, false);
         Self { log, report, unsynced, appended, bytes, forgotten, last: None, due: None, last_error, limit, asked }
     }
 
-    fn run(mut self, inbox: &Receiver<Job>) {
+    fn run(mut self, inbox: &Receiver<WalJob>) {
         loop {
             match self.next(inbox) {
                 Ok(job) => self.take(job),
@@ -158,22 +158,22 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
         }
     }
 
-    fn next(&self, inbox: &Receiver<Job>) -> Result<Job, RecvTimeoutError> {
+    fn next(&self, inbox: &Receiver<WalJob>) -> Result<WalJob, RecvTimeoutError> {
         match self.due {
             Some(due) => inbox.recv_timeout(due.saturating_duration_since(Instant::now())),
             None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
         }
     }
 
-    pub(super) fn take(&mut self, job: Job) {
+    pub(super) fn take(&mut self, job: WalJob) {
         match job {
-            Job::Append { id, records, urgent } => {
+            WalJob::Append { id, records, urgent } => {
                 self.keep(records);
                 self.last = Some(id);
                 let due = Instant::now() + if urgent { Duration::ZERO } else { MAX_SYNC_DELAY };
                 self.due = Some(self.due.map_or(due, |d| d.min(due)));
             }
-            Job::Compact(records) => self.compact(&records),
+            WalJob::Compact(records) => self.compact(&records),
         }
     }
 
@@ -209,7 +209,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
             Ok(()) if self.forgotten => {}
             Ok(()) => {
                 if self.last_error.take().is_some() {
-                    (self.report)(Report::Recovered(Place::Log));
+                    (self.report)(DiskReport::Recovered(WriterKind::Log));
                 }
             }
             Err(error) => {
@@ -218,7 +218,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
                 let message = format!("failed to write the log: {error}");
                 if self.last_error.as_ref() != Some(&message) {
                     self.last_error = Some(message.clone());
-                    (self.report)(Report::Failed(Place::Log, message));
+                    (self.report)(DiskReport::Failed(WriterKind::Log, message));
                 }
             }
         }
@@ -240,7 +240,7 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
         }
         self.log.probe()?;
         (self.asked, self.due) = (true, None);
-        (self.report)(Report::Grown);
+        (self.report)(DiskReport::Grown);
         Ok(())
     }
 
@@ -252,11 +252,11 @@ impl<F: Files, R: FnMut(Report)> State<F, R> {
         self.forget();
         self.due = None;
         if let Some(id) = self.last.take() {
-            (self.report)(Report::Persisted(id));
+            (self.report)(DiskReport::Persisted(id));
         }
         if self.log.bytes() > self.limit && !self.asked {
             self.asked = true;
-            (self.report)(Report::Grown);
+            (self.report)(DiskReport::Grown);
         }
         Ok(())
     }
@@ -286,12 +286,12 @@ mod tests {
     use super::*;
     use std::sync::mpsc::channel;
 
-    fn append(id: u64, urgent: bool) -> Job {
-        Job::Append { id: PersistId(id), records: vec![id.to_string().into_bytes()], urgent }
+    fn append(id: u64, urgent: bool) -> WalJob {
+        WalJob::Append { id: PersistId(id), records: vec![id.to_string().into_bytes()], urgent }
     }
 
     fn records(files: &MemoryFiles) -> Vec<String> {
-        let recovered = Log::open(files.clone()).expect("opens").1;
+        let recovered = Wal::open(files.clone()).expect("opens").1;
         recovered.records.into_iter().map(|r| String::from_utf8(r).expect("digits")).collect()
     }
 
@@ -299,12 +299,12 @@ mod tests {
     fn what_is_reported_is_durable_and_in_order() {
         let files = MemoryFiles::default();
         let (reports, seen) = channel();
-        let log = Log::open(files.clone()).expect("opens").0;
-        let writer = Writer::spawn(log, move |r| drop(reports.send(r)));
+        let log = Wal::open(files.clone()).expect("opens").0;
+        let writer = WalWriter::spawn(log, move |r| drop(reports.send(r)));
         writer.write(append(1, false));
         writer.write(append(2, true));
         let first = seen.recv().expect("a report");
-        assert!(matches!(first, Report::Persisted(PersistId(2))), "{first:?}");
+        assert!(matches!(first, DiskReport::Persisted(PersistId(2))), "{first:?}");
         files.crash(0);
         assert_eq!(records(&files), ["1", "2"]);
     }
@@ -313,14 +313,14 @@ mod tests {
     fn a_full_disk_is_told_once_and_retried() {
         let files = MemoryFiles::default();
         let (reports, seen) = channel();
-        let log = Log::open(files.clone()).expect("opens").0;
-        let writer = Writer::spawn(log, move |r| drop(reports.send(r)));
+        let log = Wal::open(files.clone()).expect("opens").0;
+        let writer = WalWriter::spawn(log, move |r| drop(reports.send(r)));
         files.fail_after(0);
         writer.write(append(1, true));
-        assert!(matches!(seen.recv().expect("a report"), Report::Failed(Place::Log, _)));
+        assert!(matches!(seen.recv().expect("a report"), DiskReport::Failed(WriterKind::Log, _)));
         files.repair();
-        assert_eq!(seen.recv().expect("a report"), Report::Persisted(PersistId(1)));
-        assert_eq!(seen.recv().expect("a report"), Report::Recovered(Place::Log));
+        assert_eq!(seen.recv().expect("a report"), DiskReport::Persisted(PersistId(1)));
+        assert_eq!(seen.recv().expect("a report"), DiskReport::Recovered(WriterKind::Log));
         files.crash(0);
         assert_eq!(records(&files), ["1"]);
     }
@@ -329,15 +329,15 @@ mod tests {
     fn what_a_full_disk_makes_wait_is_bounded_and_durable_in_the_end() {
         let files = MemoryFiles::default();
         let (reports, seen) = channel();
-        let mut state = State::new(Log::open(files.clone()).expect("opens").0, move |r| drop(reports.send(r)));
+        let mut state = WriterState::new(Wal::open(files.clone()).expect("opens").0, move |r| drop(reports.send(r)));
         files.fail_after(0);
-        let large = |id: u64| Job::Append { id: PersistId(id), records: vec![vec![7; 1 << 20]], urgent: true };
+        let large = |id: u64| WalJob::Append { id: PersistId(id), records: vec![vec![7; 1 << 20]], urgent: true };
         for id in 1..100 {
             state.take(large(id));
             state.flush();
             assert!(state.bytes <= MAX_BACKLOG_BYTES + (1 << 20) && state.unsynced.len() <= 17, "{} bytes", state.bytes);
         }
-        assert!(matches!(seen.try_recv(), Ok(Report::Failed(Place::Log, _))));
+        assert!(matches!(seen.try_recv(), Ok(DiskReport::Failed(WriterKind::Log, _))));
         state.hurry();
         state.flush();
         assert!(seen.try_recv().is_err(), "reported once, and no compaction is requested while the disk is full");
@@ -345,8 +345,8 @@ mod tests {
         files.repair();
         state.hurry();
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(Report::Grown));
-        let alive = || Job::Compact(vec![b"all".as_slice().into(), b"alive".as_slice().into()]);
+        assert_eq!(seen.try_recv(), Ok(DiskReport::Grown));
+        let alive = || WalJob::Compact(vec![b"all".as_slice().into(), b"alive".as_slice().into()]);
         files.fail_after(0);
         state.take(alive());
         state.flush();
@@ -354,11 +354,11 @@ mod tests {
         files.repair();
         state.hurry();
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(Report::Grown), "requested again");
+        assert_eq!(seen.try_recv(), Ok(DiskReport::Grown), "requested again");
         state.take(alive());
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(Report::Persisted(PersistId(99))));
-        assert_eq!(seen.try_recv(), Ok(Report::Recovered(Place::Log)));
+        assert_eq!(seen.try_recv(), Ok(DiskReport::Persisted(PersistId(99))));
+        assert_eq!(seen.try_recv(), Ok(DiskReport::Recovered(WriterKind::Log)));
         state.take(append(100, true));
         state.flush();
         files.crash(0);
@@ -369,8 +369,8 @@ mod tests {
     #[test]
     fn dropping_the_writer_writes_what_waits() {
         let files = MemoryFiles::default();
-        let log = Log::open(files.clone()).expect("opens").0;
-        let writer = Writer::spawn(log, |_| {});
+        let log = Wal::open(files.clone()).expect("opens").0;
+        let writer = WalWriter::spawn(log, |_| {});
         writer.write(append(1, false));
         drop(writer);
         files.crash(0);

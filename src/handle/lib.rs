@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use skein_auth::trust::{Declined, TrustState};
 use skein_base::ids::NodeId;
 use skein_node::partition::Partition;
-use skein_node::{Done, Input, Order, Request};
+use skein_node::{OrderResult, Input, Order, Request};
 use skein_object::Note;
 use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
@@ -30,15 +30,15 @@ pub type Answer = Result<Committed, Rejected>;
 pub type PendingRequest = (Request, oneshot::Sender<Answer>);
 
 /// Whether to recover by force, and where the answer goes.
-pub type Recovery = (bool, oneshot::Sender<Result<String, String>>);
+pub type RecoveryRequest = (bool, oneshot::Sender<Result<String, String>>);
 
 /// A door to the node's loop. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Handle {
     requests: mpsc::Sender<PendingRequest>,
-    recoveries: mpsc::Sender<Recovery>,
+    recoveries: mpsc::Sender<RecoveryRequest>,
     notes: mpsc::Sender<Input>,
-    orders: mpsc::Sender<(Order, oneshot::Sender<Done>)>,
+    orders: mpsc::Sender<(Order, oneshot::Sender<OrderResult>)>,
     trust_state: watch::Receiver<Arc<TrustState>>,
     snapshot: watch::Receiver<Snapshot>,
     routes: watch::Receiver<Arc<Routes>>,
@@ -51,11 +51,11 @@ pub struct Inbox {
     /// Requests come out here.
     pub requests: mpsc::Receiver<PendingRequest>,
     /// Who wants a new generation of the cluster.
-    pub recoveries: mpsc::Receiver<Recovery>,
+    pub recoveries: mpsc::Receiver<RecoveryRequest>,
     /// What users are to be told, which needs no answer.
     pub notes: mpsc::Receiver<Input>,
     /// What the leader is to be asked for.
-    pub orders: mpsc::Receiver<(Order, oneshot::Sender<Done>)>,
+    pub orders: mpsc::Receiver<(Order, oneshot::Sender<OrderResult>)>,
     /// Who is who goes in here.
     pub trust_state: watch::Sender<Arc<TrustState>>,
     /// Snapshots go in here.
@@ -148,7 +148,7 @@ impl Handle {
     ///
     /// # Errors
     /// Why it is not done, and whether to ask again may help.
-    pub async fn order(&self, order: Order) -> Done {
+    pub async fn order(&self, order: Order) -> OrderResult {
         let (done_in, done) = oneshot::channel();
         self.orders.send((order, done_in)).await.ok();
         done.await.unwrap_or_else(|_| Err(Declined::for_now("the agent is shutting down")))

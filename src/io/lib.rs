@@ -12,8 +12,8 @@ mod usage;
 
 pub use call::{Call, Calls, Duplex, VolumeOp, Stream};
 pub use logs::{LogOptions, LogStream, Logs};
-pub use session::{Ended, Frame, MAX_CHUNK_BYTES, Session, Sessions, Streams, Talk, talk};
-pub use usage::{Amounts, ContainerUsage, Meters, Usage};
+pub use session::{SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Sessions, Streams, SessionChannel, talk};
+pub use usage::{ResourceUsage, ContainerUsage, Meters, Usage};
 
 /// Access to the logs, sessions and resource usage of containers on any node.
 pub trait Containers: Logs + Sessions + Meters {}

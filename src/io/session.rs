@@ -12,11 +12,11 @@ pub const MAX_CHUNK_BYTES: usize = 32 * 1024;
 
 /// Opens sessions in containers, wherever they run.
 pub trait Sessions: Send + Sync {
-    /// Opens a session on a node; it lasts until either side drops its [`Talk`].
+    /// Opens a session on a node; it lasts until either side drops its [`SessionChannel`].
     ///
     /// # Errors
     /// One sentence: the container does not run there, nobody listens at the port, the node or its runtime does not answer.
-    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>>;
+    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>>;
 }
 
 /// With what somebody wants to talk.
@@ -75,13 +75,13 @@ pub enum Frame {
     /// From standard error.
     Error(Bytes),
     /// How it ended; nothing comes after it. A session that ends without was cut off.
-    Ended(Ended),
+    Ended(SessionEnd),
 }
 
 /// How a session ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Ended {
+pub enum SessionEnd {
     /// The process ended with this code; 0 also for a connection that ended, or if nothing is known.
     Exit(i64),
     /// It could not be begun or went wrong, in one sentence.
@@ -90,7 +90,7 @@ pub enum Ended {
 
 /// One side of a session.
 #[derive(Debug)]
-pub struct Talk {
+pub struct SessionChannel {
     /// To the other side. Dropped: this side has gone.
     pub say: mpsc::Sender<Frame>,
     /// From the other side. At its end the other side has gone.
@@ -98,7 +98,7 @@ pub struct Talk {
 }
 
 /// Makes the two sides of a session.
-pub fn talk() -> (Talk, Talk) {
+pub fn talk() -> (SessionChannel, SessionChannel) {
     let (one, other) = (mpsc::channel(QUEUE_LEN), mpsc::channel(QUEUE_LEN));
-    (Talk { say: one.0, hear: other.1 }, Talk { say: other.0, hear: one.1 })
+    (SessionChannel { say: one.0, hear: other.1 }, SessionChannel { say: other.0, hear: one.1 })
 }

@@ -28,7 +28,7 @@ pub struct Usage {
     /// How long it was.
     pub window: Duration,
     /// What the machine used.
-    pub node: Amounts,
+    pub node: ResourceUsage,
     /// What each container that runs used.
     pub containers: Vec<ContainerUsage>,
 }
@@ -43,12 +43,12 @@ pub struct ContainerUsage {
     /// Its name in the pod.
     pub name: String,
     /// What it used.
-    pub amounts: Amounts,
+    pub amounts: ResourceUsage,
 }
 
 /// Processor and memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Amounts {
+pub struct ResourceUsage {
     /// Billionths of a core.
     pub nano_cores: u64,
     /// Bytes that cannot be taken back at once: without the page cache that nobody has used for a while.

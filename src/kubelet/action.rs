@@ -14,8 +14,8 @@ use skein_base::ids::Uid;
 use skein_base::time::Wall;
 
 use super::devices::Device;
-use super::gauges::{Gauges, Weights};
-use super::lasting::Lasting;
+use super::gauges::{Gauges, PodUsage};
+use super::lasting::PersistentSource;
 
 /// A reference to a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,13 +34,13 @@ pub struct Action {
     /// The pod.
     pub pod: PodRef,
     /// The step to run.
-    pub step: Step,
+    pub step: PodStep,
 }
 
 /// A runtime operation on a pod.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "steps are few and short-lived")]
-pub enum Step {
+pub enum PodStep {
     /// Creates the sandbox: volumes on disk, the pause container that holds the namespaces, and the pod's address. A
     /// partial or dead sandbox of the same pod is removed first. Response: `SandboxReady`, `MountFailed` or
     /// `SandboxFailed`.
@@ -54,7 +54,7 @@ pub enum Step {
         /// Never contact the registry.
         never: bool,
         /// Credentials to try in order. If empty, the pull is anonymous.
-        logins: Vec<Login>,
+        logins: Vec<RegistryAuth>,
     },
     /// Creates and starts a container in the sandbox. Response: `ContainerStarted` or `ContainerFailed`.
     StartContainer(ContainerSpec),
@@ -98,7 +98,7 @@ pub enum Step {
 
 /// Credentials for an image registry.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Login {
+pub struct RegistryAuth {
     /// The user's name.
     pub user: String,
     /// The password.
@@ -106,7 +106,7 @@ pub struct Login {
 }
 
 /// Omits the password, because steps are logged.
-impl std::fmt::Debug for Login {
+impl std::fmt::Debug for RegistryAuth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
     }
@@ -174,7 +174,7 @@ pub enum VolumeSource {
     /// Data that outlives the pod.
     Lasting {
         /// The location of the data.
-        place: Lasting,
+        place: PersistentSource,
         /// Whether to skip the recursive ownership change if the root directory already has the group
         /// (`OnRootMismatch`).
         trusts_root: bool,
@@ -408,7 +408,7 @@ pub enum Observation {
     /// The host's available resources.
     Gauged(Gauges),
     /// Measured resource usage of pods.
-    Weighed(Weights),
+    Weighed(PodUsage),
     /// An event for one pod.
     Pod {
         /// The pod.

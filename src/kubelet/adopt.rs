@@ -8,7 +8,7 @@ use skein_object::time::KubeTime;
 use super::action::{ListedContainer, ListedPod};
 use super::pod::{Context, Worker};
 use super::probes::Probes;
-use super::slot::{self, End, Past, Run, Slot, failed_run, mono_of};
+use super::slot::{self, RunEnd, PastRun, Run, ContainerSlot, failed_run, mono_of};
 
 impl Worker {
     /// Syncs the worker with the runtime's listing of its pod.
@@ -47,7 +47,7 @@ impl Worker {
     }
 }
 
-fn recall_slot(slot: &mut Slot, status: &ContainerStatus, now: Now) {
+fn recall_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
     let shown = status.container_id.as_deref().unwrap_or_default();
     let id = slot::raw_id(shown).to_owned();
     let attempt = u32::try_from(status.restart_count).unwrap_or_default();
@@ -65,7 +65,7 @@ fn recall_slot(slot: &mut Slot, status: &ContainerStatus, now: Now) {
         _ if id.is_empty() && !has_ended(status) => {}
         // The status describes a run that the runtime no longer has.
         older => {
-            let older = older.and_then(|run| Some(Past { id: run.id.clone(), state: run.end.as_ref()?.state.clone() }));
+            let older = older.and_then(|run| Some(PastRun { id: run.id.clone(), state: run.end.as_ref()?.state.clone() }));
             if let Some(older) = older
                 && let Some(oldest) = slot.last.replace(older)
             {
@@ -79,7 +79,7 @@ fn recall_slot(slot: &mut Slot, status: &ContainerStatus, now: Now) {
         && state.container_id.as_deref().unwrap_or_default() != shown
     {
         let id = state.container_id.as_deref().map(slot::raw_id).unwrap_or_default().to_owned();
-        slot.last = Some(Past { id, state });
+        slot.last = Some(PastRun { id, state });
     }
 }
 
@@ -89,14 +89,14 @@ fn has_ended(status: &ContainerStatus) -> bool {
     ended(&status.state) || ended(&status.last_state)
 }
 
-fn lost_run(slot: &Slot, status: &ContainerStatus, id: String, attempt: u32, now: Now) -> Run {
+fn lost_run(slot: &ContainerSlot, status: &ContainerStatus, id: String, attempt: u32, now: Now) -> Run {
     let state = ended_as(status);
     let at = state.finished_at.as_ref().map_or(now.mono, |t| mono_of(Wall::of(t), now));
     Run {
         id,
         here: false,
         image_id: status.image_id.clone(),
-        end: Some(End { state, at }),
+        end: Some(RunEnd { state, at }),
         ..failed_run(&slot.container, attempt, String::new(), now)
     }
 }

@@ -8,20 +8,20 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use skein_base::time::{Mono, Now, Wall};
 use skein_object::NoteType::{Normal, Warning};
 
-use super::action::{ContainerSpec, SandboxSpec, Step, VolumeSource, VolumeSpec};
+use super::action::{ContainerSpec, SandboxSpec, PodStep, VolumeSource, VolumeSpec};
 use super::lasting;
 use super::launch::container_spec;
 use super::logins::logins;
-use super::pod::{Context, Doing, Worker};
+use super::pod::{Context, PendingStep, Worker};
 use super::restart::Policy;
 use super::sandbox::sandbox_spec;
-use super::slot::{Kill, Next, Revive, Role};
-use super::tokens::Mint;
+use super::slot::{Kill, NextStart, RestartMode, Role};
+use super::tokens::TokenMinter;
 use super::volumes::volumes;
 
 const DEADLINE_EXCEEDED: &str = "Pod was active on the node longer than the specified deadline";
 
-pub(super) type Move = Option<(Doing, Step)>;
+pub(super) type NextStep = Option<(PendingStep, PodStep)>;
 
 impl Worker {
     /// Fails the pod if it has exceeded `activeDeadlineSeconds`.
@@ -41,11 +41,11 @@ impl Worker {
     }
 
     /// Returns the step to take now, if there is one.
-    pub fn decide(&mut self, cx: &mut Context<'_>) -> Move {
+    pub fn decide(&mut self, cx: &mut Context<'_>) -> NextStep {
         let pod = Arc::clone(self.object.as_ref()?);
         let spec = pod.spec.as_ref()?;
         if self.over || self.halted || self.verdict.is_some() || self.has_ended(cx.now) {
-            self.condemn_all(cx.now.mono + self.grace(), Revive::ByPolicy);
+            self.condemn_all(cx.now.mono + self.grace(), RestartMode::ByPolicy);
             return self.kill_next(cx).or_else(|| self.tidy()).or_else(|| self.end_sandbox());
         }
         if !self.may_run(cx.now) {
@@ -74,7 +74,7 @@ impl Worker {
             let policy = self.policy();
             self.slots.iter().filter(move |s| s.role == role).map(move |s| {
                 let code = s.ended().map(|end| end.state.exit_code);
-                code.filter(|_| s.next(policy, now.mono) == Next::Never)
+                code.filter(|_| s.next(policy, now.mono) == NextStart::Never)
             })
         };
         let main: Vec<_> = over(Role::Main).collect();
@@ -94,12 +94,12 @@ impl Worker {
 
     /// Returns the restart mode for a container that the kubelet kills: restart with backoff, unless the policy is
     /// `Never`.
-    pub fn paced(&self) -> Revive {
-        if self.policy() == Policy::Never { Revive::ByPolicy } else { Revive::Paced }
+    pub fn paced(&self) -> RestartMode {
+        if self.policy() == Policy::Never { RestartMode::ByPolicy } else { RestartMode::Paced }
     }
 
     /// Marks all running containers to be killed. Returns whether any was newly marked.
-    pub(super) fn condemn_all(&mut self, deadline: Mono, revive: Revive) -> bool {
+    pub(super) fn condemn_all(&mut self, deadline: Mono, revive: RestartMode) -> bool {
         let mut any = false;
         for slot in &mut self.slots {
             if slot.running().is_some() && slot.kill.is_none() {
@@ -116,7 +116,7 @@ impl Worker {
             let slot = &mut self.slots[i];
             let other = slot.running().is_some_and(|run| !run.hash.is_empty() && run.hash != slot.hash);
             if other && slot.kill.is_none() {
-                slot.kill = Some(Kill { deadline, revive: Revive::AtOnce });
+                slot.kill = Some(Kill { deadline, revive: RestartMode::AtOnce });
                 let name = slot.name().to_owned();
                 let message = format!("Container {name} definition changed, will be restarted");
                 self.note_on(cx, &name, Normal, "Killing", message);
@@ -125,7 +125,7 @@ impl Worker {
     }
 
     /// Stops the next container that is marked to be killed, in reverse start order.
-    pub(super) fn kill_next(&mut self, cx: &mut Context<'_>) -> Move {
+    pub(super) fn kill_next(&mut self, cx: &mut Context<'_>) -> NextStep {
         for i in (0..self.slots.len()).rev() {
             let Some(deadline) = self.slots[i].kill.as_ref().map(|kill| kill.deadline) else { continue };
             if self.slots[i].running().is_some() && self.pre_stop(cx, i, deadline) {
@@ -136,25 +136,25 @@ impl Worker {
     }
 
     /// Stops a container by `deadline`.
-    pub fn stop(&self, cx: &Context<'_>, slot: usize, deadline: Mono) -> Move {
+    pub fn stop(&self, cx: &Context<'_>, slot: usize, deadline: Mono) -> NextStep {
         let run = self.slots[slot].running()?;
         let grace = deadline.since(cx.now.mono).max(Duration::from_secs(1));
         let (id, name) = (run.id.clone(), self.slots[slot].name().to_owned());
-        Some((Doing::Stop { id: id.clone(), deadline }, Step::StopContainer { id, name, grace }))
+        Some((PendingStep::Stop { id: id.clone(), deadline }, PodStep::StopContainer { id, name, grace }))
     }
 
     /// Removes everything but the containers. Waits until the terminal phase is published, because the address may be
     /// reused afterwards.
-    fn end_sandbox(&self) -> Move {
+    fn end_sandbox(&self) -> NextStep {
         let runs = self.slots.iter().any(|s| s.running().is_some());
         if self.over && self.evicted && !self.halted && self.touched && !runs {
             // Remove an evicted pod's containers too, to reclaim their disk space.
-            return Some((Doing::RemovePod { deadline: Mono::default() }, Step::RemovePod { grace: Duration::ZERO }));
+            return Some((PendingStep::RemovePod { deadline: Mono::default() }, PodStep::RemovePod { grace: Duration::ZERO }));
         }
-        (self.over && self.sandboxed && !runs).then_some((Doing::EndSandbox, Step::EndSandbox))
+        (self.over && self.sandboxed && !runs).then_some((PendingStep::EndSandbox, PodStep::EndSandbox))
     }
 
-    fn make_sandbox(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> Move {
+    fn make_sandbox(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> NextStep {
         if let Some(at) = self.sandbox_retry.pending(cx.now.mono) {
             self.wake(at);
             return None;
@@ -173,7 +173,7 @@ impl Worker {
         self.volumes.written = Some(volumes.clone());
         let address = self.address.filter(|_| !self.host_network());
         let made = sandbox_spec(cx.config, pod, spec, address, [volumes, lasting].concat());
-        Some((Doing::Sandbox, Step::CreateSandbox(SandboxSpec { held: self.slot.is_some(), ..made })))
+        Some((PendingStep::Sandbox, PodStep::CreateSandbox(SandboxSpec { held: self.slot.is_some(), ..made })))
     }
 
     /// Resolves the pod's persistent volumes. `FailedMount` is emitted only from the second try, since a new claim
@@ -200,7 +200,7 @@ impl Worker {
     fn resolve_volumes(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
         let subject = self.subject(cx, pod);
         let (issuer, node) = (cx.config.issuer.as_ref(), cx.config.node.as_str());
-        let mut mint = Mint { issuer, node, now: cx.now, tokens: &mut self.volumes.tokens };
+        let mut mint = TokenMinter { issuer, node, now: cx.now, tokens: &mut self.volumes.tokens };
         match volumes(cx.view, &subject, &mut mint) {
             Ok(volumes) => {
                 self.volumes.stale = false;
@@ -217,7 +217,7 @@ impl Worker {
         }
     }
 
-    fn rewrite_volumes(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Move {
+    fn rewrite_volumes(&mut self, cx: &mut Context<'_>, pod: &Pod) -> NextStep {
         if let Some(at) = self.volumes.tokens.due() {
             self.volumes.stale |= at <= cx.now.mono;
             self.wake(at.max(cx.now.mono));
@@ -238,10 +238,10 @@ impl Worker {
         if files.is_empty() {
             return None;
         }
-        Some((Doing::Volumes(volumes), Step::WriteVolumes(files)))
+        Some((PendingStep::Volumes(volumes), PodStep::WriteVolumes(files)))
     }
 
-    fn start_next(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> Move {
+    fn start_next(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> NextStep {
         // Ephemeral containers go first: they may be there to debug why the pod does not start.
         for i in 0..self.slots.len() {
             if self.slots[i].role != Role::Ephemeral || self.slots[i].run.is_some() {
@@ -276,19 +276,19 @@ impl Worker {
         None
     }
 
-    fn start(&mut self, cx: &mut Context<'_>, i: usize, pod: &Pod, spec: &PodSpec) -> Move {
+    fn start(&mut self, cx: &mut Context<'_>, i: usize, pod: &Pod, spec: &PodSpec) -> NextStep {
         match self.slots[i].next(self.policy(), cx.now.mono) {
-            Next::Never => return None,
-            Next::At(at) => {
+            NextStart::Never => return None,
+            NextStart::At(at) => {
                 self.wake(at);
                 self.report_crash_loop(cx, i);
                 return None;
             }
-            Next::Now => {}
+            NextStart::Now => {}
         }
         let slot = &self.slots[i];
         if let Some(id) = slot.blockers.first() {
-            return Some((Doing::RemoveContainer { id: id.clone() }, Step::RemoveContainer { id: id.clone() }));
+            return Some((PendingStep::RemoveContainer { id: id.clone() }, PodStep::RemoveContainer { id: id.clone() }));
         }
         if !slot.puller.is_ready() {
             return self.fetch(cx, i, pod);
@@ -301,8 +301,8 @@ impl Worker {
         });
         match built {
             Ok(spec) => {
-                let doing = Doing::Start { container: name, attempt, hash: spec.hash.clone() };
-                Some((doing, Step::StartContainer(spec)))
+                let doing = PendingStep::Start { container: name, attempt, hash: spec.hash.clone() };
+                Some((doing, PodStep::StartContainer(spec)))
             }
             Err(message) => {
                 self.note_on(cx, &name, Warning, "Failed", format!("Error: {message}"));
@@ -319,7 +319,7 @@ impl Worker {
         }
     }
 
-    fn fetch(&mut self, cx: &mut Context<'_>, i: usize, pod: &Pod) -> Move {
+    fn fetch(&mut self, cx: &mut Context<'_>, i: usize, pod: &Pod) -> NextStep {
         let slot = &mut self.slots[i];
         let name = slot.name().to_owned();
         if let Some(at) = slot.puller.pending(cx.now.mono) {
@@ -334,7 +334,7 @@ impl Worker {
         }
         let (logins, missing) = logins(cx.view, pod, slot.container.image.as_deref().unwrap_or_default());
         let step = slot.puller.step(&slot.container, logins, cx.now.mono)?;
-        let Step::PullImage { image, never, .. } = &step else { return None };
+        let PodStep::PullImage { image, never, .. } = &step else { return None };
         let image = image.clone();
         if !never && !missing.is_empty() {
             let names = missing.join(", ");
@@ -346,7 +346,7 @@ impl Worker {
         if !never {
             self.note_on(cx, &name, Normal, "Pulling", format!("Pulling image {image:?}"));
         }
-        Some((Doing::Image { container: name, image }, step))
+        Some((PendingStep::Image { container: name, image }, step))
     }
 
     /// Emits the crash loop `BackOff` Event, once per run.
@@ -367,9 +367,9 @@ impl Worker {
         format!("{}_{}({})", self.pod.name, self.pod.namespace, self.pod.uid)
     }
 
-    fn tidy(&self) -> Move {
+    fn tidy(&self) -> NextStep {
         let id = self.slots.iter().find_map(|s| s.garbage.first().or(s.blockers.first()))?.clone();
-        Some((Doing::RemoveContainer { id: id.clone() }, Step::RemoveContainer { id }))
+        Some((PendingStep::RemoveContainer { id: id.clone() }, PodStep::RemoveContainer { id }))
     }
 }
 

@@ -12,7 +12,7 @@ use skein_object::validation::names;
 use super::admission::Refusal;
 use super::pod::Worker;
 use super::resources::request;
-use super::slot::{Role, Slot};
+use super::slot::{Role, ContainerSlot};
 
 /// One unit of an extended resource, written `example.com/zigbee=/dev/ttyUSB0`. Listing it twice lets two containers
 /// use it.
@@ -21,12 +21,12 @@ pub struct Device {
     /// The resource name that pods request.
     pub resource: String,
     /// The parts passed to the container, written joined by `+`.
-    pub parts: Vec<Part>,
+    pub parts: Vec<DevicePart>,
 }
 
 /// One part of a [`Device`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum DevicePart {
     /// A device file, or a directory of device files.
     Path(String),
     /// A GPU, written `gpu:ID_BYTES`. Equivalent to Docker's `--gpus device=ID`.
@@ -44,8 +44,8 @@ impl FromStr for Device {
         }
         let part = |part: &str| match part.strip_prefix("gpu:") {
             _ if part.contains(',') => Err("separate the parts of a device with +, not with a comma"),
-            Some(id) if !id.is_empty() => Ok(Part::Gpu(id.into())),
-            _ if part.starts_with("/dev/") => Ok(Part::Path(part.into())),
+            Some(id) if !id.is_empty() => Ok(DevicePart::Gpu(id.into())),
+            _ if part.starts_with("/dev/") => Ok(DevicePart::Path(part.into())),
             _ => Err("expected a path under /dev, or gpu:ID"),
         };
         Ok(Self { resource: resource.into(), parts: parts.split('+').map(part).collect::<Result<_, _>>()? })
@@ -55,8 +55,8 @@ impl FromStr for Device {
 impl fmt::Display for Device {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = self.parts.iter().map(|part| match part {
-            Part::Path(path) => path.clone(),
-            Part::Gpu(id) => format!("gpu:{id}"),
+            DevicePart::Path(path) => path.clone(),
+            DevicePart::Gpu(id) => format!("gpu:{id}"),
         });
         write!(f, "{}={}", self.resource, parts.collect::<Vec<_>>().join("+"))
     }
@@ -93,7 +93,7 @@ pub(super) fn hand_out(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod:
     None
 }
 
-fn take(slot: &mut Slot, resource: &str, offered: &[Device]) -> Option<Refusal> {
+fn take(slot: &mut ContainerSlot, resource: &str, offered: &[Device]) -> Option<Refusal> {
     let wanted = usize::try_from(request(&slot.container, resource)?.value()).ok()?;
     let lacks = wanted.saturating_sub(slot.devices.iter().filter(|device| device.resource == resource).count());
     let found: Vec<Device> = offered.iter().filter(|device| device.resource == resource).take(lacks).cloned().collect();
@@ -105,12 +105,12 @@ fn take(slot: &mut Slot, resource: &str, offered: &[Device]) -> Option<Refusal> 
 }
 
 /// Returns the devices of the containers that run concurrently.
-fn lasting(slots: &[Slot]) -> Vec<Device> {
+fn lasting(slots: &[ContainerSlot]) -> Vec<Device> {
     slots.iter().filter(|slot| slot.role != Role::Init).flat_map(|slot| slot.devices.clone()).collect()
 }
 
 /// Returns the devices of all containers. A device that an init container shares with later ones counts once.
-fn held(slots: &[Slot]) -> Vec<Device> {
+fn held(slots: &[ContainerSlot]) -> Vec<Device> {
     let mut held = lasting(slots);
     for slot in slots.iter().filter(|slot| slot.role == Role::Init) {
         held.extend(without(slot.devices.clone(), &held));

@@ -8,7 +8,7 @@ use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
 use super::expansion;
-use super::fields::Subject;
+use super::fields::DownwardApi;
 
 /// A resolved environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl Env {
     /// # Errors
     /// Returns upstream's message for a missing source. The container then waits with reason
     /// `CreateContainerConfigError`.
-    pub fn of(view: &Snapshot, subject: &Subject<'_>, container: &Container) -> Result<Self, String> {
+    pub fn of(view: &Snapshot, subject: &DownwardApi<'_>, container: &Container) -> Result<Self, String> {
         let namespace = subject.pod.metadata.namespace.as_deref().unwrap_or_default();
         let links = subject.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
         let mut env = Self { own: Vec::new(), services: services(view, namespace, links) };
@@ -85,7 +85,7 @@ impl Env {
     fn value(
         &self,
         view: &Snapshot,
-        subject: &Subject<'_>,
+        subject: &DownwardApi<'_>,
         namespace: &str,
         container: &Container,
         var: &EnvVar,
@@ -207,7 +207,7 @@ mod tests {
             "metadata": {"name": "web", "namespace": "shop"}, "spec": {"containers": [container]},
         }))
         .unwrap();
-        let subject = Subject {
+        let subject = DownwardApi {
             pod: &pod,
             node: "n1",
             pod_ip: Some([10, 0, 0, 7].into()),

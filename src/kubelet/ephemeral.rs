@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 use serde::Deserialize as _;
 
 use super::pod::Worker;
-use super::slot::{Role, Slot};
+use super::slot::{Role, ContainerSlot};
 
 /// Converts an ephemeral container to a `Container`. The fields are the same except for `targetContainerName`.
 pub(super) fn as_container(ephemeral: &EphemeralContainer) -> Option<Container> {
@@ -18,7 +18,7 @@ impl Worker {
     ///
     /// # Errors
     /// Fails if the target container is not running.
-    pub(super) fn processes(&self, pod: &Pod, slot: &Slot) -> Result<Option<String>, String> {
+    pub(super) fn processes(&self, pod: &Pod, slot: &ContainerSlot) -> Result<Option<String>, String> {
         if pod.spec.as_ref().is_some_and(|spec| spec.share_process_namespace == Some(true)) {
             return Ok(self.sandbox.as_ref().map(|sandbox| sandbox.id.clone()));
         }
@@ -28,7 +28,7 @@ impl Worker {
         let all = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
         let target = all.filter(|c| c.name == slot.name()).find_map(|c| c.target_container_name.clone());
         let Some(target) = target.filter(|name| !name.is_empty()) else { return Ok(None) };
-        let run = self.slots.iter().find(|s| s.name() == target).and_then(Slot::running);
+        let run = self.slots.iter().find(|s| s.name() == target).and_then(ContainerSlot::running);
         run.map(|run| Some(run.id.clone())).ok_or_else(|| format!("unable to find target container {target}"))
     }
 }

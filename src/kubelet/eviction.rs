@@ -10,10 +10,10 @@ use skein_base::time::Mono;
 use skein_object::NoteType::Warning;
 use skein_object::{Quantity, fit};
 
-use super::gauges::Files;
+use super::gauges::DiskUsage;
 use super::pod::{Context, Worker};
 use super::resources::limit;
-use super::slot::Revive;
+use super::slot::RestartMode;
 
 /// The resource name for local disk usage.
 pub(super) const STORAGE: &str = "ephemeral-storage";
@@ -24,7 +24,7 @@ const MIN_VICTIM_BYTES: u64 = 32 << 20;
 
 /// A resource that is below its eviction threshold. Amounts are in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lack {
+pub(super) struct Shortage {
     pub least: u64,
     pub available: u64,
 }
@@ -41,7 +41,7 @@ impl Worker {
         self.note(cx, Warning, reason, &message);
         self.verdict = Some((reason, message));
         (self.evicted, self.dirty) = (true, true);
-        self.condemn_all(deadline, Revive::ByPolicy);
+        self.condemn_all(deadline, RestartMode::ByPolicy);
     }
 }
 
@@ -49,7 +49,7 @@ impl Worker {
 /// `None` while a previously evicted pod has not released its resources.
 pub(super) fn victim(
     resource: &str,
-    lack: Lack,
+    lack: Shortage,
     used: &BTreeMap<Uid, u64>,
     workers: &BTreeMap<Uid, Worker>,
 ) -> Option<(Uid, String)> {
@@ -78,7 +78,7 @@ pub(super) fn limits_files(spec: &PodSpec) -> bool {
 }
 
 /// Returns upstream's eviction message if the pod exceeds one of its storage limits.
-pub(super) fn over_limit(worker: &Worker, files: &Files) -> Option<String> {
+pub(super) fn over_limit(worker: &Worker, files: &DiskUsage) -> Option<String> {
     let spec = worker.spec().filter(|_| worker.holds_resources() && !worker.is_critical())?;
     let exceeds = |used: Option<&u64>, most: Quantity| !most.is_zero() && used.is_some_and(|used| bytes(*used) > most);
     if let Some((name, most)) = volume_limits(spec).find(|(name, most)| exceeds(files.volumes.get(*name), *most)) {

@@ -14,7 +14,7 @@ use super::action::Exit;
 use super::gauges::HostAction;
 use super::pod::{Context, Worker};
 use super::slot::{raw_id, terminated};
-use super::{Kubelet, Output, Runtime};
+use super::{Kubelet, Output, RuntimeState};
 
 /// Runtime downtime after which terminating pods are killed without a graceful stop.
 const OUTAGE_GRACE: Duration = Duration::from_secs(40);
@@ -34,7 +34,7 @@ pub(super) struct Outage {
 impl Kubelet {
     /// While the runtime is down, requests a kill for each deleted pod whose deadline has passed.
     pub(super) fn fence_deleted_pods(&mut self, now: Now, out: &mut Vec<Output>) {
-        if !matches!(self.runtime, Runtime::Down(_)) {
+        if !matches!(self.runtime, RuntimeState::Down(_)) {
             self.outage = None;
             return;
         }

@@ -11,7 +11,7 @@ use super::resources::{Capacity, limit, request};
 
 /// A pod together with the node-side values that the downward API exposes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Subject<'a> {
+pub(super) struct DownwardApi<'a> {
     pub pod: &'a Pod,
     pub node: &'a str,
     /// The pod's address, once it has one.
@@ -20,7 +20,7 @@ pub(super) struct Subject<'a> {
     pub capacity: Capacity,
 }
 
-impl Subject<'_> {
+impl DownwardApi<'_> {
     /// Returns the value of a field of the pod.
     ///
     /// # Errors
@@ -110,7 +110,7 @@ mod tests {
         let capacity = Capacity { cpus: 4, memory: 1 << 30 };
         let ip = "10.0.0.7".parse().unwrap();
         let subject =
-            Subject { pod: &pod, node: "n1", pod_ip: Some(ip), host_ip: "192.0.2.1".parse().unwrap(), capacity };
+            DownwardApi { pod: &pod, node: "n1", pod_ip: Some(ip), host_ip: "192.0.2.1".parse().unwrap(), capacity };
         let container = &pod.spec.as_ref().unwrap().containers[0];
         for (path, expected) in cases {
             let found = match path.as_str() {

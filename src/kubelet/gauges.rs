@@ -13,16 +13,16 @@ pub struct Gauges {
     /// Bytes of memory available without swapping.
     pub memory: Option<u64>,
     /// The file system that holds pod volumes.
-    pub volumes: Option<Space>,
+    pub volumes: Option<FsStats>,
     /// The file system that holds images, writable layers and logs. Usually the same as `volumes`.
-    pub containers: Option<Space>,
+    pub containers: Option<FsStats>,
     /// All images.
     pub images: Vec<Image>,
 }
 
 /// Size and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
+pub struct FsStats {
     /// Total size.
     pub capacity: u64,
     /// Free space; 0 if the file system is out of inodes.
@@ -59,16 +59,16 @@ pub enum HostAction {
 
 /// Resource usage of the pods that could be measured.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Weights {
+pub enum PodUsage {
     /// Bytes of memory.
     Memory(BTreeMap<Uid, u64>),
     /// Disk usage.
-    Files(BTreeMap<Uid, Files>),
+    Files(BTreeMap<Uid, DiskUsage>),
 }
 
 /// Disk usage of one pod, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct DiskUsage {
     /// Size of the writable layer and log, by container name.
     pub containers: BTreeMap<String, u64>,
     /// Size by volume name.

@@ -10,15 +10,15 @@ use skein_base::time::{Mono, Now};
 use skein_object::NoteType;
 use skein_object::hold::{self, Slot};
 
-use super::decide::Move;
+use super::decide::NextStep;
 use super::pod::{Context, Worker};
-use super::slot::Revive;
+use super::slot::RestartMode;
 use super::teardown::MIN_GRACE;
-use super::{Kubelet, Runtime};
+use super::{Kubelet, RuntimeState};
 
 /// This node's claim on the slot of an at-most-once pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct SlotClaim {
     /// The slot.
     pub slot: Slot,
     /// The pod.
@@ -29,9 +29,9 @@ pub struct Claim {
 
 /// The slot claims of all at-most-once pods that this node runs or is waiting to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Claims {
+pub struct SlotClaims {
     /// The claims, one per pod.
-    pub claims: Vec<Claim>,
+    pub claims: Vec<SlotClaim>,
     /// Whether `claims` is exhaustive. `false` while orphaned pods with unknown slots are being torn down.
     pub complete: bool,
 }
@@ -65,17 +65,17 @@ impl Kubelet {
 
     /// Returns whether the snapshot is loaded and the runtime has reported at least once.
     pub fn has_looked(&self) -> bool {
-        self.early.is_none() && self.runtime != Runtime::Unknown
+        self.early.is_none() && self.runtime != RuntimeState::Unknown
     }
 
     /// Returns this node's slot claims; `None` until [`Self::is_synced`].
-    pub fn claims(&self) -> Option<Claims> {
+    pub fn claims(&self) -> Option<SlotClaims> {
         if !self.has_looked() {
             return None;
         }
         let claims = self.workers.values().filter_map(Worker::claim).collect();
         let complete = self.workers.values().all(|worker| worker.object.is_some() || worker.known);
-        Some(Claims { claims, complete })
+        Some(SlotClaims { claims, complete })
     }
 
     /// Returns the run-lease expiry of each at-most-once pod, or time zero for a pod without a lease. Omits pods that
@@ -94,11 +94,11 @@ impl Worker {
         self.slot = self.slot.take().or_else(|| hold::slot(pod));
     }
 
-    fn claim(&self) -> Option<Claim> {
+    fn claim(&self) -> Option<SlotClaim> {
         let slot = self.slot.clone()?;
         let there = (self.touched || self.under_way.is_some()) && !self.over;
         let wanted = self.object.is_some() && self.teardown.is_none() && !self.over && self.verdict.is_none();
-        (there || wanted).then_some(Claim { slot, pod: self.pod.uid, there })
+        (there || wanted).then_some(SlotClaim { slot, pod: self.pod.uid, there })
     }
 
     fn set_lease(&mut self, now: Now, lease: Option<Mono>) {
@@ -116,8 +116,8 @@ impl Worker {
     }
 
     /// Stops the containers of a pod without a run-lease, and starts none.
-    pub(super) fn wait_for_lease(&mut self, cx: &mut Context<'_>) -> Move {
-        if self.condemn_all(cx.now.mono + MIN_GRACE, Revive::AtOnce) {
+    pub(super) fn wait_for_lease(&mut self, cx: &mut Context<'_>) -> NextStep {
+        if self.condemn_all(cx.now.mono + MIN_GRACE, RestartMode::AtOnce) {
             self.note(
                 cx,
                 NoteType::Warning,

@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::LifecycleHandler;
 use skein_base::time::Mono;
 use skein_object::NoteType::{Normal, Warning};
 
-use super::action::{ProbeId, ProbeKind, ProbeSpec, Step};
+use super::action::{ProbeId, ProbeKind, ProbeSpec, PodStep};
 use super::pod::{Context, Worker};
-use super::probes::{self, Asked, Verdict};
-use super::slot::{Hook, Kill, Revive, Slot};
+use super::probes::{self, ProbeTarget, ProbeOutcome};
+use super::slot::{Hook, Kill, RestartMode, ContainerSlot};
 
 /// Timeout for a `postStart` hook. Upstream has none, but the runtime requires a bound.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -42,12 +42,12 @@ impl Worker {
         let address = self.reached_at(cx.config);
         let slot = &mut self.slots[i];
         let Some(run) = slot.run.as_mut() else { return };
-        let asked = Asked { container: &slot.container, id: &run.id, attempt: run.attempt, address, up: cx.up };
+        let asked = ProbeTarget { container: &slot.container, id: &run.id, attempt: run.attempt, address, up: cx.up };
         let questions = run.probes.ask(cx.now.mono, &asked);
         let (due, name) = (run.probes.due(cx.up), slot.container.name.clone());
         for question in questions {
             match question {
-                Ok(probe) => self.send(cx, Step::Probe(probe)),
+                Ok(probe) => self.send(cx, PodStep::Probe(probe)),
                 Err((kind, message)) => {
                     let message = format!("{} probe errored: {message}", word(kind));
                     self.note_on(cx, &name, Warning, "Unhealthy", message);
@@ -61,7 +61,7 @@ impl Worker {
 
     /// Handles the result of a probe or hook.
     pub fn probe_answered(&mut self, cx: &mut Context<'_>, id: &ProbeId, ok: bool, message: &str) {
-        let asked = |s: &Slot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
+        let asked = |s: &ContainerSlot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
         let Some(i) = self.slots.iter().position(asked) else { return };
         self.dirty = true;
         match id.probe {
@@ -91,7 +91,7 @@ impl Worker {
             // The probe was redirected to another host, so its success says little about this container.
             self.note_on(cx, &name, Warning, "ProbeWarning", format!("{} probe warning: {message}", word(kind)));
         }
-        if let Verdict::Condemned(own) = verdict {
+        if let ProbeOutcome::Condemned(own) = verdict {
             let grace = own.and_then(|secs| u64::try_from(secs).ok()).map_or(pod_grace, Duration::from_secs);
             let revive = self.paced();
             self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, revive });
@@ -118,7 +118,7 @@ impl Worker {
 
     /// Drops pending exec probes, which a runtime that is down will not answer.
     pub fn forget_commands(&mut self) {
-        self.slots.iter_mut().filter_map(Slot::running_mut).for_each(|run| run.probes.forget_commands());
+        self.slots.iter_mut().filter_map(ContainerSlot::running_mut).for_each(|run| run.probes.forget_commands());
     }
 
     fn await_post_start(&mut self, cx: &mut Context<'_>, i: usize) {
@@ -138,7 +138,7 @@ impl Worker {
         let Some(run) = slot.running_mut() else { return };
         run.post_start = Hook::Done;
         if !ok {
-            slot.kill = Some(Kill { deadline, revive: Revive::ByPolicy });
+            slot.kill = Some(Kill { deadline, revive: RestartMode::ByPolicy });
             self.dirty = true;
             self.note_on(cx, &name, Warning, "FailedPostStartHook", "PostStartHook failed");
         }
@@ -197,7 +197,7 @@ impl Worker {
         let id = ProbeId { container: slot.name().to_owned(), attempt: run.attempt, probe: kind };
         let timeout = limit.since(cx.now.mono);
         let probe = ProbeSpec { id, container: run.id.clone(), handler: handler.ok()?, timeout };
-        self.send(cx, Step::Probe(probe));
+        self.send(cx, PodStep::Probe(probe));
         Some(Hook::Until(limit))
     }
 }

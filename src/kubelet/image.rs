@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Container;
 
 use skein_base::time::Mono;
 
-use super::action::{ImageError, Login, Step};
+use super::action::{ImageError, RegistryAuth, PodStep};
 use super::restart::Retry;
 
 /// Time for which a failed pull shows as `ErrImagePull` before it becomes `ImagePullBackOff`.
@@ -67,7 +67,7 @@ impl Puller {
     }
 
     /// Returns the next check or pull step; `None` during backoff.
-    pub fn step(&self, container: &Container, logins: Vec<Login>, now: Mono) -> Option<Step> {
+    pub fn step(&self, container: &Container, logins: Vec<RegistryAuth>, now: Mono) -> Option<PodStep> {
         if self.retry.pending(now).is_some() {
             return None;
         }
@@ -78,7 +78,7 @@ impl Puller {
             // Check locally first, so that the `Pulling` Event can be emitted before a slow pull.
             _ => (false, self.stage != Stage::Absent),
         };
-        Some(Step::PullImage { image, always, never, logins })
+        Some(PodStep::PullImage { image, always, never, logins })
     }
 
     /// Records a failure. Returns `false` if it was only the local check finding that a pull is needed.
@@ -217,7 +217,7 @@ mod tests {
     fn an_absent_image_is_looked_for_first_and_pulled_then() {
         let web = container("web:1", None);
         let mut puller = Puller::default();
-        let pull = |never| Some(Step::PullImage { image: "web:1".into(), always: false, never, logins: vec![] });
+        let pull = |never| Some(PodStep::PullImage { image: "web:1".into(), always: false, never, logins: vec![] });
         let now = Mono(Duration::from_secs(1));
         assert_eq!(puller.step(&web, vec![], now), pull(true));
         assert!(!puller.failed(&web, ImageError::NeverPull, "no such image".into(), now));

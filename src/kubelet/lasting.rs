@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
 use serde_json::{Value, json};
 
-use skein_state::storage::disk::Disk;
-use skein_state::storage::{Claim, VolumeBinding, Sort, Volume, drivers, items, text};
+use skein_state::storage::disk::StorageNode;
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind, Volume, drivers, items, text};
 use skein_state::store::Snapshot;
 
 use super::action::{VolumeSource, VolumeSpec};
@@ -14,11 +14,11 @@ use super::env::secret;
 use super::volumes::fs_group;
 
 /// A map from names to string values.
-pub type Texts = BTreeMap<String, String>;
+pub type StringMap = BTreeMap<String, String>;
 
 /// The location of a volume that outlives its pod.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Lasting {
+pub enum PersistentSource {
     /// A built-in volume whose primary is this node.
     Local {
         /// The volume's name.
@@ -29,14 +29,14 @@ pub enum Lasting {
     /// A directory created by the node's administrator (a `local` PersistentVolume).
     Dir(String),
     /// A directory on an NFS server.
-    Nfs(Share),
+    Nfs(NfsShare),
     /// A volume mounted by a CSI driver.
-    Csi(Box<Csi>),
+    Csi(Box<CsiVolume>),
 }
 
 /// A directory on an NFS server.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Share {
+pub struct NfsShare {
     /// The server's name or address.
     pub server: String,
     /// The exported path.
@@ -45,7 +45,7 @@ pub struct Share {
     pub options: Vec<String>,
 }
 
-impl Share {
+impl NfsShare {
     /// Reads `server`, `path` and `readOnly`, and a list of options.
     pub fn of(nfs: &Value, options: &Value) -> Self {
         let options = items(options).map(text).chain((nfs["readOnly"] == true).then_some("ro"));
@@ -59,7 +59,7 @@ impl Share {
 
 /// The volume parameters passed to a CSI driver.
 #[derive(Clone, Default, PartialEq)]
-pub struct Csi {
+pub struct CsiVolume {
     /// The driver's name.
     pub driver: String,
     /// The driver's ID for the volume.
@@ -75,17 +75,17 @@ pub struct Csi {
     /// Whether the volume is read-only.
     pub read_only: bool,
     /// The volume attributes, plus pod information if the driver sets `podInfoOnMount`.
-    pub context: Texts,
+    pub context: StringMap,
     /// The attachment metadata (CSI `publish_context`).
-    pub attached: Texts,
+    pub attached: StringMap,
     /// Secret data for `NodeStageVolume`.
-    pub stage_secret: Texts,
+    pub stage_secret: StringMap,
     /// Secret data for `NodePublishVolume`.
-    pub publish_secret: Texts,
+    pub publish_secret: StringMap,
 }
 
 /// Omits the secrets, because steps are logged.
-impl std::fmt::Debug for Csi {
+impl std::fmt::Debug for CsiVolume {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Csi").field("driver", &self.driver).field("handle", &self.handle).finish_non_exhaustive()
     }
@@ -140,10 +140,10 @@ impl Finder<'_> {
         if volume.object["spec"]["volumeMode"] == "Block" {
             return Err("volumeMode Block is not supported".into());
         }
-        if volume.sort() == Sort::Local {
+        if volume.sort() == VolumeKind::Local {
             return self.local(volume.name());
         }
-        if !Disk::of(self.view, self.node).is_some_and(|disk| volume.reaches(&disk.node)) {
+        if !StorageNode::of(self.view, self.node).is_some_and(|disk| volume.reaches(&disk.node)) {
             return Err(format!("the node affinity of volume {} does not allow node {}", volume.name(), self.node));
         }
         self.of_source(&volume.object["spec"], Some(&volume))
@@ -156,7 +156,7 @@ impl Finder<'_> {
             None if binding.primary != self.node => {
                 Err(format!("volume {name} is on node {}, and only pods on that node can mount it", binding.primary))
             }
-            None => Ok(self.spec(Lasting::Local { volume: binding.volume, generation: binding.generation }, true)),
+            None => Ok(self.spec(PersistentSource::Local { volume: binding.volume, generation: binding.generation }, true)),
         }
     }
 
@@ -166,9 +166,9 @@ impl Finder<'_> {
             let source = VolumeSource::Host { path: text(&host["path"]).into(), kind: text(&host["type"]).into() };
             Ok(VolumeSpec { name: self.volume.name.clone(), source, group: None })
         } else if let Some(local) = spec.get("local") {
-            Ok(self.spec(Lasting::Dir(text(&local["path"]).into()), true))
+            Ok(self.spec(PersistentSource::Dir(text(&local["path"]).into()), true))
         } else if let Some(nfs) = spec.get("nfs") {
-            Ok(self.spec(Lasting::Nfs(Share::of(nfs, &spec["mountOptions"])), false))
+            Ok(self.spec(PersistentSource::Nfs(NfsShare::of(nfs, &spec["mountOptions"])), false))
         } else if spec["csi"].is_object() {
             self.csi(spec, volume)
         } else {
@@ -177,7 +177,7 @@ impl Finder<'_> {
     }
 
     /// Builds the volume spec. `owned` selects whether the pod's `fsGroup` owns the volume.
-    fn spec(&self, place: Lasting, owned: bool) -> VolumeSpec {
+    fn spec(&self, place: PersistentSource, owned: bool) -> VolumeSpec {
         let context = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let trusts_root =
             context.and_then(|context| context.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
@@ -195,7 +195,7 @@ impl Finder<'_> {
             return Err(format!("volume mode \"Ephemeral\" not supported by driver {name}"));
         }
         let own_handle = || format!("csi-{}-{}", meta.uid.as_deref().unwrap_or_default(), self.volume.name);
-        let mut csi = Csi {
+        let mut csi = CsiVolume {
             driver: name.into(),
             handle: source["volumeHandle"].as_str().map_or_else(own_handle, Into::into),
             inline: volume.is_none(),
@@ -204,7 +204,7 @@ impl Finder<'_> {
             options: items(&spec["mountOptions"]).map(|option| text(option).into()).collect(),
             read_only: source["readOnly"] == true || is_read_only(self.volume),
             context: texts(&source["volumeAttributes"]),
-            attached: volume.map_or(Ok(Texts::new()), |volume| self.attached(volume))?,
+            attached: volume.map_or(Ok(StringMap::new()), |volume| self.attached(volume))?,
             stage_secret: self.secret(&source["nodeStageSecretRef"])?,
             publish_secret: self.secret(&source["nodePublishSecretRef"])?,
         };
@@ -221,11 +221,11 @@ impl Finder<'_> {
                 "File" => true,
                 _ => !csi.fs_type.is_empty() && csi.mode.starts_with("ReadWriteOnce"),
             };
-        Ok(self.spec(Lasting::Csi(Box::new(csi)), owned))
+        Ok(self.spec(PersistentSource::Csi(Box::new(csi)), owned))
     }
 
-    fn attached(&self, volume: &Volume) -> Result<Texts, String> {
-        let Some(key) = drivers::attachment(self.view, volume, self.node) else { return Ok(Texts::new()) };
+    fn attached(&self, volume: &Volume) -> Result<StringMap, String> {
+        let Some(key) = drivers::attachment(self.view, volume, self.node) else { return Ok(StringMap::new()) };
         let entry = self.view.get(&key).filter(|entry| !entry.terminating);
         let status = entry.map(|entry| entry.value()["status"].take()).unwrap_or_default();
         if status["attached"] == true {
@@ -235,8 +235,8 @@ impl Finder<'_> {
         Err(format!("volume {} is not attached to node {}: {why}", volume.name(), self.node))
     }
 
-    fn secret(&self, reference: &Value) -> Result<Texts, String> {
-        let Some(name) = reference["name"].as_str() else { return Ok(Texts::new()) };
+    fn secret(&self, reference: &Value) -> Result<StringMap, String> {
+        let Some(name) = reference["name"].as_str() else { return Ok(StringMap::new()) };
         let namespace = reference["namespace"].as_str().or(self.pod.metadata.namespace.as_deref()).unwrap_or_default();
         let found = secret(self.view, namespace, name)?.ok_or_else(|| format!("secret {name:?} not found"))?;
         Ok(found
@@ -248,6 +248,6 @@ impl Finder<'_> {
     }
 }
 
-fn texts(map: &Value) -> Texts {
+fn texts(map: &Value) -> StringMap {
     map.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), text(value).into())).collect()
 }

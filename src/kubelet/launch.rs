@@ -10,7 +10,7 @@ use skein_state::store::Snapshot;
 
 use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
 use super::env::Env;
-use super::fields::Subject;
+use super::fields::DownwardApi;
 use super::lasting::is_read_only;
 use super::resources::resources;
 use super::volumes::is_written_here;
@@ -24,7 +24,7 @@ const TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 /// `CreateContainerConfigError`.
 pub(super) fn container_spec(
     view: &Snapshot,
-    subject: &Subject<'_>,
+    subject: &DownwardApi<'_>,
     spec: &PodSpec,
     container: &Container,
     attempt: u32,
@@ -214,7 +214,7 @@ mod tests {
     fn build_of(image_user: Option<&str>, pod: &Value) -> Result<ContainerSpec, String> {
         let meta = json!({"name": "web", "namespace": "shop", "uid": "u1"});
         let pod: Pod = serde_json::from_value(json!({"metadata": meta, "spec": pod})).unwrap();
-        let subject = Subject {
+        let subject = DownwardApi {
             pod: &pod,
             node: "n1",
             pod_ip: None,

@@ -64,12 +64,12 @@ mod teardown;
 mod tokens;
 mod volumes;
 
-pub use held::{Claim, Claims};
+pub use held::{SlotClaim, SlotClaims};
 pub use volumes::secrets_of;
 
 use action::{Action, DnsSpec, ListedPod, Observation, PodRef};
 use address::Addresses;
-use node_status::{NodeReport, Runtime};
+use node_status::{NodeReport, RuntimeState};
 use pod::{Context, Worker};
 use pressure::Pressure;
 use resources::Capacity;
@@ -132,7 +132,7 @@ pub struct Machine {
 
 /// Health of the disk that stores this node's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Disk {
+pub struct DiskHealth {
     /// The write error, if the disk is not writable.
     pub error: Option<String>,
     /// One message per piece of lost data.
@@ -186,7 +186,7 @@ pub enum Output {
 #[derive(Debug)]
 pub struct Kubelet {
     config: Config,
-    runtime: Runtime,
+    runtime: RuntimeState,
     capacity: Capacity,
     addresses: Addresses,
     workers: BTreeMap<Uid, Worker>,
@@ -208,7 +208,7 @@ impl Kubelet {
         Self {
             addresses: Addresses::new(config.pod_range),
             config,
-            runtime: Runtime::default(),
+            runtime: RuntimeState::default(),
             capacity: Capacity::default(),
             workers: BTreeMap::new(),
             report: NodeReport::default(),
@@ -234,7 +234,7 @@ impl Kubelet {
     }
 
     /// Updates the disk health. Published with the next input.
-    pub fn set_disk(&mut self, disk: Disk) {
+    pub fn set_disk(&mut self, disk: DiskHealth) {
         self.report.disk = disk;
         self.report.refresh();
     }
@@ -253,12 +253,12 @@ impl Kubelet {
 
     /// Returns whether the machine is shutting down and nothing is left that can be stopped.
     pub fn has_shut_down(&self) -> bool {
-        self.shutdown.is_some() && (self.runtime != Runtime::Up || !self.workers.values().any(Worker::runs))
+        self.shutdown.is_some() && (self.runtime != RuntimeState::Up || !self.workers.values().any(Worker::runs))
     }
 
     /// Returns whether all pods are cleaned up, or the runtime is down so that none can be.
     pub fn is_empty(&self) -> bool {
-        matches!(self.runtime, Runtime::Down(_)) || self.runtime == Runtime::Up && self.workers.is_empty()
+        matches!(self.runtime, RuntimeState::Down(_)) || self.runtime == RuntimeState::Up && self.workers.is_empty()
     }
 
     /// Handles one input and returns the resulting outputs in order. A tick before the next deadline returns
@@ -306,7 +306,7 @@ impl Kubelet {
         };
         self.workers.values_mut().filter(|w| !here(w)).for_each(|w| w.lose(now));
         self.apply_leases(now);
-        if self.runtime != Runtime::Unknown {
+        if self.runtime != RuntimeState::Unknown {
             // The runtime's listing predates this pod, so the pod has no containers.
             new.into_iter().for_each(|uid| self.adopt(now, view, uid, None, out));
         }
@@ -315,13 +315,13 @@ impl Kubelet {
     fn observe(&mut self, now: Now, view: &Snapshot, observation: Observation, out: &mut Vec<Output>) {
         match observation {
             Observation::Listed { pods, info } => {
-                self.runtime = Runtime::Up;
+                self.runtime = RuntimeState::Up;
                 self.capacity = Capacity { cpus: info.cpus, memory: info.memory };
                 self.report.learn(info);
                 self.list(now, view, pods, out);
             }
             Observation::Down { message } => {
-                self.runtime = Runtime::Down(message);
+                self.runtime = RuntimeState::Down(message);
                 self.workers.values_mut().for_each(Worker::forget_commands);
             }
             Observation::Gauged(gauges) => {
@@ -338,7 +338,7 @@ impl Kubelet {
             }
             Observation::Pod { pod, event } => {
                 let Some(worker) = self.workers.get_mut(&pod.uid) else { return };
-                let up = self.runtime == Runtime::Up;
+                let up = self.runtime == RuntimeState::Up;
                 worker
                     .observe(&mut context(now, up, view, &self.config, self.capacity, &mut self.addresses, out), event);
             }
@@ -361,7 +361,7 @@ impl Kubelet {
     }
 
     fn adopt(&mut self, now: Now, view: &Snapshot, uid: Uid, listed: Option<&ListedPod>, out: &mut Vec<Output>) {
-        let up = self.runtime == Runtime::Up;
+        let up = self.runtime == RuntimeState::Up;
         if let Some(worker) = self.workers.get_mut(&uid) {
             worker.adopt(&mut context(now, up, view, &self.config, self.capacity, &mut self.addresses, out), listed);
         }
@@ -408,10 +408,10 @@ impl Kubelet {
     fn advance(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         out.extend(self.report.publish(now, view, &self.config, &self.runtime).map(Output::NodeStatus));
         self.due = None;
-        if self.early.is_some() || self.runtime == Runtime::Unknown {
+        if self.early.is_some() || self.runtime == RuntimeState::Unknown {
             return;
         }
-        let up = self.runtime == Runtime::Up;
+        let up = self.runtime == RuntimeState::Up;
         if up {
             self.admit(now, view, out);
             self.resize(now, view, out);

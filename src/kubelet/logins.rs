@@ -9,14 +9,14 @@ use serde_json::Value;
 
 use skein_state::store::Snapshot;
 
-use super::action::Login;
+use super::action::RegistryAuth;
 use super::env::secret;
 
 /// The default registry, followed by its aliases.
 const HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
 
 /// Returns the credentials for an image, longest path match first, and the names of missing Secrets.
-pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<Login>, Vec<&'a str>) {
+pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<RegistryAuth>, Vec<&'a str>) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let named = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
     let (mut found, mut missing) = (Vec::new(), Vec::new());
@@ -32,7 +32,7 @@ pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<Log
 }
 
 /// Parses a Secret in either Docker config format into pairs of registry scope and credentials.
-fn entries(secret: &Secret) -> Option<Vec<(String, Login)>> {
+fn entries(secret: &Secret) -> Option<Vec<(String, RegistryAuth)>> {
     let read = |key: &str| serde_json::from_slice::<Value>(&secret.data.as_ref()?.get(key)?.0).ok();
     let all = match secret.type_.as_deref()? {
         "kubernetes.io/dockerconfigjson" => read(".dockerconfigjson")?.get_mut("auths")?.take(),
@@ -42,14 +42,14 @@ fn entries(secret: &Secret) -> Option<Vec<(String, Login)>> {
     Some(all.as_object()?.iter().filter_map(|(place, entry)| Some((place.clone(), login(entry)?))).collect())
 }
 
-fn login(entry: &Value) -> Option<Login> {
+fn login(entry: &Value) -> Option<RegistryAuth> {
     let Some(both) = entry["auth"].as_str().filter(|both| !both.is_empty()) else {
-        return Some(Login { user: entry["username"].as_str()?.into(), password: entry["password"].as_str()?.into() });
+        return Some(RegistryAuth { user: entry["username"].as_str()?.into(), password: entry["password"].as_str()?.into() });
     };
     // The `base64` command wraps long lines.
     let both = both.replace(['\r', '\n', '='], "");
     let both = String::from_utf8(STANDARD_NO_PAD.decode(both).ok()?).ok()?;
-    both.split_once(':').map(|(user, password)| Login { user: user.into(), password: password.into() })
+    both.split_once(':').map(|(user, password)| RegistryAuth { user: user.into(), password: password.into() })
 }
 
 /// Splits a scope, which may be a registry API URL, into registry and path.

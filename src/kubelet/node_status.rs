@@ -19,7 +19,7 @@ use super::action::RuntimeInfo;
 use super::conditions::Transitions;
 use super::eviction::STORAGE;
 use super::gauges::Gauges;
-use super::{Config, Disk, devices};
+use super::{Config, DiskHealth, devices};
 
 /// Condition that lists the records lost from this node's disk. Absent if there are none.
 pub const DATA_LOST: &str = "DataLost";
@@ -34,7 +34,7 @@ const IMAGE_LIST_LIMITS: (usize, usize) = (50, 5);
 
 /// Availability of the container runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum Runtime {
+pub(super) enum RuntimeState {
     /// The runtime has not reported yet.
     #[default]
     Unknown,
@@ -50,13 +50,13 @@ pub(super) struct NodeReport {
     info: Option<RuntimeInfo>,
     shown: Option<Value>,
     /// The runtime's state when the status was last built.
-    runtime: Runtime,
+    runtime: RuntimeState,
     /// The last seen revision of the Node.
     revision: Option<Revision>,
     /// Whether the status needs rebuilding.
     stale: bool,
     /// Health of the data disk.
-    pub disk: Disk,
+    pub disk: DiskHealth,
     /// The clock skew message, if any.
     pub clock: Option<String>,
     /// The volumes that cannot be used.
@@ -103,8 +103,8 @@ impl NodeReport {
     }
 
     /// Returns the node status if it has changed.
-    pub fn publish(&mut self, now: Now, view: &Snapshot, config: &Config, runtime: &Runtime) -> Option<Value> {
-        if *runtime == Runtime::Unknown {
+    pub fn publish(&mut self, now: Now, view: &Snapshot, config: &Config, runtime: &RuntimeState) -> Option<Value> {
+        if *runtime == RuntimeState::Unknown {
             return None;
         }
         if self.transitions.is_none() {
@@ -159,7 +159,7 @@ impl NodeReport {
         }
     }
 
-    fn status(&mut self, now: Now, config: &Config, runtime: &Runtime) -> NodeStatus {
+    fn status(&mut self, now: Now, config: &Config, runtime: &RuntimeState) -> NodeStatus {
         let info = self.info.clone().unwrap_or_default();
         let mut capacity: BTreeMap<String, Quantity> = BTreeMap::from([
             ("cpu".into(), Quantity(info.cpus.to_string())),
@@ -199,10 +199,10 @@ impl NodeReport {
         }
     }
 
-    fn conditions(&mut self, now: Now, runtime: &Runtime) -> Vec<NodeCondition> {
+    fn conditions(&mut self, now: Now, runtime: &RuntimeState) -> Vec<NodeCondition> {
         let (ready, reason, message) = match runtime {
             _ if self.shutting_down => ("False", "KubeletNotReady", "node is shutting down".into()),
-            Runtime::Down(why) => ("False", "KubeletNotReady", format!("{RUNTIME_DOWN}: {why}")),
+            RuntimeState::Down(why) => ("False", "KubeletNotReady", format!("{RUNTIME_DOWN}: {why}")),
             _ => ("True", "KubeletReady", "kubelet is posting ready status".into()),
         };
         let pressure = match &self.disk.error {
@@ -294,14 +294,14 @@ mod tests {
     fn a_node_is_shown_once_per_change_with_stable_transitions() {
         let (config, view) = (world::config(), world::view(&[]));
         let mut report = NodeReport::default();
-        assert_eq!(report.publish(world::at(0), &view, &config, &Runtime::Unknown), None);
+        assert_eq!(report.publish(world::at(0), &view, &config, &RuntimeState::Unknown), None);
         report.learn(info());
-        let up = report.publish(world::at(5), &view, &config, &Runtime::Up).unwrap();
+        let up = report.publish(world::at(5), &view, &config, &RuntimeState::Up).unwrap();
         assert_eq!(up["capacity"], json!({"cpu": "4", "memory": "8388608Ki", "pods": "110"}));
         assert_eq!(up["nodeInfo"]["containerRuntimeVersion"], "docker://27.1.0");
         assert_eq!(up["conditions"][3]["reason"], "KubeletReady");
-        assert_eq!(report.publish(world::at(9), &view, &config, &Runtime::Up), None);
-        let down = report.publish(world::at(10), &view, &config, &Runtime::Down("no socket".into())).unwrap();
+        assert_eq!(report.publish(world::at(9), &view, &config, &RuntimeState::Up), None);
+        let down = report.publish(world::at(10), &view, &config, &RuntimeState::Down("no socket".into())).unwrap();
         assert_eq!(down["conditions"][3]["status"], "False");
         assert_eq!(down["conditions"][3]["message"], "container runtime is down: no socket");
         assert_eq!(down["conditions"][3]["lastTransitionTime"], world::at(10).wall.to_string());
@@ -315,15 +315,15 @@ mod tests {
         let mut report = NodeReport::default();
         report.learn(info());
         let mut view = world::view(&[]);
-        let first = report.publish(world::at(5), &view, &config, &Runtime::Up).unwrap();
+        let first = report.publish(world::at(5), &view, &config, &RuntimeState::Up).unwrap();
         let mut node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
         world::show(&mut view, node.clone());
-        let again = report.publish(world::at(6), &view, &config, &Runtime::Up).unwrap();
+        let again = report.publish(world::at(6), &view, &config, &RuntimeState::Up).unwrap();
         assert_eq!(again["conditions"][3]["lastTransitionTime"], first["conditions"][3]["lastTransitionTime"]);
-        assert_eq!(report.publish(world::at(7), &view, &config, &Runtime::Up), None);
+        assert_eq!(report.publish(world::at(7), &view, &config, &RuntimeState::Up), None);
         node["status"] = again;
         world::show(&mut view, node);
-        assert_eq!(report.publish(world::at(8), &view, &config, &Runtime::Up), None);
+        assert_eq!(report.publish(world::at(8), &view, &config, &RuntimeState::Up), None);
     }
 
     #[test]
@@ -331,10 +331,10 @@ mod tests {
         let config = world::config();
         let mut report = NodeReport::default();
         report.learn(info());
-        let before = report.publish(world::at(5), &world::view(&[]), &config, &Runtime::Up).unwrap();
+        let before = report.publish(world::at(5), &world::view(&[]), &config, &RuntimeState::Up).unwrap();
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": before});
         let down = NodeReport::default()
-            .publish(world::at(60), &world::view(&[node]), &config, &Runtime::Down("gone".into()))
+            .publish(world::at(60), &world::view(&[node]), &config, &RuntimeState::Down("gone".into()))
             .unwrap();
         assert_eq!(down["capacity"], before["capacity"]);
         assert_eq!(down["conditions"][0]["lastTransitionTime"], before["conditions"][0]["lastTransitionTime"]);

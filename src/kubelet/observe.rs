@@ -9,7 +9,7 @@ use skein_object::time::KubeTime;
 
 use super::action::{Exit, ImageError, ListedSandbox, PodEvent};
 use super::image::{go_duration, invalid_name, never_pull};
-use super::pod::{Context, Doing, Worker};
+use super::pod::{Context, PendingStep, Worker};
 use super::probes::Probes;
 use super::slot::{self, Hook, Run, failed_run, mono_of};
 
@@ -22,14 +22,14 @@ impl Worker {
         self.dirty = true;
         match event {
             PodEvent::SandboxReady(sandbox) => {
-                if self.settle(|d| *d == Doing::Sandbox).is_some() {
+                if self.settle(|d| *d == PendingStep::Sandbox).is_some() {
                     self.sandbox_retry.succeed();
                     self.take_sandbox(cx, Some(&sandbox));
                 }
             }
             PodEvent::SandboxFailed { message } => self.sandbox_failed(cx, &message),
             PodEvent::MountFailed(message) => {
-                if self.settle(|d| *d == Doing::Sandbox).is_some() {
+                if self.settle(|d| *d == PendingStep::Sandbox).is_some() {
                     self.note(cx, Warning, "FailedMount", message);
                     self.sandbox_retry.fail(cx.now.mono);
                 }
@@ -41,7 +41,7 @@ impl Worker {
                 }
             }
             PodEvent::SandboxEnded => {
-                if self.settle(|d| *d == Doing::EndSandbox).is_some() {
+                if self.settle(|d| *d == PendingStep::EndSandbox).is_some() {
                     cx.addresses.release(self.pod.uid);
                     (self.sandbox, self.sandboxed) = (None, false);
                 }
@@ -72,7 +72,7 @@ impl Worker {
             PodEvent::ContainerResized(result) => self.resized(cx, result),
             PodEvent::ContainerRemoved { id } => self.container_removed(cx, &id),
             PodEvent::VolumesWritten => {
-                if let Some(Doing::Volumes(volumes)) = self.settle(|d| matches!(d, Doing::Volumes(_))) {
+                if let Some(PendingStep::Volumes(volumes)) = self.settle(|d| matches!(d, PendingStep::Volumes(_))) {
                     self.volumes.written = Some(volumes);
                     self.sandbox_retry.succeed();
                 }
@@ -80,7 +80,7 @@ impl Worker {
             PodEvent::Probed { id, ok, message } => self.probe_answered(cx, &id, ok, &message),
             PodEvent::Killed => self.fenced(cx),
             PodEvent::PodRemoved => {
-                if self.settle(|d| matches!(d, Doing::RemovePod { .. })).is_some() {
+                if self.settle(|d| matches!(d, PendingStep::RemovePod { .. })).is_some() {
                     self.removed(cx);
                 }
             }
@@ -102,11 +102,11 @@ impl Worker {
     }
 
     fn sandbox_failed(&mut self, cx: &mut Context<'_>, message: &str) {
-        if self.settle(|d| *d == Doing::Sandbox).is_some() {
+        if self.settle(|d| *d == PendingStep::Sandbox).is_some() {
             let message = format!("Failed to create pod sandbox: {message}");
             self.note(cx, Warning, "FailedCreatePodSandBox", message);
             self.sandbox_retry.fail(cx.now.mono);
-        } else if self.settle(|d| matches!(d, Doing::Volumes(_))).is_some() {
+        } else if self.settle(|d| matches!(d, PendingStep::Volumes(_))).is_some() {
             self.note(cx, Warning, "FailedMount", message);
             self.volumes.stale = true;
             self.sandbox_retry.fail(cx.now.mono);
@@ -115,8 +115,8 @@ impl Worker {
 
     /// Completes the in-flight pull of `image` and returns the name of its container.
     fn settle_image(&mut self, image: &str) -> Option<String> {
-        let doing = self.settle(|d| matches!(d, Doing::Image { image: asked, .. } if asked == image))?;
-        let Doing::Image { container, .. } = doing else { return None };
+        let doing = self.settle(|d| matches!(d, PendingStep::Image { image: asked, .. } if asked == image))?;
+        let PendingStep::Image { container, .. } = doing else { return None };
         // The manifest may name a different image by now.
         let slot = self.slot_mut(&container)?;
         (slot.container.image.as_deref() == Some(image)).then_some(container)
@@ -147,7 +147,7 @@ impl Worker {
         started: Wall,
     ) {
         let asked =
-            |d: &Doing| matches!(d, Doing::Start { container, attempt: a, .. } if container == name && *a == attempt);
+            |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
         let settled = self.settle(asked);
         let early = self.early.take_if(|(early, _)| *early == id);
         let Some(i) = self.slots.iter().position(|s| s.name() == name) else { return };
@@ -157,7 +157,7 @@ impl Worker {
             return;
         }
         let hash = match settled {
-            Some(Doing::Start { hash, .. }) => hash,
+            Some(PendingStep::Start { hash, .. }) => hash,
             _ => slot.hash.clone(),
         };
         let since = mono_of(started, cx.now);
@@ -186,7 +186,7 @@ impl Worker {
 
     fn container_failed(&mut self, cx: &mut Context<'_>, name: &str, attempt: u32, created: bool, message: &str) {
         let asked =
-            |d: &Doing| matches!(d, Doing::Start { container, attempt: a, .. } if container == name && *a == attempt);
+            |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
         if self.settle(asked).is_none() {
             return;
         }
@@ -211,11 +211,11 @@ impl Worker {
     }
 
     fn container_exited(&mut self, cx: &mut Context<'_>, name: &str, id: &str, exit: Exit) {
-        self.settle(|d| matches!(d, Doing::Stop { id: stopped, .. } if stopped == id));
+        self.settle(|d| matches!(d, PendingStep::Stop { id: stopped, .. } if stopped == id));
         let starting = self
             .under_way
             .as_ref()
-            .is_some_and(|u| matches!(&u.doing, Doing::Start { container, .. } if container == name));
+            .is_some_and(|u| matches!(&u.doing, PendingStep::Start { container, .. } if container == name));
         let Some(slot) = self.slot_mut(name) else { return };
         if slot.running().is_some_and(|run| run.id == id) {
             slot.end(slot::terminated(&exit, id), cx.now.mono);
@@ -225,8 +225,8 @@ impl Worker {
     }
 
     fn container_removed(&mut self, cx: &mut Context<'_>, id: &str) {
-        self.settle(|d| matches!(d, Doing::RemoveContainer { id: removed } if removed == id));
-        self.settle(|d| matches!(d, Doing::Stop { id: stopped, .. } if stopped == id));
+        self.settle(|d| matches!(d, PendingStep::RemoveContainer { id: removed } if removed == id));
+        self.settle(|d| matches!(d, PendingStep::Stop { id: stopped, .. } if stopped == id));
         for slot in &mut self.slots {
             slot.removed(id);
             if slot.running().is_some_and(|run| run.id == id) {

@@ -20,15 +20,15 @@ use skein_base::time::{Mono, Now, Wall};
 use skein_object::{Key, Note, NoteType, hold, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use super::action::{Action, Exit, ListedSandbox, PodRef, Step, VolumeSpec};
+use super::action::{Action, Exit, ListedSandbox, PodRef, PodStep, VolumeSpec};
 use super::address::Addresses;
 use super::admission::Refusal;
 use super::conditions::Transitions;
-use super::fields::Subject;
+use super::fields::DownwardApi;
 use super::resize::Resize;
 use super::resources::Capacity;
 use super::restart::{Policy, Retry};
-use super::slot::{List, Slot};
+use super::slot::{ContainerList, ContainerSlot};
 use super::teardown::Teardown;
 use super::tokens::Tokens;
 use super::volumes::references;
@@ -60,7 +60,7 @@ pub(super) struct Worker {
     /// The last seen revisions of the ConfigMaps and Secrets that the pod references.
     references: BTreeMap<Key, Option<Revision>>,
     /// Init containers in order, then containers, then ephemeral ones.
-    pub slots: Vec<Slot>,
+    pub slots: Vec<ContainerSlot>,
     pub sandbox: Option<ListedSandbox>,
     pub address: Option<Ipv4Addr>,
     /// The pod IP from an earlier agent's status.
@@ -69,7 +69,7 @@ pub(super) struct Worker {
     pub touched: bool,
     /// Whether that state may include a sandbox (even a dead one) or volumes, besides containers.
     pub sandboxed: bool,
-    pub under_way: Option<UnderWay>,
+    pub under_way: Option<InFlight>,
     /// A container exit that arrived before the container's `ContainerStarted` event.
     pub early: Option<(String, Exit)>,
     pub volumes: Volumes,
@@ -111,15 +111,15 @@ pub(super) struct Worker {
 
 /// A step that is awaiting the runtime's response.
 #[derive(Clone, Debug)]
-pub(super) struct UnderWay {
-    pub doing: Doing,
+pub(super) struct InFlight {
+    pub doing: PendingStep,
     /// The time at which the step is considered lost.
     until: Mono,
 }
 
 /// Identifies an in-flight step, so that its response can be matched.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Doing {
+pub(super) enum PendingStep {
     Sandbox,
     Image { container: String, image: String },
     Start { container: String, attempt: u32, hash: String },
@@ -277,14 +277,14 @@ impl Worker {
     /// Updates the container slots to match the manifest.
     fn arrange(&mut self, spec: Option<&PodSpec>) {
         let Some(spec) = spec else { return };
-        let init = spec.init_containers.iter().flatten().map(|c| (c.clone(), List::Init));
-        let main = spec.containers.iter().map(|c| (c.clone(), List::Main));
+        let init = spec.init_containers.iter().flatten().map(|c| (c.clone(), ContainerList::Init));
+        let main = spec.containers.iter().map(|c| (c.clone(), ContainerList::Main));
         let looking = spec.ephemeral_containers.iter().flatten().filter_map(ephemeral::as_container);
-        let all = init.chain(main).chain(looking.map(|c| (c, List::Ephemeral)));
+        let all = init.chain(main).chain(looking.map(|c| (c, ContainerList::Ephemeral)));
         let mut old = std::mem::take(&mut self.slots);
         for (container, list) in all {
             let known = old.iter().position(|s| s.name() == container.name).map(|i| old.remove(i));
-            let mut slot = known.unwrap_or_else(|| Slot::new(container.clone(), list));
+            let mut slot = known.unwrap_or_else(|| ContainerSlot::new(container.clone(), list));
             slot.update(container);
             self.slots.push(slot);
         }
@@ -341,7 +341,7 @@ impl Worker {
         if self.host_network() { config.host_address } else { self.address.unwrap_or(config.host_address) }
     }
 
-    pub fn slot_mut(&mut self, name: &str) -> Option<&mut Slot> {
+    pub fn slot_mut(&mut self, name: &str) -> Option<&mut ContainerSlot> {
         self.slots.iter_mut().find(|s| s.name() == name)
     }
 
@@ -398,26 +398,26 @@ impl Worker {
     }
 
     /// Sends a step to the runtime.
-    pub fn begin(&mut self, cx: &mut Context<'_>, doing: Doing, step: Step) {
+    pub fn begin(&mut self, cx: &mut Context<'_>, doing: PendingStep, step: PodStep) {
         let timeout = match &step {
-            Step::StopContainer { grace, .. } | Step::RemovePod { grace } => *grace + STEP_TIMEOUT,
+            PodStep::StopContainer { grace, .. } | PodStep::RemovePod { grace } => *grace + STEP_TIMEOUT,
             // A pull can take arbitrarily long.
-            Step::PullImage { .. } => STEP_TIMEOUT * 36,
+            PodStep::PullImage { .. } => STEP_TIMEOUT * 36,
             _ => STEP_TIMEOUT,
         };
-        if matches!(step, Step::CreateSandbox(_)) {
+        if matches!(step, PodStep::CreateSandbox(_)) {
             (self.touched, self.sandboxed) = (true, true);
         }
-        self.under_way = Some(UnderWay { doing, until: cx.now.mono + timeout });
+        self.under_way = Some(InFlight { doing, until: cx.now.mono + timeout });
         self.send(cx, step);
     }
 
-    pub fn send(&self, cx: &mut Context<'_>, step: Step) {
+    pub fn send(&self, cx: &mut Context<'_>, step: PodStep) {
         cx.out.push(Output::Act(Action { pod: self.pod.clone(), step }));
     }
 
     /// Completes and returns the in-flight step if it matches `is`.
-    pub fn settle(&mut self, is: impl Fn(&Doing) -> bool) -> Option<Doing> {
+    pub fn settle(&mut self, is: impl Fn(&PendingStep) -> bool) -> Option<PendingStep> {
         let under_way = self.under_way.take_if(|u| is(&u.doing))?;
         self.dirty = true;
         Some(under_way.doing)
@@ -443,7 +443,7 @@ impl Worker {
         message: impl Into<String>,
     ) {
         let slot = self.slots.iter().find(|s| s.name() == container);
-        self.emit(cx, slot.map(Slot::field_path).unwrap_or_default(), kind, reason, message.into());
+        self.emit(cx, slot.map(ContainerSlot::field_path).unwrap_or_default(), kind, reason, message.into());
     }
 
     fn emit(&self, cx: &mut Context<'_>, field_path: String, kind: NoteType, reason: &'static str, message: String) {
@@ -453,8 +453,8 @@ impl Worker {
     }
 
     /// Returns the downward API values for the pod's environment and volumes.
-    pub fn subject<'a>(&self, cx: &Context<'a>, pod: &'a Pod) -> Subject<'a> {
-        Subject {
+    pub fn subject<'a>(&self, cx: &Context<'a>, pod: &'a Pod) -> DownwardApi<'a> {
+        DownwardApi {
             pod,
             node: &cx.config.node,
             pod_ip: Some(self.reached_at(cx.config)).filter(|_| self.sandbox.is_some()),

@@ -12,8 +12,8 @@ use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
 
 use super::Options;
-use super::eviction::{self, Lack};
-use super::gauges::{HostAction, Gauges, Space, Weights};
+use super::eviction::{self, Shortage};
+use super::gauges::{HostAction, Gauges, FsStats, PodUsage};
 use super::pod::Worker;
 
 /// Time for which a pressure condition stays set after an eviction, so that the replacement pod is not scheduled right
@@ -41,7 +41,7 @@ pub(super) struct Pressure {
 /// An eviction signal for one resource.
 #[derive(Debug, Default)]
 struct Signal {
-    lack: Option<Lack>,
+    lack: Option<Shortage>,
     /// Whether the pressure condition is set. It clears at 10% above the threshold, to avoid flapping.
     shown: bool,
     /// The condition stays set at least until this time.
@@ -50,7 +50,7 @@ struct Signal {
 
 impl Signal {
     fn read(&mut self, now: Mono, least: u64, available: u64) {
-        self.lack = (available < least).then_some(Lack { least, available });
+        self.lack = (available < least).then_some(Shortage { least, available });
         self.shown = self.lack.is_some() || now < self.wary || self.shown && available < least + least / 10;
     }
 }
@@ -118,10 +118,10 @@ impl Pressure {
     }
 
     /// Handles measured pod usage. Returns the pods to evict, each with its message.
-    pub fn weighed(&mut self, now: Mono, weights: &Weights, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
+    pub fn weighed(&mut self, now: Mono, weights: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
         let files = match weights {
-            Weights::Files(files) => files,
-            Weights::Memory(used) => {
+            PodUsage::Files(files) => files,
+            PodUsage::Memory(used) => {
                 self.next[0] = now;
                 return Vec::from_iter(self.memory.relieve(now, "memory", used, workers));
             }
@@ -159,6 +159,6 @@ impl Signal {
 }
 
 /// Returns a disk's eviction threshold in bytes. Upstream's 10% would evict all pods from a 2 TB disk with 199 GB free.
-fn least_of(options: &Options, space: Space) -> u64 {
+fn least_of(options: &Options, space: FsStats) -> u64 {
     options.least_disk.unwrap_or((space.capacity / 20).min(1 << 30))
 }

@@ -40,7 +40,7 @@ struct Prober {
 
 /// The effect of a probe result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ProbeOutcome {
     Nothing,
     /// `started` or `ready` changed.
     Changed,
@@ -79,7 +79,7 @@ impl Probes {
     }
 
     /// Returns the probes that are due at `now`, with an error for each that cannot be built.
-    pub fn ask(&mut self, now: Mono, asked: &Asked<'_>) -> Vec<Result<ProbeSpec, (ProbeKind, String)>> {
+    pub fn ask(&mut self, now: Mono, asked: &ProbeTarget<'_>) -> Vec<Result<ProbeSpec, (ProbeKind, String)>> {
         let mut out = Vec::new();
         let (started, condemned) = (self.started, self.condemned);
         for p in &mut self.probers {
@@ -118,41 +118,41 @@ impl Probes {
 
     /// Records a probe result. No restart is requested unless the runtime is `up`, since it could not be carried out.
     /// Failures still accumulate, and the first one after the outage triggers the restart.
-    pub fn answered(&mut self, now: Mono, kind: ProbeKind, ok: bool, up: bool) -> Verdict {
+    pub fn answered(&mut self, now: Mono, kind: ProbeKind, ok: bool, up: bool) -> ProbeOutcome {
         let active = self.active(kind);
-        let Some(p) = self.probers.iter_mut().find(|p| p.kind == kind) else { return Verdict::Nothing };
+        let Some(p) = self.probers.iter_mut().find(|p| p.kind == kind) else { return ProbeOutcome::Nothing };
         if p.asked.take().is_none() || !active {
-            return Verdict::Nothing;
+            return ProbeOutcome::Nothing;
         }
         p.run = if p.last == Some(ok) { p.run.saturating_add(1) } else { 1 };
         p.last = Some(ok);
         let threshold =
             if ok { p.probe.success_threshold.unwrap_or(1) } else { p.probe.failure_threshold.unwrap_or(3) };
         if p.run < threshold {
-            return Verdict::Nothing;
+            return ProbeOutcome::Nothing;
         }
         let grace = p.probe.termination_grace_period_seconds;
         match (kind, ok) {
             (ProbeKind::Startup, true) => self.begun(now),
             (ProbeKind::Startup | ProbeKind::Liveness, false) if up => {
                 self.condemned = true;
-                Verdict::Condemned(grace)
+                ProbeOutcome::Condemned(grace)
             }
             (ProbeKind::Readiness, ok) if ok != self.ready => {
                 self.ready = ok;
-                Verdict::Changed
+                ProbeOutcome::Changed
             }
-            _ => Verdict::Nothing,
+            _ => ProbeOutcome::Nothing,
         }
     }
 
-    fn begun(&mut self, now: Mono) -> Verdict {
+    fn begun(&mut self, now: Mono) -> ProbeOutcome {
         self.started = true;
         self.ready = self.probers.iter().all(|p| p.kind != ProbeKind::Readiness);
         for p in &mut self.probers {
             p.next = now.max(self.running_since + secs(p.probe.initial_delay_seconds, 0));
         }
-        Verdict::Changed
+        ProbeOutcome::Changed
     }
 
     /// Drops all in-flight probes, whose results will never arrive.
@@ -179,7 +179,7 @@ impl Prober {
 
 /// The container run that a probe checks.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked<'a> {
+pub(super) struct ProbeTarget<'a> {
     pub container: &'a Container,
     pub id: &'a str,
     pub attempt: u32,
@@ -273,7 +273,7 @@ mod tests {
     }
 
     fn questions(probes: &mut Probes, container: &Container, secs: u64) -> Vec<ProbeKind> {
-        let asked = Asked { container, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: true };
+        let asked = ProbeTarget { container, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: true };
         probes.ask(at(secs), &asked).into_iter().map(|q| q.unwrap().id.probe).collect()
     }
 
@@ -291,9 +291,9 @@ mod tests {
         assert_eq!(questions(&mut probes, &web, 101), []);
         assert_eq!(questions(&mut probes, &web, 102), [ProbeKind::Readiness]);
         assert_eq!(questions(&mut probes, &web, 107), [], "only one probe is in flight at a time");
-        assert_eq!(probes.answered(at(107), ProbeKind::Readiness, true, true), Verdict::Changed);
+        assert_eq!(probes.answered(at(107), ProbeKind::Readiness, true, true), ProbeOutcome::Changed);
         assert!(probes.ready);
-        for (t, verdict) in [(107, Verdict::Nothing), (112, Verdict::Nothing), (117, Verdict::Changed)] {
+        for (t, verdict) in [(107, ProbeOutcome::Nothing), (112, ProbeOutcome::Nothing), (117, ProbeOutcome::Changed)] {
             assert_eq!(questions(&mut probes, &web, t), [ProbeKind::Readiness]);
             assert_eq!(probes.answered(at(t), ProbeKind::Readiness, false, true), verdict);
         }
@@ -305,7 +305,7 @@ mod tests {
         let web = container(&json!({"startupProbe": tcp(), "livenessProbe": tcp(), "readinessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(100), false, false);
         assert_eq!(questions(&mut probes, &web, 102), [ProbeKind::Startup]);
-        assert_eq!(probes.answered(at(103), ProbeKind::Startup, true, true), Verdict::Changed);
+        assert_eq!(probes.answered(at(103), ProbeKind::Startup, true, true), ProbeOutcome::Changed);
         assert_eq!((probes.started, probes.ready), (true, false));
         assert_eq!(questions(&mut probes, &web, 103), [ProbeKind::Liveness, ProbeKind::Readiness]);
     }
@@ -314,7 +314,7 @@ mod tests {
     fn three_failures_of_liveness_condemn_the_container_once() {
         let web = container(&json!({"livenessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
-        for (t, verdict) in [(2, Verdict::Nothing), (7, Verdict::Nothing), (12, Verdict::Condemned(None))] {
+        for (t, verdict) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Condemned(None))] {
             assert_eq!(questions(&mut probes, &web, t), [ProbeKind::Liveness]);
             assert_eq!(probes.answered(at(t), ProbeKind::Liveness, false, true), verdict);
         }
@@ -330,14 +330,14 @@ mod tests {
         probes.forget_commands();
         assert!(probes.is_asked(ProbeKind::Liveness) && !probes.is_asked(ProbeKind::Readiness));
         for t in [2, 7, 12, 17] {
-            assert_eq!(probes.answered(at(t), ProbeKind::Liveness, false, false), Verdict::Nothing);
+            assert_eq!(probes.answered(at(t), ProbeKind::Liveness, false, false), ProbeOutcome::Nothing);
             assert_eq!(probes.due(false), Some(at(t + 5)), "exec probes are not scheduled");
-            let asked = Asked { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: false };
+            let asked = ProbeTarget { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: false };
             let kinds = probes.ask(at(t + 5), &asked).into_iter().map(|q| q.unwrap().id.probe);
             assert_eq!(kinds.collect::<Vec<_>>(), [ProbeKind::Liveness]);
         }
         assert_eq!(questions(&mut probes, &web, 23), [ProbeKind::Readiness]);
-        assert_eq!(probes.answered(at(23), ProbeKind::Liveness, false, true), Verdict::Condemned(None));
+        assert_eq!(probes.answered(at(23), ProbeKind::Liveness, false, true), ProbeOutcome::Condemned(None));
     }
 
     #[test]
@@ -352,7 +352,7 @@ mod tests {
     fn an_answer_that_nobody_waits_for_changes_nothing() {
         let web = container(&json!({"readinessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
-        assert_eq!(probes.answered(at(1), ProbeKind::Readiness, true, true), Verdict::Nothing);
+        assert_eq!(probes.answered(at(1), ProbeKind::Readiness, true, true), ProbeOutcome::Nothing);
         assert!(!probes.ready);
     }
 

@@ -12,13 +12,13 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use skein_object::NoteType::{Normal, Warning};
 
-use super::action::Step;
+use super::action::PodStep;
 use super::admission::Refusal;
-use super::decide::Move;
-use super::pod::{Context, Doing, Worker};
+use super::decide::NextStep;
+use super::pod::{Context, PendingStep, Worker};
 use super::resources::{limit, request, resources};
 use super::restart::Retry;
-use super::slot::{Kill, Revive, Slot};
+use super::slot::{Kill, RestartMode, ContainerSlot};
 
 /// State of a pod's resize.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Worker {
 
     /// Applies the allocated resources to the next container: in place, or by a restart if its `resizePolicy` requires
     /// one.
-    pub fn resize_next(&mut self, cx: &mut Context<'_>, spec: &PodSpec) -> Move {
+    pub fn resize_next(&mut self, cx: &mut Context<'_>, spec: &PodSpec) -> NextStep {
         let i = self.slots.iter().position(|slot| slot.kill.is_none() && !slot.unresized().is_empty())?;
         let slot = &self.slots[i];
         let mut policies = slot.container.resize_policy.iter().flatten();
@@ -90,7 +90,7 @@ impl Worker {
                 "Killing",
                 format!("Container {} resize requires restart", slot.name()),
             );
-            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + self.grace(), revive: Revive::AtOnce });
+            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + self.grace(), revive: RestartMode::AtOnce });
             return self.kill_next(cx);
         }
         if let Some(at) = self.resize.retry.pending(cx.now.mono) {
@@ -98,13 +98,13 @@ impl Worker {
             return None;
         }
         let (id, resources) = (slot.running()?.id.clone(), resources(spec, &slot.container, cx.capacity));
-        Some((Doing::Resize { id: id.clone() }, Step::ResizeContainer { id, resources }))
+        Some((PendingStep::Resize { id: id.clone() }, PodStep::ResizeContainer { id, resources }))
     }
 
     /// Handles the result of a resize. Allocations do not change while a step is in flight, so the result applies to
     /// the slot's current resources.
     pub fn resized(&mut self, cx: &mut Context<'_>, result: Result<(), String>) {
-        let Some(Doing::Resize { id }) = self.settle(|d| matches!(d, Doing::Resize { .. })) else { return };
+        let Some(PendingStep::Resize { id }) = self.settle(|d| matches!(d, PendingStep::Resize { .. })) else { return };
         self.resize.error = result.err();
         if let Some(error) = &self.resize.error {
             self.note(cx, Warning, "ResizeError", error);
@@ -119,7 +119,7 @@ impl Worker {
     }
 }
 
-impl Slot {
+impl ContainerSlot {
     /// Returns the resources whose actual amounts differ from the allocated ones.
     pub fn unresized(&self) -> Vec<&'static str> {
         let Some(run) = self.running().filter(|run| run.resources != self.container.resources) else {

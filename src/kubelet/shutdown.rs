@@ -9,9 +9,9 @@ use std::time::Duration;
 use skein_base::ids::Uid;
 use skein_base::time::Mono;
 
-use super::pod::{Context, Doing, Worker};
+use super::pod::{Context, PendingStep, Worker};
 use super::restart::Policy;
-use super::slot::Revive;
+use super::slot::RestartMode;
 
 const TERMINATED: &str = "Pod was terminated in response to imminent node shutdown.";
 
@@ -37,7 +37,7 @@ impl Shutdown {
             let deadline = deadline.min(cx.now.mono + worker.grace());
             (worker.halted, worker.dirty) = (true, true);
             if worker.policy() == Policy::Always && matches!(worker.controller(), None | Some("DaemonSet" | "Node")) {
-                worker.condemn_all(deadline, Revive::AtOnce);
+                worker.condemn_all(deadline, RestartMode::AtOnce);
             } else {
                 worker.evict(cx, "Terminated", TERMINATED.into(), deadline);
             }
@@ -48,7 +48,7 @@ impl Shutdown {
 impl Worker {
     /// Returns whether a container of the pod is running or starting.
     pub fn runs(&self) -> bool {
-        let starting = matches!(self.under_way.as_ref().map(|u| &u.doing), Some(Doing::Start { .. }));
+        let starting = matches!(self.under_way.as_ref().map(|u| &u.doing), Some(PendingStep::Start { .. }));
         starting || self.slots.iter().any(|s| s.running().is_some())
     }
 

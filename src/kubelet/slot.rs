@@ -31,7 +31,7 @@ pub(super) enum Role {
 
 /// The list in the pod spec that declares a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum List {
+pub(super) enum ContainerList {
     Init,
     Main,
     Ephemeral,
@@ -39,14 +39,14 @@ pub(super) enum List {
 
 /// The state of one container of a pod.
 #[derive(Clone, Debug)]
-pub(super) struct Slot {
+pub(super) struct ContainerSlot {
     pub container: Container,
     pub role: Role,
     pub hash: String,
     /// The latest known run.
     pub run: Option<Run>,
     /// The previous run.
-    pub last: Option<Past>,
+    pub last: Option<PastRun>,
     /// The host devices assigned to the container.
     pub devices: Vec<Device>,
     pub crash: CrashLoop,
@@ -57,7 +57,7 @@ pub(super) struct Slot {
     /// Set if the current run must be stopped.
     pub kill: Option<Kill>,
     /// The restart mode for the next start, which may override the restart policy.
-    pub revive: Revive,
+    pub revive: RestartMode,
     /// The attempt for which the `BackOff` Event was emitted.
     pub backoff_reported: Option<u32>,
     /// Containers that occupy the next run's name and must be removed before it starts.
@@ -78,7 +78,7 @@ pub(super) struct Run {
     /// The resources currently applied to the run.
     pub resources: Option<ResourceRequirements>,
     pub started: Wall,
-    pub end: Option<End>,
+    pub end: Option<RunEnd>,
     /// Whether the run belongs to the pod's current sandbox.
     pub here: bool,
     pub probes: Probes,
@@ -88,14 +88,14 @@ pub(super) struct Run {
 
 /// The terminated state and exit time of a run.
 #[derive(Clone, Debug)]
-pub(super) struct End {
+pub(super) struct RunEnd {
     pub state: ContainerStateTerminated,
     pub at: Mono,
 }
 
 /// A finished run that a newer one has replaced.
 #[derive(Clone, Debug)]
-pub(super) struct Past {
+pub(super) struct PastRun {
     /// The container ID.
     pub id: String,
     pub state: ContainerStateTerminated,
@@ -105,12 +105,12 @@ pub(super) struct Past {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Kill {
     pub deadline: Mono,
-    pub revive: Revive,
+    pub revive: RestartMode,
 }
 
 /// The restart behavior of a container that the kubelet stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Revive {
+pub(super) enum RestartMode {
     /// The restart policy decides.
     #[default]
     ByPolicy,
@@ -132,21 +132,21 @@ pub(super) enum Hook {
 
 /// The time of a container's next start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum NextStart {
     /// The container is running or will not restart.
     Never,
     At(Mono),
     Now,
 }
 
-impl Slot {
+impl ContainerSlot {
     /// Creates the slot of a container that has never run.
-    pub fn new(container: Container, list: List) -> Self {
+    pub fn new(container: Container, list: ContainerList) -> Self {
         let role = match (list, container.restart_policy.as_deref()) {
-            (List::Init, Some("Always")) => Role::Sidecar,
-            (List::Init, _) => Role::Init,
-            (List::Main, _) => Role::Main,
-            (List::Ephemeral, _) => Role::Ephemeral,
+            (ContainerList::Init, Some("Always")) => Role::Sidecar,
+            (ContainerList::Init, _) => Role::Init,
+            (ContainerList::Main, _) => Role::Main,
+            (ContainerList::Ephemeral, _) => Role::Ephemeral,
         };
         Self {
             hash: launch::hash(&container),
@@ -160,7 +160,7 @@ impl Slot {
             problem: None,
             retry: Retry::kubernetes(),
             kill: None,
-            revive: Revive::ByPolicy,
+            revive: RestartMode::ByPolicy,
             backoff_reported: None,
             blockers: Vec::new(),
             garbage: Vec::new(),
@@ -217,7 +217,7 @@ impl Slot {
     }
 
     /// Returns the exit of the latest run, if it has exited.
-    pub fn ended(&self) -> Option<&End> {
+    pub fn ended(&self) -> Option<&RunEnd> {
         self.run.as_ref()?.end.as_ref()
     }
 
@@ -242,25 +242,25 @@ impl Slot {
     }
 
     /// Returns the time of the next start according to the restart policy and backoffs.
-    pub fn next(&self, pod: Policy, now: Mono) -> Next {
+    pub fn next(&self, pod: Policy, now: Mono) -> NextStart {
         let next = match &self.run {
-            None => Next::Now,
-            Some(Run { end: None, .. }) => Next::Never,
-            Some(_) if self.role == Role::Ephemeral => Next::Never,
+            None => NextStart::Now,
+            Some(Run { end: None, .. }) => NextStart::Never,
+            Some(_) if self.role == Role::Ephemeral => NextStart::Never,
             Some(Run { end: Some(end), here, .. }) => {
                 let again = self.role == Role::Init && !here;
                 let at = self.crash.next(end.at);
                 let by_policy = self.policy(pod).restarts(end.state.exit_code);
                 match (by_policy || again, self.revive) {
-                    (_, Revive::AtOnce) => Next::Now,
-                    (false, Revive::ByPolicy) => Next::Never,
-                    _ if at > now => Next::At(at),
-                    _ => Next::Now,
+                    (_, RestartMode::AtOnce) => NextStart::Now,
+                    (false, RestartMode::ByPolicy) => NextStart::Never,
+                    _ if at > now => NextStart::At(at),
+                    _ => NextStart::Now,
                 }
             }
         };
         match self.retry.pending(now) {
-            Some(at) if next != Next::Never => Next::At(at),
+            Some(at) if next != NextStart::Never => NextStart::At(at),
             _ => next,
         }
     }
@@ -270,13 +270,13 @@ impl Slot {
         if let Some(old) = self.run.take() {
             self.crash.restarted(now.mono);
             let state = old.end.map(|end| end.state).unwrap_or_default();
-            if let Some(older) = self.last.replace(Past { id: old.id, state }) {
+            if let Some(older) = self.last.replace(PastRun { id: old.id, state }) {
                 self.discard(older.id);
             }
         }
         self.run = Some(run);
         self.kill = None;
-        self.revive = Revive::ByPolicy;
+        self.revive = RestartMode::ByPolicy;
         self.problem = None;
         self.retry.succeed();
         self.puller.forget();
@@ -286,7 +286,7 @@ impl Slot {
     pub fn end(&mut self, state: ContainerStateTerminated, at: Mono) {
         let revive = self.kill.take().map(|kill| kill.revive).unwrap_or_default();
         if let Some(run) = self.running_mut() {
-            run.end = Some(End { state, at });
+            run.end = Some(RunEnd { state, at });
             self.revive = revive;
         }
     }
@@ -321,7 +321,7 @@ impl Slot {
         if let Some(previous) = runs.pop()
             && let ContainerState::Exited(exit) = &previous.state
         {
-            self.last = Some(Past { id: previous.id.clone(), state: terminated(exit, &previous.id) });
+            self.last = Some(PastRun { id: previous.id.clone(), state: terminated(exit, &previous.id) });
         }
         self.garbage = ids(runs.iter());
     }

@@ -15,7 +15,7 @@ use super::lasting::is_lasting;
 use super::pod::{Context, Worker};
 use super::resources::qos_class;
 use super::restart::Policy;
-use super::slot::{Next, Role, Slot, shown_id};
+use super::slot::{NextStart, Role, ContainerSlot, shown_id};
 
 /// Conditions that the kubelet owns. All others are preserved.
 const OWN_CONDITIONS: [&str; 7] = [
@@ -126,14 +126,14 @@ impl Worker {
     fn phase(&self, cx: &Context<'_>) -> &'static str {
         let mains = || self.slots.iter().filter(|s| s.role == Role::Main);
         let ran = mains().any(|s| s.run.is_some());
-        let failed = |s: &Slot| s.ended().is_some_and(|end| end.state.exit_code != 0);
+        let failed = |s: &ContainerSlot| s.ended().is_some_and(|end| end.state.exit_code != 0);
         if !self.runs() {
             if self.verdict.is_some() {
                 return "Failed";
             }
             let leaving = self.teardown.is_some() && ran;
             if leaving || self.has_ended(cx.now) {
-                let unfinished = |s: &Slot| s.ended().is_none() || failed(s);
+                let unfinished = |s: &ContainerSlot| s.ended().is_none() || failed(s);
                 return if mains().any(unfinished) { "Failed" } else { "Succeeded" };
             }
         }
@@ -284,7 +284,7 @@ impl Worker {
 
     fn unready(&self) -> Option<(String, Option<String>)> {
         let leaving = self.is_leaving();
-        let counts = |s: &&Slot| matches!(s.role, Role::Sidecar | Role::Main);
+        let counts = |s: &&ContainerSlot| matches!(s.role, Role::Sidecar | Role::Main);
         let unready = || self.slots.iter().filter(counts).filter(move |s| leaving || !s.ready());
         unready().next()?;
         let message = format!("containers with unready status: {}", names(unready()));
@@ -308,8 +308,8 @@ fn refused(pod: &Pod, start_time: Wall, reason: &str, message: &str) -> PodStatu
     }
 }
 
-fn names<'a>(slots: impl Iterator<Item = &'a Slot>) -> String {
-    format!("[{}]", slots.map(Slot::name).collect::<Vec<_>>().join(" "))
+fn names<'a>(slots: impl Iterator<Item = &'a ContainerSlot>) -> String {
+    format!("[{}]", slots.map(ContainerSlot::name).collect::<Vec<_>>().join(" "))
 }
 
 /// Returns the reason and message if a readiness gate is not satisfied.
@@ -334,7 +334,7 @@ fn closed_gate(pod: &Pod) -> Option<(String, Option<String>)> {
 /// Returns a container's waiting state and the time at which it next changes. `None` if the container is running, will
 /// not restart, or is about to restart.
 fn waiting(
-    slot: &Slot,
+    slot: &ContainerSlot,
     policy: Policy,
     pod: &str,
     cx: &Context<'_>,
@@ -343,14 +343,14 @@ fn waiting(
     if slot.running().is_some() {
         return None;
     }
-    if let (Some(end), Next::At(_), None) =
+    if let (Some(end), NextStart::At(_), None) =
         (slot.ended(), slot.next(policy, cx.now.mono), slot.retry.pending(cx.now.mono))
     {
         let wait = super::image::go_duration(slot.crash.hold(end.at));
         let message = format!("back-off {wait} restarting failed container={} pod={pod}", slot.name());
         return Some((wait_state("CrashLoopBackOff", Some(message)), None));
     }
-    if slot.next(policy, cx.now.mono) == Next::Never {
+    if slot.next(policy, cx.now.mono) == NextStart::Never {
         return None;
     }
     if let Some((reason, message, until)) = slot.puller.waiting(&slot.container, cx.now.mono) {
@@ -381,7 +381,7 @@ fn ended(state: ContainerStateTerminated) -> ContainerState {
 }
 
 /// Returns the image of the current run, which differs from the manifest's during an image update.
-fn shown_image(slot: &Slot) -> String {
+fn shown_image(slot: &ContainerSlot) -> String {
     let of_run = slot.run.as_ref().map(|run| run.image.clone()).filter(|image| !image.is_empty());
     of_run.or_else(|| slot.container.image.clone()).unwrap_or_default()
 }

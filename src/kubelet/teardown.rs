@@ -7,8 +7,8 @@ use skein_object::NoteType::Normal;
 use skein_object::time::KubeTime;
 
 use super::Output;
-use super::action::Step;
-use super::pod::{Context, Doing, Worker};
+use super::action::PodStep;
+use super::pod::{Context, PendingStep, Worker};
 use super::slot::{Hook, Role};
 
 /// Minimum grace period, so that a container gets its stop signal before it is killed.
@@ -73,9 +73,9 @@ impl Worker {
         self.report_stopping(cx);
         let forced = self.object.is_none();
         let wait = match self.under_way.as_ref().map(|u| &u.doing) {
-            None | Some(Doing::Image { .. }) => false,
-            Some(Doing::Stop { deadline, .. }) => !forced && *deadline <= teardown.deadline,
-            Some(Doing::RemovePod { deadline }) => *deadline <= teardown.deadline,
+            None | Some(PendingStep::Image { .. }) => false,
+            Some(PendingStep::Stop { deadline, .. }) => !forced && *deadline <= teardown.deadline,
+            Some(PendingStep::RemovePod { deadline }) => *deadline <= teardown.deadline,
             Some(_) => true,
         };
         // Hooks run concurrently with the in-flight step.
@@ -89,8 +89,8 @@ impl Worker {
         }
         let least = if hooked { MIN_GRACE_AFTER_HOOK } else { MIN_GRACE };
         let grace = teardown.deadline.since(cx.now.mono).max(least);
-        let doing = Doing::RemovePod { deadline: teardown.deadline };
-        self.begin(cx, doing, Step::RemovePod { grace });
+        let doing = PendingStep::RemovePod { deadline: teardown.deadline };
+        self.begin(cx, doing, PodStep::RemovePod { grace });
     }
 
     fn pre_stops(&mut self, cx: &mut Context<'_>, deadline: Mono) -> bool {

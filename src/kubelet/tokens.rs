@@ -7,7 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection};
 
 use skein_auth::trust::Issuer;
-use skein_auth::trust::service_account::{Bound, Claims, Kubernetes, audience_and_lifetime};
+use skein_auth::trust::service_account::{BoundObject, Claims, KubernetesClaims, audience_and_lifetime};
 use skein_base::time::{Mono, Now};
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
@@ -16,11 +16,11 @@ use skein_state::store::{Entry, Snapshot};
 const MAX_TOKEN_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// A token's audience and lifetime in seconds. Sources with the same key share a token.
-type Wanted = (String, u64);
+type TokenKey = (String, u64);
 
 /// The tokens of one pod.
 #[derive(Debug, Default)]
-pub(super) struct Tokens(BTreeMap<Wanted, Token>);
+pub(super) struct Tokens(BTreeMap<TokenKey, Token>);
 
 #[derive(Debug)]
 struct Token {
@@ -38,14 +38,14 @@ impl Tokens {
 }
 
 /// Issues and caches the tokens of one pod.
-pub(super) struct Mint<'a> {
+pub(super) struct TokenMinter<'a> {
     pub issuer: Option<&'a Issuer>,
     pub node: &'a str,
     pub now: Now,
     pub tokens: &'a mut Tokens,
 }
 
-impl Mint<'_> {
+impl TokenMinter<'_> {
     /// Returns the token for a projection: the cached one, or a new one if renewal is due.
     ///
     /// # Errors
@@ -67,12 +67,12 @@ impl Mint<'_> {
         {
             return Ok(known.text.clone());
         }
-        let of = |entry: &Entry| Bound { name: entry.key.name.clone(), uid: entry.uid.to_string() };
+        let of = |entry: &Entry| BoundObject { name: entry.key.name.clone(), uid: entry.uid.to_string() };
         let meta = &pod.metadata;
-        let kubernetes = Kubernetes {
+        let kubernetes = KubernetesClaims {
             namespace: account.key.namespace.clone(),
             node: view.get(&Key::cluster(&kinds::NODE, self.node)).map(|node| of(node)),
-            pod: Some(Bound { name: meta.name.clone().unwrap_or_default(), uid: meta.uid.clone().unwrap_or_default() }),
+            pod: Some(BoundObject { name: meta.name.clone().unwrap_or_default(), uid: meta.uid.clone().unwrap_or_default() }),
             secret: None,
             serviceaccount: of(account),
         };

@@ -11,9 +11,9 @@ use skein_state::store::Snapshot;
 
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
 use super::env::{config_map, found, secret};
-use super::fields::Subject;
+use super::fields::DownwardApi;
 use super::lasting::is_lasting;
-use super::tokens::{Mint, account_key};
+use super::tokens::{TokenMinter, account_key};
 
 const DEFAULT_MODE: i32 = 0o644;
 
@@ -21,7 +21,7 @@ const DEFAULT_MODE: i32 = 0o644;
 ///
 /// # Errors
 /// Returns the `FailedMount` message for a missing or unsupported source.
-pub(super) fn volumes(view: &Snapshot, subject: &Subject<'_>, mint: &mut Mint<'_>) -> Result<Vec<VolumeSpec>, String> {
+pub(super) fn volumes(view: &Snapshot, subject: &DownwardApi<'_>, mint: &mut TokenMinter<'_>) -> Result<Vec<VolumeSpec>, String> {
     let spec = subject.pod.spec.as_ref();
     let volumes = spec.and_then(|s| s.volumes.as_ref()).into_iter().flatten();
     volumes
@@ -112,8 +112,8 @@ pub fn secrets_of(view: &Snapshot, entry: &skein_state::store::Entry) -> BTreeSe
 
 fn source(
     view: &Snapshot,
-    subject: &Subject<'_>,
-    mint: &mut Mint<'_>,
+    subject: &DownwardApi<'_>,
+    mint: &mut TokenMinter<'_>,
     volume: &Volume,
 ) -> Result<VolumeSource, String> {
     let files = Files { view, subject };
@@ -161,7 +161,7 @@ fn kind_of(volume: &Volume) -> String {
 
 struct Files<'a> {
     view: &'a Snapshot,
-    subject: &'a Subject<'a>,
+    subject: &'a DownwardApi<'a>,
 }
 
 impl Files<'_> {
@@ -210,7 +210,7 @@ impl Files<'_> {
     fn of_projection(
         &self,
         source: &VolumeProjection,
-        mint: &mut Mint<'_>,
+        mint: &mut TokenMinter<'_>,
         mode: Option<i32>,
     ) -> Result<Vec<FileSpec>, String> {
         if let Some(s) = &source.config_map {
@@ -290,7 +290,7 @@ mod tests {
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"},
                 "data": {"word": "aHVzaA=="}}),
         ]);
-        let subject = Subject {
+        let subject = DownwardApi {
             pod: &pod,
             node: "n1",
             pod_ip: None,
@@ -298,7 +298,7 @@ mod tests {
             capacity: Capacity::default(),
         };
         let mut tokens = Tokens::default();
-        let mut mint = Mint { issuer: None, node: "n1", now: Now::default(), tokens: &mut tokens };
+        let mut mint = TokenMinter { issuer: None, node: "n1", now: Now::default(), tokens: &mut tokens };
         volumes(&view, &subject, &mut mint).map(|mut v| v.remove(0))
     }
 

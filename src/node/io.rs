@@ -10,7 +10,7 @@ use skein_base::ids::{NodeId, PersistId, RequestId, Uid};
 use skein_base::time::Mono;
 use skein_base::transport::Lane;
 use skein_consensus::election::{Ballot, Registers, SaveId};
-use skein_control::controllers::{Measured, Survey, Unsigned};
+use skein_control::controllers::{CollectedMetrics, MetricsRequest, Unsigned};
 use skein_kubelet::action::{Action, DnsSpec, Observation};
 use skein_kubelet::gauges::HostAction;
 use skein_object::Note;
@@ -18,7 +18,7 @@ use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
 
 use super::cluster::partition::Partition;
-use super::guard::{Done, Order};
+use super::guard::{OrderResult, Order};
 use super::message::Message;
 
 /// An event for the node to handle.
@@ -101,7 +101,7 @@ pub enum Input {
         result: Result<Change, String>,
     },
     /// The metrics requested by [`Effect::Measure`]. Those that could not be collected are omitted.
-    Measured(Measured),
+    Measured(CollectedMetrics),
     /// An Event to record.
     Note(Note),
     /// A call from a worker was denied because it lacks the permission.
@@ -187,7 +187,7 @@ pub enum Effect {
         /// The request ID.
         id: RequestId,
         /// The result.
-        done: Done,
+        done: OrderResult,
     },
     /// Installs new routes in the data path.
     Route(Arc<Routes>),
@@ -233,7 +233,7 @@ pub enum Effect {
     Sign(Unsigned),
     /// Collects metrics from nodes and metrics adapters. Answered by one [`Input::Measured`], or by none if the agent
     /// exits.
-    Measure(Survey),
+    Measure(MetricsRequest),
     /// Responds to an [`Input::Join`].
     Admit {
         /// The request ID.

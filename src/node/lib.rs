@@ -60,7 +60,7 @@ use skein_routing as routing;
 use skein_state::gossip;
 use skein_state::store::{self, OpenReport, Snapshot, Store, WatchEvent};
 
-use cluster::{Asker, Cluster, ActingAs};
+use cluster::{JoinRequester, Cluster, ActingAs};
 use guard::Guard;
 use host::{Host, Machine};
 use ledger::Ledger;
@@ -68,11 +68,11 @@ use office::LeaderTasks;
 use slice::Slice;
 
 pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
-pub use guard::{Done, Order, ForwardedWrite, Succession, granted_report, keys_in};
+pub use guard::{OrderResult, Order, ForwardedWrite, CaRotation, granted_report, keys_in};
 pub use io::{Effect, Input, Request, Review};
 pub use office::classify;
 
-pub use skein_control::controllers::{Answer, Measured, PodUse, Question, Survey};
+pub use skein_control::controllers::{MetricResult, CollectedMetrics, PodUsage, MetricQuery, MetricsRequest};
 
 /// Startup configuration of a [`Node`].
 pub struct Config {
@@ -209,7 +209,7 @@ impl Node {
             Input::Refused(peer) => self.watch_peers(now, membership::Input::Refused(peer)),
             Input::Saved(id) => self.elect(now, election::Input::Saved(id)),
             Input::GrantSaved { is_durable } => self.grant_saved(now, is_durable),
-            Input::Join { id, request } => self.asked_to_join(now, Asker::Here(id), request),
+            Input::Join { id, request } => self.asked_to_join(now, JoinRequester::Here(id), request),
             Input::Address(address) => self.moved(now, address),
             Input::Resolver(dns) => self.host.set_resolver(dns),
             Input::Observed(observation) => self.host.observed(now, &mut self.ledger, observation),

@@ -21,16 +21,16 @@ use skein_state::gossip;
 use skein_state::store::WatermarkProgress;
 
 use super::cluster::leases::record;
-use super::{Done, Order, run_leases};
+use super::{OrderResult, Order, run_leases};
 
-pub use super::cluster::Said;
+pub use super::cluster::ProgressReport;
 pub use super::cluster::leases::record::{LeaseWrite, Refusal};
 
 /// A message to a peer.
 #[derive(Clone, Debug)]
 pub enum Message {
     /// A failure detector message, with the sender's gossip batch numbers piggybacked.
-    Membership(membership::Message, gossip::Numbers),
+    Membership(membership::Message, gossip::VersionVector),
     /// An election message of the first cluster generation.
     Election(election::Message),
     /// An election message of a later cluster generation.
@@ -43,7 +43,7 @@ pub enum Message {
     /// precede it.
     Standing {
         /// The report.
-        said: Said,
+        said: ProgressReport,
         /// Whether the sender wants the receiver's report in return.
         ask: bool,
     },
@@ -52,7 +52,7 @@ pub enum Message {
         /// The request ID.
         id: u64,
         /// The request.
-        ask: Ask,
+        ask: LeaderRequest,
     },
     /// The response to a [`Message::Request`].
     Answer {
@@ -88,7 +88,7 @@ pub enum Message {
         /// The request ID.
         id: u64,
         /// The result.
-        done: Done,
+        done: OrderResult,
     },
     /// A worker's key grant or its acknowledgment. Requires [`skein_base::features::Feature::KeyGrants`]. Sent on the bulk
     /// lane because it can be large.
@@ -106,7 +106,7 @@ pub enum Message {
         /// The number of the sender's run.
         run: u64,
         /// The slots.
-        held: Held,
+        held: SlotReport,
     },
     /// The run-leases that the leader grants in response to [`Message::Held`].
     Leased {
@@ -117,7 +117,7 @@ pub enum Message {
         /// The sequence number of the request.
         number: u64,
         /// The leases.
-        leased: Vec<Leased>,
+        leased: Vec<RunLease>,
     },
     /// The leader's request that a voter confirm it has not voted in a newer term.
     Vouch {
@@ -137,7 +137,7 @@ pub enum Message {
 
 /// A node's report of the exactly-one slots that it holds or wants to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct SlotReport {
     /// Sequence number of the report within one run of the agent.
     pub number: u64,
     /// Whether it is certain that no unlisted exactly-one pod runs on the node.
@@ -146,7 +146,7 @@ pub struct Held {
     pub slots: Vec<(Slot, Uid)>,
 }
 
-impl Held {
+impl SlotReport {
     /// Returns whether the report lists `pod` for `slot`.
     pub fn names(&self, slot: &Slot, pod: Uid) -> bool {
         self.slots.iter().any(|(s, p)| s == slot && *p == pod)
@@ -155,7 +155,7 @@ impl Held {
 
 /// A run-lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leased {
+pub struct RunLease {
     /// The slot.
     pub slot: Slot,
     /// The pod.
@@ -166,7 +166,7 @@ pub struct Leased {
 
 /// A request that only the leader can serve.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ask {
+pub enum LeaderRequest {
     /// Admits a new member.
     Join(JoinRequest),
 }
@@ -363,7 +363,7 @@ impl Message {
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
             Self::Grant(message) => (GRANT, skein_auth::trust::ring::json(message)),
-            Self::Ask { id, ask: Ask::Join(request) } => (ASK_JOIN, numbered(*id, request)),
+            Self::Ask { id, ask: LeaderRequest::Join(request) } => (ASK_JOIN, numbered(*id, request)),
             Self::Answer { id, answer: Ok(admission) } => (ANSWER, numbered(*id, admission)),
             Self::Answer { id, answer: Err(declined) } => (REFUSAL, numbered(*id, declined)),
         }
@@ -430,7 +430,7 @@ impl Message {
             GRANT => Self::Grant(serde_json::from_slice(bytes).map_err(bad)?),
             ASK_JOIN => {
                 let (id, request) = read_numbered(bytes)?;
-                Self::Ask { id, ask: Ask::Join(request) }
+                Self::Ask { id, ask: LeaderRequest::Join(request) }
             }
             ANSWER => {
                 let (id, admission) = read_numbered(bytes)?;
@@ -447,7 +447,7 @@ impl Message {
 
 #[derive(Encode, Decode)]
 #[cbor(map)]
-struct StandingBody {
+struct ProgressBody {
     #[n(0)]
     acked: u64,
     #[n(1)]
@@ -460,15 +460,15 @@ struct StandingBody {
     ask: bool,
 }
 
-fn standing(said: Said, ask: bool) -> Vec<u8> {
-    let Said { standing: WatermarkProgress { acked, floor, cleared }, blank } = said;
-    let body = StandingBody { acked, floor, cleared, blank, ask };
+fn standing(said: ProgressReport, ask: bool) -> Vec<u8> {
+    let ProgressReport { standing: WatermarkProgress { acked, floor, cleared }, blank } = said;
+    let body = ProgressBody { acked, floor, cleared, blank, ask };
     minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }
 
-fn read_standing(bytes: &[u8]) -> Result<(Said, bool), minicbor::decode::Error> {
-    let StandingBody { acked, floor, cleared, blank, ask } = minicbor::decode(bytes)?;
-    Ok((Said { standing: WatermarkProgress { acked, floor, cleared }, blank }, ask))
+fn read_standing(bytes: &[u8]) -> Result<(ProgressReport, bool), minicbor::decode::Error> {
+    let ProgressBody { acked, floor, cleared, blank, ask } = minicbor::decode(bytes)?;
+    Ok((ProgressReport { standing: WatermarkProgress { acked, floor, cleared }, blank }, ask))
 }
 
 /// Encodes the CBOR array `[bytes, bytes]`.

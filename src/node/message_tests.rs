@@ -14,9 +14,9 @@ use skein_state::store::{MAX_RECORD_BYTES, PARTS, Range, RecordId, Sum, Verified
 
 use super::*;
 
-struct Nothing;
+struct NoRecords;
 
-impl gossip::Holdings for Nothing {
+impl gossip::RecordSet for NoRecords {
     fn sum(&self) -> Sum {
         Sum::default()
     }
@@ -53,9 +53,9 @@ fn published(count: usize, bytes: usize) -> Vec<Message> {
     let mut machine = gossip::Gossip::new(gossip::Origin { node: me, incarnation: 1 }, 1);
     let peer = NodeId([255; 32]);
     let now = Mono::default();
-    machine.handle(now, gossip::Input::Connected(peer), &Nothing);
+    machine.handle(now, gossip::Input::Connected(peer), &NoRecords);
     let publish = gossip::Input::Publish((0..count).map(|_| record()).collect());
-    let outputs = machine.handle(now, publish, &Nothing);
+    let outputs = machine.handle(now, publish, &NoRecords);
     let said = outputs.into_iter().filter_map(|output| match output {
         gossip::Output::Send { message, .. } => Some(Message::Gossip(message)),
         _ => None,
@@ -77,21 +77,21 @@ fn one_of_each() -> Vec<Message> {
         Message::ElectionOf(1 << 24, election::Message::Newer { term: Term(3) }),
         Message::Recovery(vec![1, 2, 3]),
         Message::Standing {
-            said: Said { standing: WatermarkProgress { acked: 9, floor: 8, cleared: 7 }, blank: true },
+            said: ProgressReport { standing: WatermarkProgress { acked: 9, floor: 8, cleared: 7 }, blank: true },
             ask: true,
         },
-        Message::Ask { id: u64::MAX, ask: Ask::Join(request) },
+        Message::Ask { id: u64::MAX, ask: LeaderRequest::Join(request) },
         Message::Answer { id: 1, answer: Ok(admission) },
         Message::Answer { id: 2, answer: Err(Declined::for_good("the token is spent")) },
         Message::Held {
             run: 3,
-            held: Held { number: 7, complete: true, slots: vec![(Slot("d/0".into()), Uid([4; 16]))] },
+            held: SlotReport { number: 7, complete: true, slots: vec![(Slot("d/0".into()), Uid([4; 16]))] },
         },
         Message::Leased {
             term: Term(5),
             run: 3,
             number: 7,
-            leased: vec![Leased { slot: Slot("d/0".into()), pod: Uid([4; 16]), millis: 14_900 }],
+            leased: vec![RunLease { slot: Slot("d/0".into()), pod: Uid([4; 16]), millis: 14_900 }],
         },
         Message::Grant(GrantMessage::Stored(Some("digest".into()))),
         Message::Clock(Wall(-1_800_000_000_000_001)),

@@ -5,12 +5,12 @@ use minicbor::{Decode, Encode};
 use skein_base::ids::{Term, Uid};
 use skein_object::hold::{MAX_SLOT_BYTES, Slot};
 
-use super::message::{Held, Leased};
+use super::message::{SlotReport, RunLease};
 
 /// Maximum number of slots in a message. More than a node can have pods.
 const MAX_SLOTS: usize = 4_096;
 
-type Bad = minicbor::decode::Error;
+type DecodeError = minicbor::decode::Error;
 
 #[derive(Encode, Decode)]
 #[cbor(map)]
@@ -53,34 +53,34 @@ fn write(body: impl Encode<()>) -> Vec<u8> {
     minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }
 
-fn within(slots: &[ClaimBody]) -> Result<(), Bad> {
+fn within(slots: &[ClaimBody]) -> Result<(), DecodeError> {
     if slots.len() > MAX_SLOTS || slots.iter().any(|slot| slot.slot.len() > MAX_SLOT_BYTES) {
-        return Err(Bad::message("too many slots, or a slot name is too long"));
+        return Err(DecodeError::message("too many slots, or a slot name is too long"));
     }
     Ok(())
 }
 
-pub(super) fn held(run: u64, held: &Held) -> Vec<u8> {
+pub(super) fn held(run: u64, held: &SlotReport) -> Vec<u8> {
     let slots = held.slots.iter().map(|(slot, pod)| ClaimBody { slot: slot.0.clone(), pod: pod.0, millis: 0 });
     write(HeldBody { run, number: held.number, complete: held.complete, slots: slots.collect() })
 }
 
-pub(super) fn read_held(bytes: &[u8]) -> Result<(u64, Held), Bad> {
+pub(super) fn read_held(bytes: &[u8]) -> Result<(u64, SlotReport), DecodeError> {
     let HeldBody { run, number, complete, slots } = minicbor::decode(bytes)?;
     within(&slots)?;
     let slots = slots.into_iter().map(|slot| (Slot(slot.slot), Uid(slot.pod))).collect();
-    Ok((run, Held { number, complete, slots }))
+    Ok((run, SlotReport { number, complete, slots }))
 }
 
-pub(super) fn leased(term: Term, run: u64, number: u64, leased: &[Leased]) -> Vec<u8> {
+pub(super) fn leased(term: Term, run: u64, number: u64, leased: &[RunLease]) -> Vec<u8> {
     let slots = leased.iter().map(|l| ClaimBody { slot: l.slot.0.clone(), pod: l.pod.0, millis: l.millis });
     write(LeasedBody { term: term.0, run, number, slots: slots.collect() })
 }
 
-pub(super) fn read_leased(bytes: &[u8]) -> Result<(Term, u64, u64, Vec<Leased>), Bad> {
+pub(super) fn read_leased(bytes: &[u8]) -> Result<(Term, u64, u64, Vec<RunLease>), DecodeError> {
     let LeasedBody { term, run, number, slots } = minicbor::decode(bytes)?;
     within(&slots)?;
-    let leased = |slot: ClaimBody| Leased { slot: Slot(slot.slot), pod: Uid(slot.pod), millis: slot.millis };
+    let leased = |slot: ClaimBody| RunLease { slot: Slot(slot.slot), pod: Uid(slot.pod), millis: slot.millis };
     Ok((Term(term), run, number, slots.into_iter().map(leased).collect()))
 }
 
@@ -88,7 +88,7 @@ pub(super) fn moment(term: Term, at: u64) -> Vec<u8> {
     write((term.0, at))
 }
 
-pub(super) fn read_moment(bytes: &[u8]) -> Result<(Term, u64), Bad> {
+pub(super) fn read_moment(bytes: &[u8]) -> Result<(Term, u64), DecodeError> {
     let (term, at): (u64, u64) = minicbor::decode(bytes)?;
     Ok((Term(term), at))
 }

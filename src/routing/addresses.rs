@@ -72,7 +72,7 @@ pub(super) struct AddressRequest {
     /// The specific address requested, if any.
     pub asked: Option<String>,
     /// The allocation currently in the object's status.
-    pub has: Option<Granted>,
+    pub has: Option<Allocation>,
     /// Sharing key. Requests with the same key share an address if their ports differ.
     pub sharing: Option<String>,
     /// The pods that must run on the announcing node. Requests that need different pods cannot share an address.
@@ -89,15 +89,15 @@ impl AddressRequest {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Granted {
+pub(super) enum Allocation {
     Nodes,
     Lan(Ipv4Addr),
 }
 
 /// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
-pub(super) fn grant(wishes: &[AddressRequest], members: &[Member]) -> Vec<Result<Granted, String>> {
-    let mut ledger = Ledger { pool: Pool::of(members), members, given: BTreeMap::new() };
-    let mut answers = vec![Ok(Granted::Nodes); wishes.len()];
+pub(super) fn grant(wishes: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, String>> {
+    let mut ledger = Allocator { pool: Pool::of(members), members, given: BTreeMap::new() };
+    let mut answers = vec![Ok(Allocation::Nodes); wishes.len()];
     let mut rest = Vec::new();
     for (request, answer) in wishes.iter().zip(&mut answers) {
         match ledger.kept(request) {
@@ -113,46 +113,46 @@ pub(super) fn grant(wishes: &[AddressRequest], members: &[Member]) -> Vec<Result
     answers
 }
 
-struct Ledger<'a> {
+struct Allocator<'a> {
     pool: Pool,
     members: &'a [Member],
-    given: BTreeMap<Granted, Vec<&'a AddressRequest>>,
+    given: BTreeMap<Allocation, Vec<&'a AddressRequest>>,
 }
 
-impl<'a> Ledger<'a> {
-    fn give(&mut self, request: &'a AddressRequest, place: Granted) -> Granted {
+impl<'a> Allocator<'a> {
+    fn give(&mut self, request: &'a AddressRequest, place: Allocation) -> Allocation {
         self.given.entry(place).or_default().push(request);
         place
     }
 
-    fn kept(&self, request: &AddressRequest) -> Option<Granted> {
+    fn kept(&self, request: &AddressRequest) -> Option<Allocation> {
         let is_right = match request.has? {
-            Granted::Nodes => self.pool.0.is_empty() && request.asked.is_none(),
-            Granted::Lan(has) => {
+            Allocation::Nodes => self.pool.0.is_empty() && request.asked.is_none(),
+            Allocation::Lan(has) => {
                 self.is_usable(has) && request.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(has))
             }
         };
         self.fits(request, request.has?).ok().filter(|_| is_right)
     }
 
-    fn find(&self, request: &AddressRequest) -> Result<Granted, String> {
+    fn find(&self, request: &AddressRequest) -> Result<Allocation, String> {
         if let Some(asked) = &request.asked {
             return match asked.parse() {
-                Ok(address) if self.is_usable(address) => self.fits(request, Granted::Lan(address)),
-                Ok(address) if self.is_node(address) => self.fits(request, Granted::Nodes),
+                Ok(address) if self.is_usable(address) => self.fits(request, Allocation::Lan(address)),
+                Ok(address) if self.is_node(address) => self.fits(request, Allocation::Nodes),
                 _ if asked.contains(',') => Err(format!("only one of the addresses {asked:?} can be assigned")),
                 _ => Err(format!("the address {asked:?} is neither a node address nor within --lan-addresses")),
             };
         }
         if self.pool.0.is_empty() {
-            return self.fits(request, Granted::Nodes);
+            return self.fits(request, Allocation::Nodes);
         }
         let shared = self
             .given
             .iter()
             .filter(|(_, all)| request.sharing.is_some() && all.iter().any(|o| o.sharing == request.sharing));
         let free =
-            self.pool.iter().filter(|a| self.is_usable(*a)).map(Granted::Lan).filter(|a| !self.given.contains_key(a));
+            self.pool.iter().filter(|a| self.is_usable(*a)).map(Allocation::Lan).filter(|a| !self.given.contains_key(a));
         let found = shared.map(|(place, _)| *place).chain(free).find_map(|place| self.fits(request, place).ok());
         found.ok_or_else(|| "all addresses in --lan-addresses are taken".to_owned())
     }
@@ -165,17 +165,17 @@ impl<'a> Ledger<'a> {
         self.pool.contains(address) && !self.is_node(address)
     }
 
-    fn fits(&self, request: &AddressRequest, place: Granted) -> Result<Granted, String> {
+    fn fits(&self, request: &AddressRequest, place: Allocation) -> Result<Allocation, String> {
         for other in self.given.get(&place).into_iter().flatten() {
             let at = match place {
-                Granted::Nodes if request.is_web || other.is_web => continue,
-                Granted::Nodes => "the nodes' addresses".to_owned(),
-                Granted::Lan(address) => address.to_string(),
+                Allocation::Nodes if request.is_web || other.is_web => continue,
+                Allocation::Nodes => "the nodes' addresses".to_owned(),
+                Allocation::Lan(address) => address.to_string(),
             };
             if let Some(port) = request.ports.iter().find(|port| other.ports.contains(port)) {
                 return Err(format!("{port} of {at} is taken by {}", other.who));
             }
-            if place != Granted::Nodes && request.needs_pods != other.needs_pods {
+            if place != Allocation::Nodes && request.needs_pods != other.needs_pods {
                 return Err(format!(
                     "{at} is taken by {}: with externalTrafficPolicy Local, only Services that select the same \
                      pods can share an address",

@@ -19,7 +19,7 @@ use skein_object::{Key, Note, kinds};
 use skein_state::store::{Entry, Snapshot};
 
 use super::duties::warning;
-use super::http::{self, Pair};
+use super::http::{self, TlsPair};
 use super::members::{self, ACME, Member};
 use super::reader::{Object, Reader, text};
 
@@ -49,14 +49,14 @@ const MAX_BACKOFF: Duration = Duration::from_secs(86_400);
 const UNREACHABLE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// An object's reference to a TLS Secret in its namespace, with the hosts that it must cover.
-pub(super) struct Need {
+pub(super) struct CertRequest {
     by: Arc<Entry>,
     secret: Key,
     hosts: BTreeSet<String>,
     issuer: Option<String>,
 }
 
-impl Need {
+impl CertRequest {
     /// Creates a request. Returns `None` if `secret` is empty or cert-manager is asked to fill it.
     pub fn of(object: &Object, secret: &str, hosts: impl Iterator<Item = String>) -> Option<Self> {
         let theirs = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer", "kubernetes.io/tls-acme"];
@@ -107,7 +107,7 @@ impl Order {
     }
 
     /// Stores `pair` in `secret`. If the gateway CA signed it, pass that CA's certificate to store as `ca.crt`.
-    pub fn fill(&self, secret: &mut Value, pair: &Pair, gateway_ca: Option<&str>) {
+    pub fn fill(&self, secret: &mut Value, pair: &TlsPair, gateway_ca: Option<&str>) {
         secret["type"] = "kubernetes.io/tls".into();
         secret["metadata"]["annotations"][ISSUED_ANNOTATION] = self.terms().into();
         secret["data"] = json!({"tls.crt": STANDARD.encode(&pair.chain), "tls.key": STANDARD.encode(&pair.key)});
@@ -192,11 +192,11 @@ pub fn orders(reader: &Reader) -> Vec<Order> {
 }
 
 /// Returns all managed certificates, and warnings for those that cannot be issued.
-pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>) {
-    let mut merged: BTreeMap<Key, Need> = BTreeMap::new();
+pub(super) fn plan(reader: &Reader, needs: Vec<CertRequest>) -> (Vec<Order>, Vec<Note>) {
+    let mut merged: BTreeMap<Key, CertRequest> = BTreeMap::new();
     for mut need in needs {
         if let Some(older) = merged.remove(&need.secret) {
-            need = Need { hosts: &older.hosts | &need.hosts, issuer: older.issuer.or(need.issuer), ..older };
+            need = CertRequest { hosts: &older.hosts | &need.hosts, issuer: older.issuer.or(need.issuer), ..older };
         }
         merged.insert(need.secret.clone(), need);
     }
@@ -213,7 +213,7 @@ pub(super) fn plan(reader: &Reader, needs: Vec<Need>) -> (Vec<Order>, Vec<Note>)
         if let Some(secret) =
             current.filter(|secret| order.acme.is_some() || keeps_ca(reader, &mut order, secret, &members))
         {
-            order.due = renewal(&Pair::of(&secret)).unwrap_or(order.due);
+            order.due = renewal(&TlsPair::of(&secret)).unwrap_or(order.due);
         }
         if let Some(refusal) = state.refusals.get(&order.name()).filter(|refusal| refusal.terms == order.terms()) {
             order.due = order.due.max(Wall(refusal.until));
@@ -243,7 +243,7 @@ fn keeps_ca(reader: &Reader, order: &mut Order, secret: &Value, members: &[Membe
         both.is_some_and(|((a, rest), (b, other))| rest == other && (a == b || a == "*" || b == "*"))
     };
     order.exposes = api_names.find(|name| order.hosts.iter().any(|host| overlap(host, name)));
-    order.renews = order.exposes.is_none().then(|| Pair::of(secret).chain);
+    order.renews = order.exposes.is_none().then(|| TlsPair::of(secret).chain);
     order.exposes.is_none()
 }
 
@@ -254,7 +254,7 @@ fn is_ours(secret: &Value) -> bool {
     annotations[ISSUED_ANNOTATION].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
 }
 
-fn order(need: &Need, members: &[Member]) -> Result<Option<Order>, String> {
+fn order(need: &CertRequest, members: &[Member]) -> Result<Option<Order>, String> {
     let server = members.iter().find_map(|member| member.says(ACME));
     let is_public = |host: &String| host.rsplit_once('.').is_some_and(|(_, last)| !PRIVATE_TLDS.contains(&last));
     let acme = match (need.issuer.as_deref(), server) {
@@ -301,7 +301,7 @@ fn is_reserved(host: &str, members: &[Member]) -> bool {
 }
 
 /// Returns the renewal time of a certificate: two thirds into its validity period.
-pub fn renewal(pair: &Pair) -> Option<Wall> {
+pub fn renewal(pair: &TlsPair) -> Option<Wall> {
     let loaded = pair.load().ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(loaded.cert.first()?).ok()?;
     let (from, to) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::http::Web;
+use super::http::GatewayConfig;
 use super::machine::Machine;
 use super::policy::Policy;
 use super::routes::{Backends, Listen, Name, Routes};
@@ -19,7 +19,7 @@ pub struct Delta {
     listeners: Vec<(Listen, Option<Arc<Backends>>)>,
     names: Vec<(String, Option<Arc<Name>>)>,
     pod_ranges: Option<BTreeMap<Ipv4Net, String>>,
-    web: Option<Arc<Web>>,
+    web: Option<Arc<GatewayConfig>>,
     policy: Option<Arc<Policy>>,
     machine: Option<Arc<Machine>>,
     writers: Option<Arc<Writers>>,

@@ -36,7 +36,7 @@ const REANNOUNCE_FOR: Duration = Duration::from_secs(3);
 const OUTDATED: u16 = u16::MAX;
 
 /// A node's MAC address.
-pub type Station = [u8; 6];
+pub type MacAddress = [u8; 6];
 
 /// A measure of how well this node would serve an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Fitness {
 
 /// A received frame concerning the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum LanEvent {
     /// Another node is probing for the address.
     Ask,
     /// A heartbeat or announcement from a holder.
@@ -91,7 +91,7 @@ pub struct Claim {
 
 /// A frame to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Say {
+pub enum LanAction {
     /// Asks who has the address.
     Ask,
     /// Confirms the claim without changing any ARP cache.
@@ -102,7 +102,7 @@ pub enum Say {
 
 /// One node's election state for one address.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Seat {
+pub struct AddressElection {
     claim: Claim,
     /// Number of reachable nodes at the last tick.
     company: u16,
@@ -112,7 +112,7 @@ pub struct Seat {
     fitness: Fitness,
     /// The last claim received directly from a holder, with its sender and time.
     #[serde(skip)]
-    last_heartbeat: Option<(Station, Claim, Mono)>,
+    last_heartbeat: Option<(MacAddress, Claim, Mono)>,
     /// Time since which this node has been fitter than the holder.
     #[serde(skip)]
     better_since: Option<Mono>,
@@ -127,7 +127,7 @@ enum Stage {
     Holding { announcements: u8 },
 }
 
-impl Seat {
+impl AddressElection {
     /// Creates the state. The first probe is due after a delay derived from `priority`.
     pub fn new(now: Mono, lot: u32) -> Self {
         let claim = Claim { lot, ..Claim::default() };
@@ -147,7 +147,7 @@ impl Seat {
     }
 
     /// Advances the timers and returns the frame to send, if any.
-    pub fn tick(&mut self, now: Mono, fitness: Fitness) -> Option<Say> {
+    pub fn tick(&mut self, now: Mono, fitness: Fitness) -> Option<LanAction> {
         let Fitness { company, missing, .. } = fitness;
         if company < std::mem::replace(&mut self.fitness, fitness).company {
             self.announce_until = now + REANNOUNCE_FOR;
@@ -162,7 +162,7 @@ impl Seat {
         let announcements = match self.stage {
             Stage::Waiting => {
                 (self.stage, self.due) = (Stage::Asking, now.0 + PROBE_TIMEOUT);
-                return Some(Say::Ask);
+                return Some(LanAction::Ask);
             }
             Stage::Asking => {
                 self.claim = Claim { company, term: self.claim.term.wrapping_add(1), ..self.claim };
@@ -172,19 +172,19 @@ impl Seat {
         };
         (self.stage, self.due) = (Stage::Holding { announcements: announcements.saturating_sub(1) }, now.0 + HEARTBEAT_INTERVAL);
         let announces = announcements > 0 || missing == 0 && now < self.announce_until;
-        Some(if announces { Say::Announce(self.claim) } else { Say::Heartbeat(self.claim) })
+        Some(if announces { LanAction::Announce(self.claim) } else { LanAction::Heartbeat(self.claim) })
     }
 
     /// Handles a received frame and returns the claims to relay, each with its recipient. The caller answers probes
     /// using [`Self::holds`].
-    pub fn receive(&mut self, now: Mono, from: Station, heard: Heard) -> Vec<(Station, Claim)> {
-        let is_fresh = |(station, _, at): &(Station, Claim, Mono)| *station != from && now.since(*at) < RELAY_MAX_AGE;
+    pub fn receive(&mut self, now: Mono, from: MacAddress, heard: LanEvent) -> Vec<(MacAddress, Claim)> {
+        let is_fresh = |(station, _, at): &(MacAddress, Claim, Mono)| *station != from && now.since(*at) < RELAY_MAX_AGE;
         let other_holder = self.last_heartbeat.filter(is_fresh).filter(|_| self.holds().is_none());
         match heard {
-            Heard::Ask => return other_holder.map(|(_, claim, _)| (from, claim)).into_iter().collect(),
-            Heard::Relayed(claim) => self.heard(now, Some(claim)),
-            Heard::Device => self.heard(now, None),
-            Heard::Holder(claim) => {
+            LanEvent::Ask => return other_holder.map(|(_, claim, _)| (from, claim)).into_iter().collect(),
+            LanEvent::Relayed(claim) => self.heard(now, Some(claim)),
+            LanEvent::Device => self.heard(now, None),
+            LanEvent::Holder(claim) => {
                 self.heard(now, Some(claim));
                 self.consider_takeover(now, claim);
                 self.last_heartbeat = Some((from, claim, now));

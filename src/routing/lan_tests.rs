@@ -3,7 +3,7 @@ use super::*;
 /// Simulated nodes on one LAN, and a client that can reach them all.
 struct Segment {
     now: Mono,
-    seats: Vec<Seat>,
+    seats: Vec<AddressElection>,
     /// Visible nodes and missing Services of each node.
     fitness: Vec<(usize, usize)>,
     freshness: Vec<Freshness>,
@@ -17,7 +17,7 @@ impl Segment {
     /// Creates a segment in which node 0 holds the address.
     fn new(nodes: usize) -> Self {
         let now = Mono::default();
-        let seats = [10, 130, 255].into_iter().take(nodes).map(|lot| Seat::new(now, lot)).collect();
+        let seats = [10, 130, 255].into_iter().take(nodes).map(|lot| AddressElection::new(now, lot)).collect();
         let (fitness, freshness) = (vec![(nodes, 0); nodes], vec![Freshness::Current; nodes]);
         let mut segment = Self { now, seats, fitness, freshness, broken: Vec::new(), target: None, moves: 0 };
         segment.run(2_000);
@@ -32,27 +32,27 @@ impl Segment {
             for from in 0..self.seats.len() {
                 let (company, missing) = self.fitness[from];
                 let said = self.seats[from].tick(self.now, Fitness::new(company, missing, self.freshness[from]));
-                if matches!(said, Some(Say::Announce(_))) && self.target.replace(from) != Some(from) {
+                if matches!(said, Some(LanAction::Announce(_))) && self.target.replace(from) != Some(from) {
                     self.moves += 1;
                 }
                 let heard = said.map(|said| match said {
-                    Say::Ask => Heard::Ask,
-                    Say::Heartbeat(claim) | Say::Announce(claim) => Heard::Holder(claim),
+                    LanAction::Ask => LanEvent::Ask,
+                    LanAction::Heartbeat(claim) | LanAction::Announce(claim) => LanEvent::Holder(claim),
                 });
                 heard.into_iter().for_each(|heard| (0..self.seats.len()).for_each(|to| self.send(from, to, heard)));
             }
         }
     }
 
-    fn send(&mut self, from: usize, to: usize, heard: Heard) {
+    fn send(&mut self, from: usize, to: usize, heard: LanEvent) {
         if from == to || self.broken.iter().any(|link| link.contains(&from) && link.contains(&to)) {
             return;
         }
-        if let (Heard::Ask, Some(claim)) = (heard, self.seats[to].holds()) {
-            return self.send(to, from, Heard::Holder(claim));
+        if let (LanEvent::Ask, Some(claim)) = (heard, self.seats[to].holds()) {
+            return self.send(to, from, LanEvent::Holder(claim));
         }
         for (station, claim) in self.seats[to].receive(self.now, [from as u8; 6], heard) {
-            self.send(to, station[0].into(), Heard::Relayed(claim));
+            self.send(to, station[0].into(), LanEvent::Relayed(claim));
         }
     }
 
@@ -85,11 +85,11 @@ fn an_address_moves_within_two_seconds_and_stays_whoever_comes_back() {
 
 #[test]
 fn a_device_that_has_the_address_keeps_it() {
-    let mut seat = Seat::new(Mono::default(), 0);
+    let mut seat = AddressElection::new(Mono::default(), 0);
     for _ in 0..5 {
         let now = seat.due();
-        assert_eq!(seat.tick(now, Fitness::new(1, 0, Freshness::Current)), Some(Say::Ask));
-        seat.receive(now, [9; 6], Heard::Device);
+        assert_eq!(seat.tick(now, Fitness::new(1, 0, Freshness::Current)), Some(LanAction::Ask));
+        seat.receive(now, [9; 6], LanEvent::Device);
     }
 }
 
@@ -158,6 +158,6 @@ fn outdated_routes_lose_the_address_at_the_next_beat_but_not_to_frozen_ones() {
 fn a_seat_of_an_older_build_is_taken_over() {
     let old = r#"{"claim": {"company": 3, "term": 4, "lot": 9}, "company": 3,
         "stage": {"Holding": {"announcements": 0}}, "due": {"secs": 1, "nanos": 0}}"#;
-    let seat: Seat = serde_json::from_str(old).unwrap();
+    let seat: AddressElection = serde_json::from_str(old).unwrap();
     assert_eq!(seat.holds(), Some(Claim { company: 3, term: 4, lot: 9, missing: 0 }));
 }

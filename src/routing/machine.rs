@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::transport::Protocol;
 use skein_object::kinds;
-use skein_state::storage::disk::Disk;
+use skein_state::storage::disk::StorageNode;
 use skein_state::store::Entry;
 
 use super::addresses::Pool;
@@ -56,7 +56,7 @@ impl Machine {
             company: members.iter().filter(|member| member.answers).count(),
             is_log_unwritable: reader
                 .get(&kinds::NODE, "", node)
-                .is_some_and(|own| Disk::read(own).is_some_and(|disk| disk.log_failure().is_some())),
+                .is_some_and(|own| StorageNode::read(own).is_some_and(|disk| disk.log_failure().is_some())),
             fencing_peers: peers
                 .clone()
                 .filter(|member| member.says(DATA_PATH).is_some_and(|takes| takes.contains(FENCING)))

@@ -48,21 +48,21 @@ pub struct Member {
 /// The subset of a Node that is parsed. Its image list alone can be larger than all of this.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Lean {
-    metadata: LeanMeta,
+struct PartialNode {
+    metadata: PartialMeta,
     spec: Value,
-    status: LeanStatus,
+    status: PartialStatus,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LeanMeta {
+struct PartialMeta {
     annotations: BTreeMap<String, String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct LeanStatus {
+struct PartialStatus {
     addresses: Value,
     conditions: Value,
     daemon_endpoints: Value,
@@ -71,7 +71,7 @@ struct LeanStatus {
 impl Member {
     /// Reads a Node.
     pub fn of(node: &Entry) -> Option<Self> {
-        let Lean { metadata, spec, status } = node.typed()?;
+        let PartialNode { metadata, spec, status } = node.typed()?;
         let address = items(&status.addresses).find(|address| address["type"] == "InternalIP")?;
         Some(Self {
             name: node.key.name.clone(),

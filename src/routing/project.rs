@@ -23,7 +23,7 @@ const PROXY_PROTOCOL: &str = "skein.dev/proxy-protocol";
 
 /// One Service's contribution to the routes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Part {
+pub(super) struct ServiceRoutes {
     pub(super) listeners: Vec<(Listen, Arc<Backends>)>,
     pub(super) names: Vec<(String, Arc<Name>)>,
 }
@@ -35,19 +35,19 @@ pub(super) fn part(
     key: &Key,
     service: &Service,
     slices: &[EndpointSlice],
-) -> Part {
-    let Some(spec) = &service.spec else { return Part::default() };
+) -> ServiceRoutes {
+    let Some(spec) = &service.spec else { return ServiceRoutes::default() };
     let view = View { config, zone, key, service, spec, slices };
     if spec.type_.as_deref() == Some("ExternalName") {
-        return Part { listeners: Vec::new(), names: view.alias() };
+        return ServiceRoutes { listeners: Vec::new(), names: view.alias() };
     }
     match spec.cluster_ip.as_deref() {
-        Some("None") => Part { listeners: view.for_gateway(), names: view.headless() },
+        Some("None") => ServiceRoutes { listeners: view.for_gateway(), names: view.headless() },
         Some(text) => match text.parse() {
-            Ok(address) => Part { listeners: view.listeners(address), names: view.virtual_names(address) },
-            Err(_) => Part::default(),
+            Ok(address) => ServiceRoutes { listeners: view.listeners(address), names: view.virtual_names(address) },
+            Err(_) => ServiceRoutes::default(),
         },
-        None => Part::default(),
+        None => ServiceRoutes::default(),
     }
 }
 

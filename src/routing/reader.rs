@@ -13,18 +13,18 @@ use skein_state::store::{Entry, Snapshot};
 /// A snapshot wrapper that records what is read.
 pub struct Reader<'a> {
     view: &'a Snapshot,
-    read: RefCell<Read>,
+    read: RefCell<ReadSet>,
 }
 
 /// The objects that a computation has read.
 #[derive(Debug)]
-pub struct Read {
+pub struct ReadSet {
     at: Revision,
-    kinds: BTreeMap<&'static Kind, Wanted>,
+    kinds: BTreeMap<&'static Kind, KindReads>,
 }
 
 #[derive(Debug, Default)]
-struct Wanted {
+struct KindReads {
     all: bool,
     keys: BTreeSet<Key>,
     node: Option<String>,
@@ -32,7 +32,7 @@ struct Wanted {
     label: Option<&'static str>,
 }
 
-impl Wanted {
+impl KindReads {
     fn covers(&self, entry: &Entry) -> bool {
         self.all
             || self.keys.contains(&entry.key)
@@ -44,12 +44,12 @@ impl Wanted {
 
 impl<'a> Reader<'a> {
     /// Runs `compute` on a snapshot and returns its result with its read set.
-    pub fn track<T>(view: &'a Snapshot, compute: impl FnOnce(&Self) -> T) -> (T, Read) {
-        let reader = Self { view, read: RefCell::new(Read { at: view.revision(), kinds: BTreeMap::new() }) };
+    pub fn track<T>(view: &'a Snapshot, compute: impl FnOnce(&Self) -> T) -> (T, ReadSet) {
+        let reader = Self { view, read: RefCell::new(ReadSet { at: view.revision(), kinds: BTreeMap::new() }) };
         (compute(&reader), reader.read.into_inner())
     }
 
-    fn want(&self, kind: &'static Kind, more: impl FnOnce(&mut Wanted)) -> &'a Snapshot {
+    fn want(&self, kind: &'static Kind, more: impl FnOnce(&mut KindReads)) -> &'a Snapshot {
         more(self.read.borrow_mut().kinds.entry(kind).or_default());
         self.view
     }
@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-impl Read {
+impl ReadSet {
     /// Returns whether anything that was read has changed in `view`. Each event is examined once.
     pub fn is_stale(&mut self, view: &Snapshot) -> bool {
         let stale = self.kinds.iter().any(|(kind, wanted)| {

@@ -14,7 +14,7 @@ use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot};
 
 use super::pod_address::range_of;
-use super::project::{Part, part};
+use super::project::{ServiceRoutes, part};
 use super::routes::{Backends, Listen, Name, Routes};
 use super::slices::{SERVICE_NAME, zone_of};
 
@@ -126,11 +126,11 @@ impl Router {
     }
 
     /// Returns the contribution of a Service or Namespace, which is empty if it was deleted.
-    fn part(&self, view: &Snapshot, key: &Key) -> Part {
-        let Some(entry) = view.get(key) else { return Part::default() };
+    fn part(&self, view: &Snapshot, key: &Key) -> ServiceRoutes {
+        let Some(entry) = view.get(key) else { return ServiceRoutes::default() };
         if *key.kind == kinds::NAMESPACE {
             let name = format!("{}.svc.{}", key.name, self.config.cluster_domain);
-            return Part { names: vec![(name, Arc::new(Name::Addresses(Vec::new())))], ..Part::default() };
+            return ServiceRoutes { names: vec![(name, Arc::new(Name::Addresses(Vec::new())))], ..ServiceRoutes::default() };
         }
         let own = Selector::of_labels([(SERVICE_NAME, &key.name)]);
         let slices = view.selected(&kinds::ENDPOINT_SLICE, Some(&key.namespace), &own);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use skein_base::ids::Uid;
 use skein_base::transport::Protocol;
 
-use super::http::Web;
+use super::http::GatewayConfig;
 use super::machine::Machine;
 use super::policy::Policy;
 use super::writers::{Generations, Writers};
@@ -28,7 +28,7 @@ pub struct Routes {
     /// The node name for each pod CIDR.
     pub pod_ranges: BTreeMap<Ipv4Net, String>,
     /// The compiled Ingresses and Gateways.
-    pub web: Arc<Web>,
+    pub web: Arc<GatewayConfig>,
     /// The NetworkPolicies that apply to this node's pods.
     pub policy: Arc<Policy>,
     /// This machine's host ports and addresses.

@@ -37,7 +37,7 @@ const HEADLESS: &str = "service.kubernetes.io/headless";
 /// identical objects.
 pub fn endpoint_slices(view: &Snapshot, service: &Key) -> Vec<Value> {
     let Some(entry) = view.get(service) else { return Vec::new() };
-    let Some(subject) = Subject::of(entry) else { return mirror::slices(view, service) };
+    let Some(subject) = SelectorService::of(entry) else { return mirror::slices(view, service) };
     let mut groups: BTreeMap<Vec<Port>, Vec<Endpoint>> = BTreeMap::new();
     let mut ranges = PodRanges::default();
     for entry in subject.pods(view) {
@@ -90,13 +90,13 @@ pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
         return Vec::new();
     }
     let (old, new) = (event.old.as_deref(), event.new.as_deref());
-    if old.map(Trace::of) == new.map(Trace::of) {
+    if old.map(PodFingerprint::of) == new.map(PodFingerprint::of) {
         return Vec::new();
     }
     let mut services = BTreeSet::new();
     for pod in old.into_iter().chain(new) {
         let near = view.selecting(&kinds::SERVICE, &key.namespace, &pod.labels).into_iter();
-        services.extend(near.filter(|e| Subject::of(e).is_some_and(|s| s.selects(pod))).map(|e| &e.key));
+        services.extend(near.filter(|e| SelectorService::of(e).is_some_and(|s| s.selects(pod))).map(|e| &e.key));
     }
     services.into_iter().cloned().collect()
 }
@@ -108,7 +108,7 @@ pub(super) fn zone_of(view: &Snapshot, node: &str) -> Option<String> {
 
 /// The pod fields that affect its slices. A pod's ports and host name never change.
 #[derive(PartialEq)]
-struct Trace {
+struct PodFingerprint {
     uid: Uid,
     labels: Arc<BTreeMap<String, String>>,
     node: Option<String>,
@@ -117,7 +117,7 @@ struct Trace {
     terminating: bool,
 }
 
-impl Trace {
+impl PodFingerprint {
     fn of(entry: &Entry) -> Self {
         let pod = entry.typed::<Pod>().unwrap_or_default();
         Self {
@@ -135,13 +135,13 @@ impl Trace {
 type Port = (String, String, i32, Option<String>);
 
 /// A Service that has a selector.
-struct Subject<'a> {
+struct SelectorService<'a> {
     entry: &'a Entry,
     service: Service,
     selector: Selector,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> SelectorService<'a> {
     fn of(entry: &'a Entry) -> Option<Self> {
         if entry.key.kind != &kinds::SERVICE {
             return None;

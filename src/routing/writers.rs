@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use skein_base::ids::Uid;
 use skein_object::{Key, kinds};
-use skein_state::storage::{VolumeBinding, Sort, Volume, copies};
+use skein_state::storage::{VolumeBinding, VolumeKind, Volume, copies};
 use skein_state::store::Entry;
 
 use super::reader::{Reader, items, mentions, text};
@@ -107,7 +107,7 @@ fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
         let has_mounted = pod.phase.as_deref() == Some("Running") && binding.to != pod.node;
         binding.generation.checked_sub(1).filter(|_| has_mounted && binding.given_by != pod.node)
     };
-    Some((volume.to_owned(), generation.filter(|_| binding.sort == Sort::Local)?))
+    Some((volume.to_owned(), generation.filter(|_| binding.sort == VolumeKind::Local)?))
 }
 
 /// Lists the generations of the local volumes that have ever moved.
@@ -139,7 +139,7 @@ mod tests {
     }
 
     fn binding(primary: &str, generation: u32) -> VolumeBinding {
-        VolumeBinding { generation, ..VolumeBinding::new("pvc-1", Sort::Local, None, primary) }
+        VolumeBinding { generation, ..VolumeBinding::new("pvc-1", VolumeKind::Local, None, primary) }
     }
 
     fn show_volume(view: &mut Snapshot, binding: &VolumeBinding) {

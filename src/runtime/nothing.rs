@@ -3,16 +3,16 @@
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel};
 use skein_kubelet::action::{Action, Observation, RuntimeInfo, architecture};
 
 use super::Runtime;
 
 /// A runtime that runs no pods.
 #[derive(Debug)]
-pub struct Nothing;
+pub struct NoopRuntime;
 
-impl Nothing {
+impl NoopRuntime {
     /// Creates the runtime and immediately reports an empty listing. `observations` must have free capacity.
     pub fn new(observations: &mpsc::Sender<Observation>) -> Self {
         // The receiver is gone only when the agent stops.
@@ -33,23 +33,23 @@ fn info() -> RuntimeInfo {
     }
 }
 
-impl Runtime for Nothing {
+impl Runtime for NoopRuntime {
     fn act(&self, action: Action) {
         tracing::debug!(?action, "ignoring an action: a witness runs no pods");
     }
 }
 
-impl Logs for Nothing {
+impl Logs for NoopRuntime {
     fn open(&self, node: &str, _: &str, _: LogOptions) -> BoxFuture<'static, Result<LogStream, String>> {
         let message = format!("node {node} is a witness and runs no pods");
         Box::pin(async move { Err(message) })
     }
 }
 
-impl Meters for Nothing {}
+impl Meters for NoopRuntime {}
 
-impl Sessions for Nothing {
-    fn begin(&self, node: &str, _: Session) -> BoxFuture<'static, Result<Talk, String>> {
+impl Sessions for NoopRuntime {
+    fn begin(&self, node: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         let message = format!("node {node} is a witness and runs no pods");
         Box::pin(async move { Err(message) })
     }

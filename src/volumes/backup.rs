@@ -15,13 +15,13 @@ use tokio::net::UnixListener;
 
 use skein_io::VolumeOp;
 use skein_io::safe_fs::unless_gone;
-use skein_kubelet::lasting::Share;
+use skein_kubelet::lasting::NfsShare;
 use skein_state::storage::VolumeBinding;
 
 use crate::replication::{Index, Replica, SyncJob, nobody_writes};
 
 use super::keeper::{VolumeManager, POLL_INTERVAL};
-use super::nfs::Visit;
+use super::nfs::TempMount;
 use super::shelf::VolumeDir;
 use super::transfer::refuse;
 
@@ -29,15 +29,15 @@ use super::transfer::refuse;
 const LOCK_FILE: &str = ".lock";
 
 /// An open, locked backup directory.
-pub struct Vault {
+pub struct BackupDir {
     /// The local path of the backup.
     pub dir: PathBuf,
     /// Keeps two concurrent commands from interleaving their syncs.
     _locks: Vec<fs::File>,
-    _mounted: Option<Visit>,
+    _mounted: Option<TempMount>,
 }
 
-impl Vault {
+impl BackupDir {
     /// Returns whether a user-supplied location is a backup directory or URL.
     pub fn is_at(place: &Path) -> bool {
         place.is_dir() || place.to_string_lossy().contains("://")
@@ -49,7 +49,7 @@ impl Vault {
             None => None,
             Some(("nfs", rest)) => {
                 let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
-                Some(Visit::begin(&Share { server: server.into(), path: format!("/{path}"), options: Vec::new() })?)
+                Some(TempMount::begin(&NfsShare { server: server.into(), path: format!("/{path}"), options: Vec::new() })?)
             }
             Some((other, _)) => {
                 return Err(Error::other(format!("{other}:// is not supported: use a directory or nfs://SERVER/PATH")));
@@ -180,8 +180,8 @@ mod tests {
     }
 
     /// Returns a backup of `pvc-1`, and the node's directory of that volume.
-    fn backup(dir: &Path) -> (Vault, VolumeDir) {
-        let vault = Vault::open(&dir.join("backup")).unwrap();
+    fn backup(dir: &Path) -> (BackupDir, VolumeDir) {
+        let vault = BackupDir::open(&dir.join("backup")).unwrap();
         fill(&vault.replica("pvc-1").unwrap(), "monday");
         (vault, VolumeDir::of(&dir.join("volumes"), "pvc-1").unwrap())
     }
@@ -235,6 +235,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let theirs = fs::File::create(dir.path().join(".lock")).unwrap();
         theirs.lock().unwrap();
-        assert!(Vault::open(dir.path()).is_err());
+        assert!(BackupDir::open(dir.path()).is_err());
     }
 }

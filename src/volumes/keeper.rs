@@ -16,7 +16,7 @@ use skein_handle::Handle;
 use skein_io::Calls;
 use skein_object::{Note, NoteType, kinds};
 use skein_runtime::Writers;
-use skein_state::storage::disk::Disk;
+use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{self, VolumeBinding, snapshots};
 use skein_state::store::{Change, Entry, Rejected, Snapshot};
 
@@ -110,7 +110,7 @@ impl VolumeManager {
                     .entry(name.clone())
                     .or_insert_with(|| tasks.spawn(VolumeWorker::new(Arc::clone(self), name, volume_dir).run()));
             }
-            let updated = self.write(|view| Disk::of(view, node)?.measured(capacity?)).await;
+            let updated = self.write(|view| StorageNode::of(view, node)?.measured(capacity?)).await;
             let done = updated.and(self.erase_snapshots().await);
             let done = done.inspect_err(|error| tracing::debug!(%error, "failed to reconcile volumes; will retry"));
             let is_idle = matches!(done, Ok(0)) && tended.is_empty();

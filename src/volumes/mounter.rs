@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use skein_base::ids::Uid;
 use skein_io::safe_fs::unless_gone;
-use skein_kubelet::lasting::Lasting;
+use skein_kubelet::lasting::PersistentSource;
 use skein_runtime::Mounts;
 
 use super::csi::Drivers;
@@ -28,15 +28,15 @@ impl Mounter {
         Self { dir: config.dir.clone(), drivers: Arc::new(Drivers::new(config.kubelet.clone())) }
     }
 
-    async fn provide(&self, pod: Uid, data: &Lasting, place: &Path) -> io::Result<()> {
+    async fn provide(&self, pod: Uid, data: &PersistentSource, place: &Path) -> io::Result<()> {
         let dir = match data {
-            Lasting::Local { volume, generation } => local(&VolumeDir::of(&self.dir, volume)?, *generation).await?,
-            Lasting::Dir(path) if Path::new(path).is_dir() => path.into(),
-            Lasting::Dir(path) => {
+            PersistentSource::Local { volume, generation } => local(&VolumeDir::of(&self.dir, volume)?, *generation).await?,
+            PersistentSource::Dir(path) if Path::new(path).is_dir() => path.into(),
+            PersistentSource::Dir(path) => {
                 return Err(io::Error::other(format!("path {path:?} does not exist or is not a directory")));
             }
-            Lasting::Csi(volume) => self.drivers.publish(pod, volume, place).await?,
-            Lasting::Nfs(share) => {
+            PersistentSource::Csi(volume) => self.drivers.publish(pod, volume, place).await?,
+            PersistentSource::Nfs(share) => {
                 let (share, place) = (share.clone(), place.to_owned());
                 return apart(move || nfs::mount(&share, &place)).await;
             }
@@ -63,7 +63,7 @@ async fn local(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
 }
 
 impl Mounts for Mounter {
-    fn mount<'a>(&'a self, pod: Uid, data: &'a Lasting, place: &'a Path) -> BoxFuture<'a, Result<(), String>> {
+    fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, place: &'a Path) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { self.provide(pod, data, place).await.map_err(|error| error.to_string()) })
     }
 

@@ -11,7 +11,7 @@ use std::process::Command;
 use nix::mount::{MntFlags, umount2};
 
 use skein_io::safe_fs;
-use skein_kubelet::lasting::Share;
+use skein_kubelet::lasting::NfsShare;
 
 /// NFS versions to try if neither the user nor the helper picks one. Version 3 locking needs a daemon that ships with
 /// the helper.
@@ -20,7 +20,7 @@ const VERSIONS: [&str; 3] = ["vers=4.1", "vers=4.0", "vers=3,tcp,nolock"];
 const MOUNT_TIMEOUT_SECS: &str = "20";
 
 /// Mounts a share at `target`, which is created. Does nothing if something is already mounted there.
-pub fn mount(share: &Share, place: &Path) -> io::Result<()> {
+pub fn mount(share: &NfsShare, place: &Path) -> io::Result<()> {
     fs::create_dir_all(place)?;
     if fs::metadata(place)?.dev() != fs::metadata(place.join(".."))?.dev() {
         return Ok(());
@@ -51,7 +51,7 @@ fn is_in_kernel() -> bool {
 }
 
 /// Returns the mount option sets to try, in order.
-fn tries(share: &Share, host: &str) -> io::Result<Vec<String>> {
+fn tries(share: &NfsShare, host: &str) -> io::Result<Vec<String>> {
     let with =
         |ours: String| share.options.iter().fold(format!("nosuid,nodev,{ours}"), |all, own| format!("{all},{own}"));
     if Path::new("/sbin/mount.nfs").exists() {
@@ -66,11 +66,11 @@ fn tries(share: &Share, host: &str) -> io::Result<Vec<String>> {
 }
 
 /// A temporarily mounted NFS share, unmounted on drop.
-pub struct Visit(pub PathBuf);
+pub struct TempMount(pub PathBuf);
 
-impl Visit {
+impl TempMount {
     /// Mounts the share under /run, where no cleanup would delete its contents if a crash left it mounted.
-    pub fn begin(share: &Share) -> io::Result<Self> {
+    pub fn begin(share: &NfsShare) -> io::Result<Self> {
         let visit = Self(format!("/run/skein-nfs-{:x}", rand::random::<u64>()).into());
         mount(share, &visit.0).map(|()| visit)
     }
@@ -87,7 +87,7 @@ impl Visit {
     }
 }
 
-impl Drop for Visit {
+impl Drop for TempMount {
     fn drop(&mut self) {
         umount2(&self.0, MntFlags::MNT_DETACH).ok();
         fs::remove_dir(&self.0).ok();
@@ -101,13 +101,13 @@ mod tests {
     use super::*;
 
     /// Returns a directory that stands for the mounted export, and a private one of the host with a file `7`.
-    fn export_and_host(dir: &Path) -> (Visit, PathBuf) {
+    fn export_and_host(dir: &Path) -> (TempMount, PathBuf) {
         let (export, host) = (dir.join("export"), dir.join("host"));
         fs::create_dir(&export).unwrap();
         fs::create_dir(&host).unwrap();
         fs::set_permissions(&host, fs::Permissions::from_mode(0o700)).unwrap();
         fs::write(host.join("7"), "precious").unwrap();
-        (Visit(export), host)
+        (TempMount(export), host)
     }
 
     #[test]

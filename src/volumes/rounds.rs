@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use skein_base::time::Wall;
 use skein_object::NoteType::Warning;
-use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{Claim, VolumeBinding, copies};
 use skein_state::store::Change;
 
-use crate::replication::{Index, Report};
+use crate::replication::{Index, SyncReport};
 
 use super::apart;
 use super::keeper::VolumeManager;
@@ -29,21 +29,21 @@ const MIN_RUN_TO_FREEZE_RATIO: u32 = 20;
 /// Sync state of all replicas of one volume.
 #[derive(Default)]
 pub struct Replicator {
-    replicas: BTreeMap<String, Course>,
+    replicas: BTreeMap<String, ReplicaSync>,
     /// The time of the last `TooFewCopies` warning.
     warned: Option<Instant>,
 }
 
 /// Sync state of one replica.
 #[derive(Default)]
-struct Course {
+struct ReplicaSync {
     index: Option<Arc<Index>>,
     /// End time of the last sync, and the minimum delay before the next.
     last: Option<(Instant, Duration)>,
     failures: u32,
 }
 
-impl Course {
+impl ReplicaSync {
     fn wait(&self, every: Duration) -> Duration {
         let usual =
             if self.failures > 0 { every.min(Duration::from_millis(500 << self.failures.min(10))) } else { every };
@@ -58,7 +58,7 @@ impl Replicator {
         let (policy, wanted) = (claim.replica_policy(&view), copies::wanted(&view, claim, binding, (volume_manager.clock)()));
         let surplus = copies::surplus(&view, claim, &binding.primary, &wanted).into_iter();
         let surplus: Vec<_> =
-            surplus.map(|node| (Disk::of(&view, &node).filter(|_| node != binding.primary), node)).collect();
+            surplus.map(|node| (StorageNode::of(&view, &node).filter(|_| node != binding.primary), node)).collect();
         drop(view);
         if wanted.len() < policy.replicas && self.warned.is_none_or(|at| at.elapsed() > REPORT_INTERVAL) {
             self.warned = Some(Instant::now());
@@ -129,7 +129,7 @@ async fn send(
     binding: &VolumeBinding,
     node: &str,
     kept: &mut Option<Arc<Index>>,
-) -> io::Result<Report> {
+) -> io::Result<SyncReport> {
     if !disk::answers(&volume_manager.handle.snapshot(), node) {
         return Err(io::Error::other(format!("node {node} does not answer")));
     }

@@ -22,7 +22,7 @@ use rustix::io::Errno;
 
 use skein_base::ids::{ClusterId, Uid};
 use skein_io::safe_fs::{self, unless_gone};
-use skein_state::storage::chores::{Held, LocalReplica};
+use skein_state::storage::chores::{LocalState, LocalReplica};
 
 use crate::replication::Replica;
 
@@ -71,14 +71,14 @@ impl VolumeDir {
         Replica(self.0.join("copy"))
     }
 
-    pub fn held(&self) -> io::Result<Held> {
+    pub fn held(&self) -> io::Result<LocalState> {
         let generations = names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
         let replica = Some(self.replica()).filter(|replica| replica.0.exists()).map(|replica| LocalReplica {
             of: fs::read_to_string(replica.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
             is_whole: replica.state().is_some(),
             is_restored: replica.0.join("restored").exists(),
         });
-        Ok(Held { generations, replica, has_draft: self.0.join("new").exists(), may_be_foreign: false })
+        Ok(LocalState { generations, replica, has_draft: self.0.join("new").exists(), may_be_foreign: false })
     }
 
     /// Returns whether the directories belong to `cluster`; `None` if the build that made them did not record it.

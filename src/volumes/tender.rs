@@ -7,17 +7,17 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use skein_base::ids::Revision;
-use skein_kubelet::lasting::Share;
+use skein_kubelet::lasting::NfsShare;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_object::Quantity;
 use skein_state::storage::chores::{self, VolumeAction};
 use skein_state::storage::damage::{self, Cause};
-use skein_state::storage::disk::Disk;
-use skein_state::storage::{Claim, VolumeBinding, Sort, Volume, copies, snapshots};
+use skein_state::storage::disk::StorageNode;
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind, Volume, copies, snapshots};
 use skein_state::store::{Change, Entry};
 
 use super::keeper::{VolumeManager, POLL_INTERVAL};
-use super::nfs::Visit;
+use super::nfs::TempMount;
 use super::rounds::Replicator;
 use super::shelf::VolumeDir;
 use super::{apart, quota};
@@ -90,12 +90,12 @@ impl VolumeWorker {
         let cluster = self.volume_manager.cluster;
         let read_state = move |volume_dir: &VolumeDir| {
             let may_be_foreign = volume_dir.belongs_to(cluster) != Some(true);
-            Ok((chores::Held { may_be_foreign, ..volume_dir.held()? }, volume_dir.0.exists()))
+            Ok((chores::LocalState { may_be_foreign, ..volume_dir.held()? }, volume_dir.0.exists()))
         };
         let (held, is_here) = match self.with_dir(read_state).await {
             Ok(found) => found,
             // Treat an unreadable disk as holding no usable data.
-            Err(_) => (chores::Held::default(), true),
+            Err(_) => (chores::LocalState::default(), true),
         };
         let volume_action = chores::next(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node, &self.name, &held);
         if !matches!(volume_action, Some(VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Miss(_))) {
@@ -156,9 +156,9 @@ impl VolumeWorker {
         let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
         let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.sort));
         drop(view);
-        if binding.sort == Sort::Nfs {
-            let (share, name) = (Share::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
-            apart(move || Visit::begin(&share)?.make(&name)).await?;
+        if binding.sort == VolumeKind::Nfs {
+            let (share, name) = (NfsShare::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
+            apart(move || TempMount::begin(&share)?.make(&name)).await?;
         } else if !self.volume_dir.data(0).exists() {
             let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::begin_new).await?);
             if let Some(source) = source {
@@ -215,8 +215,8 @@ impl VolumeWorker {
 
     /// Returns why the container runtime is down, once that has lasted for [`RUNTIME_GRACE`].
     fn runtime_fault(&mut self) -> Option<String> {
-        let (me, disk) = (&self.volume_manager.config.node, Disk::of(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node));
-        let why = disk.as_ref().and_then(Disk::runtime_failure);
+        let (me, disk) = (&self.volume_manager.config.node, StorageNode::of(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node));
+        let why = disk.as_ref().and_then(StorageNode::runtime_failure);
         self.runtime_down_since = why.map(|_| self.runtime_down_since.unwrap_or_else(Instant::now));
         // A restart of the agent must not restart the wait of `promote-after`.
         let is_reported = || self.claim().is_some_and(|claim| damage::reported(&claim, me).is_some());
@@ -306,13 +306,13 @@ impl VolumeWorker {
     }
 
     async fn erase(&self, binding: &VolumeBinding, volume: &Volume) -> io::Result<()> {
-        if binding.sort == Sort::Nfs {
+        if binding.sort == VolumeKind::Nfs {
             let (spec, name) = (&volume.object["spec"], self.name.clone());
-            let share = Share::of(&spec["nfs"], &spec["mountOptions"]);
+            let share = NfsShare::of(&spec["nfs"], &spec["mountOptions"]);
             let above =
                 share.path.strip_suffix(&name).ok_or_else(|| Error::other("the NFS path does not end with the volume's name"))?;
-            let share = Share { path: above.to_owned(), ..share };
-            apart(move || Visit::begin(&share)?.erase(&name)).await?;
+            let share = NfsShare { path: above.to_owned(), ..share };
+            apart(move || TempMount::begin(&share)?.erase(&name)).await?;
         } else {
             self.with_dir(VolumeDir::erase).await?;
         }

@@ -5,12 +5,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use skein_kubelet::lasting::Share;
+use skein_kubelet::lasting::NfsShare;
 
 use crate::replication::{Index, Replica, SyncJob, nobody_writes};
 
-use super::backup::Vault;
-use super::nfs::{self, Visit};
+use super::backup::BackupDir;
+use super::nfs::{self, TempMount};
 use super::quota;
 use super::shelf::VolumeDir;
 
@@ -38,12 +38,12 @@ fn kernel_holds_a_volume_to_its_size_which_can_grow() {
 #[test]
 #[ignore = "for tests/kernel/run"]
 fn kernel_mounts_nfs_for_claims_and_backups() {
-    let share = |path: &str, option: &str| Share {
+    let share = |path: &str, option: &str| NfsShare {
         server: "127.0.0.1".into(),
         path: path.into(),
         options: vec![option.into()],
     };
-    Visit::begin(&share("/", "noatime")).unwrap().make("pvc-2").unwrap();
+    TempMount::begin(&share("/", "noatime")).unwrap().make("pvc-2").unwrap();
     let (writer, reader) = (Path::new("/run/writer"), Path::new("/run/reader"));
     for (place, option) in [(writer, "hard"), (writer, "hard"), (reader, "ro")] {
         nfs::mount(&share("/pvc-2", option), place).unwrap();
@@ -54,7 +54,7 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
     let refused = nfs::mount(&share("/none", "hard"), Path::new("/run/none")).unwrap_err().to_string();
     assert!(refused.starts_with("failed to mount 127.0.0.1:/none: "), "{refused}");
 
-    let (vault, run) = (Vault::open(Path::new("nfs://127.0.0.1/")).unwrap(), Path::new("/run"));
+    let (vault, run) = (BackupDir::open(Path::new("nfs://127.0.0.1/")).unwrap(), Path::new("/run"));
     for word in ["six", "ten"] {
         fs::write(writer.join("note"), word).unwrap();
         let job = SyncJob {
@@ -67,6 +67,6 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
     }
     assert!(vault.restore("pvc-3", Path::new("/mnt/ext4")).unwrap());
     assert_eq!(fs::read("/mnt/ext4/pvc-3/copy/data/note").unwrap(), b"ten");
-    Visit::begin(&share("/", "hard")).unwrap().erase("pvc-2").unwrap();
+    TempMount::begin(&share("/", "hard")).unwrap().erase("pvc-2").unwrap();
     assert!(!Path::new("/mnt/xfs/pvc-2").exists());
 }

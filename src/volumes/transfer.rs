@@ -17,7 +17,7 @@ use skein_object::NoteType::Warning;
 use skein_state::storage::copies::FREEZE_FAILED;
 use skein_state::storage::{self, Claim, VolumeBinding, Volume, chores};
 
-use crate::replication::{self, Index, Replica, Report, SyncJob, Thaw};
+use crate::replication::{self, Index, Replica, SyncReport, SyncJob, Thaw};
 
 use super::apart;
 use super::keeper::{VolumeManager, POLL_INTERVAL};
@@ -39,12 +39,12 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl VolumeManager {
     /// Syncs a directory to a replica on this machine.
-    pub(super) async fn sync_local(&self, dir: PathBuf, to: Replica) -> io::Result<Report> {
+    pub(super) async fn sync_local(&self, dir: PathBuf, to: Replica) -> io::Result<SyncReport> {
         apart(self.sync_task(dir, None, None, move |job| job.copy(&to))).await
     }
 
     /// Syncs a volume to its replica on another node.
-    pub(super) async fn sync_to(&self, binding: &VolumeBinding, node: &str, index: Option<Arc<Index>>) -> io::Result<Report> {
+    pub(super) async fn sync_to(&self, binding: &VolumeBinding, node: &str, index: Option<Arc<Index>>) -> io::Result<SyncReport> {
         let _permit = self.acquire_permit(binding, node).await;
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
         let holds = |now: &VolumeBinding| stands(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
@@ -163,7 +163,7 @@ impl VolumeManager {
         index: Option<Arc<Index>>,
         stream: Stream,
         holds: impl Fn(&VolumeBinding) -> bool,
-    ) -> io::Result<Report> {
+    ) -> io::Result<SyncReport> {
         let (here, there) = UnixStream::pair()?;
         let volume_dir = self.volume_dir(&binding.volume)?;
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
@@ -175,13 +175,13 @@ impl VolumeManager {
 
     /// Returns a closure that runs one sync of a directory on a thread. Temporary files go into `spool`, or else beside
     /// the directory.
-    fn sync_task<F: FnOnce(&SyncJob<'_>) -> io::Result<Report>>(
+    fn sync_task<F: FnOnce(&SyncJob<'_>) -> io::Result<SyncReport>>(
         &self,
         dir: PathBuf,
         spool: Option<PathBuf>,
         index: Option<Arc<Index>>,
         make: F,
-    ) -> impl FnOnce() -> io::Result<Report> + use<F> {
+    ) -> impl FnOnce() -> io::Result<SyncReport> + use<F> {
         let (writers, executor) = (Arc::clone(&self.writers), tokio::runtime::Handle::current());
         move || {
             let freeze = || -> io::Result<Thaw> {

@@ -15,7 +15,7 @@ const MERGE: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 
 /// A bad request, its expected status code, and the text that the response must contain.
-struct Bad {
+struct BadRequest {
     method: Method,
     path: String,
     media: &'static str,
@@ -31,8 +31,8 @@ fn bad(
     body: impl Into<Vec<u8>>,
     code: u16,
     names: &'static str,
-) -> Bad {
-    Bad { method, path: path.into(), media, body: body.into(), code, names }
+) -> BadRequest {
+    BadRequest { method, path: path.into(), media, body: body.into(), code, names }
 }
 
 fn map(name: &str, data: &Value) -> Vec<u8> {
@@ -66,7 +66,7 @@ fn replicas(number: &str) -> Vec<u8> {
     deployment("web", 1).to_string().replacen("\"replicas\":1", &format!("\"replicas\":{number}"), 1).into_bytes()
 }
 
-fn inputs() -> Vec<Bad> {
+fn inputs() -> Vec<BadRequest> {
     let (post, patch, put) = (Method::POST, Method::PATCH, Method::PUT);
     let one = format!("{MAPS}/there");
     let broken =
@@ -99,7 +99,7 @@ fn inputs() -> Vec<Bad> {
 
 async fn refuse_all(cluster: &Cluster) {
     let mut wrong = Vec::new();
-    for Bad { method, path, media, body, code, names } in inputs() {
+    for BadRequest { method, path, media, body, code, names } in inputs() {
         let start = String::from_utf8_lossy(&body[..body.len().min(90)]).into_owned();
         let request = Request::builder().method(method.clone()).uri(&path).header("content-type", media);
         let response = cluster.answer(request.body(Body::from(body)).expect("a request")).await;

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use skein_api::Api;
 use skein_base::ids::RequestId;
 use skein_handle::{Answer, Inbox, channel};
-use skein_io::{Amounts, ContainerUsage, LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
+use skein_io::{ResourceUsage, ContainerUsage, LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel, Usage};
 use skein_kubelet::fake::Image;
 use skein_node::{self as node, Effect, Input};
 
@@ -188,24 +188,24 @@ pub fn pod_spec() -> Value {
 }
 
 /// Fake containers that have no logs and share the CPU load equally.
-struct Busy {
+struct FakeContainers {
     machine: Arc<Mutex<Machine>>,
     load: Load,
 }
 
-impl Logs for Busy {
+impl Logs for FakeContainers {
     fn open(&self, pod: &str, container: &str, how: LogOptions) -> BoxFuture<'static, Result<LogStream, String>> {
         NoLogs.open(pod, container, how)
     }
 }
 
-impl Sessions for Busy {
-    fn begin(&self, pod: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
+impl Sessions for FakeContainers {
+    fn begin(&self, pod: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         NoLogs.begin(pod, session)
     }
 }
 
-impl Meters for Busy {
+impl Meters for FakeContainers {
     fn usage(&self, node: &str) -> BoxFuture<'static, Result<Usage, String>> {
         let machine = self.machine.lock().expect("the lock is not poisoned");
         let (view, at) = (machine.view(), machine.clock().wall);
@@ -215,17 +215,17 @@ impl Meters for Busy {
             namespace: pod.key.namespace.to_string(),
             pod: pod.key.name.to_string(),
             name: "main".into(),
-            amounts: Amounts { nano_cores: each, bytes: 1 << 20 },
+            amounts: ResourceUsage { nano_cores: each, bytes: 1 << 20 },
         });
         let containers = containers.collect();
-        Box::pin(async move { Ok(Usage { at, window: Duration::from_secs(10), node: Amounts::default(), containers }) })
+        Box::pin(async move { Ok(Usage { at, window: Duration::from_secs(10), node: ResourceUsage::default(), containers }) })
     }
 }
 
 fn serve(machine: &Arc<Mutex<Machine>>, load: &Load) -> (Arc<Api>, JoinHandle<()>) {
     let view = machine.lock().expect("the lock is not poisoned").view();
     let (handle, door) = channel(view);
-    let containers = Busy { machine: Arc::clone(machine), load: Arc::clone(load) };
+    let containers = FakeContainers { machine: Arc::clone(machine), load: Arc::clone(load) };
     let api = Arc::new(Api::new(handle, Arc::new(containers), CancellationToken::new()));
     let driver = tokio::spawn(drive(door, Arc::clone(machine), Arc::clone(&api)));
     (api, driver)

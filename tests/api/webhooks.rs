@@ -25,7 +25,7 @@ const VALIDATING: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhoo
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A webhook handler. Returns the `response` without its `uid`.
-type Answer = fn(&Value) -> Value;
+type Handler = fn(&Value) -> Value;
 
 /// A webhook server.
 struct Server {
@@ -36,7 +36,7 @@ struct Server {
 }
 
 impl Server {
-    async fn start(answer: Answer) -> Self {
+    async fn start(answer: Handler) -> Self {
         let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
         let key = PrivateKeyDer::try_from(pair.signing_key.serialize_der()).expect("a key");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -82,7 +82,7 @@ impl Server {
 
 async fn respond(
     request: Request<Incoming>,
-    answer: Answer,
+    answer: Handler,
     heard: &Mutex<Vec<Value>>,
 ) -> Result<Response<Full<bytes::Bytes>>, hyper::Error> {
     let body = request.into_body().collect().await?.to_bytes();

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use skein_kubelet::action::{ContainerSpec, ImageError, PodEvent, Step};
+use skein_kubelet::action::{ContainerSpec, ImageError, PodEvent, PodStep};
 use skein_kubelet::contract::{Behaviour, Pod};
 
-use crate::Play;
+use crate::DockerScenario;
 use crate::driver::{DockerDriver, busybox, shell};
 
-pub const SCENARIOS: &[(&str, Play)] = &[
+pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("images_are_pulled_as_the_policy_says", images_are_pulled_as_the_policy_says),
     ("command_and_args_replace_the_images_own", command_and_args_replace_the_images_own),
     ("pull_is_cancelled_when_its_pod_is_removed", a_pull_is_cut_short_when_its_pod_goes),
@@ -26,7 +26,7 @@ fn images_are_pulled_as_the_policy_says(driver: &mut DockerDriver) {
     let image = registry.image();
     let mut pod = Pod::new(driver, "pulls");
     let mut pull = |image: &str, always: bool, never: bool| {
-        pod.act(Step::PullImage { image: image.into(), always, never, logins: vec![] });
+        pod.act(PodStep::PullImage { image: image.into(), always, never, logins: vec![] });
         pod.expect("ImageReady or ImageFailed", |e| match e {
             PodEvent::ImageReady { image: i, id, pulled_in, size, .. } if i == image => {
                 assert!(id.starts_with("sha256:") && *size > 1_000_000, "{id} of {size} bytes");
@@ -57,7 +57,7 @@ fn command_and_args_replace_the_images_own(driver: &mut DockerDriver) {
     let image = registry.image();
     let mut pod = Pod::new(driver, "commands");
     pod.sandbox();
-    pod.act(Step::PullImage { image: image.clone(), always: false, never: false, logins: vec![] });
+    pod.act(PodStep::PullImage { image: image.clone(), always: false, never: false, logins: vec![] });
     pod.expect("ImageReady", |e| matches!(e, PodEvent::ImageReady { .. }).then_some(()));
     let words = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
     // The image's own entry point is `/bin/sh -c`, its command `exit $CODE`, and CODE is 7.
@@ -83,10 +83,10 @@ fn a_pull_is_cut_short_when_its_pod_goes(driver: &mut DockerDriver) {
     let registry = Registry::start("slow");
     registry.sends_layers.store(false, Ordering::Relaxed);
     let mut pod = Pod::new(driver, "impatient");
-    pod.act(Step::PullImage { image: registry.image(), always: false, never: false, logins: vec![] });
+    pod.act(PodStep::PullImage { image: registry.image(), always: false, never: false, logins: vec![] });
     std::thread::sleep(Duration::from_secs(1));
     let began = Instant::now();
-    pod.act(Step::RemovePod { grace: Duration::ZERO });
+    pod.act(PodStep::RemovePod { grace: Duration::ZERO });
     pod.expect("ImageFailed", |e| matches!(e, PodEvent::ImageFailed { .. }).then_some(()));
     pod.expect("PodRemoved", |e| (*e == PodEvent::PodRemoved).then_some(()));
     assert!(began.elapsed() < Duration::from_secs(5));

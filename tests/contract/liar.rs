@@ -10,14 +10,14 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::Uid;
-use skein_kubelet::action::{Action, Observation, PodEvent, PodRef, Step};
+use skein_kubelet::action::{Action, Observation, PodEvent, PodRef, PodStep};
 use skein_runtime::docker::Config;
 use skein_runtime::{Docker, Runtime};
 
-use crate::Play;
+use crate::DockerScenario;
 use crate::driver::DockerDriver;
 
-pub const SCENARIOS: &[(&str, Play)] = &[
+pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("absent_daemon_is_reported", absent_daemon_is_reported),
     ("misbehaving_daemon_is_reported", misbehaving_daemon_is_reported),
     ("malformed_listing_is_tolerated", a_list_of_nonsense_is_survived),
@@ -120,7 +120,7 @@ fn answer(mut stream: UnixStream, reply: &dyn Fn(&str) -> Option<String>) {
 /// Returns the runtime's `Down` message for `socket`, and checks that actions still get a response.
 fn down(driver: &DockerDriver, socket: &Path) -> String {
     let pod = PodRef { namespace: "contract".into(), name: "liar".into(), uid: Uid::derived(&[b"liar"]) };
-    let step = Step::PullImage { image: "x".into(), always: false, never: false, logins: vec![] };
+    let step = PodStep::PullImage { image: "x".into(), always: false, never: false, logins: vec![] };
     // The two reports can come in either order, because the runtime connects while it acts.
     let of_a_pod = |seen: &Observation| matches!(seen, Observation::Pod { .. });
     let answer = observe(driver, socket, |docker| docker.act(Action { pod, step }), of_a_pod);

@@ -19,26 +19,26 @@ use std::time::Instant;
 use skein_kubelet::contract::{SCENARIOS, Scenario};
 
 use driver::DockerDriver;
-use place::Place;
+use place::TestHost;
 
 /// A Docker-specific scenario.
-type Play = fn(&mut DockerDriver);
+type DockerScenario = fn(&mut DockerDriver);
 
 #[test]
 fn docker_passes_the_contract() {
-    Place::new().run("the_contract_inside");
+    TestHost::new().run("the_contract_inside");
 }
 
 #[test]
 fn docker_connects_and_equips_pods() {
-    Place::new().run("pods_inside");
+    TestHost::new().run("pods_inside");
 }
 
 /// Not part of CI, because the results depend on the machine's load.
 #[test]
 #[ignore = "a measurement: run it on a quiet machine"]
 fn a_pod_starts_about_as_fast_as_by_hand() {
-    Place::new().run("speed_inside");
+    TestHost::new().run("speed_inside");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn pods_inside() {
 #[test]
 #[ignore = "run by a_pod_starts_about_as_fast_as_by_hand"]
 fn speed_inside() {
-    run(&[("speed", speed::compare as Play)], |driver, scenario| scenario(driver));
+    run(&[("speed", speed::compare as DockerScenario)], |driver, scenario| scenario(driver));
 }
 
 /// Runs scenarios sequentially on one daemon. `SCENARIO=word` selects those whose name contains `word`.

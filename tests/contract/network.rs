@@ -8,13 +8,13 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 
 use skein_kubelet::action::{ProbeHandler, SandboxSpec};
-use skein_kubelet::contract::{Behaviour, Driver, Plan, Pod};
+use skein_kubelet::contract::{Behaviour, Driver, PodPlan, Pod};
 
-use crate::Play;
+use crate::DockerScenario;
 use crate::driver::{DockerDriver, shell};
 use crate::place::{ADDRESSES, OUTSIDE};
 
-pub const SCENARIOS: &[(&str, Play)] = &[
+pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("pods_reach_each_other_the_host_and_the_world", pods_reach_each_other_the_host_and_the_world),
     ("firewall_is_repaired_after_daemon_restart", the_firewall_is_mended_when_the_daemon_comes_back),
     ("pods_survive_a_deleted_bridge", pods_survive_a_deleted_bridge),
@@ -119,7 +119,7 @@ fn a_host_network_pod_is_on_the_hosts_network(driver: &mut DockerDriver) {
 }
 
 /// Starts a pod that serves HTTP on port 8080.
-fn serving(driver: &mut DockerDriver, name: &str) -> Plan {
+fn serving(driver: &mut DockerDriver, name: &str) -> PodPlan {
     let mut pod = Pod::new(driver, name);
     pod.sandbox();
     pod.start("web", 0, &Behaviour::Serve { port: 8080 });
@@ -127,7 +127,7 @@ fn serving(driver: &mut DockerDriver, name: &str) -> Plan {
     pod.plan
 }
 
-fn await_server(plan: &Plan) {
+fn await_server(plan: &PodPlan) {
     for _ in 0..100 {
         if dial(None, plan.address) == "HTTP/1.0 200 OK" {
             return;

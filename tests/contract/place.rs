@@ -16,13 +16,13 @@ pub const ADDRESSES: (&str, &str) = ("10.203.0.1", "10.203.0.254");
 const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A test host, torn down on drop.
-pub struct Place {
+pub struct TestHost {
     name: String,
     dir: tempfile::TempDir,
     daemon: Option<Child>,
 }
 
-impl Place {
+impl TestHost {
     /// Creates the namespaces and links, and starts the daemon.
     pub fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
@@ -71,7 +71,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for TestHost {
     fn drop(&mut self) {
         // Containers outlive their daemon. The inner test may have replaced the daemon, so use the PID file to find it.
         if !answers(&socket(self.dir.path())) {

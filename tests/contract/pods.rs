@@ -11,14 +11,14 @@ use nix::unistd::Pid;
 use skein_io::{LogOptions, Logs};
 use skein_kubelet::action::{
     ContainerSpec, ContainerState, MountSpec, Observation, PodEvent, ProbeHandler, Profile, ResourceSpec, SandboxSpec,
-    SecuritySpec, Step, VolumeSource, VolumeSpec,
+    SecuritySpec, PodStep, VolumeSource, VolumeSpec,
 };
 use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
 use crate::driver::{DockerDriver, shell};
-use crate::{Play, place};
+use crate::{DockerScenario, place};
 
-pub const SCENARIOS: &[(&str, Play)] = &[
+pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("mounts_propagate_as_requested", mounts_are_passed_on_as_asked),
     ("container_gets_its_pod_configuration", a_container_finds_what_its_pod_promises),
     ("extreme_names_and_limits_are_accepted", whatever_kubernetes_allows_is_made),
@@ -146,7 +146,7 @@ fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     assert_eq!(pod.exited(&reader).code, 0);
 
     pod.plan.volumes = vec![volume("bad", VolumeSource::Host { path: "/no/such".into(), kind: "File".into() })];
-    pod.act(Step::WriteVolumes(pod.plan.volumes.clone()));
+    pod.act(PodStep::WriteVolumes(pod.plan.volumes.clone()));
     let message = pod.expect("SandboxFailed", |e| match e {
         PodEvent::SandboxFailed { message } => Some(message.clone()),
         _ => None,
@@ -231,7 +231,7 @@ fn only_logs_are_left_of_a_finished_pod(driver: &mut DockerDriver) {
     let (id, _) = pod.start_spec(ContainerSpec { command: shell("echo x > /memory/x; echo done"), ..spec });
     assert_eq!(pod.exited(&id).code, 0);
     assert!(pod.driver.leftovers().len() > 4, "{:?}", pod.driver.leftovers());
-    pod.act(Step::EndSandbox);
+    pod.act(PodStep::EndSandbox);
     pod.expect("SandboxEnded", |e| (*e == PodEvent::SandboxEnded).then_some(()));
     let left = pod.driver.leftovers();
     assert!(matches!(&left[..], [container, _dir] if container.contains("k8s_work_over")), "{left:?}");
@@ -379,7 +379,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
     for plan in &plans {
         let mut pod = Pod::again(driver, plan);
         let spec = pod.sandbox_spec();
-        pod.act(Step::CreateSandbox(spec));
+        pod.act(PodStep::CreateSandbox(spec));
     }
     let mut started = 0;
     while started < MANY {
@@ -392,7 +392,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
             PodEvent::SandboxReady(_) => {
                 let mut pod = Pod::again(driver, plan);
                 let spec = pod.container("web", 0, &Behaviour::Run);
-                pod.act(Step::StartContainer(spec));
+                pod.act(PodStep::StartContainer(spec));
             }
             PodEvent::ContainerStarted { .. } => started += 1,
             other => panic!("{}: {other:?}", pod.name),
@@ -400,7 +400,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
     }
     eprintln!("{MANY} pods in {} ms", began.elapsed().as_millis());
     for plan in &plans {
-        Pod::again(driver, plan).act(Step::RemovePod { grace: PROBE_TIMEOUT });
+        Pod::again(driver, plan).act(PodStep::RemovePod { grace: PROBE_TIMEOUT });
     }
     let mut removed = 0;
     while removed < MANY {
@@ -415,14 +415,14 @@ fn an_agent_killed_at_any_moment_goes_on_where_it_was(driver: &mut DockerDriver)
         let delay = Duration::from_millis(delay);
         let mut pod = Pod::new(driver, &format!("cut-{round}"));
         let spec = pod.sandbox_spec();
-        pod.act(Step::CreateSandbox(spec));
+        pod.act(PodStep::CreateSandbox(spec));
         std::thread::sleep(delay);
         pod.driver.restart_agent();
         pod.listed();
         let sandbox = pod.sandbox();
 
         let spec = pod.container("web", 0, &Behaviour::Serve { port: 8080 });
-        pod.act(Step::StartContainer(spec.clone()));
+        pod.act(PodStep::StartContainer(spec.clone()));
         std::thread::sleep(delay / 2);
         pod.driver.restart_agent();
         let listed = pod.listed().expect("its sandbox is listed");

@@ -4,14 +4,14 @@ use std::fs;
 use std::time::Duration;
 
 use skein_kubelet::action::{
-    FileSpec, MountSpec, PodEvent, ProbeHandler, SecuritySpec, Step, VolumeSource, VolumeSpec,
+    FileSpec, MountSpec, PodEvent, ProbeHandler, SecuritySpec, PodStep, VolumeSource, VolumeSpec,
 };
 use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
-use crate::Play;
+use crate::DockerScenario;
 use crate::driver::{DockerDriver, shell};
 
-pub const SCENARIOS: &[(&str, Play)] = &[
+pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     (
         "secrets_are_in_memory_and_follow_changes_after_a_restart",
         secrets_are_in_memory_and_follow_changes_after_a_restart,
@@ -37,7 +37,7 @@ fn said(pod: &mut Pod<'_, DockerDriver>, container: &str, script: &str) -> Strin
 }
 
 fn write(pod: &mut Pod<'_, DockerDriver>, volume: VolumeSpec) {
-    pod.act(Step::WriteVolumes(vec![volume]));
+    pod.act(PodStep::WriteVolumes(vec![volume]));
     pod.expect("VolumesWritten", |e| (*e == PodEvent::VolumesWritten).then_some(()));
 }
 
@@ -82,7 +82,7 @@ fn secrets_that_were_on_the_disk_leave_it(driver: &mut DockerDriver) {
     assert_eq!(said(&mut pod, &new, "cat /key/word"), "hush again");
     assert!(on_disk.exists(), "a running container still mounts the on-disk files");
 
-    pod.act(Step::StopContainer { id: old.clone(), name: "web".into(), grace: PROBE_TIMEOUT });
+    pod.act(PodStep::StopContainer { id: old.clone(), name: "web".into(), grace: PROBE_TIMEOUT });
     pod.exited(&old);
     write(&mut pod, key("hush for ever", true));
     assert_eq!(said(&mut pod, &new, "cat /key/word"), "hush for ever");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bollard::models::{ContainerCreateBody, HostConfig};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, RemoveContainerOptionsBuilder};
 
-use skein_kubelet::action::Step;
+use skein_kubelet::action::PodStep;
 use skein_kubelet::contract::{Behaviour, Pod};
 
 use crate::driver::{DockerDriver, IMAGE, shell};
@@ -49,7 +49,7 @@ fn by_runtime(driver: &mut DockerDriver, round: usize) -> (Duration, Duration) {
         std::thread::sleep(Duration::from_millis(2));
     }
     let served = began.elapsed();
-    pod.act(Step::RemovePod { grace: Duration::ZERO });
+    pod.act(PodStep::RemovePod { grace: Duration::ZERO });
     pod.remove();
     (started, served)
 }

@@ -8,7 +8,7 @@ use skein::agent::driver::grant_file;
 use skein::disk::DirFiles;
 use skein_auth::trust::fixtures::{id, key, signed_member};
 use skein_auth::trust::grant::{self, GrantMessage};
-use skein_auth::trust::{Invitation, Removal, Ring, Token};
+use skein_auth::trust::{Invitation, Removal, KeyRing, Token};
 use skein_base::crypto::EncryptionKey;
 use skein_node::message::{Message, decode, encode};
 use skein_state::store::record::{Body, Draft, RecordWriter};
@@ -18,8 +18,8 @@ use super::{WALL, corpus};
 
 const LISTED: RecordId = RecordId([4; 16]);
 
-fn ring_and_secrets() -> (Ring, BTreeSet<String>) {
-    (Ring { seals: vec![EncryptionKey([5; 32])], ..Ring::default() }, ["shop/till".to_owned()].into())
+fn ring_and_secrets() -> (KeyRing, BTreeSet<String>) {
+    (KeyRing { seals: vec![EncryptionKey([5; 32])], ..KeyRing::default() }, ["shop/till".to_owned()].into())
 }
 
 /// Adds the level 8 files to the corpus. Must run after the rest has been written.

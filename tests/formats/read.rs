@@ -11,13 +11,13 @@ use skein::agent::admin::backup;
 use skein::agent::bootstrap::{genesis, settings};
 use skein::config::{Config, Settings};
 use skein::disk::identity::{IDENTITY, JOINING};
-use skein::disk::{Files, DirFiles, Identity, Joining, Log, MemoryFiles, sealed};
+use skein::disk::{Files, DirFiles, Identity, Joining, Wal, MemoryFiles, sealed};
 use skein_auth::trust::recovery::Recovery;
 use skein_auth::trust::{Member, Members, Removal, Role, Token};
 use skein_base::ids::{ClusterId, NodeId, Term, Uid};
 use skein_consensus::election::{self, Stamp};
 use skein_consensus::membership;
-use skein_node::message::{Ask, Leased, Message, decode};
+use skein_node::message::{LeaderRequest, RunLease, Message, decode};
 use skein_node::{Order, keys_in};
 use skein_object::hold;
 use skein_state::store::record::{Body, Record};
@@ -129,7 +129,7 @@ fn a_data_folder_of_each_level_resumes_with_all_its_objects() {
         let range: Ipv4Net = "10.240.1.0/24".parse().unwrap();
         assert_eq!(members.named("n2").map(|m| (m.tag, m.pod_range)), Some((2, range)));
 
-        let (_, recovered) = Log::open(copy(&dir.join("data/log"))).unwrap();
+        let (_, recovered) = Wal::open(copy(&dir.join("data/log"))).unwrap();
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
         let address = "192.0.2.1".parse().unwrap();
         let node = settings::node_config(&config(), &genesis, address, Vec::new());
@@ -229,7 +229,7 @@ fn a_message_of_each_kind_and_level_is_read_as_what_it_was() {
             panic!("a write")
         };
         assert_eq!((*term, registers.len()), (Term(3), if level == 1 { 2 } else { 3 + usize::from(level >= 7) }));
-        let Message::Ask { id: 1, ask: Ask::Join(request) } = &read("AskJoin")[0] else { panic!("a request") };
+        let Message::Ask { id: 1, ask: LeaderRequest::Join(request) } = &read("AskJoin")[0] else { panic!("a request") };
         assert!(Token::parse(&request.token).is_ok() && request.name == "n2");
         let Message::Answer { answer: Ok(admission), .. } = &read("Answer")[0] else { panic!("an answer") };
         assert!(Member::read(&admission.member).is_ok() && admission.members.len() == 2);
@@ -280,7 +280,7 @@ fn what_members_tell_since_the_fourth_level_is_read() {
         let Message::Held { run: 3, held } = &read("Held")[0] else { panic!("what a node holds") };
         assert!(held.number == 7 && held.complete && held.names(&slot, pod));
         let Message::Leased { term: Term(3), run: 3, number: 7, leased } = &read("Leased")[0] else { panic!("leases") };
-        assert_eq!(leased[..], [Leased { slot, pod, millis: 14_900 }]);
+        assert_eq!(leased[..], [RunLease { slot, pod, millis: 14_900 }]);
         assert!(matches!(read("Vouch")[..], [Message::Vouch { term: Term(3), at: 1_234_567 }]));
         assert!(matches!(read("Vouched")[..], [Message::Vouched { term: Term(3), at: 1_234_567 }]));
         let Message::LeaseAsk { id: 5, write } = &read("LeaseAsk")[0] else { panic!("a write of a Lease") };

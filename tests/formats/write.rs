@@ -12,9 +12,9 @@ use skein::agent::bootstrap::genesis::{self, BootState};
 use skein::agent::bootstrap::settings;
 use skein::config::Settings;
 use skein::disk::identity::{JOINING, REGISTERS, VOTE};
-use skein::disk::{DirFiles, Log, Registry, sealed};
+use skein::disk::{DirFiles, Wal, Registry, sealed};
 use skein_auth::trust::ring::{self, KeyEnvelope};
-use skein_auth::trust::{self, Admission, Declined, JoinRequest, Removal, Ring, Role, Token, TokenId};
+use skein_auth::trust::{self, Admission, Declined, JoinRequest, Removal, KeyRing, Role, Token, TokenId};
 use skein_base::crypto::EncryptionKey;
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
@@ -22,14 +22,14 @@ use skein_base::time::{Mono, Wall};
 use skein_consensus::election::{self, Ballot, Register, Registers, Stamp, Voters, VotersId};
 use skein_consensus::membership;
 use skein_node::leases::record as lease_record;
-use skein_node::message::{Ask, Heartbeat, Held as HeldSlots, LeaseWrite, Leased, Message, Refusal, Said, encode};
+use skein_node::message::{LeaderRequest, Heartbeat, SlotReport as HeldSlots, LeaseWrite, RunLease, Message, Refusal, ProgressReport, encode};
 use skein_node::{Order, keys_in};
 use skein_object::hold::Slot;
 use skein_object::{Key, kinds};
-use skein_state::gossip::{self, Gossip, Holdings, Origin};
+use skein_state::gossip::{self, Gossip, RecordSet, Origin};
 use skein_state::store::record::{Draft, Record, RecordWriter};
 use skein_state::store::{
-    Author, Change, DeleteOptions, Watermark, WatermarkProgress, Index, Overgrown, PARTS, Precondition, Range, RecordId,
+    Author, Change, DeleteOptions, Watermark, WatermarkProgress, Index, CompactionCandidate, PARTS, Precondition, Range, RecordId,
     Store, Sum, Verified,
 };
 
@@ -85,7 +85,7 @@ fn data_dir(dir: &Path) -> BootState {
     let level = Register { stamp: Stamp { term: Term(3), seq: 3 }, value: features::write(features::LEVEL) };
     genesis.registers.insert(features::REGISTER.into(), level);
     let seal = EncryptionKey([5; 32]);
-    let ring = Ring { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };
+    let ring = KeyRing { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };
     let value = ring::json(&KeyEnvelope::close(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
     genesis
         .registers
@@ -103,7 +103,7 @@ fn empty(genesis: &BootState) -> Store {
     let config = Settings::default().complete("n1").unwrap();
     let config = settings::node_config(&config, genesis, "192.0.2.1".parse().unwrap(), Vec::new());
     let (_, keys) = keys_in(&genesis.registers, &genesis.key);
-    let keys = skein_state::store::Keys { pads: true, ..keys };
+    let keys = skein_state::store::SecretKeys { pads: true, ..keys };
     Store::open_with(skein_state::store::Config { seed: [1; 32], ..config.store }, keys, false, [], now()).0
 }
 
@@ -178,7 +178,7 @@ fn state(genesis: &BootState, to: &Path) -> Vec<Vec<u8>> {
     flush(&mut store, &mut records);
     // Leader-side operations: compact a history, close a batch of tombstones, and make caretaker decisions.
     let uid = store.snapshot().get(&shop(&kinds::DEPLOYMENT, "web")).unwrap().uid;
-    assert!(store.cut(now(), Overgrown { uid, epoch: 1, changes: 2 }));
+    assert!(store.cut(now(), CompactionCandidate { uid, epoch: 1, changes: 2 }));
     store.close_gc_batch(now()).unwrap();
     let late = shop(&kinds::POD, "web-2");
     create(&mut store, &late, template("web:2"));
@@ -194,7 +194,7 @@ fn state(genesis: &BootState, to: &Path) -> Vec<Vec<u8>> {
 }
 
 fn write_log(to: &Path, records: &[Vec<u8>]) {
-    let (mut log, _) = Log::open(DirFiles::open(to.join("data/log")).unwrap()).unwrap();
+    let (mut log, _) = Wal::open(DirFiles::open(to.join("data/log")).unwrap()).unwrap();
     log.append(records).unwrap();
     log.sync().unwrap();
 }
@@ -222,12 +222,12 @@ fn write_records(to: &Path, genesis: &BootState, records: &[Vec<u8>]) {
 /// Writes one file per kind of message.
 fn write_frames(to: &Path, genesis: &BootState) {
     let mut messages = elections(genesis);
-    let numbers: gossip::Numbers = [(NodeId([3; 32]), (1, 9))].into();
+    let numbers: gossip::VersionVector = [(NodeId([3; 32]), (1, 9))].into();
     messages.push(Message::Membership(membership::Message::Probe(7), numbers.clone()));
     messages.push(Message::Membership(membership::Message::Ack(7), numbers.clone()));
     let text = token(genesis).text(&genesis.key);
     let request = JoinRequest { token: text, id: NodeId([5; 32]), name: "n2".into(), level: 1, address: None };
-    messages.push(Message::Ask { id: 1, ask: Ask::Join(request) });
+    messages.push(Message::Ask { id: 1, ask: LeaderRequest::Join(request) });
     let records = member_records(genesis);
     let settings = genesis.settings.clone();
     let admission = Admission { member: records[0].clone(), members: records, settings };
@@ -237,7 +237,7 @@ fn write_frames(to: &Path, genesis: &BootState) {
     messages.push(Message::Heartbeat(Heartbeat { term: Term(3), count: 40 }));
     messages.push(Message::Clock(WALL));
     let standing = WatermarkProgress { acked: 3, floor: 2, cleared: 1 };
-    messages.push(Message::Standing { said: Said { standing, blank: false }, ask: true });
+    messages.push(Message::Standing { said: ProgressReport { standing, blank: false }, ask: true });
     let (number, about) = (8, NodeId([4; 32]));
     messages.push(Message::Membership(membership::Message::Ask { number, about }, numbers.clone()));
     messages.push(Message::Membership(membership::Message::Told { number, answers: true }, numbers));
@@ -247,7 +247,7 @@ fn write_frames(to: &Path, genesis: &BootState) {
     messages.push(Message::LeaseAnswer { id: 6, answer: Err(Refusal::Stale) });
     let slots = vec![(Slot("d/0".into()), Uid([4; 16]))];
     messages.push(Message::Held { run: 3, held: HeldSlots { number: 7, complete: true, slots } });
-    let leased = vec![Leased { slot: Slot("d/0".into()), pod: Uid([4; 16]), millis: 14_900 }];
+    let leased = vec![RunLease { slot: Slot("d/0".into()), pod: Uid([4; 16]), millis: 14_900 }];
     messages.push(Message::Leased { term: Term(3), run: 3, number: 7, leased });
     messages.push(Message::Vouch { term: Term(3), at: 1_234_567 });
     messages.push(Message::Vouched { term: Term(3), at: 1_234_567 });
@@ -291,26 +291,26 @@ fn elections(genesis: &BootState) -> Vec<Message> {
     let id = VotersId { term, version: 2 };
     let registers: Registers = genesis.registers.clone();
     let all = [
-        Said::PreVote { term, voters: voters.clone() },
-        Said::PreVoted { term },
-        Said::Vote { term, voters: voters.clone() },
-        Said::Voted { term, held, seat: 0 },
-        Said::Heartbeat { term, voters, commit: 4 },
-        Said::Ack { term, voters: id, held, seat: 0 },
-        Said::Read { term },
-        Said::Held { term, registers: registers.clone() },
-        Said::Write { term, after: 1, upto: 4, registers },
-        Said::Newer { term },
-        Said::HandOver { term },
+        ProgressReport::PreVote { term, voters: voters.clone() },
+        ProgressReport::PreVoted { term },
+        ProgressReport::Vote { term, voters: voters.clone() },
+        ProgressReport::Voted { term, held, seat: 0 },
+        ProgressReport::Heartbeat { term, voters, commit: 4 },
+        ProgressReport::Ack { term, voters: id, held, seat: 0 },
+        ProgressReport::Read { term },
+        ProgressReport::Held { term, registers: registers.clone() },
+        ProgressReport::Write { term, after: 1, upto: 4, registers },
+        ProgressReport::Newer { term },
+        ProgressReport::HandOver { term },
     ];
-    let later = Message::ElectionOf(1 << 24, Said::Newer { term });
+    let later = Message::ElectionOf(1 << 24, ProgressReport::Newer { term });
     all.into_iter().map(Message::Election).chain([later]).collect()
 }
 
 #[derive(Default)]
-struct Held(Index);
+struct FakeHoldings(Index);
 
-impl Holdings for Held {
+impl RecordSet for FakeHoldings {
     fn sum(&self) -> Sum {
         self.0.sum()
     }
@@ -341,10 +341,10 @@ fn gossiping() -> Vec<gossip::Message> {
     let count = 12;
     let key = |n: u8| ed25519_dalek::SigningKey::from_bytes(&[n + 1; 32]);
     let id = |n: usize| NodeId(key(u8::try_from(n).unwrap()).verifying_key().to_bytes());
-    let mut machines: Vec<(Gossip, Held, RecordWriter)> = (0..count)
+    let mut machines: Vec<(Gossip, FakeHoldings, RecordWriter)> = (0..count)
         .map(|n| {
             let record_writer = RecordWriter::new(id(n), 1, key(u8::try_from(n).unwrap()));
-            (Gossip::new(Origin { node: id(n), incarnation: 1 }, n as u64), Held::default(), record_writer)
+            (Gossip::new(Origin { node: id(n), incarnation: 1 }, n as u64), FakeHoldings::default(), record_writer)
         })
         .collect();
     let mut said = Vec::new();

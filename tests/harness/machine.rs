@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use skein::disk::registry::Ledger;
+use skein::disk::registry::RegistryWriter;
 use skein::disk::writer::COMPACT_BYTES;
-use skein::disk::{Log, MemoryFiles, Registry};
+use skein::disk::{Wal, MemoryFiles, Registry};
 use skein_base::ids::PersistId;
 use skein_base::time::{Mono, Now, Wall};
 use skein_consensus::election::{Ballot, Registers};
@@ -34,7 +34,7 @@ pub struct Machine {
     pub files: MemoryFiles,
     /// The files to which the registers are written, only to count the bytes.
     pub votes: MemoryFiles,
-    ledger: Ledger,
+    ledger: RegistryWriter,
     now: Duration,
     next_tick: Duration,
     incarnation: u64,
@@ -50,7 +50,7 @@ pub struct Machine {
 /// The state that is lost when the process dies.
 struct Agent {
     node: Node,
-    log: Log<MemoryFiles>,
+    log: Wal<MemoryFiles>,
     /// The last batch appended but not synced, and its sync time.
     unsynced: Option<(PersistId, Duration)>,
     /// The log size that triggers a compaction.
@@ -72,7 +72,7 @@ impl Machine {
             forgets_ceilings: false,
             files: MemoryFiles::default(),
             votes: MemoryFiles::default(),
-            ledger: Ledger::default(),
+            ledger: RegistryWriter::default(),
             now: Duration::ZERO,
             next_tick: TICK,
             incarnation: 0,
@@ -153,7 +153,7 @@ impl Machine {
     pub fn start(&mut self) {
         let now = self.clock();
         self.incarnation += 1;
-        let (log, recovered) = Log::open(self.files.clone()).expect("memory can be read");
+        let (log, recovered) = Wal::open(self.files.clone()).expect("memory can be read");
         assert_eq!(recovered.damage, []);
         let seed = [u8::try_from(self.incarnation).expect("few starts"); 32];
         let mut config = config(self.incarnation, seed);

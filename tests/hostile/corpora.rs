@@ -8,7 +8,7 @@ use minicbor::Encoder;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use skein::disk::{Files as _, Log, MemoryFiles};
+use skein::disk::{Files as _, Wal, MemoryFiles};
 use skein::fuzzing::{TARGETS, run};
 use skein_base::transport::Lane;
 use skein_node::message::{Message, decode_on};
@@ -225,7 +225,7 @@ fn inner(frame: &[u8]) -> Vec<u8> {
 
 fn log(records: &[Vec<u8>]) -> Vec<u8> {
     let files = MemoryFiles::default();
-    let (mut log, _) = Log::open(files.clone()).unwrap();
+    let (mut log, _) = Wal::open(files.clone()).unwrap();
     log.append(records).unwrap();
     log.sync().unwrap();
     files.read(&files.list().unwrap()[0]).unwrap()

@@ -2,7 +2,7 @@
 
 use crate::invariants;
 use crate::seeds::{self, Outcome};
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// Counters that must be non-zero after a default run; see [`crate::rare`].
 const COUNTED: &[&str] = &[
@@ -20,7 +20,7 @@ const COUNTED: &[&str] = &[
 /// Number of seeds in a default run.
 const SEEDS: u64 = 60;
 
-const ALONE: Plan = Plan { nodes: Some(1), bug: None, watermark: None, tombstones: None, print: false };
+const ALONE: SimConfig = SimConfig { nodes: Some(1), bug: None, watermark: None, tombstones: None, print: false };
 
 #[test]
 fn every_seed_keeps_every_promise() {
@@ -42,6 +42,6 @@ fn a_seed_fixes_everything() {
 
 #[test]
 fn every_invariant_catches_its_planted_bug() {
-    let run = |seed, bug| World::new(seed, Plan { bug: Some(bug), ..ALONE }).run();
+    let run = |seed, bug| World::new(seed, SimConfig { bug: Some(bug), ..ALONE }).run();
     seeds::planted_bugs_are_caught(invariants::PLANTED_SINGLE_NODE, run);
 }

@@ -11,7 +11,7 @@ use skein_node::{Input, Request};
 use skein_object::kinds;
 use skein_state::store::{Change, DeleteOptions, displaced};
 
-use crate::world::{Bug, Due, World};
+use crate::world::{Bug, SimEvent, World};
 
 impl World {
     pub fn user(&mut self) -> Result<(), String> {
@@ -22,7 +22,7 @@ impl World {
             return Ok(());
         }
         let (pause, alone) = (self.pause(50, self.leisure), self.is_alone());
-        self.at(pause, Due::User);
+        self.at(pause, SimEvent::User);
         let index = self.random.random_range(0..self.hosts.len());
         let host = &mut self.hosts[index];
         if host.node.is_none() {
@@ -67,7 +67,7 @@ impl World {
         if self.hosts[index].member.is_some() {
             return Ok(());
         }
-        self.at(Duration::from_secs(2), Due::Join(index));
+        self.at(Duration::from_secs(2), SimEvent::Join(index));
         let members: Vec<usize> = (0..self.hosts.len()).filter(|i| self.hosts[*i].node.is_some()).collect();
         if members.is_empty() {
             return Ok(());

@@ -13,10 +13,10 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Watermark, Precondition};
 
 use crate::invariants;
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// The scenario.
-struct Away {
+struct Absence {
     world: World,
     asked: u64,
 }
@@ -25,12 +25,12 @@ fn key(name: &str) -> Key {
     Key::new(&kinds::CONFIG_MAP, "default", name)
 }
 
-impl Away {
+impl Absence {
     fn new(seed: u64) -> Self {
-        Self::of(seed, Plan { watermark: Some(Duration::from_secs(1)), ..Plan::default() })
+        Self::of(seed, SimConfig { watermark: Some(Duration::from_secs(1)), ..SimConfig::default() })
     }
 
-    fn of(seed: u64, plan: Plan) -> Self {
+    fn of(seed: u64, plan: SimConfig) -> Self {
         let mut world = World::new(3 * seed, plan);
         // No users, and no faults except those below.
         world.storm = false;
@@ -82,9 +82,9 @@ impl Away {
 
 #[test]
 fn many_tombstones_go_at_once_while_all_are_there_and_wait_for_who_is_away() {
-    let mut away = Away::of(0, Plan { tombstones: Some(20), ..Plan::default() });
+    let mut away = Absence::of(0, SimConfig { tombstones: Some(20), ..SimConfig::default() });
     away.run(15);
-    let make_and_delete = |away: &mut Away, round: &str| {
+    let make_and_delete = |away: &mut Absence, round: &str| {
         (0..25).for_each(|n| away.create(0, &format!("{round}-{n}")));
         away.run(1);
         (0..25).for_each(|n| away.delete(0, &format!("{round}-{n}")));
@@ -113,7 +113,7 @@ fn a_node_that_slept_past_the_horizon_brings_nothing_back() {
 }
 
 fn sleep_past_the_watermark(seed: u64) {
-    let mut away = Away::new(seed);
+    let mut away = Absence::new(seed);
     away.run(20);
     let count = away.world.hosts.len();
     assert!(away.world.hosts.iter().all(|host| host.node.is_some()), "all have joined");
@@ -157,7 +157,7 @@ fn sleep_past_the_watermark(seed: u64) {
     away.world.kill(sleeper).expect("kill succeeds");
     away.world.start_agent(sleeper).expect("start succeeds");
     away.run(30);
-    let check = |away: &Away| {
+    let check = |away: &Absence| {
         invariants::same(&away.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         let view = &away.world.hosts[sleeper].view;
         let maps = view.list(&kinds::CONFIG_MAP, Some("default")).map(|entry| entry.key.name.clone());

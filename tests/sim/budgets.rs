@@ -12,11 +12,11 @@ use skein_base::ids::{NodeId, RequestId, Uid};
 use skein_consensus::election::{MAX_ALL, OVERHEAD};
 use skein_node::{Input, Node, Order, Request};
 use skein_object::{Key, kinds, write};
-use skein_state::storage::{VolumeBinding, Sort};
+use skein_state::storage::{VolumeBinding, VolumeKind};
 use skein_state::store::{Change, DeleteOptions, Precondition, Rejected};
 
 use crate::stories::{ask, make, pass, world};
-use crate::world::{SCENARIO_REQUEST_BASE, Plan, World};
+use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
 fn leader(world: &World) -> usize {
     world.hosts.iter().position(|host| host.node.as_ref().and_then(Node::leads).is_some()).expect("a leader exists")
@@ -99,7 +99,7 @@ fn hold_pod(namespace: &str, name: &str, mut annotations: Value) -> Change {
 /// volume.
 fn binding(n: usize, claim: Option<Uid>) -> Change {
     let uid = Uid::derived(&[&n.to_be_bytes()]);
-    VolumeBinding::new(&format!("pvc-{uid}"), Sort::Foreign, Some(claim.unwrap_or(uid)), "a-node-in-another-shop").write()
+    VolumeBinding::new(&format!("pvc-{uid}"), VolumeKind::Foreign, Some(claim.unwrap_or(uid)), "a-node-in-another-shop").write()
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn a_flood_of_certificates_delays_no_order_and_leaves_room_for_other_users() {
 
 #[test]
 fn below_level_8_the_registers_stay_within_what_an_old_build_takes() {
-    let mut world = World::of(1, Plan::default(), 1);
+    let mut world = World::of(1, SimConfig::default(), 1);
     (world.storm, world.hosts[0].level) = (false, 7);
     pass(&mut world, 20);
     let refused = submit(&mut world, 0, (0..1_100).map(|n| binding(n, None)));
@@ -307,7 +307,7 @@ fn long_two_hundred_workers_and_as_many_removals_fit_beside_full_budgets() {
 #[allow(clippy::disallowed_methods, reason = "it reports how long the run took")]
 fn bindings_survive(count: usize) {
     let started = Instant::now();
-    let mut world = World::of(1, Plan::default(), 4);
+    let mut world = World::of(1, SimConfig::default(), 4);
     world.storm = false;
     pass(&mut world, 20);
     // The non-voting member misses all bindings, and later replaces the first leader as a voter.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use skein_base::time::Mono;
 use skein_base::transport::Protocol;
 use skein_routing::fence::{self, Fence};
-use skein_routing::lan::{Heard, Say, Seat};
+use skein_routing::lan::{LanEvent, LanAction, AddressElection};
 use skein_routing::machine::Machine;
 use skein_routing::reader::Reader;
 use skein_routing::routes::Listen;
@@ -37,7 +37,7 @@ struct DataPath {
     routes: Routes,
     standby: Standby,
     fence: Fence,
-    seat: Option<Seat>,
+    seat: Option<AddressElection>,
     /// The last time that its agent updated it.
     fed: Duration,
 }
@@ -121,28 +121,28 @@ impl DataPaths {
             path.seat = None;
             return;
         };
-        let said = path.seat.get_or_insert_with(|| Seat::new(now, 100 * host as u32)).tick(now, fitness);
+        let said = path.seat.get_or_insert_with(|| AddressElection::new(now, 100 * host as u32)).tick(now, fitness);
         let heard = match said {
             None => return,
-            Some(Say::Ask) => Heard::Ask,
-            Some(Say::Heartbeat(claim)) => Heard::Holder(claim),
-            Some(Say::Announce(claim)) => {
+            Some(LanAction::Ask) => LanEvent::Ask,
+            Some(LanAction::Heartbeat(claim)) => LanEvent::Holder(claim),
+            Some(LanAction::Announce(claim)) => {
                 self.holder = Some(host);
-                Heard::Holder(claim)
+                LanEvent::Holder(claim)
             }
         };
         (0..self.paths.len()).for_each(|to| self.send(world, host, to, heard));
     }
 
-    fn send(&mut self, world: &World, from: usize, to: usize, heard: Heard) {
+    fn send(&mut self, world: &World, from: usize, to: usize, heard: LanEvent) {
         let Some(seat) = self.paths[to].seat.as_mut().filter(|_| linked(world, from, to)) else { return };
-        if let (Heard::Ask, Some(claim)) = (heard, seat.holds()) {
-            return self.send(world, to, from, Heard::Holder(claim));
+        if let (LanEvent::Ask, Some(claim)) = (heard, seat.holds()) {
+            return self.send(world, to, from, LanEvent::Holder(claim));
         }
         let relays = seat.receive(Mono(world.now), [from as u8; 6], heard);
         if self.bug != Some(Bug::NoRelay) {
             for (station, claim) in relays {
-                self.send(world, to, station[0].into(), Heard::Relayed(claim));
+                self.send(world, to, station[0].into(), LanEvent::Relayed(claim));
             }
         }
     }

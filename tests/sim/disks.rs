@@ -9,7 +9,7 @@ use skein_node::{Input, Node, Request};
 use skein_object::{Key, kinds};
 use skein_state::store::Change;
 
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// Maximum bytes queued for a failing disk: the node's limit plus one frame.
 const MAX_UNSAVED_BYTES: usize = (16 << 20) + (5 << 20);
@@ -27,7 +27,7 @@ fn writes(world: &World) -> u64 {
 #[test]
 fn an_idle_cluster_writes_nothing() {
     for seed in [3, 4] {
-        let mut world = World::new(seed, Plan::default());
+        let mut world = World::new(seed, SimConfig::default());
         world.run().expect("invariants hold");
         pass(&mut world, Duration::from_secs(120));
         let before = writes(&world);
@@ -39,7 +39,7 @@ fn an_idle_cluster_writes_nothing() {
 
 #[test]
 fn what_waits_for_a_full_disk_is_bounded_and_all_is_there_in_the_end() {
-    let mut world = World::new(0, Plan::default());
+    let mut world = World::new(0, SimConfig::default());
     world.storm = false;
     pass(&mut world, Duration::from_secs(30));
     world.fill_disk(2, true).expect("invariants hold");

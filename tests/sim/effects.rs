@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use skein_base::ids::Uid;
-use skein_kubelet::action::{Action, ContainerSpec, Observation, PodEvent, Step};
+use skein_kubelet::action::{Action, ContainerSpec, Observation, PodEvent, PodStep};
 use skein_kubelet::gauges::HostAction;
 use skein_node::{Effect, Input, Node};
 use skein_object::{hold, kinds};
@@ -13,7 +13,7 @@ use skein_state::store::Snapshot;
 
 use crate::invariants;
 use crate::users::WriteOutcome;
-use crate::world::{Bug, Due, SCENARIO_REQUEST_BASE, World};
+use crate::world::{Bug, SimEvent, SCENARIO_REQUEST_BASE, World};
 
 /// Latency of webhooks.
 const WEBHOOK_LATENCY: Duration = Duration::from_millis(1_500);
@@ -80,15 +80,15 @@ impl World {
                 Effect::Save { id, ballot, registers } => self.save(index, id, ballot, registers),
                 Effect::SaveGrant(envelope) => {
                     let (delay, incarnation) = (self.pause(1, 50), self.hosts[index].incarnation);
-                    self.at(delay, Due::GrantSaved(index, incarnation, Box::new(envelope)));
+                    self.at(delay, SimEvent::GrantSaved(index, incarnation, Box::new(envelope)));
                 }
                 Effect::Peers(peers) => self.hosts[index].peers = peers.into_keys().collect(),
                 Effect::Review(review) => {
                     invariants::called::webhooks(&self.hosts[index].view)?;
                     self.trace.count("reviews");
-                    self.at(WEBHOOK_LATENCY, Due::Reviewed(index, self.hosts[index].incarnation, review));
+                    self.at(WEBHOOK_LATENCY, SimEvent::Reviewed(index, self.hosts[index].incarnation, review));
                 }
-                Effect::Measure(survey) => self.at(WEBHOOK_LATENCY, Due::Measured(index, survey)),
+                Effect::Measure(survey) => self.at(WEBHOOK_LATENCY, SimEvent::Measured(index, survey)),
                 Effect::VolumeAction(HostAction::Kill(pod, containers)) => {
                     let host = &mut self.hosts[index];
                     let now = host.clock(self.now);
@@ -108,15 +108,15 @@ impl World {
     }
 
     fn act(&mut self, index: usize, action: Action) {
-        let lost = matches!(action.step, Step::RemovePod { .. }) && self.random.random_bool(0.2);
+        let lost = matches!(action.step, PodStep::RemovePod { .. }) && self.random.random_bool(0.2);
         if self.plan.bug == Some(Bug::LostRemovals) && lost {
             return;
         }
         let host = &mut self.hosts[index];
         let now = host.clock(self.now);
-        if let (Some(Bug::DoubleStart), Step::StartContainer(spec)) = (self.plan.bug, &action.step) {
+        if let (Some(Bug::DoubleStart), PodStep::StartContainer(spec)) = (self.plan.bug, &action.step) {
             let mut twin = action.clone();
-            twin.step = Step::StartContainer(ContainerSpec { attempt: spec.attempt + 1, ..spec.clone() });
+            twin.step = PodStep::StartContainer(ContainerSpec { attempt: spec.attempt + 1, ..spec.clone() });
             host.docker.act(now, action.clone());
             return host.docker.act(now, twin);
         }

@@ -12,7 +12,7 @@ use skein_object::{Key, kinds};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{Change, Precondition};
 
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 fn pass(world: &mut World, time: Duration) {
     world.run_until(world.now + time).expect("invariants hold");
@@ -49,7 +49,7 @@ fn data(world: &World, host: usize) -> Value {
 
 #[test]
 fn a_long_history_is_cut_and_a_quiet_cluster_cuts_nothing() {
-    let mut world = World::new(0, Plan::default());
+    let mut world = World::new(0, SimConfig::default());
     world.storm = false;
     world.hosts.iter_mut().for_each(|host| host.level = LEVEL);
     pass(&mut world, Duration::from_secs(20));

@@ -11,8 +11,8 @@ use skein_kubelet::fake::Knobs;
 use skein_node::Node;
 
 use crate::host::Host;
-use crate::network::Way;
-use crate::world::{Bug, Due, World};
+use crate::network::Direction;
+use crate::world::{Bug, SimEvent, World};
 
 impl World {
     /// Injects a random fault and schedules the next one.
@@ -21,7 +21,7 @@ impl World {
             return Ok(());
         }
         let pause = self.pause(300, self.respite);
-        self.at(pause, Due::Fault);
+        self.at(pause, SimEvent::Fault);
         let host = self.random.random_range(0..self.hosts.len());
         if self.plan.bug == Some(Bug::IdleFencer) {
             // Stall one host at a time and inject nothing else, so that the others carry on. It must run a pod with a
@@ -86,12 +86,12 @@ impl World {
         (host + 1) % self.hosts.len()
     }
 
-    fn cut(&mut self, what: &'static str, ways: &[Way], longest: u64) {
+    fn cut(&mut self, what: &'static str, ways: &[Direction], longest: u64) {
         self.trace.count(what);
         self.line(format!("{what}: {ways:?}"));
         let cut = self.network.cut(ways.iter().copied().collect());
         let pause = self.pause(200, longest);
-        self.at(pause, Due::Mend(cut));
+        self.at(pause, SimEvent::Mend(cut));
     }
 
     fn partition(&mut self) {
@@ -119,7 +119,7 @@ impl World {
             self.network.twice = chance;
         }
         let pause = self.pause(500, 10_000);
-        self.at(pause, Due::CleanAir);
+        self.at(pause, SimEvent::CleanAir);
     }
 
     /// Crashes all agents at once.
@@ -134,7 +134,7 @@ impl World {
             return Ok(());
         }
         let pause = self.kill(index)?;
-        self.at(pause, Due::Restart(index));
+        self.at(pause, SimEvent::Restart(index));
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl World {
             host.drift = (mono, mono + random.random_range(-1_000..=1_000));
         }
         self.clocks = Some(random);
-        self.at(Duration::from_secs(1), Due::Clock);
+        self.at(Duration::from_secs(1), SimEvent::Clock);
     }
 
     /// Sets a random host's wall clock, either correctly or off by a second to a week. Wrong clocks stay wrong after
@@ -230,7 +230,7 @@ impl World {
         let right = random.random_bool(0.3);
         let side = if random.random_bool(0.5) { 1.0 } else { -1.0 };
         self.clocks = Some(random);
-        self.at(pause, Due::Clock);
+        self.at(pause, SimEvent::Clock);
         self.hosts[index].ahead = if right { 0 } else { (side * by) as i64 };
         self.trace.count(if right { "clocks set right" } else { "clocks set wrong" });
         let ahead = self.hosts[index].ahead / 1_000_000;
@@ -287,7 +287,7 @@ impl World {
         let clock = host.clock(now);
         host.docker.stop_daemon(clock, live_restore);
         let pause = self.outage(100, 20_000);
-        self.at(pause, Due::DockerBack(index));
+        self.at(pause, SimEvent::DockerBack(index));
     }
 
     /// Restarts a host's Docker daemon.
@@ -318,7 +318,7 @@ impl World {
         self.trace.count("slow disk");
         self.hosts[index].disk.slow = true;
         let pause = self.outage(100, 15_000);
-        self.at(pause, Due::FastDisk(index));
+        self.at(pause, SimEvent::FastDisk(index));
     }
 
     /// Stops all faults and restarts everything that is down.

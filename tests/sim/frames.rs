@@ -9,7 +9,7 @@ use skein_node::message::Message;
 use skein_state::gossip;
 
 use crate::network::{self, Frame, LINK_POLL_INTERVAL};
-use crate::world::{Bug, Due, World};
+use crate::world::{Bug, SimEvent, World};
 
 /// Maximum number of cached decoded messages.
 const MAX_CACHED_MESSAGES: usize = 256;
@@ -39,10 +39,10 @@ impl World {
         if self.random.random_range(0..1_000) < self.network.twice {
             self.trace.count("frames doubled");
             let delay = Duration::from_micros(self.random.random_range(200..20_000));
-            self.at(delay, Due::Frame(Box::new(frame.clone())));
+            self.at(delay, SimEvent::Frame(Box::new(frame.clone())));
         }
         let delay = Duration::from_micros(self.random.random_range(200..20_000));
-        self.at(delay, Due::Frame(Box::new(frame)));
+        self.at(delay, SimEvent::Frame(Box::new(frame)));
     }
 
     pub fn arrive(&mut self, mut frame: Frame) -> Result<(), String> {
@@ -78,7 +78,7 @@ impl World {
     }
 
     pub fn poll_links(&mut self) -> Result<(), String> {
-        self.at(LINK_POLL_INTERVAL, Due::Links);
+        self.at(LINK_POLL_INTERVAL, SimEvent::Links);
         let hosts = &self.hosts;
         let knows = |a: usize, b: usize| hosts[a].node.is_some() && hosts[a].peers.contains(&hosts[b].id());
         let wanted = |(a, b)| knows(a, b) && knows(b, a);
@@ -103,12 +103,12 @@ impl World {
     }
 
     /// Reports connection changes to the agents.
-    pub fn connections(&mut self, changes: Vec<network::Change>) -> Result<(), String> {
+    pub fn connections(&mut self, changes: Vec<network::LinkEvent>) -> Result<(), String> {
         for change in changes {
             self.line(format!("{change:?}"));
             match change {
-                network::Change::Connected((host, peer)) => self.give(host, Input::Connected(self.hosts[peer].id()))?,
-                network::Change::Gone((host, peer), reset) => {
+                network::LinkEvent::Connected((host, peer)) => self.give(host, Input::Connected(self.hosts[peer].id()))?,
+                network::LinkEvent::Gone((host, peer), reset) => {
                     self.give(host, Input::Gone { peer: self.hosts[peer].id(), reset })?;
                 }
             }

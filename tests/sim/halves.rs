@@ -17,7 +17,7 @@ use crate::quiet::{leader, wait};
 use crate::seeds::number;
 use crate::stories::{ask, pass};
 use crate::users::read_value;
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// Number of seeds in a default run.
 const SEEDS: u64 = 16;
@@ -101,7 +101,7 @@ fn wanted(world: &World, app: &str) -> usize {
 
 /// Creates a cluster of `count` hosts without faults.
 fn calm(seed: u64, count: usize) -> World {
-    let mut world = World::of(seed, Plan::default(), count);
+    let mut world = World::of(seed, SimConfig::default(), count);
     world.storm = false;
     world.hosts.iter_mut().for_each(|host| host.docker.tune(Knobs::default()));
     pass(&mut world, 20);

@@ -12,11 +12,11 @@ use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use crate::quiet;
 use crate::stories::{ask, pass};
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// Creates a fault-free cluster of `hosts` running hosts with a Deployment `db` that uses run-leases.
 fn world(hosts: usize, replicas: u32) -> World {
-    let mut world = World::of(1, Plan::default(), hosts);
+    let mut world = World::of(1, SimConfig::default(), hosts);
     world.storm = false;
     pass(&mut world, 20);
     let object = json!({

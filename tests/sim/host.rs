@@ -67,7 +67,7 @@ pub struct Host {
     /// The role with which the host joins.
     pub role: Role,
     /// The result of the last admin command submitted here.
-    pub done: Option<node::Done>,
+    pub done: Option<node::OrderResult>,
     /// Whether the host has no power and responds to nothing.
     pub dark: bool,
     /// Whether restarts of the agent are suppressed.

@@ -19,7 +19,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
-use crate::world::{SCENARIO_REQUEST_BASE, Plan, World};
+use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
 /// client-go's defaults.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
@@ -74,7 +74,7 @@ struct Contest {
 
 impl Contest {
     fn new(seed: u64) -> Self {
-        let mut world = World::new(seed, Plan::default());
+        let mut world = World::new(seed, SimConfig::default());
         // The candidates are the only users.
         world.idle = true;
         let candidate = |n: usize| Candidate {
@@ -303,14 +303,14 @@ fn a_leader_that_compares_nothing_is_caught() {
 // Deterministic scenarios.
 
 /// A cluster of three running hosts, without faults or users.
-struct Calm {
+struct QuietCluster {
     world: World,
     asks: u64,
 }
 
-impl Calm {
+impl QuietCluster {
     fn new(level: u32) -> Self {
-        let mut world = World::of(1, Plan::default(), 3);
+        let mut world = World::of(1, SimConfig::default(), 3);
         world.storm = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
         let mut calm = Self { world, asks: SCENARIO_REQUEST_BASE };
@@ -374,7 +374,7 @@ fn meta(object: &Value, field: &str) -> Value {
 
 #[test]
 fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
-    let mut calm = Calm::new(skein_base::features::LEVEL);
+    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     let made = calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
     assert!(calm.shown(1, "a").is_some(), "an acknowledged write is visible");
     calm.pass(1);
@@ -404,7 +404,7 @@ fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
 
 #[test]
 fn of_two_writes_on_the_same_state_one_is_refused() {
-    let mut calm = Calm::new(skein_base::features::LEVEL);
+    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     calm.create(0, "a", &json!({})).expect("create succeeds");
     calm.pass(1);
     let stale = calm.world.hosts[2].view.get(&key("a")).expect("object exists").clone();
@@ -432,7 +432,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
 
 #[test]
 fn a_side_without_a_majority_says_so_and_the_other_goes_on_through_the_leaders_death() {
-    let mut calm = Calm::new(skein_base::features::LEVEL);
+    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     calm.create(0, "a", &json!({})).expect("create succeeds");
     calm.pass(1);
     let former = calm.leader();
@@ -458,7 +458,7 @@ fn a_side_without_a_majority_says_so_and_the_other_goes_on_through_the_leaders_d
 
 #[test]
 fn finalizers_owners_and_namespaces_hold_for_leases_too() {
-    let mut calm = Calm::new(skein_base::features::LEVEL);
+    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     calm.create(0, "held", &json!({"finalizers": ["x.dev/held"]})).expect("create succeeds");
     let marked = calm.delete(0, "held").expect("it is marked");
     assert!(!marked.removed && marked.entry.terminating);
@@ -494,7 +494,7 @@ fn finalizers_owners_and_namespaces_hold_for_leases_too() {
 
 #[test]
 fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
-    let mut calm = Calm::new(skein_base::features::LEVEL);
+    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     let large = json!({"annotations": {"x": "y".repeat(17_000)}});
     assert!(matches!(calm.create(0, "large", &large), Err(Rejected::Invalid { .. })));
     let outcomes =
@@ -510,7 +510,7 @@ fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
 
 #[test]
 fn documents_become_registers_and_stay_what_they_were() {
-    let mut calm = Calm::new(3);
+    let mut calm = QuietCluster::new(3);
     calm.create(0, "old", &json!({"labels": {"app": "x"}})).expect("create succeeds");
     calm.create(1, "gone", &json!({})).expect("create succeeds");
     calm.delete(1, "gone").expect("it goes at once");

@@ -50,7 +50,7 @@ pub struct Ledger {
 
 /// The significance of a written record for the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum RecordEffect {
     /// This host binds a pod, with the given stamp.
     Binding(Uid, (u64, u64)),
     /// This host binds a pod as caretaker.
@@ -65,8 +65,8 @@ pub enum Seen {
 
 impl Ledger {
     /// Inspects a record that the host `me` is about to write.
-    pub fn written(&mut self, me: NodeId, raw: &[u8]) -> Seen {
-        let Ok(record) = Record::read(raw) else { return Seen::Nothing };
+    pub fn written(&mut self, me: NodeId, raw: &[u8]) -> RecordEffect {
+        let Ok(record) = Record::read(raw) else { return RecordEffect::Nothing };
         let merged = record.author != me;
         if let Body::Register { uid, slot: Slot::Binding, stamp, value } = &record.body {
             let (uid, stamp) = (*uid, *stamp);
@@ -74,17 +74,17 @@ impl Ledger {
             let node = value["node"].as_str().unwrap_or_default().to_owned();
             self.bound.entry((uid, stamp.0)).or_default().insert(node);
             if !merged {
-                return Seen::Binding(uid, stamp);
+                return RecordEffect::Binding(uid, stamp);
             }
         }
         if let (Body::Mark { uid, .. } | Body::Tombstone { uid, .. }, false) = (&record.body, merged) {
             self.marked.entry(*uid).or_default().insert(me);
         }
         match record.body {
-            _ if merged => Seen::Merged,
-            Body::Tombstone { displaced: true, .. } => Seen::Displaced,
-            Body::Register { slot: Slot::CaretakerBinding, .. } => Seen::CaretakerBinding,
-            _ => Seen::Nothing,
+            _ if merged => RecordEffect::Merged,
+            Body::Tombstone { displaced: true, .. } => RecordEffect::Displaced,
+            Body::Register { slot: Slot::CaretakerBinding, .. } => RecordEffect::CaretakerBinding,
+            _ => RecordEffect::Nothing,
         }
     }
 

@@ -4,11 +4,11 @@ use skein_base::features::{FIRST, LEVEL};
 use skein_object::{Key, kinds};
 
 use crate::stories::pass;
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// Creates a cluster of three hosts with these levels, without faults or users.
 fn world(levels: [u32; 3]) -> World {
-    let mut world = World::new(0, Plan::default());
+    let mut world = World::new(0, SimConfig::default());
     world.storm = false;
     for (host, level) in world.hosts.iter_mut().zip(levels) {
         host.level = level;

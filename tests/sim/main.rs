@@ -62,7 +62,7 @@ mod world;
 mod writing;
 
 use seeds::Outcome;
-use world::{Plan, World};
+use world::{SimConfig, World};
 
 /// Number of seeds in a default run.
 const SEEDS: u64 = 200;
@@ -71,7 +71,7 @@ const SEEDS: u64 = 200;
 fn every_seed_keeps_every_promise() {
     let mut slowest = 0.0_f64;
     seeds::all_keep_every_promise("", SEEDS, rare::NAMES, |seed| {
-        let mut world = World::new(seed, Plan::default());
+        let mut world = World::new(seed, SimConfig::default());
         let kept = world.run();
         slowest = slowest.max(world.calm_seconds());
         Outcome { kept, counts: world.counts(), node_seconds: world.node_seconds() }
@@ -80,7 +80,7 @@ fn every_seed_keeps_every_promise() {
 }
 
 fn history(seed: u64) -> String {
-    let mut world = World::new(seed, Plan::default());
+    let mut world = World::new(seed, SimConfig::default());
     world.run().expect("invariants hold");
     world.trace()
 }
@@ -98,7 +98,7 @@ fn long_a_hundred_seeds_fix_everything() {
 
 #[test]
 fn every_invariant_catches_its_planted_bug() {
-    let run = |seed, bug| World::new(seed, Plan { bug: Some(bug), ..Plan::default() }).run();
+    let run = |seed, bug| World::new(seed, SimConfig { bug: Some(bug), ..SimConfig::default() }).run();
     seeds::planted_bugs_are_caught(invariants::PLANTED, run);
 }
 
@@ -108,6 +108,6 @@ fn replay() {
     // Interleave the nodes' logs with the trace.
     tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG).with_ansi(false).without_time().init();
     let nodes = seeds::number("SKEIN_NODES").and_then(|count| usize::try_from(count).ok());
-    let mut world = World::new(seed, Plan { nodes, print: true, ..Plan::default() });
+    let mut world = World::new(seed, SimConfig { nodes, print: true, ..SimConfig::default() });
     world.run().unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
 }

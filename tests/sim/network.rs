@@ -15,12 +15,12 @@ pub const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One direction of a link: sender and receiver.
-pub type Way = (usize, usize);
+pub type Direction = (usize, usize);
 
 /// A frame in flight.
 #[derive(Clone)]
 pub struct Frame {
-    pub way: Way,
+    pub way: Direction,
     /// The connection on which it was sent.
     pub connection: u64,
     /// Sequence number in send order.
@@ -30,19 +30,19 @@ pub struct Frame {
 
 /// A connection event for one end.
 #[derive(Clone, Copy, Debug)]
-pub enum Change {
-    Connected(Way),
+pub enum LinkEvent {
+    Connected(Direction),
     /// The first host has lost its connection to the second. The flag indicates a reset.
-    Gone(Way, bool),
+    Gone(Direction, bool),
 }
 
 /// The network.
 #[derive(Default)]
 pub struct Network {
-    cuts: BTreeMap<u64, BTreeSet<Way>>,
-    links: BTreeMap<Way, Link>,
+    cuts: BTreeMap<u64, BTreeSet<Direction>>,
+    links: BTreeMap<Direction, Link>,
     /// Time at which each host without an agent was last dialled.
-    refusals: BTreeMap<Way, Duration>,
+    refusals: BTreeMap<Direction, Duration>,
     made: u64,
     /// Frames lost per thousand.
     pub loss: u32,
@@ -64,7 +64,7 @@ struct Link {
 
 impl Network {
     /// Blocks these directions until the partition is healed. Returns the partition's id.
-    pub fn cut(&mut self, ways: BTreeSet<Way>) -> u64 {
+    pub fn cut(&mut self, ways: BTreeSet<Direction>) -> u64 {
         self.made += 1;
         self.cuts.insert(self.made, ways);
         self.made
@@ -96,12 +96,12 @@ impl Network {
         self.links.values().any(|link| link.up[0] != link.up[1])
     }
 
-    fn carries(&self, way: Way) -> bool {
+    fn carries(&self, way: Direction) -> bool {
         !self.cuts.values().any(|ways| ways.contains(&way))
     }
 
     /// Returns the connection that the sender considers up, if any.
-    pub fn connection(&self, (from, to): Way) -> Option<u64> {
+    pub fn connection(&self, (from, to): Direction) -> Option<u64> {
         let link = self.links.get(&(from.min(to), from.max(to)))?;
         link.up[usize::from(from > to)].then_some(link.connection)
     }
@@ -113,7 +113,7 @@ impl Network {
     }
 
     /// Handles an agent crash: reachable peers see a reset immediately.
-    pub fn crashed(&mut self, host: usize) -> Vec<Change> {
+    pub fn crashed(&mut self, host: usize) -> Vec<LinkEvent> {
         let open: BTreeSet<usize> =
             self.links.keys().map(|way| other(*way, host)).filter(|peer| self.carries((host, *peer))).collect();
         let mut changes = Vec::new();
@@ -123,14 +123,14 @@ impl Network {
             link.dial = None;
             if link.up[1 - end] && open.contains(&peer) {
                 link.up[1 - end] = false;
-                changes.push(Change::Gone((peer, host), true));
+                changes.push(LinkEvent::Gone((peer, host), true));
             }
         }
         changes
     }
 
     /// Dials a host without an agent, at most once per second. Returns whether the refusal arrives.
-    pub fn refuses(&mut self, now: Duration, way: Way) -> bool {
+    pub fn refuses(&mut self, now: Duration, way: Direction) -> bool {
         let last = self.refusals.entry(way).or_default();
         if now < *last + REDIAL_INTERVAL {
             return false;
@@ -145,8 +145,8 @@ impl Network {
         now: Duration,
         random: &mut StdRng,
         hosts: usize,
-        wanted: impl Fn(Way) -> bool,
-    ) -> Vec<Change> {
+        wanted: impl Fn(Direction) -> bool,
+    ) -> Vec<LinkEvent> {
         let mut changes = Vec::new();
         for way in (0..hosts).flat_map(|a| (a + 1..hosts).map(move |b| (a, b))) {
             let back = (way.1, way.0);
@@ -164,7 +164,7 @@ impl Network {
                     if now >= *link.dial.get_or_insert(now + wait) {
                         self.made += 1;
                         *link = Link { connection: self.made, up: [true, true], ..Link::default() };
-                        changes.extend([Change::Connected(way), Change::Connected(back)]);
+                        changes.extend([LinkEvent::Connected(way), LinkEvent::Connected(back)]);
                     }
                 }
                 up => {
@@ -173,7 +173,7 @@ impl Network {
                     if now >= since + timeout {
                         *link = Link::default();
                         let ends = [way, back].into_iter().zip(up).filter(|(_, up)| *up);
-                        changes.extend(ends.map(|(way, _)| Change::Gone(way, false)));
+                        changes.extend(ends.map(|(way, _)| LinkEvent::Gone(way, false)));
                     }
                 }
             }
@@ -182,6 +182,6 @@ impl Network {
     }
 }
 
-fn other(way: Way, host: usize) -> usize {
+fn other(way: Direction, host: usize) -> usize {
     if way.0 == host { way.1 } else { way.0 }
 }

@@ -10,11 +10,11 @@ use skein_node::{Input, Node, Request};
 use skein_object::{Key, kinds, write};
 use skein_state::store::Change;
 
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// Creates a cluster of `count` hosts at `level`, without faults or users, and waits until the voters are chosen.
 fn world(count: usize, level: u32) -> World {
-    let mut world = World::of(0, Plan::default(), count);
+    let mut world = World::of(0, SimConfig::default(), count);
     world.storm = false;
     for host in &mut world.hosts {
         host.level = level;

@@ -7,7 +7,7 @@ use rand::RngExt;
 use crate::quiet::{
     cut_power, in_full_service, is_unreachable, leader, pass, print, shuffled, wait, wait_for_good, with_pods,
 };
-use crate::world::Due;
+use crate::world::SimEvent;
 
 /// Maximum time from the last boot to full service.
 const MAX_RECOVERY_TIME: Duration = Duration::from_secs(15);
@@ -28,7 +28,7 @@ fn power_cycle(seed: u64, count: usize) -> Duration {
         let pause = world.random.random_range(0..longest);
         pass(&mut world, pause);
         let docker = world.pause(0, 3_000);
-        world.at(docker, Due::DockerBack(host));
+        world.at(docker, SimEvent::DockerBack(host));
         world.bring_back(host).expect("invariants hold");
     }
     wait_for_good(&mut world, 60_000, |world| in_full_service(world, 2 * count))

@@ -13,7 +13,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, Entry};
 
 use crate::invariants::kept::is_ready;
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// Name of the test app.
 const APP: &str = "web";
@@ -23,7 +23,7 @@ pub type Pods = BTreeMap<Uid, Option<String>>;
 
 /// Creates a cluster of `count` hosts that runs an app with a Service and two ready replicas per host.
 pub fn with_pods(seed: u64, count: usize) -> World {
-    let mut world = World::of(seed, Plan::default(), count);
+    let mut world = World::of(seed, SimConfig::default(), count);
     world.storm = false;
     for host in &mut world.hosts {
         host.docker.tune(Knobs::default());

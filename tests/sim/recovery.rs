@@ -9,7 +9,7 @@ use skein_node::{Input, Node, Request};
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, Precondition};
 
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 fn pass(world: &mut World, seconds: u64) {
     world.run_until(world.now + Duration::from_secs(seconds)).expect("invariants hold");
@@ -78,7 +78,7 @@ fn voters(world: &World) -> Vec<usize> {
 
 #[test]
 fn one_that_is_left_goes_on_and_who_comes_back_follows() {
-    let mut world = World::of(2, Plan::default(), 4);
+    let mut world = World::of(2, SimConfig::default(), 4);
     world.storm = false;
     pass(&mut world, 20);
     let voters = voters(&world);
@@ -116,7 +116,7 @@ fn one_that_is_left_goes_on_and_who_comes_back_follows() {
 
 #[test]
 fn of_five_voters_two_go_on_without_the_others() {
-    let mut world = World::of(3, Plan::default(), 5);
+    let mut world = World::of(3, SimConfig::default(), 5);
     world.storm = false;
     pass(&mut world, 20);
     assert_eq!(voters(&world).len(), 5);
@@ -139,7 +139,7 @@ fn of_five_voters_two_go_on_without_the_others() {
 
 #[test]
 fn by_force_a_cluster_with_a_majority_is_recovered_too() {
-    let mut world = World::of(4, Plan::default(), 3);
+    let mut world = World::of(4, SimConfig::default(), 3);
     world.storm = false;
     pass(&mut world, 20);
     let other = (leaders(&world)[0] + 1) % 3;
@@ -150,7 +150,7 @@ fn by_force_a_cluster_with_a_majority_is_recovered_too() {
 
 #[test]
 fn an_older_build_would_not_understand_it() {
-    let mut world = World::of(5, Plan::default(), 3);
+    let mut world = World::of(5, SimConfig::default(), 3);
     world.storm = false;
     world.hosts.iter_mut().for_each(|host| host.level = 3);
     pass(&mut world, 20);

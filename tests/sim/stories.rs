@@ -9,11 +9,11 @@ use skein_node::{Input, Request};
 use skein_object::{Key, write};
 use skein_state::store::Change;
 
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 /// Creates a cluster of `hosts` running hosts, without faults or users.
 pub fn world(hosts: usize) -> World {
-    let mut world = World::of(1, Plan::default(), hosts);
+    let mut world = World::of(1, SimConfig::default(), hosts);
     world.storm = false;
     pass(&mut world, 20);
     assert!(world.hosts.iter().all(|host| host.node.is_some()));

@@ -17,14 +17,14 @@ pub type DesiredValue = Option<i64>;
 
 /// The values that one object may have.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct ExpectedState {
     /// The last acknowledged value.
     pub acknowledged: DesiredValue,
     /// Later values whose requests got no response, and may or may not have been applied.
     pub unanswered: Vec<DesiredValue>,
 }
 
-impl Known {
+impl ExpectedState {
     /// Returns whether the object may have the value `found`.
     pub fn allows(&self, found: DesiredValue) -> bool {
         self.acknowledged == found || self.unanswered.contains(&found)
@@ -37,7 +37,7 @@ pub struct Users {
     /// Name prefix of all objects that these users write.
     pub prefix: String,
     /// The expected state of every object ever written.
-    pub known: BTreeMap<Key, Known>,
+    pub known: BTreeMap<Key, ExpectedState>,
     /// Uids of objects whose deletion was acknowledged.
     pub dead: BTreeSet<Uid>,
     /// Requests that have no response yet.
@@ -97,7 +97,7 @@ impl Users {
         let known = self.known.entry(key).or_default();
         match result {
             Ok(committed) => {
-                *known = Known { acknowledged: desired, unanswered: Vec::new() };
+                *known = ExpectedState { acknowledged: desired, unanswered: Vec::new() };
                 if committed.removed {
                     self.dead.insert(committed.entry.uid);
                 }
@@ -123,13 +123,13 @@ impl Users {
 /// Reads an object's current value.
 pub fn read_value(view: &Snapshot, key: &Key) -> DesiredValue {
     let entry = view.get(key).filter(|e| !e.terminating)?;
-    let Shown { spec, data } = serde_json::from_slice(&entry.json).ok()?;
+    let PartialObject { spec, data } = serde_json::from_slice(&entry.json).ok()?;
     if key.kind == &kinds::DEPLOYMENT { spec.replicas } else { data.n?.parse().ok() }
 }
 
 /// The fields that users read. Parsing only these is faster, and reads are frequent.
 #[derive(Deserialize)]
-struct Shown {
+struct PartialObject {
     #[serde(default)]
     spec: Spec,
     #[serde(default)]

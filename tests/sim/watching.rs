@@ -20,8 +20,8 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Precondition, Snapshot};
 
 use crate::quiet::leader;
-use crate::watchers::{Broken, NoLogs, Scope, Truth, Watcher, Way};
-use crate::world::{SCENARIO_REQUEST_BASE, Plan, World};
+use crate::watchers::{Violation, NoLogs, Scope, Oracle, Watcher, Delivery};
+use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
 /// Number of seeds in a default run.
 const SEEDS: u64 = 2;
@@ -74,16 +74,16 @@ enum Bug {
 }
 
 /// A host's API server and its clients.
-struct Seat {
+struct HostApi {
     /// The agent's incarnation, its inbox and its API. `None` while the agent is down.
     api: Option<(u64, Inbox, Api)>,
-    truth: Truth,
+    truth: Oracle,
     watchers: Vec<Watcher>,
 }
 
-impl Seat {
+impl HostApi {
     /// Publishes a snapshot from the agent's `incarnation`th start.
-    fn show(&mut self, incarnation: u64, view: Snapshot) -> Result<(), Broken> {
+    fn show(&mut self, incarnation: u64, view: Snapshot) -> Result<(), Violation> {
         if let Some((_, inbox, _)) = self.api.as_ref().filter(|(of, ..)| *of == incarnation) {
             self.truth.published(&view)?;
             inbox.snapshot.send_replace(view);
@@ -108,22 +108,22 @@ struct Scenario {
     /// Randomness for the clients. What they read does not affect the simulation.
     random: StdRng,
     bug: Option<Bug>,
-    seats: Vec<Seat>,
+    seats: Vec<HostApi>,
     asks: u64,
     counts: BTreeMap<&'static str, u64>,
 }
 
 impl Scenario {
     fn new(seed: u64, bug: Option<Bug>) -> Self {
-        let mut world = World::of(seed, Plan::default(), 3 + seed as usize % 3);
+        let mut world = World::of(seed, SimConfig::default(), 3 + seed as usize % 3);
         world.storm = false;
         world.shown = Some(Vec::new());
-        let seat = |_| Seat { api: None, truth: Truth::default(), watchers: SCOPES.map(Watcher::new).into() };
+        let seat = |_| HostApi { api: None, truth: Oracle::default(), watchers: SCOPES.map(Watcher::new).into() };
         let seats = (0..world.hosts.len()).map(seat).collect();
         Self { world, random: StdRng::seed_from_u64(seed), bug, seats, asks: SCENARIO_REQUEST_BASE, counts: BTreeMap::new() }
     }
 
-    async fn run(&mut self) -> Result<(), Broken> {
+    async fn run(&mut self) -> Result<(), Violation> {
         // Let all hosts join.
         self.pass(Duration::from_secs(10)).await?;
         let (end, mut next) = (self.world.now + FAULT_PHASE, self.world.now);
@@ -149,7 +149,7 @@ impl Scenario {
     }
 
     /// Crashes, stalls or partitions the leader. Returns whether there was one to disturb.
-    fn depose(&mut self) -> Result<bool, Broken> {
+    fn depose(&mut self) -> Result<bool, Violation> {
         // Skip a stalled leader: the end of its stall would also end the pause.
         let leader = leader(&self.world).filter(|leader| self.world.hosts[*leader].stalled.is_none());
         let Some(leader) = leader else { return Ok(false) };
@@ -181,7 +181,7 @@ impl Scenario {
     }
 
     /// Writes or deletes a random object through a random node.
-    fn write(&mut self) -> Result<(), Broken> {
+    fn write(&mut self) -> Result<(), Violation> {
         let host = self.random.random_range(0..self.seats.len());
         let namespace = if self.random.random_bool(0.7) { "default" } else { "kube-public" };
         let key = Key::new(&kinds::CONFIG_MAP, namespace, format!("c{}", self.random.random_range(0..4)));
@@ -208,7 +208,7 @@ impl Scenario {
     }
 
     /// Advances time and delivers the published snapshots to the watchers.
-    async fn pass(&mut self, time: Duration) -> Result<(), Broken> {
+    async fn pass(&mut self, time: Duration) -> Result<(), Violation> {
         self.world.run_until(self.world.now + time)?;
         for (host, incarnation, view) in self.world.shown.replace(Vec::new()).into_iter().flatten() {
             self.seats[host].show(incarnation, view)?;
@@ -238,11 +238,11 @@ impl Scenario {
     }
 
     /// Lets the watchers on `host` read their pending events.
-    async fn read(&mut self, host: usize) -> Result<(), Broken> {
+    async fn read(&mut self, host: usize) -> Result<(), Violation> {
         for _ in 0..YIELDS {
             tokio::task::yield_now().await;
         }
-        let Seat { truth, watchers, .. } = &mut self.seats[host];
+        let HostApi { truth, watchers, .. } = &mut self.seats[host];
         for watcher in watchers {
             if watcher.asleep > 0 {
                 watcher.asleep -= 1;
@@ -250,10 +250,10 @@ impl Scenario {
             }
             let (random, bug) = (&mut self.random, self.bug);
             let lines = watcher.read(truth, || match bug {
-                Some(Bug::LostEvents) if random.random_ratio(1, 50) => Way::Lost,
-                Some(Bug::RepeatedEvents) if random.random_ratio(1, 50) => Way::Twice,
-                Some(Bug::SwappedEvents) if random.random_ratio(1, 50) => Way::Late,
-                _ => Way::Whole,
+                Some(Bug::LostEvents) if random.random_ratio(1, 50) => Delivery::Lost,
+                Some(Bug::RepeatedEvents) if random.random_ratio(1, 50) => Delivery::Twice,
+                Some(Bug::SwappedEvents) if random.random_ratio(1, 50) => Delivery::Late,
+                _ => Delivery::Whole,
             });
             let lines = lines.await.map_err(|broken| format!("{broken}, on n{}", host + 1))?;
             *self.counts.entry("events").or_default() += lines;
@@ -262,7 +262,7 @@ impl Scenario {
     }
 
     /// Randomly closes or pauses watches, and starts or resumes others.
-    async fn watch(&mut self) -> Result<(), Broken> {
+    async fn watch(&mut self) -> Result<(), Violation> {
         for host in 0..self.seats.len() {
             for which in 0..SCOPES.len() {
                 let watcher = &mut self.seats[host].watchers[which];
@@ -281,11 +281,11 @@ impl Scenario {
     }
 
     /// Lists, or resumes a watch from its last version.
-    async fn begin(&mut self, host: usize, which: usize) -> Result<(), Broken> {
+    async fn begin(&mut self, host: usize, which: usize) -> Result<(), Violation> {
         let other = self.random.random_range(0..self.seats.len());
         let elsewhere = self.seats[other].watchers[which].at();
         let (moves, limit) = (self.random.random_bool(0.1), self.random.random_range(0..4));
-        let Seat { api: Some((_, _, api)), truth, watchers } = &mut self.seats[host] else { return Ok(()) };
+        let HostApi { api: Some((_, _, api)), truth, watchers } = &mut self.seats[host] else { return Ok(()) };
         let watcher = &mut watchers[which];
         if watcher.unlisted && limit == 0 {
             watcher.watch_list(api).await?;
@@ -319,7 +319,7 @@ impl Scenario {
     }
 
     /// Continues until every watcher has caught up.
-    async fn agree(&mut self) -> Result<(), Broken> {
+    async fn agree(&mut self) -> Result<(), Violation> {
         // A watcher that must relist needs three rounds, and more if it switches nodes.
         for _ in 0..20 {
             for host in 0..self.seats.len() {
@@ -339,7 +339,7 @@ impl Scenario {
     }
 }
 
-async fn run(seed: u64, bug: Option<Bug>) -> Result<BTreeMap<&'static str, u64>, Broken> {
+async fn run(seed: u64, bug: Option<Bug>) -> Result<BTreeMap<&'static str, u64>, Violation> {
     let mut scenario = Scenario::new(seed, bug);
     scenario.run().await?;
     let elections = scenario.world.counts().get("elections").copied();

@@ -9,7 +9,7 @@ use skein_node::{Input, Node, Request};
 use skein_object::{Key, kinds, write};
 use skein_state::store::Change;
 
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 const WITNESS: usize = 1;
 
@@ -19,7 +19,7 @@ fn pass(world: &mut World, seconds: u64) {
 
 /// Creates three hosts, one of which is a witness.
 fn world() -> World {
-    let mut world = World::of(6, Plan::default(), 3);
+    let mut world = World::of(6, SimConfig::default(), 3);
     world.storm = false;
     world.hosts[WITNESS].witness = true;
     pass(&mut world, 20);

@@ -11,7 +11,7 @@ use skein_base::ids::{PersistId, RequestId};
 use skein_consensus::election::SaveId;
 use skein_kubelet::fake::{FakeRuntime, Image, Knobs};
 use skein_node::io::TICK;
-use skein_node::{Input, Measured, Node, Review, Survey};
+use skein_node::{Input, CollectedMetrics, Node, Review, MetricsRequest};
 use skein_object::Quantity;
 use skein_state::gossip;
 use skein_state::store::record::{Body, Record};
@@ -39,7 +39,7 @@ const CONVERGENCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The settings of a run.
 #[derive(Clone, Copy, Default)]
-pub struct Plan {
+pub struct SimConfig {
     /// Number of hosts. Defaults to three or five, depending on the seed.
     pub nodes: Option<usize>,
     /// The injected bug, if any.
@@ -82,7 +82,7 @@ pub enum Bug {
 }
 
 /// A scheduled event.
-pub enum Due {
+pub enum SimEvent {
     Tick(usize),
     Disk(usize, u64, PersistId),
     Saved(usize, u64, SaveId),
@@ -107,17 +107,17 @@ pub enum Due {
     /// Webhooks have reviewed an object that a host's controller wants to create.
     Reviewed(usize, u64, Box<Review>),
     /// Metrics adapters have answered a host.
-    Measured(usize, Survey),
+    Measured(usize, MetricsRequest),
 }
 
 /// The simulated cluster.
 pub struct World {
-    pub plan: Plan,
+    pub plan: SimConfig,
     pub random: StdRng,
     /// The value that metrics adapters report for every metric.
     pub load: i64,
     pub now: Duration,
-    due: BTreeMap<(Duration, u64), Due>,
+    due: BTreeMap<(Duration, u64), SimEvent>,
     pub sequence: u64,
     pub hosts: Vec<Host>,
     pub network: Network,
@@ -152,7 +152,7 @@ pub const SCENARIO_REQUEST_BASE: u64 = 1 << 50;
 
 impl World {
     /// Creates the world for `seed`. Odd seeds have clock faults.
-    pub fn new(seed: u64, plan: Plan) -> Self {
+    pub fn new(seed: u64, plan: SimConfig) -> Self {
         let mut world = Self::of(seed, plan, plan.nodes.unwrap_or(if seed % 3 == 2 { 5 } else { 3 }));
         if seed % 2 == 1 && plan.bug.is_none() {
             world.let_clocks_go_wrong(seed);
@@ -167,7 +167,7 @@ impl World {
     }
 
     /// Creates a world of `count` hosts.
-    pub fn of(seed: u64, plan: Plan, count: usize) -> Self {
+    pub fn of(seed: u64, plan: SimConfig, count: usize) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let hosts = (0..count).map(|index| {
             let knobs = if random.random_bool(0.5) { Knobs::lying() } else { Knobs::default() };
@@ -208,15 +208,15 @@ impl World {
     fn begin(&mut self) {
         for index in 0..self.hosts.len() {
             let phase = self.pause(0, 100);
-            self.at(phase, Due::Tick(index));
+            self.at(phase, SimEvent::Tick(index));
             let pause = self.pause(200, 4_000);
-            self.at(pause, if index == 0 { Due::Restart(0) } else { Due::Join(index) });
+            self.at(pause, if index == 0 { SimEvent::Restart(0) } else { SimEvent::Join(index) });
         }
-        self.at(LINK_POLL_INTERVAL, Due::Links);
-        self.at(FENCER_INTERVAL, Due::Fencers);
-        self.at(Duration::from_secs(1), Due::PeriodicCheck);
-        self.at(Duration::from_secs(2), Due::User);
-        self.at(Duration::from_secs(4), Due::Fault);
+        self.at(LINK_POLL_INTERVAL, SimEvent::Links);
+        self.at(FENCER_INTERVAL, SimEvent::Fencers);
+        self.at(Duration::from_secs(1), SimEvent::PeriodicCheck);
+        self.at(Duration::from_secs(2), SimEvent::User);
+        self.at(Duration::from_secs(4), SimEvent::Fault);
     }
 
     /// Runs the fault phase and then waits for convergence.
@@ -324,15 +324,15 @@ impl World {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn happen(&mut self, due: Due) -> Result<(), String> {
+    fn happen(&mut self, due: SimEvent) -> Result<(), String> {
         match due {
-            Due::Tick(host) => {
-                self.at(TICK, Due::Tick(host));
+            SimEvent::Tick(host) => {
+                self.at(TICK, SimEvent::Tick(host));
                 return self.give(host, Input::Tick);
             }
-            Due::Disk(host, incarnation, id) => return self.disk_done(host, incarnation, id),
-            Due::Saved(host, incarnation, id) => return self.saved(host, incarnation, id),
-            Due::GrantSaved(index, incarnation, envelope) => {
+            SimEvent::Disk(host, incarnation, id) => return self.disk_done(host, incarnation, id),
+            SimEvent::Saved(host, incarnation, id) => return self.saved(host, incarnation, id),
+            SimEvent::GrantSaved(index, incarnation, envelope) => {
                 let host = &mut self.hosts[index];
                 if host.incarnation == incarnation && host.node.is_some() {
                     let is_durable = !host.disk.full;
@@ -342,15 +342,15 @@ impl World {
                     return self.give(index, Input::GrantSaved { is_durable });
                 }
             }
-            Due::Frame(frame) => return self.arrive(*frame),
-            Due::Links => return self.poll_links(),
-            Due::Wake(host) => return self.wake(host),
-            Due::Fencers => {
-                self.at(FENCER_INTERVAL, Due::Fencers);
+            SimEvent::Frame(frame) => return self.arrive(*frame),
+            SimEvent::Links => return self.poll_links(),
+            SimEvent::Wake(host) => return self.wake(host),
+            SimEvent::Fencers => {
+                self.at(FENCER_INTERVAL, SimEvent::Fencers);
                 (0..self.hosts.len()).for_each(|host| self.enforce_run_leases(host));
             }
-            Due::PeriodicCheck => {
-                self.at(Duration::from_secs(1), Due::PeriodicCheck);
+            SimEvent::PeriodicCheck => {
+                self.at(Duration::from_secs(1), SimEvent::PeriodicCheck);
                 self.count_rare_states();
                 return if self.plan.watermark.is_some() {
                     // A node that was offline past the GC watermark may undo its deletions.
@@ -359,37 +359,37 @@ impl World {
                     invariants::now_and_then(&self.hosts, &self.ledger)
                 };
             }
-            Due::User => return self.user(),
-            Due::Fault => return self.fault(),
-            Due::Clock => self.set_a_clock(),
-            Due::Join(host) => return self.ask_to_join(host),
-            Due::Restart(host) => return self.start_agent(host),
-            Due::DockerBack(host) => self.docker_back(host),
-            Due::FastDisk(host) => self.hosts[host].disk.slow = false,
-            Due::Mend(cut) => {
+            SimEvent::User => return self.user(),
+            SimEvent::Fault => return self.fault(),
+            SimEvent::Clock => self.set_a_clock(),
+            SimEvent::Join(host) => return self.ask_to_join(host),
+            SimEvent::Restart(host) => return self.start_agent(host),
+            SimEvent::DockerBack(host) => self.docker_back(host),
+            SimEvent::FastDisk(host) => self.hosts[host].disk.slow = false,
+            SimEvent::Mend(cut) => {
                 if self.network.mend(cut) {
                     self.line(format!("partition {cut} is healed"));
                 }
             }
-            Due::Reviewed(host, incarnation, review) => {
+            SimEvent::Reviewed(host, incarnation, review) => {
                 let answer = (self.webhook)(review.change);
                 let asked = self.hosts[host].incarnation == incarnation;
                 if let Some(result) = answer.filter(|_| asked) {
                     return self.give(host, Input::Reviewed { id: review.id, result });
                 }
             }
-            Due::Measured(host, Survey { questions, rivals, .. }) => {
+            SimEvent::Measured(host, MetricsRequest { questions, rivals, .. }) => {
                 let answer = Ok(vec![(String::new(), Quantity::units(self.load))]);
                 let answers = questions.into_iter().map(|question| (question, answer.clone())).collect();
-                return self.give(host, Input::Measured(Measured { answers, rivals, ..Measured::default() }));
+                return self.give(host, Input::Measured(CollectedMetrics { answers, rivals, ..CollectedMetrics::default() }));
             }
-            Due::CleanAir => (self.network.loss, self.network.twice) = (0, 0),
+            SimEvent::CleanAir => (self.network.loss, self.network.twice) = (0, 0),
         }
         Ok(())
     }
 
     /// Schedules an event after `delay`.
-    pub fn at(&mut self, delay: Duration, due: Due) {
+    pub fn at(&mut self, delay: Duration, due: SimEvent) {
         self.sequence += 1;
         self.due.insert((self.now + delay, self.sequence), due);
     }
@@ -431,7 +431,7 @@ impl World {
             self.trace.count("stalls");
             self.line(format!("n{} is stalled for {time:?}", index + 1));
             self.hosts[index].stalled = Some(Vec::new());
-            self.at(time, Due::Wake(index));
+            self.at(time, SimEvent::Wake(index));
         }
     }
 
@@ -487,7 +487,7 @@ impl World {
     }
 }
 
-impl Plan {
+impl SimConfig {
     /// Returns whether the injected bug keeps `record` from reaching the disk.
     pub fn loses(&self, record: &[u8]) -> bool {
         let Some(bug) = self.bug else { return false };

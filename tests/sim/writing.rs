@@ -10,15 +10,15 @@ use skein_node::Input;
 use skein_state::store::Slot;
 use skein_state::store::record::{Draft, RecordWriter};
 
-use crate::ledger::Seen;
-use crate::world::{Bug, Due, World};
+use crate::ledger::RecordEffect;
+use crate::world::{Bug, SimEvent, World};
 
 impl World {
     pub fn persist(&mut self, index: usize, id: PersistId, records: Vec<Vec<u8>>, urgent: bool) {
         let me = self.hosts[index].id();
         for record in &records {
             match self.ledger.written(me, record) {
-                Seen::Binding(uid, stamp) => {
+                RecordEffect::Binding(uid, stamp) => {
                     self.trace.count("bindings");
                     if self.plan.bug == Some(Bug::SecondScheduler) {
                         let host = &mut self.hosts[index];
@@ -27,13 +27,13 @@ impl World {
                         host.disk.durable.push(record_writer.write_as(u64::MAX / 2, draft).to_vec());
                     }
                 }
-                Seen::CaretakerBinding => {
+                RecordEffect::CaretakerBinding => {
                     self.trace.count("bindings by caretakers");
                     self.note_caretaker(index);
                 }
-                Seen::Displaced => self.trace.count("displaced"),
-                Seen::Merged => self.trace.count("merges"),
-                Seen::Nothing => {}
+                RecordEffect::Displaced => self.trace.count("displaced"),
+                RecordEffect::Merged => self.trace.count("merges"),
+                RecordEffect::Nothing => {}
             }
         }
         self.trace.count("disk writes");
@@ -47,7 +47,7 @@ impl World {
         host.disk.busy_until = host.disk.busy_until.max(done);
         host.disk.pending.push_back((id, records));
         let incarnation = host.incarnation;
-        self.at(done - self.now, Due::Disk(index, incarnation, id));
+        self.at(done - self.now, SimEvent::Disk(index, incarnation, id));
     }
 
     fn disk_delay(&mut self, index: usize, urgent: bool) -> Duration {
@@ -97,7 +97,7 @@ impl World {
         host.disk.saving_until = done;
         host.disk.saving.push_back((id, ballot, registers));
         let incarnation = host.incarnation;
-        self.at(done - self.now, Due::Saved(index, incarnation, id));
+        self.at(done - self.now, SimEvent::Saved(index, incarnation, id));
     }
 
     pub fn saved(&mut self, index: usize, incarnation: u64, id: SaveId) -> Result<(), String> {

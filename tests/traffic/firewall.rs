@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_base::transport::Protocol;
-use skein_net::firewall::{Firewall, Rules, Shortcut};
-use skein_routing::policy::{Gap, Policy, Walls};
+use skein_net::firewall::{Firewall, Rules, DnatTarget};
+use skein_routing::policy::{AllowRule, Policy, PodRules};
 use skein_routing::routes::Listen;
 
 use crate::lab::{Pod, greet, machine, run, tcp, vip};
@@ -35,9 +35,9 @@ fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
             (0, Some((6, 81, 90)), true, false),
             (0, Some((132, 80, 80)), true, false),
         ] {
-            let walls = Walls { ingress: Some(vec![Gap { peers, ports }]), egress: Some(Vec::new()) };
+            let walls = PodRules { ingress: Some(vec![AllowRule { peers, ports }]), egress: Some(Vec::new()) };
             let pods = is_known
-                .then(|| (client.address, Walls::default()))
+                .then(|| (client.address, PodRules::default()))
                 .into_iter()
                 .chain([(server.address, walls)])
                 .collect();
@@ -72,7 +72,7 @@ fn the_rules_of_an_older_agent_are_taken_away() {
 #[test]
 fn the_table_does_not_grow_with_the_services_but_keeps_what_only_it_can_do() {
     machine(|| async {
-        let way = Shortcut { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
+        let way = DnatTarget { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
         let places =
             (1..=1_000).map(|port| tcp(vip(1, port))).chain([Listen::Node { protocol: Protocol::Tcp, port: 30_080 }]);
         let rules = Rules { shortcuts: places.map(|place| (place, way.clone())).collect(), ..Rules::default() };
@@ -87,7 +87,7 @@ fn no_service_makes_a_table_that_is_refused() {
     machine(|| async {
         for ranges in ["", "0.0.0.0/0", "192.0.2.7/24 192.0.2.0/25 192.0.2.0/24 255.255.255.255/32"] {
             let sources = Some(ranges.split_whitespace().map(|range| range.parse().expect("a range")).collect());
-            let way = Shortcut {
+            let way = DnatTarget {
                 to: ["10.240.0.5:1", "10.240.0.5:65535"].map(|to| to.parse().expect("an address")).into(),
                 sticky: true,
                 sources,

@@ -74,7 +74,7 @@ async fn two_nodes() -> Mesh {
 
 /// A measured rate and its CPU cost.
 #[derive(Clone, Copy)]
-struct Carried {
+struct Sample {
     rate: f64,
     cpu: f64,
 }
@@ -118,9 +118,9 @@ fn compare(what: &str, pids: [&[String]; 2], measure: impl Fn(usize) -> f64) {
     for round in 0..6 {
         let (who, before) = (round % 2, cpu(pids[round % 2]));
         let rate = measure(who);
-        carried[who].push(Carried { rate, cpu: (cpu(pids[who]) - before) / (3.0 * rate) });
+        carried[who].push(Sample { rate, cpu: (cpu(pids[who]) - before) / (3.0 * rate) });
     }
-    let median = |of: &[Carried], what: fn(&Carried) -> f64| {
+    let median = |of: &[Sample], what: fn(&Sample) -> f64| {
         let mut values: Vec<_> = of.iter().map(what).collect();
         values.sort_by(f64::total_cmp);
         values[values.len() / 2]

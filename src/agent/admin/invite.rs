@@ -12,7 +12,7 @@ use skein_consensus::election::Registers;
 
 use crate::agent::bootstrap::genesis;
 use crate::agent::host::clock;
-use crate::agent::peer::places::Places;
+use crate::agent::peer::places::AddressBook;
 use crate::disk::identity::{IDENTITY, REGISTERS};
 use crate::disk::{DirFiles, Identity, registry, sealed};
 
@@ -28,7 +28,7 @@ pub fn create(
     from: Option<ipnet::Ipv4Net>,
     name: Option<&str>,
 ) -> anyhow::Result<String> {
-    let (identity, places) = (identity(dir)?, Places::read(dir));
+    let (identity, places) = (identity(dir)?, AddressBook::read(dir));
     no_worker(&identity)?;
     let Some(places) = places else { bail!(none(dir)) };
     let (members, mut addresses) = (members(dir)?, places.all());

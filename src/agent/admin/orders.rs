@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 
-use skein_auth::trust::credential::Entry;
+use skein_auth::trust::credential::CredentialEntry;
 use skein_auth::trust::{Credential, Declined, TrustState};
 use skein_base::time::Wall;
 use skein_handle::Handle;
@@ -23,8 +23,8 @@ use skein_node::Order;
 
 use crate::agent::host::{clock, warden};
 use crate::agent::peer::wire;
-use crate::agent::pki::authority::Keyholder;
-use crate::agent::traffic::Feed;
+use crate::agent::pki::authority::CaProvider;
+use crate::agent::traffic::RouteFeed;
 
 use super::upgrade::{self, Upgrader};
 
@@ -107,10 +107,10 @@ pub(crate) struct AdminServer {
     /// This node's name.
     pub node: String,
     pub handle: Handle,
-    pub keyholder: Keyholder,
+    pub keyholder: CaProvider,
     pub calls: Arc<dyn Calls>,
     pub upgrader: Arc<Upgrader>,
-    pub feed: Arc<Feed>,
+    pub feed: Arc<RouteFeed>,
 }
 
 impl AdminServer {
@@ -205,7 +205,7 @@ fn list(trust_state: &TrustState, now: Wall) -> String {
     let mut rows = vec![["SERIAL", "USER", "FROM", "USED", "HOLDS UNTIL"].map(String::from)];
     let made = trust_state.authorities().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
     for entry in trust_state.credentials.0.values() {
-        let Entry::Seen { credential, used, .. } = entry else { continue };
+        let CredentialEntry::Seen { credential, used, .. } = entry else { continue };
         let from = credential.node.and_then(|node| trust_state.members.ever(&node)).map_or("-", |member| &member.name);
         let former = made.filter(|made| credential.issued < *made);
         let overlap = || trust_state.authorities().and_then(|all| all.former.first()).map_or(Wall(0), |(_, until)| *until);

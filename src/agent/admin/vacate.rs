@@ -10,7 +10,7 @@ use skein_runtime::docker;
 
 use crate::agent::bootstrap::{genesis, settings};
 use crate::agent::host::{clock, routes, warden};
-use crate::agent::peer::places::Places;
+use crate::agent::peer::places::AddressBook;
 use crate::config::Config;
 use crate::disk::DataDir;
 use crate::disk::identity::IDENTITY;
@@ -30,7 +30,7 @@ const DATA_PATH_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// Fails if it does.
 pub fn is_alone(config: &Config) -> anyhow::Result<()> {
-    let has_others = Places::read(&config.data).is_some_and(|places| !places.others.is_empty());
+    let has_others = AddressBook::read(&config.data).is_some_and(|places| !places.others.is_empty());
     ensure!(
         !has_others,
         "this machine is a member of a cluster: drain it and run `agent leave` first, or pass --force"

@@ -189,7 +189,7 @@ pub fn load_traced(
     files: &mut dyn Files,
     config: &Config,
     wall: Wall,
-    traces: &dyn Fn(NodeId) -> Option<Traces>,
+    traces: &dyn Fn(NodeId) -> Option<SoleAuthor>,
 ) -> Result<BootState, BootstrapError> {
     let known: Option<Identity> = sealed::read(files, IDENTITY)?;
     let fresh = known.is_none();
@@ -238,13 +238,13 @@ fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlac
 }
 
 /// Evidence from the WAL that a node which has lost its ballot and registers is the only author.
-pub struct Traces {
+pub struct SoleAuthor {
     /// The latest term in which the node made a leader's decision.
     pub term: Term,
 }
 
 /// Rebuilds the registers of a cluster's first node. No other node has written to its WAL, so it is the only voter.
-fn alone(identity: &Identity, me: NodeId, traces: &Traces) -> Registry {
+fn alone(identity: &Identity, me: NodeId, traces: &SoleAuthor) -> Registry {
     tracing::warn!("ballot and registers are lost; no other node has written to the log, so this node is the only voter");
     let voters = Voters { term: traces.term, version: 1, members: [me].into(), ..Voters::default() };
     Registry { voters, registers: own_records(identity) }

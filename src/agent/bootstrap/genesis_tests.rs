@@ -297,7 +297,7 @@ fn a_founder_that_has_lost_all_but_its_log_goes_on_if_it_is_alone_there() {
     let mut files = MemoryFiles::default();
     start(&mut files, "n1");
     lose(&mut files);
-    let traces = |_| Some(Traces { term: Term(77) });
+    let traces = |_| Some(SoleAuthor { term: Term(77) });
     let second = load_traced(&mut files, &config("n1"), WALL, &traces).unwrap();
     let ballot = second.vote.ballot.clone().unwrap();
     assert!(ballot.term > Term(77) && ballot.voters.only(&second.node_id()));

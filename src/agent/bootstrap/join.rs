@@ -19,7 +19,7 @@ use crate::disk::DataDir;
 
 use super::checks;
 use super::genesis::{self, Joined};
-use super::welcome::{Admitted, Applicant, Failure, format_failures};
+use super::welcome::{Admitted, JoinClient, JoinError, format_failures};
 
 /// Total time to keep retrying members before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The arguments for joining a cluster.
-pub struct Ticket {
+pub struct JoinOptions {
     /// The token, as text.
     pub token: String,
     /// Whether to join as a witness, which runs no pods.
@@ -42,7 +42,7 @@ pub struct Ticket {
 ///
 /// # Errors
 /// Fails if the token, data directory or settings are unsuitable, no member answers, or the cluster refuses.
-pub async fn join(config: &Config, dir: &DataDir, ticket: &Ticket) -> anyhow::Result<()> {
+pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyhow::Result<()> {
     let invitation = Invitation::parse(&ticket.token)?;
     let token = &invitation.token;
     let mut files = dir.files()?;
@@ -65,7 +65,7 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &Ticket) -> anyhow::Re
     let key_in = config.key_in.unwrap_or(KeyPlace::File);
     let key = genesis::draft(&mut files, token.cluster, key_in)?;
     let name = invitation.name.as_ref().unwrap_or(&config.node_name);
-    let applicant = Applicant { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };
+    let applicant = JoinClient { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };
     let stop = CancellationToken::new();
     let _stop_at_the_end = stop.clone().drop_guard();
     // A temporary mesh endpoint on an unadvertised port, used only for the join.
@@ -104,7 +104,7 @@ fn short(cluster: ClusterId) -> String {
 }
 
 /// Tries each member in turn until one admits this machine or the cluster refuses it.
-async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> anyhow::Result<Admitted> {
+async fn ask_around(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) -> anyhow::Result<Admitted> {
     let routes = routes::all().await;
     let check_settings = |settings: &ClusterSettings| {
         genesis::agree(config, settings)?;
@@ -120,8 +120,8 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
         for address in addresses {
             match apply_at(mesh, applicant, *address, check_settings).await {
                 Ok(admitted) => return Ok(admitted),
-                Err(Failure::Final(reason)) => return Err(anyhow!(reason)),
-                Err(Failure::Passing(reason)) => {
+                Err(JoinError::Final(reason)) => return Err(anyhow!(reason)),
+                Err(JoinError::Passing(reason)) => {
                     if failures.insert(*address, reason.clone()).as_ref() != Some(&reason) {
                         tracing::info!(%address, reason, "not admitted yet");
                     }
@@ -138,17 +138,17 @@ async fn ask_around(mesh: &Mesh, applicant: &Applicant<'_>, config: &Config) -> 
 
 async fn apply_at(
     mesh: &Mesh,
-    applicant: &Applicant<'_>,
+    applicant: &JoinClient<'_>,
     address: SocketAddrV4,
     check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
-) -> Result<Admitted, Failure> {
+) -> Result<Admitted, JoinError> {
     let called = mesh.call_address(&[address], None, Call::Join, DIAL_TIMEOUT).await;
     let (member, stream) = called.map_err(|reason| {
         // Strip the address, which the caller adds again.
-        Failure::Passing(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
+        JoinError::Passing(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
     })?;
     let applied = tokio::time::timeout(RESPONSE_TIMEOUT, applicant.apply(member, stream, check_settings)).await;
-    applied.unwrap_or_else(|_| Err(Failure::Passing("timed out waiting for an answer".into())))
+    applied.unwrap_or_else(|_| Err(JoinError::Passing("timed out waiting for an answer".into())))
 }
 
 #[cfg(test)]

@@ -11,19 +11,19 @@ use tokio_util::task::TaskTracker;
 use skein_auth::trust::{Admission, JoinRequest, Member, Members, Removal};
 use skein_base::features;
 use skein_consensus::election::Register;
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel};
 use skein_net::datapath::DataPathClient;
 
 use crate::agent::admin::invite;
 use crate::agent::admin::upgrade::Upgrader;
 use crate::agent::bootstrap::genesis::BootState;
 use crate::agent::bootstrap::welcome::JoinServer;
-use crate::agent::driver::Verdict;
-use crate::agent::driver::frames::{self, Inlets};
+use crate::agent::driver::JoinResult;
+use crate::agent::driver::frames::{self, PeerInputs};
 use crate::agent::host::clock;
-use crate::agent::peer::callee::{Callee, Local};
-use crate::agent::peer::places::Places;
-use crate::agent::pki::authority::Keyholder;
+use crate::agent::peer::callee::{CallServer, LocalServices};
+use crate::agent::peer::places::AddressBook;
+use crate::agent::pki::authority::CaProvider;
 use crate::config::Settings;
 use crate::disk::identity::REGISTERS;
 use crate::disk::{DirFiles, registry, sealed};
@@ -41,7 +41,7 @@ impl Logs for NoLogs {
 impl Meters for NoLogs {}
 
 impl Sessions for NoLogs {
-    fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<Talk, String>> {
+    fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         Box::pin(async { Err("no sessions here".to_owned()) })
     }
 }
@@ -60,7 +60,7 @@ fn config(dir: &Path, name: &str) -> Config {
     settings.complete("host").unwrap()
 }
 
-fn admit(genesis: &BootState, request: &JoinRequest) -> Verdict {
+fn admit(genesis: &BootState, request: &JoinRequest) -> JoinResult {
     let records: Vec<_> = genesis.registers.values().map(|r| r.value.clone()).collect();
     let members = Members::of(genesis.cluster, records.iter().map(Vec::as_slice));
     let now = clock::now().wall;
@@ -94,15 +94,15 @@ impl Cluster {
     async fn serve(dir: tempfile::TempDir, genesis: BootState) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let at = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
-        let places = Places::of(at, &Directory::new());
+        let places = AddressBook::of(at, &Directory::new());
         std::fs::write(dir.path().join("addresses"), serde_json::to_vec(&places).unwrap()).unwrap();
         let stop = CancellationToken::new();
         let (events_in, events) = mpsc::channel(16);
         let mesh_config = mesh::Config { key: genesis.key.clone(), listen: at, discover: false };
         let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
-        let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<Verdict>)>(1);
+        let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
-        let keyholder = Keyholder::new(genesis.node_id(), &genesis.identity.authority, None, handle.trust_states()).unwrap();
+        let keyholder = CaProvider::new(genesis.node_id(), &genesis.identity.authority, None, handle.trust_states()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
         let welcome = JoinServer {
             chain: genesis.identity.chain.clone(),
@@ -116,15 +116,15 @@ impl Cluster {
         let (exit, tasks) =
             (DataPathClient::new(crate::agent::bootstrap::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
         let places = watch::Sender::new(places).subscribe();
-        let callee = Callee::new(
-            Local { exit, containers: Arc::new(NoLogs), volume_manager: None, handle, api: None, upgrader },
+        let callee = CallServer::new(
+            LocalServices { exit, containers: Arc::new(NoLogs), volume_manager: None, handle, api: None, upgrader },
             keyholder,
             welcome,
             places,
             tasks.clone(),
             stop.clone(),
         );
-        let inlets = Inlets { urgent: mpsc::channel(1).0, bulk: mpsc::channel(1).0 };
+        let inlets = PeerInputs { urgent: mpsc::channel(1).0, bulk: mpsc::channel(1).0 };
         tasks.spawn(frames::run(events, inlets, callee, tasks.clone(), stop.clone()));
         let (log, requests) = watch::channel(Vec::new());
         tokio::spawn(async move {
@@ -164,7 +164,7 @@ impl Cluster {
 
 async fn join_as(dir: &Path, name: &str, token: &str) -> anyhow::Result<Member> {
     let data = DataDir::open(dir)?;
-    let ticket = Ticket { token: token.to_owned(), witness: false };
+    let ticket = JoinOptions { token: token.to_owned(), witness: false };
     join(&config(dir, name), &data, &ticket).await?;
     let mut files = data.files()?;
     let mut config = config(dir, name);
@@ -190,7 +190,7 @@ async fn one_that_joins_as_a_witness_is_one_at_every_start() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let data = DataDir::open(dir.path()).unwrap();
     let config = config(dir.path(), "w");
-    join(&config, &data, &Ticket { token: cluster.token(), witness: true }).await.unwrap();
+    join(&config, &data, &JoinOptions { token: cluster.token(), witness: true }).await.unwrap();
     for _ in 0..2 {
         let genesis = genesis::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
         let node = crate::agent::bootstrap::settings::node_config(&config, &genesis, Ipv4Addr::LOCALHOST, Vec::new());
@@ -215,7 +215,7 @@ async fn a_refusal_and_a_conflict_of_ranges_are_one_sentence() {
     let mut other = config(dir.path(), "n2");
     other.given.pods = Some("10.0.0.0/12".parse().unwrap());
     let data = DataDir::open(dir.path()).unwrap();
-    let why = join(&other, &data, &Ticket { token: cluster.token(), witness: false }).await.unwrap_err().to_string();
+    let why = join(&other, &data, &JoinOptions { token: cluster.token(), witness: false }).await.unwrap_err().to_string();
     assert!(why.contains("10.0.0.0/12") && why.contains("--pods"), "{why}");
 }
 

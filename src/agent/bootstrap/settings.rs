@@ -14,8 +14,8 @@ use skein_runtime::docker;
 use skein_state::store;
 use skein_volumes as volumes;
 
-use crate::agent::host::open_files::Shares;
-use crate::agent::host::warden::{self, Board};
+use crate::agent::host::open_files::FileBudgets;
+use crate::agent::host::warden::{self, DeadlineFile};
 use crate::agent::host::{address, machine};
 use crate::config::{Config, DOMAIN, NODE_PORTS};
 
@@ -75,7 +75,7 @@ pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seed
         registers: genesis.registers.clone(),
         watermark: GC_INTERVAL,
         tombstones: EARLY_GC_TOMBSTONES,
-        leases: Board::new(&config.data).read(),
+        leases: DeadlineFile::new(&config.data).read(),
         seeds,
         level: crate::agent::admin::upgrade::trial::level(),
         witness: genesis.identity.witness,
@@ -131,7 +131,7 @@ fn namespace_config(config: &Config, genesis: &BootState) -> proxy::NamespaceCon
 }
 
 fn proxy_config(config: &Config, genesis: &BootState) -> proxy::Config {
-    let Shares { connections, flows, exits, .. } = Shares::now();
+    let FileBudgets { connections, flows, exits, .. } = FileBudgets::now();
     proxy::Config {
         connections,
         flows,

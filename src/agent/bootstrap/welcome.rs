@@ -30,7 +30,7 @@ use skein_base::ids::{ClusterId, NodeId};
 use skein_base::time::Wall;
 use skein_io::Stream;
 
-use crate::agent::driver::Verdict;
+use crate::agent::driver::JoinResult;
 use crate::agent::host::clock;
 use crate::agent::peer::wire;
 
@@ -75,7 +75,7 @@ fn first_level() -> u32 {
 /// The member's response to an `Application`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Answer {
+enum JoinResponse {
     Admitted(Box<Admitted>),
     Refused(Declined),
 }
@@ -106,7 +106,7 @@ pub struct JoinServer {
     /// The current trust state.
     pub trust_state: watch::Receiver<Arc<TrustState>>,
     /// Forwards join requests to the node.
-    pub joins: mpsc::Sender<(JoinRequest, oneshot::Sender<Verdict>)>,
+    pub joins: mpsc::Sender<(JoinRequest, oneshot::Sender<JoinResult>)>,
 }
 
 impl JoinServer {
@@ -141,20 +141,20 @@ impl JoinServer {
         (id, address): (NodeId, Option<Ipv4Addr>),
         application: Application,
         addresses: Vec<SocketAddrV4>,
-    ) -> Answer {
+    ) -> JoinResponse {
         if application.protocol != PROTOCOL {
-            return Answer::Refused(Declined::for_good(other_version(PROTOCOL, application.protocol)));
+            return JoinResponse::Refused(Declined::for_good(other_version(PROTOCOL, application.protocol)));
         }
         let Application { token, name, level, .. } = application;
         let request = JoinRequest { token, id, name, level, address };
         let (verdict_in, verdict) = oneshot::channel();
-        let stopping = || Answer::Refused(Declined::for_now("the agent is shutting down: try again"));
+        let stopping = || JoinResponse::Refused(Declined::for_now("the agent is shutting down: try again"));
         if self.joins.send((request, verdict_in)).await.is_err() {
             return stopping();
         }
         match verdict.await {
             Err(_) => stopping(),
-            Ok(Err(declined)) => Answer::Refused(declined),
+            Ok(Err(declined)) => JoinResponse::Refused(declined),
             Ok(Ok(admission)) => {
                 // Once the CA key is in the key ring, it is delivered in a key envelope instead.
                 let authorities = self.trust_state.borrow().authorities().cloned();
@@ -162,7 +162,7 @@ impl JoinServer {
                 let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= MAX_KEY_HOLDERS;
                 let authority_key = self.authority_key.clone().filter(|_| is_holder);
                 let authority = authorities.map_or_else(|| self.authority.clone(), |all| all.current);
-                Answer::Admitted(Box::new(Admitted { admission, authority, authority_key, addresses }))
+                JoinResponse::Admitted(Box::new(Admitted { admission, authority, authority_key, addresses }))
             }
         }
     }
@@ -170,21 +170,21 @@ impl JoinServer {
 
 /// The reason a join attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum JoinError {
     /// Another member, or the same one later, may succeed.
     Passing(String),
     /// Retrying cannot help.
     Final(String),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for JoinError {
     fn from(error: io::Error) -> Self {
         Self::Passing(error.to_string())
     }
 }
 
 /// The joiner's side of the handshake.
-pub struct Applicant<'a> {
+pub struct JoinClient<'a> {
     /// The parsed join token.
     pub invitation: &'a Invitation,
     /// This machine's node id.
@@ -193,7 +193,7 @@ pub struct Applicant<'a> {
     pub name: &'a str,
 }
 
-impl Applicant<'_> {
+impl JoinClient<'_> {
     /// Performs the handshake with `member`, whose id the connection has authenticated. `check_settings` may reject the
     /// cluster's ranges before the token is presented.
     ///
@@ -204,21 +204,21 @@ impl Applicant<'_> {
         member: NodeId,
         mut stream: Stream,
         check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
-    ) -> Result<Admitted, Failure> {
+    ) -> Result<Admitted, JoinError> {
         let hello: serde_json::Value = wire::read(&mut stream).await?;
         let hello = read_hello(hello, self.invitation.token.cluster, member)?;
         if !self.invitation.accepts(&member) {
-            return Err(Failure::Passing("it is not one of the members that the token names".into()));
+            return Err(JoinError::Passing("it is not one of the members that the token names".into()));
         }
         hello.time.into_iter().for_each(clock::hear);
-        check_settings(&hello.settings).map_err(Failure::Final)?;
+        check_settings(&hello.settings).map_err(JoinError::Final)?;
         let (token, name) = (self.invitation.present(&self.id, &member), self.name.to_owned());
         let level = features::LEVEL;
         wire::write(&mut stream, &Application { protocol: PROTOCOL, token, name, level }).await?;
         match wire::read(&mut stream).await? {
-            Answer::Admitted(admitted) => Ok(*admitted),
-            Answer::Refused(Declined { reason, passing: true }) => Err(Failure::Passing(reason)),
-            Answer::Refused(Declined { reason, passing: false }) => Err(Failure::Final(reason)),
+            JoinResponse::Admitted(admitted) => Ok(*admitted),
+            JoinResponse::Refused(Declined { reason, passing: true }) => Err(JoinError::Passing(reason)),
+            JoinResponse::Refused(Declined { reason, passing: false }) => Err(JoinError::Final(reason)),
         }
     }
 }
@@ -234,26 +234,26 @@ pub async fn removal(mut stream: Stream) -> io::Result<Vec<SignedMember>> {
 
 /// Parses a `Hello` and verifies that its sender is a trusted member. Checks the protocol version first, since other
 /// versions may have other fields.
-fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> Result<Hello, Failure> {
+fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> Result<Hello, JoinError> {
     let protocol = hello["protocol"].as_u64().and_then(|p| u32::try_from(p).ok());
     if let Some(theirs) = protocol
         && theirs != PROTOCOL
     {
-        return Err(Failure::Final(other_version(theirs, PROTOCOL)));
+        return Err(JoinError::Final(other_version(theirs, PROTOCOL)));
     }
-    let malformed = |e: serde_json::Error| Failure::Passing(format!("it sent a malformed hello: {e}"));
+    let malformed = |e: serde_json::Error| JoinError::Passing(format!("it sent a malformed hello: {e}"));
     let hello: Hello = serde_json::from_value(hello).map_err(malformed)?;
     let records: Vec<Vec<u8>> = hello.chain.iter().filter_map(|text| hex::decode(text).ok()).collect();
     let members = Members::of(cluster, records.iter().map(Vec::as_slice));
     if members.get(&member).is_some_and(|member| member.role == Role::Worker) {
         // A worker could use the token itself.
-        return Err(Failure::Passing("it is a worker, so the token was not sent to it".into()));
+        return Err(JoinError::Passing("it is a worker, so the token was not sent to it".into()));
     }
     if members.get(&member).is_none() {
         let there = records.iter().find_map(|raw| Some(Member::read(raw).ok()?.cluster));
         let there = there.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {}", &id.to_string()[..16]));
         let here = &cluster.to_string()[..16];
-        return Err(Failure::Passing(format!("it is a member of {there}, the token is for cluster {here}")));
+        return Err(JoinError::Passing(format!("it is a member of {there}, the token is for cluster {here}")));
     }
     Ok(hello)
 }

@@ -9,7 +9,7 @@ use skein_base::time::{Mono, Wall};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{OpenReport, Slot};
 
-use crate::agent::bootstrap::genesis::Traces;
+use crate::agent::bootstrap::genesis::SoleAuthor;
 use crate::agent::replace_file;
 use crate::disk::{DataDir, Recovered, read_concurrently};
 
@@ -23,7 +23,7 @@ const MAX_LINES: usize = 1_000;
 const FRAME_HEADER_BYTES: usize = 12;
 
 /// The damage report of a data directory.
-pub struct Damage {
+pub struct DamageReport {
     path: PathBuf,
     lines: Vec<String>,
     /// Whether the file is up to date. On a full disk it may be missing, which must not count as accepting the loss.
@@ -31,7 +31,7 @@ pub struct Damage {
     looked: Mono,
 }
 
-impl Damage {
+impl DamageReport {
     /// Loads the report, and appends and logs any damage found during this startup.
     pub fn note(dir: &Path, recovered: &Recovered, report: &OpenReport, now: Wall) -> Self {
         let path = dir.join(FILE);
@@ -110,7 +110,7 @@ fn about(bytes: &[u8]) -> String {
 
 /// Scans the WAL of a node that has lost its ballot and registers. Returns `None` if another node has written records
 /// or the WAL is damaged.
-pub fn traces(dir: &DataDir, me: NodeId) -> Option<Traces> {
+pub fn traces(dir: &DataDir, me: NodeId) -> Option<SoleAuthor> {
     let recovered = read_concurrently(&dir.log_files().ok()?).ok()?;
     let mut term = Term(0);
     for raw in &recovered.records {
@@ -122,23 +122,23 @@ pub fn traces(dir: &DataDir, me: NodeId) -> Option<Traces> {
             term = term.max(Term(stamp.0));
         }
     }
-    recovered.damage.is_empty().then_some(Traces { term })
+    recovered.damage.is_empty().then_some(SoleAuthor { term })
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::disk::log::Piece;
+    use crate::disk::log::DamagedRange;
 
     use super::*;
 
     fn lost(what: &str) -> Recovered {
-        Recovered { damage: vec![Piece { what: what.into(), bytes: Vec::new() }], ..Recovered::default() }
+        Recovered { damage: vec![DamagedRange { what: what.into(), bytes: Vec::new() }], ..Recovered::default() }
     }
 
     #[test]
     fn what_is_lost_is_remembered_until_it_is_back() {
         let dir = tempfile::tempdir().unwrap();
-        let note = |recovered: &Recovered| Damage::note(dir.path(), recovered, &OpenReport::default(), Wall(0));
+        let note = |recovered: &Recovered| DamageReport::note(dir.path(), recovered, &OpenReport::default(), Wall(0));
         assert!(note(&Recovered::default()).lines().is_empty());
         assert!(!dir.path().join(FILE).exists());
         assert_eq!(note(&lost("a is damaged")).lines().len(), 1);
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn who_removes_the_file_gives_up_what_is_lost() {
         let dir = tempfile::tempdir().unwrap();
-        let mut damage = Damage::note(dir.path(), &lost("a"), &OpenReport::default(), Wall(0));
+        let mut damage = DamageReport::note(dir.path(), &lost("a"), &OpenReport::default(), Wall(0));
         assert!(!damage.is_given_up(Mono(POLL_INTERVAL)));
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
         assert!(!damage.is_given_up(Mono(POLL_INTERVAL)), "checks are rate limited");

@@ -18,7 +18,7 @@ use skein_net::mesh::Event;
 use skein_node::Input;
 use skein_node::message::{BadFrame, Message, decode_on};
 
-use crate::agent::peer::callee::Callee;
+use crate::agent::peer::callee::CallServer;
 
 /// Capacity of the queue of mesh events.
 pub const EVENT_QUEUE_CAPACITY: usize = 256;
@@ -29,7 +29,7 @@ pub const BULK_QUEUE_CAPACITY: usize = 32;
 
 /// The channels that carry peers' messages to the event loop.
 #[derive(Clone)]
-pub struct Inlets {
+pub struct PeerInputs {
     /// Small, latency-sensitive messages.
     pub urgent: mpsc::Sender<Input>,
     /// Records.
@@ -39,8 +39,8 @@ pub struct Inlets {
 /// Forwards mesh events until `shutdown` or until the event loop stops.
 pub async fn run(
     mut events: mpsc::Receiver<Event>,
-    inlets: Inlets,
-    callee: Callee,
+    inlets: PeerInputs,
+    callee: CallServer,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 ) {

@@ -25,20 +25,20 @@ use skein_auth::trust::{Admission, Declined, JoinRequest};
 use skein_base::ids::RequestId;
 use skein_base::time::Now;
 use skein_control::controllers::Unsigned;
-use skein_handle::{Answer, Inbox, PendingRequest, Recovery};
+use skein_handle::{Answer, Inbox, PendingRequest, RecoveryRequest};
 use skein_kubelet::action::{DnsSpec, Observation};
 use skein_net::mesh::{Directory, Mesh, Peer};
 use skein_node::io::TICK;
 use skein_node::message::{Message, frames};
-use skein_node::{Done, Effect, Input, Node, Order};
+use skein_node::{OrderResult, Effect, Input, Node, Order};
 use skein_runtime::Runtime;
 
-use crate::disk::{Job, Place, Report, Votes, Writer};
+use crate::disk::{WalJob, WriterKind, DiskReport, VoteWriter, WalWriter};
 
-use super::host::warden::Board;
+use super::host::warden::DeadlineFile;
 use super::host::{address, clock};
 
-use damage::Damage;
+use damage::DamageReport;
 use keepsakes::DisplacedFiles;
 use pulse::Watchdog;
 
@@ -48,7 +48,7 @@ const SLOW_ITERATION_WARN: Duration = Duration::from_millis(100);
 const SLOW_ITERATION_DEBUG: Duration = Duration::from_millis(20);
 
 /// What answers one that asks to be admitted.
-pub type Verdict = Result<Admission, Declined>;
+pub type JoinResult = Result<Admission, Declined>;
 
 /// Everything the loop is connected to.
 pub struct Driver {
@@ -61,21 +61,21 @@ pub struct Driver {
     /// The data directory, where a worker's key grant goes.
     pub data: PathBuf,
     /// Where records go.
-    pub writer: Writer,
+    pub writer: WalWriter,
     /// Where ballots and registers go.
-    pub votes: Votes,
+    pub votes: VoteWriter,
     /// What those two say.
-    pub reports: mpsc::Receiver<Report>,
+    pub reports: mpsc::Receiver<DiskReport>,
     /// What the log has lost.
-    pub damage: Damage,
+    pub damage: DamageReport,
     /// What of the disk cannot be written, and why.
-    pub disk_errors: BTreeMap<Place, String>,
+    pub disk_errors: BTreeMap<WriterKind, String>,
     /// What the runtime says.
     pub observations: mpsc::Receiver<Observation>,
     /// Where actions go.
     pub runtime: Arc<dyn Runtime>,
     /// Where the deadlines of pods go that must never run twice.
-    pub board: Board,
+    pub board: DeadlineFile,
     /// Where frames go.
     pub mesh: Mesh,
     /// What members say that is small and urgent, and who comes and goes.
@@ -83,7 +83,7 @@ pub struct Driver {
     /// Records that members send.
     pub bulk: mpsc::Receiver<Input>,
     /// Who asks to be admitted, and where the verdict goes.
-    pub joins: mpsc::Receiver<(JoinRequest, oneshot::Sender<Verdict>)>,
+    pub joins: mpsc::Receiver<(JoinRequest, oneshot::Sender<JoinResult>)>,
     /// This host's address.
     pub address: watch::Receiver<Ipv4Addr>,
     /// Where this node's pods are.
@@ -237,17 +237,17 @@ impl Driver {
         }
     }
 
-    fn heard(&mut self, report: Report) -> Option<Input> {
+    fn heard(&mut self, report: DiskReport) -> Option<Input> {
         match report {
-            Report::Persisted(id) => return Some(Input::Persisted(id)),
-            Report::Saved(id) => return Some(Input::Saved(id)),
-            Report::Grown => self.writer.write(Job::Compact(self.node.records())),
-            Report::Failed(place, message) => {
+            DiskReport::Persisted(id) => return Some(Input::Persisted(id)),
+            DiskReport::Saved(id) => return Some(Input::Saved(id)),
+            DiskReport::Grown => self.writer.write(WalJob::Compact(self.node.records())),
+            DiskReport::Failed(place, message) => {
                 tracing::error!("{message}: going on from memory, and refusing writes");
                 self.disk_errors.insert(place, message);
                 return Some(self.disk());
             }
-            Report::Recovered(place) => {
+            DiskReport::Recovered(place) => {
                 self.disk_errors.remove(&place);
                 self.displaced_files.try_again();
                 if self.disk_errors.is_empty() {
@@ -274,7 +274,7 @@ impl Driver {
         }
         if self.node.is_whole() {
             // Without the damaged pieces, which else would be found again at the next start.
-            self.writer.write(Job::Compact(self.node.records()));
+            self.writer.write(WalJob::Compact(self.node.records()));
             self.damage.clear();
         }
     }
@@ -285,7 +285,7 @@ impl Driver {
             effects.into_iter().partition(|effect| matches!(effect, Effect::Act(_)));
         for effect in others.into_iter().chain(actions) {
             match effect {
-                Effect::Persist { id, records, urgent } => self.writer.write(Job::Append { id, records, urgent }),
+                Effect::Persist { id, records, urgent } => self.writer.write(WalJob::Append { id, records, urgent }),
                 Effect::Displaced { name, text } => self.displaced_files.keep(name, text),
                 Effect::Save { id, ballot, registers } => self.votes.save(id, ballot, registers),
                 Effect::Deadlines(deadlines) => self.board.write(&deadlines),
@@ -305,7 +305,7 @@ impl Driver {
                     let data = self.data.clone();
                     self.reviews.spawn_blocking(move || grant_file::save(&data, &envelope));
                 }
-                Effect::Scrub => self.writer.write(Job::Compact(self.node.records())),
+                Effect::Scrub => self.writer.write(WalJob::Compact(self.node.records())),
                 Effect::Done { id, done } => drop(callers.ordering.remove(&id).map(|caller| caller.send(done))),
                 Effect::Route(routes) => drop(self.inbox.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
@@ -339,9 +339,9 @@ impl Driver {
 struct Callers {
     next: RequestId,
     waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
-    joining: BTreeMap<RequestId, oneshot::Sender<Verdict>>,
+    joining: BTreeMap<RequestId, oneshot::Sender<JoinResult>>,
     recovering: BTreeMap<RequestId, oneshot::Sender<Result<String, String>>>,
-    ordering: BTreeMap<RequestId, oneshot::Sender<Done>>,
+    ordering: BTreeMap<RequestId, oneshot::Sender<OrderResult>>,
 }
 
 impl Callers {
@@ -357,19 +357,19 @@ impl Callers {
         Input::Request { id, request }
     }
 
-    fn admit_member(&mut self, (request, verdict): (JoinRequest, oneshot::Sender<Verdict>)) -> Input {
+    fn admit_member(&mut self, (request, verdict): (JoinRequest, oneshot::Sender<JoinResult>)) -> Input {
         let id = self.number();
         self.joining.insert(id, verdict);
         Input::Join { id, request }
     }
 
-    fn admit_recovery(&mut self, (force, answer): Recovery) -> Input {
+    fn admit_recovery(&mut self, (force, answer): RecoveryRequest) -> Input {
         let id = self.number();
         self.recovering.insert(id, answer);
         Input::Recover { id, force }
     }
 
-    fn admit_order(&mut self, (order, done): (Order, oneshot::Sender<Done>)) -> Input {
+    fn admit_order(&mut self, (order, done): (Order, oneshot::Sender<OrderResult>)) -> Input {
         let id = self.number();
         self.ordering.insert(id, done);
         Input::Order { id, order: Box::new(order) }
@@ -388,7 +388,7 @@ impl Callers {
         }
     }
 
-    fn judge(&mut self, id: RequestId, result: Verdict) {
+    fn judge(&mut self, id: RequestId, result: JoinResult) {
         if let Some(caller) = self.joining.remove(&id) {
             let _ = caller.send(result);
         }

@@ -48,12 +48,12 @@ fn run(iterations: &AtomicU64, shutdown: &CancellationToken) {
         notify(NotifyState::WatchdogUsec(u32::try_from(SYSTEMD_WATCHDOG_TIMEOUT.as_micros()).unwrap_or(u32::MAX)));
         SYSTEMD_WATCHDOG_TIMEOUT
     });
-    let mut count = Count { every: checks_in(period / 4), ..Count::default() };
+    let mut count = StallDetector { every: checks_in(period / 4), ..StallDetector::default() };
     while !shutdown.is_cancelled() {
         match count.check(iterations.load(Ordering::Relaxed)) {
-            Finding::Ping => notify(NotifyState::Watchdog),
-            Finding::Nothing => {}
-            Finding::Stuck => restart(),
+            CheckOutcome::Ping => notify(NotifyState::Watchdog),
+            CheckOutcome::Nothing => {}
+            CheckOutcome::Stuck => restart(),
         }
         std::thread::sleep(CHECK_INTERVAL);
     }
@@ -84,7 +84,7 @@ fn restart() {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Finding {
+enum CheckOutcome {
     /// The loop has progressed, and a systemd ping is due.
     Ping,
     Nothing,
@@ -93,7 +93,7 @@ enum Finding {
 
 /// The state of the watchdog thread.
 #[derive(Default)]
-struct Count {
+struct StallDetector {
     /// Number of checks between systemd pings.
     every: u32,
     untold: u32,
@@ -101,19 +101,19 @@ struct Count {
     still: u32,
 }
 
-impl Count {
-    fn check(&mut self, iterations: u64) -> Finding {
+impl StallDetector {
+    fn check(&mut self, iterations: u64) -> CheckOutcome {
         self.untold += 1;
         if iterations == self.iterations {
             self.still += 1;
-            return if self.still >= MAX_STALLED_CHECKS { Finding::Stuck } else { Finding::Nothing };
+            return if self.still >= MAX_STALLED_CHECKS { CheckOutcome::Stuck } else { CheckOutcome::Nothing };
         }
         (self.iterations, self.still) = (iterations, 0);
         if self.untold < self.every {
-            return Finding::Nothing;
+            return CheckOutcome::Nothing;
         }
         self.untold = 0;
-        Finding::Ping
+        CheckOutcome::Ping
     }
 }
 
@@ -123,12 +123,12 @@ mod tests {
 
     #[test]
     fn a_turn_of_ten_seconds_is_no_reason_and_one_of_a_minute_is() {
-        let mut count = Count { every: 15, ..Count::default() };
-        let pings = |count: &mut Count, iterations: u64| (0..60).filter(|n| count.check(iterations + n) == Finding::Ping).count();
+        let mut count = StallDetector { every: 15, ..StallDetector::default() };
+        let pings = |count: &mut StallDetector, iterations: u64| (0..60).filter(|n| count.check(iterations + n) == CheckOutcome::Ping).count();
         assert_eq!(pings(&mut count, 1), 4);
-        assert!((0..10).all(|_| count.check(60) == Finding::Nothing), "no ping while the loop is stalled");
+        assert!((0..10).all(|_| count.check(60) == CheckOutcome::Nothing), "no ping while the loop is stalled");
         assert_eq!(pings(&mut count, 61), 4);
-        let stuck = (1..=60).find(|_| count.check(120) == Finding::Stuck);
+        let stuck = (1..=60).find(|_| count.check(120) == CheckOutcome::Stuck);
         assert_eq!(stuck, Some(MAX_STALLED_CHECKS));
     }
 

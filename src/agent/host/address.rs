@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::bootstrap::waiting;
-use crate::agent::peer::places::Places;
+use crate::agent::peer::places::AddressBook;
 
 /// Placeholder address of a host that peers cannot reach.
 pub const NO_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
@@ -85,7 +85,7 @@ pub fn complain(port: u16) {
 pub async fn follow(
     given: Option<Ipv4Addr>,
     port: u16,
-    places: watch::Receiver<Places>,
+    places: watch::Receiver<AddressBook>,
     address: watch::Sender<Ipv4Addr>,
     shutdown: CancellationToken,
 ) {

@@ -41,7 +41,7 @@ fn limit() -> u64 {
 
 /// The number of connections allowed to each component that serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shares {
+pub struct FileBudgets {
     /// Connections to the API.
     pub api: usize,
     /// Connections to Services, which take two descriptors each.
@@ -52,7 +52,7 @@ pub struct Shares {
     pub exits: usize,
 }
 
-impl Shares {
+impl FileBudgets {
     /// Returns the budgets for this process's current limit.
     pub fn now() -> Self {
         Self::of(limit())
@@ -79,12 +79,12 @@ mod tests {
     #[test]
     fn some_are_left_for_the_agent() {
         for limit in [256, 1_024, 20_000, 65_536, u64::MAX] {
-            let Shares { api, connections, flows, exits } = Shares::of(limit);
+            let FileBudgets { api, connections, flows, exits } = FileBudgets::of(limit);
             let shared = u64::try_from(api.min(1 << 20).max(connections) + connections + flows + exits).unwrap();
             assert!(shared <= limit / 16 * 13, "{shared} of {limit}");
             assert!(api >= 32 && connections >= 64 && flows >= 16 && exits >= 32);
         }
         let most = proxy::Config::default();
-        assert_eq!(Shares::of(65_536).connections, most.connections, "an ordinary machine has enough for all");
+        assert_eq!(FileBudgets::of(65_536).connections, most.connections, "an ordinary machine has enough for all");
     }
 }

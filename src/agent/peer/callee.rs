@@ -21,10 +21,10 @@ use skein_volumes::VolumeManager;
 
 use crate::agent::admin::upgrade::Upgrader;
 use crate::agent::bootstrap::welcome::JoinServer;
-use crate::agent::pki::authority::Keyholder;
+use crate::agent::pki::authority::CaProvider;
 use crate::agent::pki::certificates;
 
-use super::places::Places;
+use super::places::AddressBook;
 use super::relay::{MAX_RELAYED, RelayServer};
 use super::{logs, meters, sessions};
 
@@ -41,10 +41,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Dispatches incoming mesh calls to local services. Cheap to clone.
 #[derive(Clone)]
-pub struct Callee(Arc<Inner>);
+pub struct CallServer(Arc<Inner>);
 
 /// The local services that other nodes may call.
-pub struct Local {
+pub struct LocalServices {
     /// Forwards traffic to local pods.
     pub exit: DataPathClient,
     /// The container runtime.
@@ -64,14 +64,14 @@ struct Inner {
     containers: Arc<dyn Containers>,
     volume_manager: Option<Arc<VolumeManager>>,
     sync_permits: Arc<Semaphore>,
-    keyholder: Keyholder,
+    keyholder: CaProvider,
     handle: Handle,
     api: Option<RelayServer>,
     upgrader: Arc<Upgrader>,
     relay_permits: Arc<Semaphore>,
     join_permits: Arc<Semaphore>,
     join_server: JoinServer,
-    places: watch::Receiver<Places>,
+    places: watch::Receiver<AddressBook>,
     log_permits: Arc<Semaphore>,
     session_permits: Arc<Semaphore>,
     other_permits: Arc<Semaphore>,
@@ -79,14 +79,14 @@ struct Inner {
     shutdown: CancellationToken,
 }
 
-impl Callee {
+impl CallServer {
     /// Creates a server that runs calls on `tasks` until `shutdown`. It signs certificates only if this node holds the
     /// CA key.
     pub fn new(
-        Local { exit, containers, volume_manager, handle, api, upgrader }: Local,
-        keyholder: Keyholder,
+        LocalServices { exit, containers, volume_manager, handle, api, upgrader }: LocalServices,
+        keyholder: CaProvider,
         join_server: JoinServer,
-        places: watch::Receiver<Places>,
+        places: watch::Receiver<AddressBook>,
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Self {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use skein_io::{Call, Containers, LogOptions, LogStream, Logs, Stream};
 
-use super::reach::Reach;
+use super::reach::ClusterContainers;
 
 const CHUNK: u8 = 0;
 const ERROR: u8 = 1;
@@ -25,7 +25,7 @@ const MAX_CHUNK_BYTES: usize = 64 * 1024;
 /// Timeout for another node to open a log.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Logs for Reach {
+impl Logs for ClusterContainers {
     fn open(&self, node: &str, container: &str, options: LogOptions) -> BoxFuture<'static, Result<LogStream, String>> {
         if node == self.node {
             return self.local.open(node, container, options);
@@ -119,7 +119,7 @@ async fn write(stream: &mut Stream, kind: u8, bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use std::sync::Arc;
 
-    use skein_io::{Calls, Meters, Session, Sessions, Talk};
+    use skein_io::{Calls, Meters, Session, Sessions, SessionChannel};
 
     use super::*;
 
@@ -144,15 +144,15 @@ mod tests {
     impl Meters for Echo {}
 
     impl Sessions for Echo {
-        fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<Talk, String>> {
+        fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
             Box::pin(async { Err("logs only".to_owned()) })
         }
     }
 
     /// A fake mesh with one other node, n2.
-    struct Wire;
+    struct FakeMesh;
 
-    impl Calls for Wire {
+    impl Calls for FakeMesh {
         fn call(&self, node: &str, call: Call) -> BoxFuture<'static, io::Result<Stream>> {
             let known = node == "n2";
             Box::pin(async move {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     async fn open(node: &str, container: &str) -> Result<LogStream, String> {
-        let logs = Reach { node: "n1".into(), local: Arc::new(Echo), calls: Arc::new(Wire) };
+        let logs = ClusterContainers { node: "n1".into(), local: Arc::new(Echo), calls: Arc::new(FakeMesh) };
         logs.open(node, container, LogOptions::default()).await
     }
 

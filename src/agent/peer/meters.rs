@@ -11,14 +11,14 @@ use tokio::time::timeout;
 
 use skein_io::{Call, Containers, Meters, Stream, Usage};
 
-use super::reach::Reach;
+use super::reach::ClusterContainers;
 
 /// Timeout for a remote measurement. Allows for the one-second sampling window and a slow runtime.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum size of a response, enough for thousands of containers.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-impl Meters for Reach {
+impl Meters for ClusterContainers {
     fn usage(&self, node: &str) -> BoxFuture<'static, Result<Usage, String>> {
         if node == self.node {
             return self.local.usage(node);
@@ -51,7 +51,7 @@ pub async fn serve(local: &dyn Containers, mut stream: Stream) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
-    use skein_io::{Amounts, LogOptions, LogStream, Logs, Session, Sessions, Talk};
+    use skein_io::{ResourceUsage, LogOptions, LogStream, Logs, Session, Sessions, SessionChannel};
 
     use super::*;
 
@@ -65,14 +65,14 @@ mod tests {
     }
 
     impl Sessions for Half {
-        fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<Talk, String>> {
+        fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
             Box::pin(async { Err("meters only".to_owned()) })
         }
     }
 
     impl Meters for Half {
         fn usage(&self, _: &str) -> BoxFuture<'static, Result<Usage, String>> {
-            let node = Amounts { nano_cores: 500_000_000, bytes: 1 };
+            let node = ResourceUsage { nano_cores: 500_000_000, bytes: 1 };
             Box::pin(async move { Ok(Usage { node, window: Duration::from_millis(1500), ..Usage::default() }) })
         }
     }

@@ -21,7 +21,7 @@ pub const FILE: &str = "addresses";
 
 /// The addresses at which members can be dialed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Places {
+pub struct AddressBook {
     /// This node's address. The port is 0 while peers cannot reach it.
     pub own: SocketAddrV4,
     /// The other members' addresses, excluding those whose owner is unknown.
@@ -31,7 +31,7 @@ pub struct Places {
     pub owners: BTreeMap<SocketAddrV4, NodeId>,
 }
 
-impl Places {
+impl AddressBook {
     /// Builds the address book from this node's address and the mesh directory.
     pub fn of(own: SocketAddrV4, directory: &Directory) -> Self {
         let mut others: Vec<_> = directory.values().flat_map(|peer| peer.addresses.iter().copied()).collect();
@@ -67,13 +67,13 @@ pub async fn keep(
     (given, mesh_port): (Option<Ipv4Addr>, u16),
     mut here: watch::Receiver<Ipv4Addr>,
     mut directory: watch::Receiver<Arc<Directory>>,
-    places: watch::Sender<Places>,
+    places: watch::Sender<AddressBook>,
     shutdown: CancellationToken,
 ) {
     let work = async {
         loop {
             let own = address::to_dial(*here.borrow_and_update(), mesh_port, given);
-            let now = Places::of(own, &directory.borrow_and_update());
+            let now = AddressBook::of(own, &directory.borrow_and_update());
             now.write(&dir);
             places.send_replace(now);
             let changed = tokio::select! {
@@ -102,13 +102,13 @@ mod tests {
             (NodeId([1; 32]), peer(&["192.0.2.3:7443", "192.0.2.1:7443"])),
             (NodeId([2; 32]), peer(&["192.0.2.3:7443", "192.0.2.2:7443"])),
         ]);
-        let places = Places::of(at("192.0.2.1:7443"), &directory);
+        let places = AddressBook::of(at("192.0.2.1:7443"), &directory);
         assert_eq!(places.all(), ["192.0.2.1:7443", "192.0.2.2:7443", "192.0.2.3:7443"].map(at));
-        let nowhere = Places::of(at("127.0.0.1:0"), &directory);
+        let nowhere = AddressBook::of(at("127.0.0.1:0"), &directory);
         assert_eq!(nowhere.all().len(), 3, "an unreachable own address is omitted");
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Places::read(dir.path()), None);
+        assert_eq!(AddressBook::read(dir.path()), None);
         places.write(dir.path());
-        assert_eq!(Places::read(dir.path()), Some(places));
+        assert_eq!(AddressBook::read(dir.path()), Some(places));
     }
 }

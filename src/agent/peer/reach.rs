@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skein_io::{Calls, Containers};
 
 /// Routes log, session and usage requests to the node that runs the container.
-pub struct Reach {
+pub struct ClusterContainers {
     /// This node's name.
     pub node: String,
     /// This node's containers.

@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use skein_io::{Call, Ended, Frame, MAX_CHUNK_BYTES, Session, Sessions, Stream, Talk, talk};
+use skein_io::{Call, SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Sessions, Stream, SessionChannel, talk};
 
-use super::reach::Reach;
+use super::reach::ClusterContainers;
 
 const INPUT: u8 = 0;
 const OUTPUT: u8 = 1;
@@ -29,8 +29,8 @@ const MAX_FRAME_BYTES: usize = 64 * 1024;
 /// Timeout for another node to start a session.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-impl Sessions for Reach {
-    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
+impl Sessions for ClusterContainers {
+    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         if node == self.node {
             return self.local.begin(node, session);
         }
@@ -45,10 +45,10 @@ impl Sessions for Reach {
 }
 
 /// Waits until the remote side has started the session, then spawns a task that forwards its frames.
-async fn begin(stream: Stream) -> io::Result<Result<Talk, String>> {
+async fn begin(stream: Stream) -> io::Result<Result<SessionChannel, String>> {
     let (mut reader, writer) = halves(stream);
     let first = reader.next().await.ok_or(io::ErrorKind::UnexpectedEof)?;
-    if let Frame::Ended(Ended::Failed(reason)) = decode(first?)? {
+    if let Frame::Ended(SessionEnd::Failed(reason)) = decode(first?)? {
         return Ok(Err(reason));
     }
     let (here, there) = talk();
@@ -68,7 +68,7 @@ pub async fn serve(local: &dyn skein_io::Containers, session: Session, stream: S
             carry(reader, writer, talk).await
         }
         Err(reason) => {
-            writer.send(encode(Frame::Ended(Ended::Failed(reason)))).await?;
+            writer.send(encode(Frame::Ended(SessionEnd::Failed(reason)))).await?;
             SinkExt::<Bytes>::close(&mut writer).await
         }
     }
@@ -87,7 +87,7 @@ fn halves<T: AsyncRead + AsyncWrite>(stream: T) -> (Reader<T>, Writer<T>) {
 async fn carry<T: AsyncRead + AsyncWrite>(
     mut reader: Reader<T>,
     mut writer: Writer<T>,
-    mut talk: Talk,
+    mut talk: SessionChannel,
 ) -> io::Result<()> {
     let hearing = async {
         while let Some(frame) = reader.next().await {
@@ -137,8 +137,8 @@ fn encode(frame: Frame) -> Bytes {
         Frame::Error(bytes) => with(ERROR, &bytes),
         Frame::InputEnd => with(INPUT_END, &[]),
         Frame::Resize(columns, rows) => with(RESIZE, &[columns.to_be_bytes(), rows.to_be_bytes()].concat()),
-        Frame::Ended(Ended::Exit(code)) => with(ENDED, &[&[0], code.to_be_bytes().as_slice()].concat()),
-        Frame::Ended(Ended::Failed(reason)) => {
+        Frame::Ended(SessionEnd::Exit(code)) => with(ENDED, &[&[0], code.to_be_bytes().as_slice()].concat()),
+        Frame::Ended(SessionEnd::Failed(reason)) => {
             let end = reason.floor_char_boundary(MAX_CHUNK_BYTES);
             with(ENDED, &[&[1], &reason.as_bytes()[..end]].concat())
         }
@@ -158,9 +158,9 @@ fn decode(bytes: BytesMut) -> io::Result<Frame> {
         (RESIZE, _) => Frame::Resize(number(0).ok_or_else(nonsense)?, number(2).ok_or_else(nonsense)?),
         (ENDED, Some(0)) => {
             let code = rest[1..].try_into().map_err(|_| nonsense())?;
-            Frame::Ended(Ended::Exit(i64::from_be_bytes(code)))
+            Frame::Ended(SessionEnd::Exit(i64::from_be_bytes(code)))
         }
-        (ENDED, Some(_)) => Frame::Ended(Ended::Failed(String::from_utf8_lossy(&rest[1..]).into_owned())),
+        (ENDED, Some(_)) => Frame::Ended(SessionEnd::Failed(String::from_utf8_lossy(&rest[1..]).into_owned())),
         _ => return Err(nonsense()),
     })
 }
@@ -185,7 +185,7 @@ mod tests {
     impl Meters for Echo {}
 
     impl Sessions for Echo {
-        fn begin(&self, _: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
+        fn begin(&self, _: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
             Box::pin(async move {
                 if session == forward(81) {
                     return Err("connection refused".into());
@@ -197,7 +197,7 @@ mod tests {
                             Frame::Input(bytes) if bytes == "vanish" => return,
                             Frame::Input(bytes) => Frame::Output(bytes),
                             Frame::Resize(columns, rows) => Frame::Error(format!("{columns}x{rows}").into()),
-                            _ => Frame::Ended(Ended::Exit(-3)),
+                            _ => Frame::Ended(SessionEnd::Exit(-3)),
                         };
                         let _ = there.say.send(answer).await;
                     }
@@ -208,9 +208,9 @@ mod tests {
     }
 
     /// A fake mesh with one other node, n2.
-    struct Wire;
+    struct FakeMesh;
 
-    impl Calls for Wire {
+    impl Calls for FakeMesh {
         fn call(&self, node: &str, call: Call) -> BoxFuture<'static, io::Result<Stream>> {
             let known = node == "n2";
             Box::pin(async move {
@@ -229,8 +229,8 @@ mod tests {
         Session::Forward { container: "c".into(), port }
     }
 
-    async fn begin_on(node: &str, port: u16) -> Result<Talk, String> {
-        let reach = Reach { node: "n1".into(), local: Arc::new(Echo), calls: Arc::new(Wire) };
+    async fn begin_on(node: &str, port: u16) -> Result<SessionChannel, String> {
+        let reach = ClusterContainers { node: "n1".into(), local: Arc::new(Echo), calls: Arc::new(FakeMesh) };
         reach.begin(node, forward(port)).await
     }
 
@@ -254,7 +254,7 @@ mod tests {
                 }
             }
             assert_eq!(out, big);
-            assert_eq!(rest, [Frame::Error("80x24".into()), Frame::Ended(Ended::Exit(-3))], "{node}");
+            assert_eq!(rest, [Frame::Error("80x24".into()), Frame::Ended(SessionEnd::Exit(-3))], "{node}");
         }
     }
 

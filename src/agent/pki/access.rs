@@ -21,14 +21,14 @@ use skein_state::store::Snapshot;
 use crate::agent::host::warden;
 use crate::agent::replace_file;
 
-use super::certificates::Pair;
+use super::certificates::CertKeyPair;
 
 const FILE: &str = "kubeconfig";
 /// Minimum interval between writes, which batches bursts of node changes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the admin kubeconfig up to date.
-pub struct Access {
+pub struct KubeconfigWriter {
     /// The data directory.
     pub dir: PathBuf,
     /// This node's name and API port.
@@ -39,7 +39,7 @@ pub struct Access {
     pub in_memory: bool,
 }
 
-impl Access {
+impl KubeconfigWriter {
     /// Removes the kubeconfig from the location that is not in use, and creates the symlink to `/run` if `in_memory` is
     /// set.
     ///
@@ -64,7 +64,7 @@ impl Access {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn write(&self, (Pair { certificate, key }, ca): &(Pair, String), contexts: &[Context]) -> anyhow::Result<()> {
+    pub fn write(&self, (CertKeyPair { certificate, key }, ca): &(CertKeyPair, String), contexts: &[Context]) -> anyhow::Result<()> {
         let text = Kubeconfig { user: ADMIN, contexts, ca, certificate, key }.yaml();
         let path = if self.in_memory { volatile_path(&self.dir) } else { self.dir.join(FILE) };
         self.prepare().and_then(|()| replace_file(&path, text.as_bytes())).context("failed to write the kubeconfig")
@@ -84,7 +84,7 @@ impl Access {
     /// Rewrites the file whenever the certificate, the address or the nodes change, until `shutdown`.
     pub async fn run(
         self,
-        mut admin: watch::Receiver<Option<(Pair, String)>>,
+        mut admin: watch::Receiver<Option<(CertKeyPair, String)>>,
         mut address: watch::Receiver<Ipv4Addr>,
         mut snapshots: watch::Receiver<Snapshot>,
         shutdown: CancellationToken,

@@ -5,7 +5,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use skein_auth::trust::Issuer;
-use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+use skein_auth::trust::service_account::{BoundObject, Claims, ISSUER, KubernetesClaims};
 use skein_base::time::Wall;
 use skein_control::controllers::Unsigned;
 use skein_handle::Handle;
@@ -13,22 +13,22 @@ use skein_state::store::Entry;
 
 use crate::agent::host::clock;
 
-use super::authority::Keyholder;
+use super::authority::CaProvider;
 
 /// Capacity of the queue of Secrets waiting for a token. Requests that do not fit are retried later.
 pub const QUEUE_CAPACITY: usize = 256;
 
 /// The task that fills service account token Secrets.
-pub struct Filler {
+pub struct TokenSecretWriter {
     /// Used to commit the updated Secrets.
     pub handle: Handle,
     /// Signs the tokens.
     pub issuer: Issuer,
     /// Provides the CA certificate.
-    pub keyholder: Keyholder,
+    pub keyholder: CaProvider,
 }
 
-impl Filler {
+impl TokenSecretWriter {
     /// Fills each Secret received on `wanted`, until `shutdown`.
     pub async fn run(self, mut wanted: mpsc::Receiver<Unsigned>, shutdown: CancellationToken) {
         let filling = async {
@@ -45,8 +45,8 @@ impl Filler {
     }
 
     fn claims(&self, Unsigned { secret, account }: &Unsigned, now: Wall) -> Claims {
-        let of = |entry: &Entry| Bound { name: entry.key.name.clone(), uid: entry.uid.to_string() };
-        let kubernetes = Kubernetes {
+        let of = |entry: &Entry| BoundObject { name: entry.key.name.clone(), uid: entry.uid.to_string() };
+        let kubernetes = KubernetesClaims {
             namespace: secret.key.namespace.clone(),
             node: None,
             pod: None,

@@ -7,11 +7,11 @@ use std::time::Duration;
 use rcgen::KeyPair;
 use tokio::sync::watch;
 
-use skein_auth::trust::ring::Private;
+use skein_auth::trust::ring::PrivateKeyPem;
 use skein_auth::trust::{CaBundle, Ca, TrustState, TrustError};
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
-use skein_node::{Order, Succession};
+use skein_node::{Order, CaRotation};
 
 use crate::agent::host::clock;
 use crate::disk::identity::IDENTITY;
@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Provides the cluster's CA certificates and, if this node has the key, the signing CA. Cheap to clone.
 #[derive(Clone)]
-pub struct Keyholder(Arc<Inner>);
+pub struct CaProvider(Arc<Inner>);
 
 struct Inner {
     me: NodeId,
@@ -36,7 +36,7 @@ struct Inner {
     ready: Mutex<(u64, Option<Arc<Ca>>)>,
 }
 
-impl Keyholder {
+impl CaProvider {
     /// Creates a provider from the CA certificate and optional key in the identity file.
     ///
     /// # Errors
@@ -90,16 +90,16 @@ impl Keyholder {
     ///
     /// # Errors
     /// Fails if a key or certificate cannot be generated.
-    pub fn succession(&self) -> anyhow::Result<Succession> {
+    pub fn succession(&self) -> anyhow::Result<CaRotation> {
         let (key, now) = (KeyPair::generate()?, clock::now().wall);
         let (next, bridge) = match self.signer() {
             Some(signer) => signer.successor(key, now)?,
             None => (Ca::new(key, "skein", now)?, String::new()),
         };
-        Ok(Succession {
+        Ok(CaRotation {
             after: self.authorities().current,
             certificate: next.pem().into(),
-            key: Private(next.key_pem()),
+            key: PrivateKeyPem(next.key_pem()),
             bridge,
         })
     }
@@ -112,7 +112,7 @@ pub(crate) async fn keep(handle: Handle, mut files: DirFiles, mut identity: Iden
     loop {
         let (trust_state, mut again) = (handle.trust_state(), false);
         if let (Some(key), Some(_), None) = (&ca_key, &trust_state.ring, trust_state.authorities()) {
-            let order = Order::Entrust { certificate: identity.authority.clone(), key: Private(key.clone()) };
+            let order = Order::Entrust { certificate: identity.authority.clone(), key: PrivateKeyPem(key.clone()) };
             again = handle.order(order).await.is_err();
         }
         if let Some((ring, key_envelope)) = &trust_state.ring {

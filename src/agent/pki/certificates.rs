@@ -32,7 +32,7 @@ use crate::config;
 use crate::disk::{Files, sealed};
 
 use super::at_rest::AtRest;
-use super::authority::Keyholder;
+use super::authority::CaProvider;
 
 /// The file that stores the certificates and their keys.
 pub const FILE: &str = "certificates";
@@ -54,7 +54,7 @@ const API_NAMES: &str = "skein.dev/api-names";
 
 /// A certificate and its key, in PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pair {
+pub struct CertKeyPair {
     /// The certificate.
     pub certificate: String,
     /// The key.
@@ -63,7 +63,7 @@ pub struct Pair {
 
 /// This node's certificates and what they were issued for.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Kept {
+pub struct NodeCerts {
     /// The DNS names in the server certificate.
     names: Vec<String>,
     /// The IP addresses in the server certificate.
@@ -74,12 +74,12 @@ pub struct Kept {
     #[serde(default)]
     authority: Option<String>,
     /// The API server's certificate and key.
-    server: Pair,
+    server: CertKeyPair,
     /// The admin's client certificate and key.
-    pub admin: Pair,
+    pub admin: CertKeyPair,
 }
 
-impl Kept {
+impl NodeCerts {
     /// Returns whether the server certificate covers `names` and `addresses`. One issued for the last address remains
     /// usable while the host has none.
     fn serves(&self, names: &[String], addresses: &[IpAddr]) -> bool {
@@ -106,18 +106,18 @@ impl Kept {
 #[serde(untagged)]
 enum Stored {
     Encrypted { encrypted: String },
-    Clear(Box<Kept>),
+    Clear(Box<NodeCerts>),
 }
 
 impl Stored {
-    fn of(kept: &Kept, at_rest: &AtRest) -> Self {
+    fn of(kept: &NodeCerts, at_rest: &AtRest) -> Self {
         if !at_rest.is_on {
             return Self::Clear(Box::new(kept.clone()));
         }
         Self::Encrypted { encrypted: at_rest.protect(FILE, &serde_json::to_string(kept).expect("it has no maps")) }
     }
 
-    fn open(self, at_rest: &AtRest) -> Option<Kept> {
+    fn open(self, at_rest: &AtRest) -> Option<NodeCerts> {
         match self {
             Self::Clear(kept) => Some(*kept),
             Self::Encrypted { encrypted } => serde_json::from_str(&at_rest.reveal(FILE, &encrypted)?).ok(),
@@ -136,7 +136,7 @@ pub struct SignRequest {
 
 /// The signed server and admin certificates, in PEM.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Signed {
+pub struct SignResponse {
     server: String,
     admin: String,
 }
@@ -145,7 +145,7 @@ pub struct Signed {
 ///
 /// # Errors
 /// Returns a message if this node has no CA key or the request is invalid.
-pub fn sign(authority: Option<&Ca>, node: &NodeId, request: &SignRequest, now: Wall) -> Result<Signed, String> {
+pub fn sign(authority: Option<&Ca>, node: &NodeId, request: &SignRequest, now: Wall) -> Result<SignResponse, String> {
     let authority = authority.ok_or("this node does not hold the CA key")?;
     if request.names.is_empty() || request.names.len() + request.addresses.len() > MAX_NAMES {
         return Err(format!("a certificate must have 1 to {MAX_NAMES} names and addresses"));
@@ -157,7 +157,7 @@ pub fn sign(authority: Option<&Ca>, node: &NodeId, request: &SignRequest, now: W
     let (server_key, admin_key) = (key(&request.server_key)?, key(&request.admin_key)?);
     let server = authority.server(&server_key, &request.names, &request.addresses, now).map_err(|e| e.to_string())?;
     let admin = authority.administrator(&admin_key, node, now).map_err(|e| e.to_string())?;
-    Ok(Signed { server, admin })
+    Ok(SignResponse { server, admin })
 }
 
 /// Serves a member's signing request.
@@ -170,11 +170,11 @@ pub async fn serve(authority: Option<&Ca>, from: &NodeId, mut stream: Stream) ->
 }
 
 /// Obtains, stores and renews this node's certificates.
-pub struct Certificates {
+pub struct NodeCertManager {
     /// This node's id and name, and the ClusterIP of the API Service.
     pub node: (NodeId, String, Ipv4Addr),
     /// The cluster CA.
-    pub keyholder: Keyholder,
+    pub keyholder: CaProvider,
     /// Used to call members that hold the CA key.
     pub calls: Arc<dyn Calls>,
     /// The known members.
@@ -184,18 +184,18 @@ pub struct Certificates {
     /// The certificate that the API server presents.
     pub api: api::Certificate,
     /// Publishes the admin certificate and the CA bundle for the kubeconfig.
-    pub admin: watch::Sender<Option<(Pair, String)>>,
+    pub admin: watch::Sender<Option<(CertKeyPair, String)>>,
     /// Returns extra names and addresses for the server certificate.
     pub more: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     at_rest: AtRest,
-    kept: Option<Kept>,
+    kept: Option<NodeCerts>,
 }
 
-impl Certificates {
+impl NodeCertManager {
     /// Loads the stored certificates, and rewrites them if `at_rest` requires the other form (encrypted or clear).
     pub fn open(
         node: (NodeId, String, Ipv4Addr),
-        keyholder: Keyholder,
+        keyholder: CaProvider,
         calls: Arc<dyn Calls>,
         directory: watch::Receiver<Arc<Directory>>,
         files: Box<dyn Files + Sync>,
@@ -245,9 +245,9 @@ impl Certificates {
             addresses: addresses.clone(),
         };
         let signed = self.have_signed(&request, now).await?;
-        let pair = |certificate, key: &KeyPair| Pair { certificate, key: key.serialize_pem() };
+        let pair = |certificate, key: &KeyPair| CertKeyPair { certificate, key: key.serialize_pem() };
         let (server, admin) = (pair(signed.server, &server), pair(signed.admin, &admin));
-        let kept = Kept { names, addresses, issued: now, authority, server, admin };
+        let kept = NodeCerts { names, addresses, issued: now, authority, server, admin };
         if kept.is_void(&self.keyholder.trust_state(), now) {
             return Err("the newly signed certificates are not valid".into());
         }
@@ -287,14 +287,14 @@ impl Certificates {
         }
     }
 
-    fn show(&self, kept: &Kept) -> Result<(), String> {
+    fn show(&self, kept: &NodeCerts) -> Result<(), String> {
         self.api.set(&kept.server.certificate, &kept.server.key).map_err(|e| e.to_string())?;
         let new = Some((kept.admin.clone(), self.keyholder.authorities().believed(clock::now().wall)));
         self.admin.send_if_modified(|admin| std::mem::replace(admin, new.clone()) != new);
         Ok(())
     }
 
-    async fn have_signed(&self, request: &SignRequest, now: Wall) -> Result<Signed, String> {
+    async fn have_signed(&self, request: &SignRequest, now: Wall) -> Result<SignResponse, String> {
         if let Some(authority) = self.keyholder.signer() {
             return sign(Some(&authority), &self.node.0, request, now);
         }
@@ -349,7 +349,7 @@ impl Certificates {
     }
 }
 
-async fn ask(calls: &dyn Calls, node: &str, request: &SignRequest) -> io::Result<Result<Signed, String>> {
+async fn ask(calls: &dyn Calls, node: &str, request: &SignRequest) -> io::Result<Result<SignResponse, String>> {
     let mut stream = calls.call(node, Call::Sign).await?;
     wire::write(&mut stream, request).await?;
     wire::read(&mut stream).await
@@ -391,9 +391,9 @@ mod tests {
     const ME: NodeId = NodeId([2; 32]);
 
     /// A fake connection to n1, which signs with the given CA if there is one.
-    struct Wire(Option<Arc<Ca>>);
+    struct FakeSigner(Option<Arc<Ca>>);
 
-    impl Calls for Wire {
+    impl Calls for FakeSigner {
         fn call(&self, _: &str, _: Call) -> BoxFuture<'static, io::Result<Stream>> {
             let authority = self.0.clone();
             Box::pin(async move {
@@ -408,7 +408,7 @@ mod tests {
         Arc::new(Ca::new(KeyPair::generate().unwrap(), "skein", clock::now().wall).unwrap())
     }
 
-    fn certificates(own: Option<&Ca>, far: Option<Arc<Ca>>, files: &MemoryFiles) -> Certificates {
+    fn certificates(own: Option<&Ca>, far: Option<Arc<Ca>>, files: &MemoryFiles) -> NodeCertManager {
         stored_with(AtRest::new(&key(2), KeyPlace::File), own, far, files)
     }
 
@@ -417,14 +417,14 @@ mod tests {
         own: Option<&Ca>,
         far: Option<Arc<Ca>>,
         files: &MemoryFiles,
-    ) -> Certificates {
+    ) -> NodeCertManager {
         let peer = Peer { name: "n1".into(), addresses: Vec::new() };
         let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
         let trust_state = TrustState { members: Members::of(cluster(), [&signed_member(1, 1)[..]]), ..TrustState::default() };
         let (pem, key) = (own.map_or("", Ca::pem), own.map(Ca::key_pem));
-        let own = Keyholder::new(ME, pem, key.as_deref(), watch::channel(Arc::new(trust_state)).1).unwrap();
+        let own = CaProvider::new(ME, pem, key.as_deref(), watch::channel(Arc::new(trust_state)).1).unwrap();
         let node = (ME, "n2".to_owned(), Ipv4Addr::new(10, 96, 0, 1));
-        Certificates::open(node, own, Arc::new(Wire(far)), directory.subscribe(), Box::new(files.clone()), at_rest)
+        NodeCertManager::open(node, own, Arc::new(FakeSigner(far)), directory.subscribe(), Box::new(files.clone()), at_rest)
     }
 
     fn here() -> Ipv4Addr {
@@ -469,7 +469,7 @@ mod tests {
             let opened = stored_with(AtRest::new(&key(2), place), None, None, &files);
             assert_eq!(opened.kept.map(|kept| kept.admin), admin);
             assert_eq!(String::from_utf8_lossy(&files.read(FILE).unwrap()).contains("PRIVATE KEY"), is_clear);
-            assert_eq!(sealed::read::<Kept>(&files, FILE).is_ok(), is_clear, "the clear form matches the released format");
+            assert_eq!(sealed::read::<NodeCerts>(&files, FILE).is_ok(), is_clear, "the clear form matches the released format");
         }
         assert!(stored_with(AtRest::new(&key(3), KeyPlace::Host), None, None, &files).kept.is_none());
     }

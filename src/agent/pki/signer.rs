@@ -20,7 +20,7 @@ use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 use crate::agent::host::clock;
 
-use super::authority::Keyholder;
+use super::authority::CaProvider;
 
 /// The only supported signer name.
 const SIGNER_NAME: &str = "kubernetes.io/kube-apiserver-client";
@@ -28,7 +28,7 @@ const SIGNER_NAME: &str = "kubernetes.io/kube-apiserver-client";
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth"];
 
 /// Signs pending requests until `shutdown`.
-pub async fn run(handle: Handle, keyholder: Keyholder, shutdown: CancellationToken) {
+pub async fn run(handle: Handle, keyholder: CaProvider, shutdown: CancellationToken) {
     let signing = async {
         let mut done = None;
         // After a failure, retry on any change.

@@ -13,11 +13,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use skein_handle::Handle;
-use skein_net::datapath::{DataPathClient, HEARTBEAT_INTERVAL, Order, Report, receive, send};
+use skein_net::datapath::{DataPathClient, HEARTBEAT_INTERVAL, AgentCommand, Report, receive, send};
 use skein_net::mesh::Directory;
 use skein_object::kinds;
 use skein_routing::delta::Delta;
-use skein_routing::http::Web;
+use skein_routing::http::GatewayConfig;
 use skein_routing::machine::Machine;
 use skein_routing::policy::Policy;
 use skein_routing::standby::Standby;
@@ -28,7 +28,7 @@ use skein_state::storage::Volume;
 
 use crate::config::{Config, DOMAIN};
 
-use super::{Followed, StatusWriter, follow};
+use super::{Derived, StatusWriter, follow};
 
 /// Maximum time a starting container waits for the data path to apply its configuration.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,14 +37,14 @@ const RESTART_BACKOFF: Duration = Duration::from_millis(200);
 /// Timeout for a node to confirm a fence. A node that any member can reach needs a fraction of it.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct Feed {
+pub struct RouteFeed {
     handle: Handle,
     members: watch::Receiver<Arc<Directory>>,
-    web: Followed<Web>,
-    policy: Followed<Policy>,
-    machine: Followed<Machine>,
-    writers: Followed<Writers>,
-    generations: Followed<Generations>,
+    web: Derived<GatewayConfig>,
+    policy: Derived<Policy>,
+    machine: Derived<Machine>,
+    writers: Derived<Writers>,
+    generations: Derived<Generations>,
     routing: routing::Config,
     /// The nodes to which the data path has a tunnel connection.
     connected: watch::Sender<BTreeSet<String>>,
@@ -55,14 +55,14 @@ pub struct Feed {
     answered: watch::Sender<u64>,
 }
 
-impl Feed {
+impl RouteFeed {
     pub fn new(handle: Handle, members: watch::Receiver<Arc<Directory>>, config: &Config, own_pods: Ipv4Net) -> Self {
         let (node, dns) = (config.node_name.clone(), config.dns_address());
         let (same, own) = (node.clone(), node.clone());
         let routing =
             routing::Config { node: node.clone(), cluster_domain: DOMAIN.into(), service_range: config.services };
         Self {
-            web: follow(&handle, Web::of),
+            web: follow(&handle, GatewayConfig::of),
             policy: follow(&handle, move |reader| Policy::of(reader, &node, own_pods, dns)),
             machine: follow(&handle, move |reader| Machine::of(reader, &same)),
             writers: follow(&handle, move |reader| Writers::of(reader, &own)),
@@ -122,12 +122,12 @@ impl Feed {
         loop {
             let (round, directory) = (*asked.borrow_and_update(), latest(&mut members));
             if directory != known {
-                send(&mut writer, &Order::Members(Arc::clone(&directory))).await?;
+                send(&mut writer, &AgentCommand::Members(Arc::clone(&directory))).await?;
                 known = directory;
             }
             let voters: BTreeSet<_> = latest(&mut trust_states).members.trusted().map(|member| member.id).collect();
             if voters != trusted {
-                send(&mut writer, &Order::Trusted(voters.clone())).await?;
+                send(&mut writer, &AgentCommand::Trusted(voters.clone())).await?;
                 trusted = voters;
             }
             let (of_services, view) = (Arc::unwrap_or_clone(latest(&mut services)), self.handle.snapshot());
@@ -145,13 +145,13 @@ impl Feed {
                 standby.apply(&mut routes, &view, &usable);
                 let delta = Delta::between(sent.as_ref().unwrap_or(&Routes::default()), &routes);
                 if sent.replace(routes).is_none() || delta != Delta::default() {
-                    send(&mut writer, &Order::Routes(Box::new(delta))).await?;
+                    send(&mut writer, &AgentCommand::Routes(Box::new(delta))).await?;
                     applied.notified().await;
                 }
                 self.answered.send_replace(round);
             }
             drop(view);
-            send(&mut writer, &Order::Heartbeat).await?;
+            send(&mut writer, &AgentCommand::Heartbeat).await?;
             loop {
                 let new_slices = self.handle.until(|view| view.last_change(&kinds::ENDPOINT_SLICE) != slices);
                 tokio::select! {
@@ -168,7 +168,7 @@ impl Feed {
                     _ = asked.changed() => break,
                     () = sleep(HEARTBEAT_INTERVAL) => {}
                 }
-                send(&mut writer, &Order::Heartbeat).await?;
+                send(&mut writer, &AgentCommand::Heartbeat).await?;
             }
         }
     }
@@ -192,7 +192,7 @@ fn latest<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
     watched.borrow_and_update().clone()
 }
 
-impl Traffic for Feed {
+impl Traffic for RouteFeed {
     fn settled(&self) -> BoxFuture<'_, ()> {
         let now = Some(self.handle.snapshot().revision());
         let settled = async move {

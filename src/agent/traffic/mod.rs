@@ -12,20 +12,20 @@ use tokio::sync::watch;
 
 use skein_base::ids::Revision;
 use skein_handle::Handle;
-use skein_net::datapath::{self, Setup, Voice};
+use skein_net::datapath::{self, Setup, Reporter};
 use skein_routing::reader::Reader;
 
-pub(super) use feed::Feed;
+pub(super) use feed::RouteFeed;
 pub(super) use steward::StatusWriter;
 
 /// Runs this process as a data path. `log` sets up logging to the given writer, as JSON if its flag is set.
 ///
 /// # Errors
 /// Fails if the process was not started by an agent or the data path cannot start.
-pub fn carry(log: impl FnOnce(Voice, bool)) -> anyhow::Result<()> {
+pub fn carry(log: impl FnOnce(Reporter, bool)) -> anyhow::Result<()> {
     let mut given = Vec::new();
     std::io::stdin().read_to_end(&mut given)?;
-    let (setup, voice): (Setup, _) = (serde_json::from_slice(&given)?, Voice::default());
+    let (setup, voice): (Setup, _) = (serde_json::from_slice(&given)?, Reporter::default());
     log(voice.clone(), setup.log_json);
     std::panic::set_hook(Box::new(|panic| tracing::error!("the data path has {panic}")));
     nix::sys::prctl::set_name(c"skein-traffic")?;
@@ -49,7 +49,7 @@ pub fn carry(log: impl FnOnce(Voice, bool)) -> anyhow::Result<()> {
 
 /// A value derived from the snapshot and kept up to date.
 #[derive(Clone)]
-struct Followed<T> {
+struct Derived<T> {
     /// The value; `None` until first computed.
     value: watch::Receiver<Option<Arc<T>>>,
     /// The snapshot revision for which the value is current.
@@ -61,7 +61,7 @@ struct Followed<T> {
 fn follow<T: Eq + Send + Sync + 'static>(
     handle: &Handle,
     compute: impl Fn(&Reader) -> T + Clone + Send + 'static,
-) -> Followed<T> {
+) -> Derived<T> {
     let ((value_in, value), (seen_in, seen), handle) = (watch::channel(None), watch::channel(None), handle.clone());
     tokio::spawn(async move {
         loop {
@@ -87,5 +87,5 @@ fn follow<T: Eq + Send + Sync + 'static>(
             }
         }
     });
-    Followed { value, seen }
+    Derived { value, seen }
 }

@@ -70,7 +70,7 @@ impl StatusWriter {
     }
 
     async fn describe(&self) -> Option<()> {
-        let (mut state, mut said) = (self.state.subscribe(), Said::default());
+        let (mut state, mut said) = (self.state.subscribe(), RecentEvents::default());
         let key = Key::cluster(&kinds::NODE, &self.node);
         loop {
             let ((tunnel, errors), node) =
@@ -114,7 +114,7 @@ impl StatusWriter {
     }
 
     async fn lead(&self) -> Option<()> {
-        let mut said = Said::default();
+        let mut said = RecentEvents::default();
         loop {
             let view = self.handle.until(|view| leads(view, &self.node)).await?;
             let (began, now) = (Instant::now(), clock::now().wall);
@@ -155,9 +155,9 @@ fn refusals(view: &Snapshot, errors: &ApplyErrors) -> Vec<Note> {
 
 /// The Events recorded so far and their times, for deduplication.
 #[derive(Default)]
-struct Said(BTreeMap<(Uid, String), Instant>);
+struct RecentEvents(BTreeMap<(Uid, String), Instant>);
 
-impl Said {
+impl RecentEvents {
     /// Records those `notes` that are new or due for a repeat, and forgets Events that no longer apply.
     fn only(&mut self, handle: &Handle, notes: Vec<Note>) {
         let before = std::mem::take(&mut self.0);

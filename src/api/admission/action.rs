@@ -15,7 +15,7 @@ use crate::routes::subresource_name;
 use crate::state::Api;
 use crate::status::Status;
 
-use super::proposed::{Action, Mutated, Objects, Proposed};
+use super::proposed::{Action, Mutated, Objects, ProposedWrite};
 
 impl Api {
     /// Admits the `CREATE` of a subresource of `key`. Returns `object` as mutating webhooks left it.
@@ -35,7 +35,7 @@ impl Api {
             options["dryRun"] = json!(["All"]);
         }
         let (operation, action) = (Operation::Create, Some(action));
-        let asked = Proposed { operation, key, part: Part::Spec, action, who, dry_run, options: &options };
+        let asked = ProposedWrite { operation, key, part: Part::Spec, action, who, dry_run, options: &options };
         self.mutate_and_judge(&asked, object).await
     }
 
@@ -56,7 +56,7 @@ impl Api {
         // A proxy's `[SCHEME:]NAME[:PORT]` must not get past a rule about NAME.
         let parts: Vec<&str> = key.name.split(':').collect();
         let key = Key::new(key.kind, &*key.namespace, parts[usize::from(parts.len() == 3)]);
-        let asked = Proposed {
+        let asked = ProposedWrite {
             operation: Operation::Connect,
             key: &key,
             part: Part::Spec,
@@ -72,7 +72,7 @@ impl Api {
         Ok(admitted.warnings)
     }
 
-    async fn mutate_and_judge(&self, asked: &Proposed<'_>, object: &Value) -> Result<Mutated, Status> {
+    async fn mutate_and_judge(&self, asked: &ProposedWrite<'_>, object: &Value) -> Result<Mutated, Status> {
         let mut mutated = self.mutate(asked, Objects { new: object, old: &Value::Null }).await?;
         let warnings = self.judge(asked, Objects { new: &mutated.object, old: &Value::Null }).await?;
         mutated.warnings.extend(warnings);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use skein_io::Stream;
-use skein_object::admission::{Hook, Place};
+use skein_object::admission::{Hook, WebhookTarget};
 
 use crate::outbound;
 use crate::state::Api;
@@ -39,11 +39,11 @@ pub async fn call(api: &Api, hook: &Hook, review: &Value) -> Result<Vec<u8>, Str
 fn target(hook: &Hook) -> Result<Target, String> {
     let timeout = format!("timeout={}s", hook.timeout.as_secs());
     match &hook.at {
-        Place::Service { namespace, name, port, path } => {
+        WebhookTarget::Service { namespace, name, port, path } => {
             let path = if path.starts_with('/') { path.clone() } else { format!("/{path}") };
             Ok(Target { host: format!("{name}.{namespace}.svc"), port: *port, path: format!("{path}?{timeout}") })
         }
-        Place::Url(url) => {
+        WebhookTarget::Url(url) => {
             let uri: Uri = url.parse().map_err(|e| format!("failed to call webhook: {e}"))?;
             let host = uri.host().ok_or("failed to call webhook: the URL has no host")?;
             let join = if uri.query().is_some() { "&" } else { "?" };
@@ -69,8 +69,8 @@ async fn post(api: &Api, hook: &Hook, target: &Target, review: &Value) -> Result
 
 async fn connect(api: &Api, hook: &Hook, target: &Target) -> Result<Stream, String> {
     match &hook.at {
-        Place::Service { namespace, name, port, .. } => outbound::to_service(api, namespace, name, *port).await,
-        Place::Url(_) => {
+        WebhookTarget::Service { namespace, name, port, .. } => outbound::to_service(api, namespace, name, *port).await,
+        WebhookTarget::Url(_) => {
             let host = target.host.trim_matches(['[', ']']);
             let stream = TcpStream::connect((host, target.port)).await;
             Ok(Box::new(stream.map_err(|e| format!("dial tcp {}:{}: connect: {e}", target.host, target.port))?))

@@ -27,17 +27,17 @@ use super::status::Status;
 
 use review::Review;
 
-pub use proposed::{Action, Mutated, Objects, Proposed};
+pub use proposed::{Action, Mutated, Objects, ProposedWrite};
 
 impl Api {
     /// Returns whether the rules of any mutating webhook match the request, ignoring the object's content.
-    pub(super) fn is_mutated(&self, asked: &Proposed<'_>) -> bool {
+    pub(super) fn is_mutated(&self, asked: &ProposedWrite<'_>) -> bool {
         let hooks = self.hooks.now(&self.handle);
         !asked.is_exempt() && hooks.mutating.iter().any(|hook| self.form(&hook.reach, asked).is_some())
     }
 
     /// Returns whether the rules of any validating webhook or policy match the request, ignoring the object's content.
-    pub(super) fn is_judged(&self, asked: &Proposed<'_>) -> bool {
+    pub(super) fn is_judged(&self, asked: &ProposedWrite<'_>) -> bool {
         let hooks = self.hooks.now(&self.handle);
         let policies = hooks.policies.iter().map(|(policy, _)| &policy.reach);
         let mut all = hooks.validating.iter().map(|hook| &hook.reach).chain(policies);
@@ -48,7 +48,7 @@ impl Api {
     ///
     /// # Errors
     /// A webhook's denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
-    pub(super) async fn mutate(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<Mutated, Status> {
+    pub(super) async fn mutate(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Mutated, Status> {
         let hooks = self.hooks.now(&self.handle);
         let mut mutated = Mutated { object: objects.new.clone(), warnings: Vec::new() };
         // The object after each webhook's call. With `reinvocationPolicy: IfNeeded`, a webhook is called again if
@@ -78,7 +78,7 @@ impl Api {
     ///
     /// # Errors
     /// The first denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
-    pub(super) async fn judge(&self, asked: &Proposed<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
+    pub(super) async fn judge(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
         let hooks = self.hooks.now(&self.handle);
         let mut warnings = self.judge_by_policies(&hooks.policies, asked, objects)?;
         let mut calls = Vec::new();
@@ -98,7 +98,7 @@ impl Api {
     fn concerned(
         &self,
         hook: &Hook,
-        asked: &Proposed<'_>,
+        asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
     ) -> Result<Option<&'static Kind>, Status> {
         let Some(form) = self.form(&hook.reach, asked) else { return Ok(None) };
@@ -118,9 +118,9 @@ impl Api {
         &self,
         hook: &Hook,
         form: &'static Kind,
-        asked: &Proposed<'_>,
+        asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
-    ) -> Result<Option<review::Answer>, Status> {
+    ) -> Result<Option<review::Allowed>, Status> {
         let [new, old] = asked.shown(objects, form);
         let uid = uid().map_err(Status::internal)?;
         let review = Review { asked, form, new: &new, old: &old, uid: &uid };

@@ -12,7 +12,7 @@ use skein_object::{Kind, patch};
 
 use crate::status::Status;
 
-use super::proposed::{Proposed, converted};
+use super::proposed::{ProposedWrite, converted};
 
 /// Patches `object`, which is in the form of the request, with a patch that was written for `form`.
 ///
@@ -21,7 +21,7 @@ use super::proposed::{Proposed, converted};
 /// upstream, `failurePolicy: Ignore` does not cover this: the webhook answered, and wanted the object changed.
 pub(super) fn apply(
     hook: &Hook,
-    asked: &Proposed<'_>,
+    asked: &ProposedWrite<'_>,
     form: &'static Kind,
     object: Value,
     patch: &[u8],

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use skein_object::admission::{Binding, Denied, MatchError, Missing, Params, Policy};
+use skein_object::admission::{Binding, Denied, MatchError, ParamNotFoundAction, ParamRef, Policy};
 use skein_object::kinds::SERVED;
 use skein_object::{Key, Kind, view};
 use skein_state::store::Entry;
@@ -13,7 +13,7 @@ use skein_state::store::Entry;
 use crate::state::Api;
 use crate::status::Status;
 
-use super::proposed::{Objects, Proposed};
+use super::proposed::{Objects, ProposedWrite};
 use super::review::Review;
 
 impl Api {
@@ -24,7 +24,7 @@ impl Api {
     pub(super) fn judge_by_policies(
         &self,
         policies: &[(Policy, Vec<Binding>)],
-        asked: &Proposed<'_>,
+        asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
     ) -> Result<Vec<String>, Status> {
         let mut warnings = Vec::new();
@@ -77,7 +77,7 @@ impl Api {
     fn binding_selects(
         &self,
         binding: &Binding,
-        asked: &Proposed<'_>,
+        asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
         form: &'static Kind,
     ) -> Result<bool, MatchError> {
@@ -90,7 +90,7 @@ impl Api {
         &self,
         policy: &Policy,
         binding: &Binding,
-        asked: &Proposed<'_>,
+        asked: &ProposedWrite<'_>,
         request: &Value,
         namespace: &Value,
     ) -> Vec<Denied> {
@@ -107,8 +107,8 @@ impl Api {
         };
         if found.is_empty() {
             return match wanted.missing {
-                Missing::Allow => Vec::new(),
-                Missing::Deny => {
+                ParamNotFoundAction::Allow => Vec::new(),
+                ParamNotFoundAction::Deny => {
                     failure("no params found for policy binding with `Deny` parameterNotFoundAction".into())
                 }
             };
@@ -125,7 +125,7 @@ impl Api {
         SERVED.iter().copied().find(fits).or_else(|| versions.map(|version| version.kind).find(fits))
     }
 
-    fn params(&self, kind: &'static Kind, wanted: &Params, namespace: &str) -> Result<Vec<Arc<Entry>>, String> {
+    fn params(&self, kind: &'static Kind, wanted: &ParamRef, namespace: &str) -> Result<Vec<Arc<Entry>>, String> {
         let view = self.handle.snapshot();
         let namespace = if kind.namespaced { wanted.namespace.as_deref().unwrap_or(namespace) } else { "" };
         if kind.namespaced && namespace.is_empty() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use skein_auth::trust::User;
-use skein_object::admission::{MatchError, Operation, Reach, forms};
+use skein_object::admission::{MatchError, Operation, RequestMatcher, forms};
 use skein_object::kinds::NAMESPACE;
 use skein_object::write::Part;
 use skein_object::{Key, Kind, view};
@@ -14,7 +14,7 @@ use crate::state::Api;
 
 /// A write under admission.
 #[derive(Clone, Copy)]
-pub struct Proposed<'a> {
+pub struct ProposedWrite<'a> {
     /// The admission operation.
     pub operation: Operation,
     /// The target object. Its kind is the version that the client used.
@@ -60,7 +60,7 @@ pub struct Mutated {
     pub warnings: Vec<String>,
 }
 
-impl Proposed<'_> {
+impl ProposedWrite<'_> {
     /// Returns the subresource name as it appears in URLs.
     pub(super) fn subresource(&self) -> &'static str {
         self.action.map_or(self.part.subresource(), |action| action.subresource)
@@ -88,7 +88,7 @@ impl Proposed<'_> {
 impl Api {
     /// Returns the version in which a webhook or policy with these rules sees the write: that of the request or an
     /// equivalent one. Returns `None` if no rule matches.
-    pub(super) fn form(&self, reach: &Reach, asked: &Proposed<'_>) -> Option<&'static Kind> {
+    pub(super) fn form(&self, reach: &RequestMatcher, asked: &ProposedWrite<'_>) -> Option<&'static Kind> {
         let (operation, kind, subresource) = (asked.operation, asked.key.kind, asked.subresource());
         if !kind.is_custom() {
             return reach.form(operation, kind, subresource, forms(kind));
@@ -102,8 +102,8 @@ impl Api {
     /// Returns whether the object, in the version `form`, and its namespace match the selectors of `reach`.
     pub(super) fn selects(
         &self,
-        reach: &Reach,
-        asked: &Proposed<'_>,
+        reach: &RequestMatcher,
+        asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
         form: &Kind,
     ) -> Result<bool, MatchError> {

@@ -10,12 +10,12 @@ use skein_object::write::Part;
 
 use crate::status::Status;
 
-use super::proposed::Proposed;
+use super::proposed::ProposedWrite;
 
 /// An AdmissionReview request.
 pub struct Review<'a> {
     /// The write under admission.
-    pub asked: &'a Proposed<'a>,
+    pub asked: &'a ProposedWrite<'a>,
     /// The version in which the webhook receives the object.
     pub form: &'static Kind,
     /// The new object, in the version `form`.
@@ -28,7 +28,7 @@ pub struct Review<'a> {
 
 /// The response of a webhook that allows the request.
 #[derive(Debug, Default, PartialEq)]
-pub struct Answer {
+pub struct Allowed {
     /// The JSON patch; empty if there is none.
     pub patch: Vec<u8>,
     /// Warnings for the client.
@@ -83,7 +83,7 @@ impl Review<'_> {
     ///
     /// # Errors
     /// A message if the response is invalid.
-    pub fn read(&self, hook: &Hook, answer: &[u8]) -> Result<Result<Answer, Status>, String> {
+    pub fn read(&self, hook: &Hook, answer: &[u8]) -> Result<Result<Allowed, Status>, String> {
         let review: Value =
             serde_json::from_slice(answer).map_err(|e| format!("received invalid webhook response: {e}"))?;
         let response = &review["response"];
@@ -109,7 +109,7 @@ impl Review<'_> {
         }
         let warnings = response["warnings"].as_array().into_iter().flatten();
         let warnings = warnings.filter_map(|w| w.as_str().map(str::to_owned)).collect();
-        Ok(Ok(Answer { patch: Self::patch(response)?, warnings }))
+        Ok(Ok(Allowed { patch: Self::patch(response)?, warnings }))
     }
 
     fn patch(response: &Value) -> Result<Vec<u8>, String> {

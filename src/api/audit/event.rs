@@ -12,7 +12,7 @@ use skein_base::ids::Uid;
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 
-use crate::asked::Asked;
+use crate::asked::RequestInfo;
 
 /// Maximum logged bytes of a path.
 const MAX_PATH: usize = 1_024;
@@ -23,7 +23,7 @@ const MAX_TEXT: usize = 256;
 #[derive(Debug, Default)]
 pub struct Trace {
     /// The request's verb and target.
-    pub asked: Option<Asked>,
+    pub asked: Option<RequestInfo>,
     /// The authenticated user.
     pub user: Option<User>,
     /// The impersonated user, if any.
@@ -35,14 +35,14 @@ pub struct Trace {
     /// Whether the response is long-running.
     pub long: bool,
     /// Annotations added during admission.
-    pub notes: Notes,
+    pub notes: AuditAnnotations,
 }
 
 /// Audit annotations added while a request is handled. Stored in the request's extensions.
 #[derive(Clone, Debug, Default)]
-pub struct Notes(Arc<Mutex<BTreeMap<&'static str, String>>>);
+pub struct AuditAnnotations(Arc<Mutex<BTreeMap<&'static str, String>>>);
 
-impl Notes {
+impl AuditAnnotations {
     /// Adds annotations. The last value for a key wins, since a write may be retried.
     pub fn add(&self, notes: Vec<(&'static str, String)>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(notes);
@@ -54,7 +54,7 @@ impl Notes {
 }
 
 /// HTTP-level details of a request.
-pub struct Outside {
+pub struct HttpInfo {
     /// Time of arrival.
     pub received: Wall,
     /// Path and query.
@@ -65,7 +65,7 @@ pub struct Outside {
     pub from: Option<SocketAddr>,
 }
 
-impl Outside {
+impl HttpInfo {
     /// Extracts the details, truncating long values.
     pub fn of(uri: &axum::http::Uri, headers: &HeaderMap, from: Option<SocketAddr>, received: Wall) -> Self {
         let agent = headers.get(header::USER_AGENT).map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned());
@@ -93,7 +93,7 @@ pub fn line(event: &Value) -> String {
 }
 
 /// Builds the audit event of a request.
-pub fn event(outside: &Outside, trace: &Trace, code: u16, now: Wall) -> Value {
+pub fn event(outside: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
     let asked = trace.asked.clone().unwrap_or_default();
     let nonce = [outside.received.0.to_be_bytes(), rand::random::<u64>().to_be_bytes()].concat();
     let mut event = json!({
@@ -139,7 +139,7 @@ fn user(user: &User) -> Value {
     fields
 }
 
-fn object(asked: &Asked) -> Value {
+fn object(asked: &RequestInfo) -> Value {
     let members = [
         ("resource", asked.resource),
         ("namespace", &asked.namespace),
@@ -161,16 +161,16 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(header::USER_AGENT, "kubectl/v1.33".parse().unwrap());
         let uri = "/api/v1/namespaces/shop/pods/web/log?follow=true".parse().unwrap();
-        let outside = Outside::of(&uri, &headers, Some("192.0.2.7:5".parse().unwrap()), Wall::from_secs(1));
+        let outside = HttpInfo::of(&uri, &headers, Some("192.0.2.7:5".parse().unwrap()), Wall::from_secs(1));
         let jane = User { name: "jane".into(), groups: vec!["ops".into()], ..User::default() };
-        let asked = Asked {
+        let asked = RequestInfo {
             verb: "get".into(),
             version: "v1",
             resource: "pods",
             subresource: "log".into(),
             namespace: "shop".into(),
             name: "web".into(),
-            ..Asked::default()
+            ..RequestInfo::default()
         };
         let trace = Trace {
             asked: Some(asked),
@@ -179,7 +179,7 @@ mod tests {
             reason: "RBAC: why".into(),
             allowed: true,
             long: true,
-            notes: Notes::default(),
+            notes: AuditAnnotations::default(),
         };
         trace.notes.add(vec![("example.com/why", "because".into())]);
         let event = event(&outside, &trace, 200, Wall::from_secs(2));

@@ -29,7 +29,7 @@ use event::{event, line};
 use refused::Refused;
 use unprivileged::Unprivileged;
 
-pub(super) use event::{Notes, Outside, Trace};
+pub(super) use event::{AuditAnnotations, HttpInfo, Trace};
 
 /// File name in the data directory. The previous file has the suffix `.1`.
 pub const FILE: &str = "audit.log";
@@ -85,7 +85,7 @@ impl Audit {
     }
 
     /// Records a request and its response code.
-    pub(super) fn record(&self, outside: &Outside, trace: &Trace, code: u16, now: Wall) {
+    pub(super) fn record(&self, outside: &HttpInfo, trace: &Trace, code: u16, now: Wall) {
         let event = || event(outside, trace, code, now);
         let is_unauthenticated = trace.user.as_ref().is_none_or(User::is_anonymous);
         let to_write = if is_unauthenticated && !trace.allowed {
@@ -132,7 +132,7 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 /// A request in progress. The server drops its handler when the client disconnects, but a write that has reached the
 /// node is still committed, so the event is written on drop.
 pub(super) struct Pending<'a> {
-    log: Option<(&'a Audit, Outside)>,
+    log: Option<(&'a Audit, HttpInfo)>,
     code: u16,
     /// The facts gathered about the request so far.
     pub trace: Trace,
@@ -140,7 +140,7 @@ pub(super) struct Pending<'a> {
 
 impl<'a> Pending<'a> {
     /// Starts tracking a request; `None` if the audit log is off.
-    pub fn new(log: Option<(&'a Audit, Outside)>) -> Self {
+    pub fn new(log: Option<(&'a Audit, HttpInfo)>) -> Self {
         Self { log, code: CLIENT_CLOSED_REQUEST, trace: Trace::default() }
     }
 
@@ -258,7 +258,7 @@ impl Writer {
 mod tests {
     use axum::http::HeaderMap;
 
-    use crate::asked::Asked;
+    use crate::asked::RequestInfo;
 
     use super::*;
 
@@ -316,9 +316,9 @@ mod tests {
         (text, events)
     }
 
-    fn outside(path: &str) -> Outside {
+    fn outside(path: &str) -> HttpInfo {
         let from = Some("192.0.2.7:5".parse().unwrap());
-        Outside::of(&path.parse().unwrap(), &HeaderMap::new(), from, Wall::from_secs(1))
+        HttpInfo::of(&path.parse().unwrap(), &HeaderMap::new(), from, Wall::from_secs(1))
     }
 
     #[test]
@@ -326,7 +326,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(dir.path(), 100_000).unwrap();
         let name = "n".repeat(60_000);
-        let asked = Asked { verb: "get".into(), resource: "pods", name, ..Asked::default() };
+        let asked = RequestInfo { verb: "get".into(), resource: "pods", name, ..RequestInfo::default() };
         let jane = User { name: "jane".into(), ..User::default() };
         for (user, times) in [(Some(jane), 1), (Some(User::anonymous()), 4_000), (None, 4_000)] {
             let code = if user.is_none() { 401 } else { 403 };
@@ -347,7 +347,7 @@ mod tests {
         let name = "a\n\"b\" \u{1b}[31m \u{7f}\u{9b}2J\u{2028}\u{202e}\u{e9}";
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(dir.path(), 100_000).unwrap();
-        let asked = Asked { resource: "pods", name: name.into(), ..Asked::default() };
+        let asked = RequestInfo { resource: "pods", name: name.into(), ..RequestInfo::default() };
         let trace = Trace { asked: Some(asked), allowed: true, ..Trace::default() };
         audit.record(&outside("/api/v1/pods"), &trace, 200, now());
         drop(audit);

@@ -13,7 +13,7 @@ use crate::params::Params;
 use crate::status::Status;
 use crate::websocket::{close, message};
 
-use super::target::{Failed, Target};
+use super::target::{ForwardError, Target};
 
 /// Maximum number of ports per request, so that a channel number fits in a byte.
 const MAX_PORTS: usize = 64;
@@ -91,7 +91,7 @@ async fn carry(
         let _ = out.send(first).await;
     }
     let carried = target.carry(port, input_rx, &out, |bytes| message(channel, bytes)).await;
-    if let Err(Failed::Unreached(why) | Failed::Broken(why)) = carried {
+    if let Err(ForwardError::Unreached(why) | ForwardError::Broken(why)) = carried {
         let _ = out.send(message(channel + 1, why.as_bytes())).await;
     }
 }

@@ -23,7 +23,7 @@ const MAX_HEADERS: usize = 16 * 1024;
 
 /// A frame from the client.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum ClientFrame {
     /// Opens a stream (`SYN_STREAM`).
     Open {
         /// The stream ID.
@@ -53,7 +53,7 @@ pub enum Said {
 /// A fatal SPDY protocol error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("SPDY: {0}")]
-pub struct Nonsense(&'static str);
+pub struct ProtocolError(&'static str);
 
 /// Decodes the client's frames.
 pub struct Reader {
@@ -77,14 +77,14 @@ impl Reader {
     ///
     /// # Errors
     /// [`ProtocolError`] if the input is not SPDY or exceeds a limit. The reader is unusable afterwards.
-    pub fn next(&mut self) -> Result<Option<Said>, Nonsense> {
+    pub fn next(&mut self) -> Result<Option<ClientFrame>, ProtocolError> {
         loop {
             let Some(head) = self.bytes.first_chunk::<8>() else { return Ok(None) };
             let first = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
             let rest = u32::from_be_bytes([head[4], head[5], head[6], head[7]]);
             let (flags, length) = (head[4], (rest & 0x00ff_ffff) as usize);
             if length > MAX_FRAME {
-                return Err(Nonsense("a frame is too long"));
+                return Err(ProtocolError("a frame is too long"));
             }
             if self.bytes.len() < 8 + length {
                 return Ok(None);
@@ -93,10 +93,10 @@ impl Reader {
             let payload = self.bytes.split_to(length).freeze();
             let fin = flags & FIN != 0;
             if first >> 31 == 0 {
-                return Ok(Some(Said::Data { stream: first, bytes: payload, fin }));
+                return Ok(Some(ClientFrame::Data { stream: first, bytes: payload, fin }));
             }
             if (first >> 16) as u16 != VERSION {
-                return Err(Nonsense("not version 3"));
+                return Err(ProtocolError("not version 3"));
             }
             if let Some(said) = self.control((first & 0xffff) as u16, &payload, fin)? {
                 return Ok(Some(said));
@@ -104,28 +104,28 @@ impl Reader {
         }
     }
 
-    fn control(&mut self, kind: u16, payload: &[u8], fin: bool) -> Result<Option<Said>, Nonsense> {
+    fn control(&mut self, kind: u16, payload: &[u8], fin: bool) -> Result<Option<ClientFrame>, ProtocolError> {
         let number = |at: usize| {
             let bytes = payload.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
-            bytes.map(u32::from_be_bytes).ok_or(Nonsense("a frame is too short"))
+            bytes.map(u32::from_be_bytes).ok_or(ProtocolError("a frame is too short"))
         };
         Ok(match kind {
             SYN_STREAM => {
                 let stream = number(0)? & 0x7fff_ffff;
-                let block = payload.get(10..).ok_or(Nonsense("a frame is too short"))?;
-                Some(Said::Open { stream, headers: parse(&self.unpack(block)?)?, fin })
+                let block = payload.get(10..).ok_or(ProtocolError("a frame is too short"))?;
+                Some(ClientFrame::Open { stream, headers: parse(&self.unpack(block)?)?, fin })
             }
-            RST_STREAM => Some(Said::Reset(number(0)? & 0x7fff_ffff)),
-            PING => Some(Said::Ping(number(0)?)),
-            GOAWAY => Some(Said::Away),
+            RST_STREAM => Some(ClientFrame::Reset(number(0)? & 0x7fff_ffff)),
+            PING => Some(ClientFrame::Ping(number(0)?)),
+            GOAWAY => Some(ClientFrame::Away),
             // Settings, window updates and further headers are not needed.
             _ => None,
         })
     }
 
     /// Decompresses a header block. All blocks of a connection form one zlib stream.
-    fn unpack(&mut self, block: &[u8]) -> Result<Vec<u8>, Nonsense> {
-        let broken = Nonsense("failed to decompress headers");
+    fn unpack(&mut self, block: &[u8]) -> Result<Vec<u8>, ProtocolError> {
+        let broken = ProtocolError("failed to decompress headers");
         let (mut unpacked, start) = (Vec::with_capacity(1024), self.headers.total_in());
         loop {
             let at = usize::try_from(self.headers.total_in() - start).expect("a block is in memory");
@@ -134,7 +134,7 @@ impl Reader {
             }
             if unpacked.len() == unpacked.capacity() {
                 if unpacked.len() >= MAX_HEADERS {
-                    return Err(Nonsense("headers are too long"));
+                    return Err(ProtocolError("headers are too long"));
                 }
                 unpacked.reserve(1024);
             }
@@ -146,7 +146,7 @@ impl Reader {
                 Ok(_) if (self.headers.total_in(), unpacked.len()) == before => return Ok(unpacked),
                 Ok(_) => {}
                 Err(error) if error.needs_dictionary().is_some() => {
-                    self.headers.set_dictionary(&self.dictionary).map_err(|_| Nonsense("wrong compression dictionary"))?;
+                    self.headers.set_dictionary(&self.dictionary).map_err(|_| ProtocolError("wrong compression dictionary"))?;
                 }
                 Err(_) => return Err(broken),
             }
@@ -154,8 +154,8 @@ impl Reader {
     }
 }
 
-fn parse(mut block: &[u8]) -> Result<BTreeMap<String, String>, Nonsense> {
-    let short = Nonsense("headers are truncated");
+fn parse(mut block: &[u8]) -> Result<BTreeMap<String, String>, ProtocolError> {
+    let short = ProtocolError("headers are truncated");
     let number = |block: &mut &[u8]| block.try_get_u32().map_err(|_| short);
     let text = |block: &mut &[u8]| {
         let length = number(block)? as usize;
@@ -239,7 +239,7 @@ mod tests {
         packer
     }
 
-    fn said(reader: &mut Reader) -> Vec<Said> {
+    fn said(reader: &mut Reader) -> Vec<ClientFrame> {
         std::iter::from_fn(|| reader.next().unwrap()).collect()
     }
 
@@ -260,10 +260,10 @@ mod tests {
         whole.push(&bytes);
         let expected = said(&mut whole);
         assert_eq!(expected.len(), 7);
-        let Said::Open { stream: 3, headers, fin: false } = &expected[2] else { panic!("{expected:?}") };
+        let ClientFrame::Open { stream: 3, headers, fin: false } = &expected[2] else { panic!("{expected:?}") };
         assert_eq!((headers["streamtype"].as_str(), headers["port"].as_str()), ("data", "80"));
-        assert_eq!(expected[3], Said::Data { stream: 3, bytes: "hello".into(), fin: false });
-        assert_eq!(expected[4..], [Said::Ping(7), Said::Reset(3), Said::Away]);
+        assert_eq!(expected[3], ClientFrame::Data { stream: 3, bytes: "hello".into(), fin: false });
+        assert_eq!(expected[4..], [ClientFrame::Ping(7), ClientFrame::Reset(3), ClientFrame::Away]);
         for at in 1..bytes.len() {
             let mut reader = Reader::new();
             reader.push(&bytes[..at]);
@@ -287,14 +287,14 @@ mod tests {
     fn nonsense_is_refused_and_never_panics() {
         let mut long = Reader::new();
         long.push(&[0, 0, 0, 1, 0, 0xff, 0xff, 0xff]);
-        assert_eq!(long.next(), Err(Nonsense("a frame is too long")));
+        assert_eq!(long.next(), Err(ProtocolError("a frame is too long")));
         let mut packer = packer();
         let bomb = "x".repeat(MAX_HEADERS);
         let mut reader = Reader::new();
         let mut packed = Vec::with_capacity(1 << 16);
         packer.compress_vec(bomb.repeat(4).as_bytes(), &mut packed, FlushCompress::Sync).unwrap();
         reader.push(&control(SYN_STREAM, &[&[0; 10][..], &packed].concat()));
-        assert_eq!(reader.next(), Err(Nonsense("headers are too long")));
+        assert_eq!(reader.next(), Err(ProtocolError("headers are too long")));
         let good = open(&mut self::packer(), 1, &[("port", "80")]);
         for at in 0..good.len() {
             for bit in 0..8 {

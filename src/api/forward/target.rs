@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use skein_io::{Containers, Ended, Frame, Session, Talk};
+use skein_io::{Containers, SessionEnd, Frame, Session, SessionChannel};
 use skein_object::Key;
 
 use crate::containers::running;
@@ -23,7 +23,7 @@ pub struct Target {
 
 /// A forwarding failure, with a message for the client.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Failed {
+pub enum ForwardError {
     /// The connection failed: nothing listens on the port, or the pod or its node is gone.
     Unreached(String),
     /// The connection broke.
@@ -61,10 +61,10 @@ impl Target {
         mut input: mpsc::Receiver<Frame>,
         out: &mpsc::Sender<T>,
         wrap: impl Fn(&[u8]) -> T,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), ForwardError> {
         let session = Session::Forward { container: self.container.clone(), port };
         let begun = self.containers.begin(&self.node, session).await;
-        let Talk { say, mut hear } = begun.map_err(|why| Failed::Unreached(self.failed(port, &why)))?;
+        let SessionChannel { say, mut hear } = begun.map_err(|why| ForwardError::Unreached(self.failed(port, &why)))?;
         let up = async {
             while let Some(frame) = input.recv().await {
                 if say.send(frame).await.is_err() {
@@ -77,12 +77,12 @@ impl Target {
             loop {
                 let why = match hear.recv().await {
                     Some(Frame::Output(bytes)) if out.send(wrap(&bytes)).await.is_err() => return Ok(()),
-                    Some(Frame::Ended(Ended::Exit(_))) => return Ok(()),
-                    Some(Frame::Ended(Ended::Failed(why))) => why,
+                    Some(Frame::Ended(SessionEnd::Exit(_))) => return Ok(()),
+                    Some(Frame::Ended(SessionEnd::Failed(why))) => why,
                     Some(_) => continue,
                     None => format!("the connection to node {} was lost", self.node),
                 };
-                return Err(Failed::Broken(self.failed(port, &why)));
+                return Err(ForwardError::Broken(self.failed(port, &why)));
             }
         };
         tokio::select! {

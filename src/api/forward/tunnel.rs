@@ -13,8 +13,8 @@ use skein_io::Frame;
 
 use crate::websocket::close;
 
-use super::spdy::{self, Reader, Said, Writer};
-use super::target::{Failed, Target};
+use super::spdy::{self, Reader, ClientFrame, Writer};
+use super::target::{ForwardError, Target};
 
 /// Number of queued frames at which backpressure applies.
 const QUEUE_CAPACITY: usize = 16;
@@ -74,12 +74,12 @@ impl Session<'_> {
     }
 
     /// Handles one frame. Returns whether the session continues.
-    async fn hear(&mut self, said: Said, writer: &mut Writer) -> bool {
+    async fn hear(&mut self, said: ClientFrame, writer: &mut Writer) -> bool {
         while let Some(Ok(ended)) = self.tasks.try_join_next() {
             self.inputs.remove(&ended);
         }
         match said {
-            Said::Open { stream, headers, .. } => {
+            ClientFrame::Open { stream, headers, .. } => {
                 if self.errors.len() + self.inputs.len() >= MAX_STREAMS {
                     return false;
                 }
@@ -96,7 +96,7 @@ impl Session<'_> {
                 }
                 sent
             }
-            Said::Data { stream, bytes, fin } => {
+            ClientFrame::Data { stream, bytes, fin } => {
                 // Error streams have no input, so their frames are ignored.
                 if let Some(input) = self.inputs.get(&stream) {
                     if !bytes.is_empty() {
@@ -108,12 +108,12 @@ impl Session<'_> {
                 }
                 true
             }
-            Said::Reset(stream) => {
+            ClientFrame::Reset(stream) => {
                 self.inputs.remove(&stream);
                 true
             }
-            Said::Ping(id) => self.out.send(spdy::pong(id)).await.is_ok(),
-            Said::Away => false,
+            ClientFrame::Ping(id) => self.out.send(spdy::pong(id)).await.is_ok(),
+            ClientFrame::Away => false,
         }
     }
 
@@ -125,10 +125,10 @@ impl Session<'_> {
             let failed = match port.parse() {
                 Ok(port) => {
                     match target.carry(port, input_rx, &out, |bytes| spdy::data(stream, bytes, false)).await {
-                        Err(Failed::Unreached(why)) => why,
+                        Err(ForwardError::Unreached(why)) => why,
                         // kubectl aborts the whole session on any error message. A broken connection, such as one reset
                         // by the server, says nothing about the next one, so just close it.
-                        Err(Failed::Broken(why)) => {
+                        Err(ForwardError::Broken(why)) => {
                             tracing::debug!(why, "a forwarded connection broke");
                             String::new()
                         }
@@ -165,9 +165,9 @@ mod tests {
         for (stream, kind) in [(error, "error"), (data, "data")] {
             let headers = [("streamtype", kind), ("requestid", request.as_str()), ("port", port)];
             let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-            assert!(session.hear(Said::Open { stream, headers, fin: kind == "error" }, &mut writer).await);
+            assert!(session.hear(ClientFrame::Open { stream, headers, fin: kind == "error" }, &mut writer).await);
         }
-        assert!(session.hear(Said::Data { stream: data, bytes: "x".into(), fin: true }, &mut writer).await);
+        assert!(session.hear(ClientFrame::Data { stream: data, bytes: "x".into(), fin: true }, &mut writer).await);
         let ends = |frame: &Bytes, stream: u32| frame.starts_with(&stream.to_be_bytes()) && frame[4] == 1;
         loop {
             let frame = frames.recv().await.expect("the session goes on");

@@ -30,10 +30,10 @@ pub use custom::Documents;
 
 /// The lazily built documents of the built-in kinds.
 #[derive(Debug, Default)]
-pub struct OpenApi(OnceCell<Made>);
+pub struct OpenApi(OnceCell<Built>);
 
 #[derive(Debug)]
-struct Made {
+struct Built {
     index: Bytes,
     documents: BTreeMap<(&'static str, &'static str), Document>,
 }
@@ -66,13 +66,13 @@ impl OpenApi {
         made.documents.get(&(group, version)).ok_or_else(Status::no_such_path)?.answer(headers, params)
     }
 
-    async fn made(&self) -> Result<&Made, Status> {
+    async fn made(&self) -> Result<&Built, Status> {
         let make = || async { tokio::task::spawn_blocking(make).await.map_err(Status::internal)? };
         self.0.get_or_try_init(make).await
     }
 }
 
-fn make() -> Result<Made, Status> {
+fn make() -> Result<Built, Status> {
     let mut documents = BTreeMap::new();
     for (group, version) in openapi::group_versions() {
         let text =
@@ -89,7 +89,7 @@ fn make() -> Result<Made, Status> {
     let documents = documents
         .into_iter()
         .map(|((group, version), (_, gzipped))| ((group, version), Document { gzipped, hash: hash(group, version) }));
-    Ok(Made { documents: documents.collect(), index: json::write(&index).into() })
+    Ok(Built { documents: documents.collect(), index: json::write(&index).into() })
 }
 
 #[cfg(test)]

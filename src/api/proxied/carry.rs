@@ -11,10 +11,10 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 use tokio_rustls::TlsConnector;
 
-use skein_io::{Frame, MAX_CHUNK_BYTES, Stream, Talk};
+use skein_io::{Frame, MAX_CHUNK_BYTES, Stream, SessionChannel};
 
 /// Adapts a port-forward session to a byte stream.
-pub fn carry(mut talk: Talk) -> Stream {
+pub fn carry(mut talk: SessionChannel) -> Stream {
     let (here, there) = duplex(2 * MAX_CHUNK_BYTES);
     tokio::spawn(async move {
         let (mut reader, mut writer) = split(there);
@@ -59,7 +59,7 @@ pub async fn encrypted(stream: Stream) -> io::Result<Stream> {
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCert(provider)))
         .with_no_client_auth();
     let name = ServerName::try_from("skein.invalid").map_err(io::Error::other)?;
     Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
@@ -67,9 +67,9 @@ pub async fn encrypted(stream: Stream) -> io::Result<Stream> {
 
 /// Accepts any server that has the key of its certificate.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCert(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCert {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -106,7 +106,7 @@ impl ServerCertVerifier for Anybody {
 
 #[cfg(test)]
 mod tests {
-    use skein_io::{Ended, talk};
+    use skein_io::{SessionEnd, talk};
 
     use super::*;
 
@@ -117,7 +117,7 @@ mod tests {
         stream.write_all(b"question").await.unwrap();
         assert_eq!(there.hear.recv().await, Some(Frame::Input("question".into())));
         there.say.send(Frame::Output("answer".into())).await.unwrap();
-        there.say.send(Frame::Ended(Ended::Exit(0))).await.unwrap();
+        there.say.send(Frame::Ended(SessionEnd::Exit(0))).await.unwrap();
         let mut heard = String::new();
         stream.read_to_string(&mut heard).await.unwrap();
         assert_eq!(heard, "answer");

@@ -20,33 +20,33 @@ use super::carry::{carry, encrypted};
 
 /// An HTTP backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
-    way: Way,
+pub struct Backend {
+    way: Transport,
     /// The value of the `Host` header.
     pub host: String,
     tls: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Way {
+enum Transport {
     /// A port of the pod that `container` on `node` belongs to.
     Pod { node: String, container: String, port: u16 },
     /// An address that this machine can reach directly.
     Address(SocketAddrV4),
 }
 
-impl Place {
+impl Backend {
     /// Connects to the backend.
     ///
     /// # Errors
     /// A message if the connection is refused or the node is unreachable.
     pub async fn connect(&self, containers: &Arc<dyn Containers>) -> Result<Stream, String> {
         let stream: Stream = match &self.way {
-            Way::Pod { node, container, port } => {
+            Transport::Pod { node, container, port } => {
                 let session = Session::Forward { container: container.clone(), port: *port };
                 carry(containers.begin(node, session).await?)
             }
-            Way::Address(address) => {
+            Transport::Address(address) => {
                 Box::new(TcpStream::connect(address).await.map_err(|e| format!("dial tcp {address}: {e}"))?)
             }
         };
@@ -56,20 +56,20 @@ impl Place {
 
 /// The scheme, name and port in a proxy URL.
 #[derive(Debug, PartialEq, Eq)]
-struct Named<'a> {
+struct SchemeNamePort<'a> {
     tls: bool,
     name: &'a str,
     port: &'a str,
 }
 
 /// Parses like upstream's `SplitSchemeNamePort`.
-fn named(text: &str) -> Option<Named<'_>> {
+fn named(text: &str) -> Option<SchemeNamePort<'_>> {
     let parts: Vec<&str> = text.split(':').collect();
     match *parts.as_slice() {
-        [name] => Some(Named { tls: false, name, port: "" }),
-        [name, port] => Some(Named { tls: false, name, port }),
-        ["http" | "", name, port] => Some(Named { tls: false, name, port }),
-        ["https", name, port] => Some(Named { tls: true, name, port }),
+        [name] => Some(SchemeNamePort { tls: false, name, port: "" }),
+        [name, port] => Some(SchemeNamePort { tls: false, name, port }),
+        ["http" | "", name, port] => Some(SchemeNamePort { tls: false, name, port }),
+        ["https", name, port] => Some(SchemeNamePort { tls: true, name, port }),
         _ => None,
     }
     .filter(|named| !named.name.is_empty())
@@ -79,9 +79,9 @@ fn named(text: &str) -> Option<Named<'_>> {
 ///
 /// # Errors
 /// 404 if the object does not exist, 400 for an invalid name or unscheduled pod, 503 without an endpoint or port.
-pub fn find(view: &Snapshot, key: &Key) -> Result<Place, Status> {
+pub fn find(view: &Snapshot, key: &Key) -> Result<Backend, Status> {
     let invalid = || Status::bad_request(format!("invalid {} request {:?}", key.kind.singular, &*key.name));
-    let Named { tls, name, port } = named(&key.name).ok_or_else(invalid)?;
+    let SchemeNamePort { tls, name, port } = named(&key.name).ok_or_else(invalid)?;
     let key = Key::new(key.kind, &*key.namespace, name);
     let object = view.get(&key).ok_or_else(|| Status::not_found(&key))?.value();
     let (way, host) = match key.kind {
@@ -90,10 +90,10 @@ pub fn find(view: &Snapshot, key: &Key) -> Result<Place, Status> {
         kind if *kind == NODE => node(&object, port)?,
         _ => return Err(invalid()),
     };
-    Ok(Place { way, host, tls })
+    Ok(Backend { way, host, tls })
 }
 
-fn pod(key: &Key, pod: &Value, port: &str) -> Result<(Way, String), Status> {
+fn pod(key: &Key, pod: &Value, port: &str) -> Result<(Transport, String), Status> {
     let number = if port.is_empty() {
         let ports = pod["spec"]["containers"]
             .as_array()
@@ -109,15 +109,15 @@ fn pod(key: &Key, pod: &Value, port: &str) -> Result<(Way, String), Status> {
 }
 
 /// Returns the transport to a port of a running pod.
-fn into(key: &Key, pod: &Value, port: u16) -> Result<Way, Status> {
+fn into(key: &Key, pod: &Value, port: u16) -> Result<Transport, Status> {
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty());
     let node = node.ok_or_else(|| Status::bad_request(format!("pod {} does not have a host assigned", key.name)))?;
     let container =
         running(pod, None).ok_or_else(|| Status::unavailable(format!("pod {} has no running container", key.name)))?;
-    Ok(Way::Pod { node: node.to_owned(), container, port })
+    Ok(Transport::Pod { node: node.to_owned(), container, port })
 }
 
-fn service(view: &Snapshot, key: &Key, service: &Value, port: &str) -> Result<(Way, String), Status> {
+fn service(view: &Snapshot, key: &Key, service: &Value, port: &str) -> Result<(Transport, String), Status> {
     let ports = || service["spec"]["ports"].as_array().into_iter().flatten();
     let number = port.parse::<u64>().ok();
     let wanted = ports().find(|p| port.is_empty() || p["name"] == port || number.is_some_and(|n| p["port"] == n));
@@ -131,7 +131,7 @@ fn service(view: &Snapshot, key: &Key, service: &Value, port: &str) -> Result<(W
     let found = pod.as_ref().and_then(|pod| view.get(pod));
     match (pod, found) {
         (Some(pod), Some(entry)) => Ok((into(pod, &entry.value(), *number)?, host)),
-        _ => Ok((Way::Address(SocketAddrV4::new(*address, *number)), host)),
+        _ => Ok((Transport::Address(SocketAddrV4::new(*address, *number)), host)),
     }
 }
 
@@ -154,7 +154,7 @@ fn ready(view: &Snapshot, service: &Key, port: &str) -> Vec<(Ipv4Addr, u16, Opti
     found
 }
 
-fn node(node: &Value, port: &str) -> Result<(Way, String), Status> {
+fn node(node: &Value, port: &str) -> Result<(Transport, String), Status> {
     let name = node["metadata"]["name"].as_str().unwrap_or_default();
     let needed = || Status::bad_request(format!("node {name:?} has no kubelet endpoint: specify a port, as in {name}:9100"));
     let port = port.parse().map_err(|_| needed())?;
@@ -162,7 +162,7 @@ fn node(node: &Value, port: &str) -> Result<(Way, String), Status> {
     let address = addresses.find(|a| a["type"] == "InternalIP").and_then(|a| a["address"].as_str()?.parse().ok());
     let address: Ipv4Addr =
         address.ok_or_else(|| Status::unavailable(format!("node {name:?} has no known address")))?;
-    Ok((Way::Address(SocketAddrV4::new(address, port)), format!("{address}:{port}")))
+    Ok((Transport::Address(SocketAddrV4::new(address, port)), format!("{address}:{port}")))
 }
 
 #[cfg(test)]
@@ -205,14 +205,14 @@ mod tests {
         ])
     }
 
-    fn pod_way(port: u16) -> Way {
-        Way::Pod { node: "n2".into(), container: "c1".into(), port }
+    fn pod_way(port: u16) -> Transport {
+        Transport::Pod { node: "n2".into(), container: "c1".into(), port }
     }
 
     #[test]
     fn names_have_schemes_and_ports() {
-        assert_eq!(named("https:web:443"), Some(Named { tls: true, name: "web", port: "443" }));
-        assert_eq!(named("web:http"), Some(Named { tls: false, name: "web", port: "http" }));
+        assert_eq!(named("https:web:443"), Some(SchemeNamePort { tls: true, name: "web", port: "443" }));
+        assert_eq!(named("web:http"), Some(SchemeNamePort { tls: false, name: "web", port: "http" }));
         assert_eq!((named("ftp:web:1"), named(":80"), named("a:b:c:d")), (None, None, None));
     }
 
@@ -230,6 +230,6 @@ mod tests {
         assert_eq!(find(&SERVICE, "web:x").unwrap_err(), "no service port \"x\" found for service \"web\"");
         assert_eq!(find(&POD, "none:80").unwrap_err(), "pods \"none\" not found");
         let node = super::find(&view, &Key::cluster(&NODE, "n1:9100")).unwrap();
-        assert_eq!((node.way, &*node.host), (Way::Address("192.0.2.7:9100".parse().unwrap()), "192.0.2.7:9100"));
+        assert_eq!((node.way, &*node.host), (Transport::Address("192.0.2.7:9100".parse().unwrap()), "192.0.2.7:9100"));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+use skein_auth::trust::service_account::{BoundObject, Claims, ISSUER, KubernetesClaims};
 
 use crate::clock::now;
 use crate::discovery::builtin;
@@ -52,12 +52,12 @@ impl Cluster {
         self.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
         let made = self.get(&format!("/api/v1/namespaces/default/serviceaccounts/{name}")).await.1;
         let uid = made["metadata"]["uid"].as_str().unwrap().to_owned();
-        let kubernetes = Kubernetes {
+        let kubernetes = KubernetesClaims {
             namespace: "default".into(),
             node: None,
             pod: None,
             secret: None,
-            serviceaccount: Bound { name: name.into(), uid },
+            serviceaccount: BoundObject { name: name.into(), uid },
         };
         let then = skein_base::time::Wall(now().0 - i64::try_from(age.as_micros()).unwrap());
         issuer().sign(&Claims::new(issuer().id(), kubernetes, vec![ISSUER.into()], then, Some(life)))

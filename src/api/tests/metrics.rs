@@ -6,7 +6,7 @@ use axum::http::Method;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
-use skein_io::{Amounts, ContainerUsage, Usage};
+use skein_io::{ResourceUsage, ContainerUsage, Usage};
 
 use super::{Cluster, PODS, pod};
 
@@ -15,7 +15,7 @@ pub fn usage(node: &str) -> Result<Usage, String> {
     if node != "n1" {
         return Err(format!("node {node} does not answer"));
     }
-    let amounts = |nano_cores| Amounts { nano_cores, bytes: 5 << 20 };
+    let amounts = |nano_cores| ResourceUsage { nano_cores, bytes: 5 << 20 };
     let container = |name: &str| ContainerUsage {
         namespace: "default".into(),
         pod: "web".into(),

@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_auth::trust::{ADMINS, Issuer, User};
 use skein_handle::{Handle, channel};
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel, Usage};
 
 use super::{Api, Tokens};
 
@@ -64,7 +64,7 @@ impl Meters for FakeLogs {
 }
 
 impl Sessions for FakeLogs {
-    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
+    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         sessions::begin(node, session)
     }
 }

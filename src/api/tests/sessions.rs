@@ -10,7 +10,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use skein_io::{Ended, Frame, talk};
+use skein_io::{SessionEnd, Frame, talk};
 
 use super::*;
 
@@ -21,7 +21,7 @@ const V4: &str = "v4.channel.k8s.io";
 /// Starts a fake session. A command prints its first argument and its session details, echoes its input until EOF, and
 /// exits with its second argument as the code. Port 80 echoes, port 82 resets the connection on the first input, and
 /// other ports refuse the connection.
-pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
+pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
     let node = node.to_owned();
     Box::pin(async move {
         let (first, code) = match session {
@@ -52,7 +52,7 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<T
             }
             // Without an exit code, simulate a lost node.
             match code {
-                Some(code) => there.say.send(Frame::Ended(Ended::Exit(code))).await,
+                Some(code) => there.say.send(Frame::Ended(SessionEnd::Exit(code))).await,
                 None => Ok(()),
             }
         });
@@ -61,11 +61,11 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<T
 }
 
 /// Returns a connection that is reset on its first input.
-fn resets() -> Talk {
+fn resets() -> SessionChannel {
     let (here, mut there) = talk();
     tokio::spawn(async move {
         there.hear.recv().await;
-        let _ = there.say.send(Frame::Ended(Ended::Failed("Connection reset by peer".into()))).await;
+        let _ = there.say.send(Frame::Ended(SessionEnd::Failed("Connection reset by peer".into()))).await;
     });
     here
 }

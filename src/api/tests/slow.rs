@@ -12,7 +12,7 @@ use skein_state::store::snapshot::HISTORY_PER_KIND;
 use crate::clock::now;
 use crate::filter::Filter;
 use crate::params::Params;
-use crate::present::Lens;
+use crate::present::Renderer;
 use crate::server::SEND_TIMEOUT;
 use crate::watch::{self, Options, Scope};
 
@@ -25,7 +25,7 @@ impl Cluster {
     fn watch_with_bookmarks(&self, query: &str) -> Lines {
         let params = Params::parse(&format!("allowWatchBookmarks=true&{query}"));
         let options = Options::parse(&params).unwrap().with_bookmarks_every(Duration::from_millis(10));
-        let lens = Lens::of(&CONFIG_MAP, &HeaderMap::new(), &params, now()).unwrap();
+        let lens = Renderer::of(&CONFIG_MAP, &HeaderMap::new(), &params, now()).unwrap();
         let scope = Scope { kind: &CONFIG_MAP, namespace: None, filter: Filter::parse(&CONFIG_MAP, &params).unwrap() };
         Lines::reading(watch::watch(&self.api.hub, scope, options, lens, self.shutdown.clone()))
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use skein_auth::trust::fixtures::{cluster, id, key, member, signed_member};
-use skein_auth::trust::service_account::{Bound, Claims, ISSUER, Kubernetes};
+use skein_auth::trust::service_account::{BoundObject, Claims, ISSUER, KubernetesClaims};
 use skein_auth::trust::{Issuer, Member, Members, Role, TrustState};
 use skein_base::ids::{Revision, Uid};
 use skein_base::time::Wall;
@@ -31,12 +31,12 @@ fn is_accepted(sources: &Value, audiences: &[&str], issued: Wall, life: Option<D
         let object = json!({"metadata": {"name": name, "namespace": "shop", "uid": uid}, "spec": spec});
         let revision = Revision(view.revision().0 + 1);
         view.show(&key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
-        Bound { name: name.into(), uid }
+        BoundObject { name: name.into(), uid }
     });
     let records = [signed_member(1, 1), Member { role: Role::Worker, ..member(2, 1) }.sign(&key(1))];
     let members = Members::of(cluster(), records.iter().map(Vec::as_slice));
     let trust_state = watch::channel(Arc::new(TrustState { members, ..TrustState::default() })).1;
-    let kubernetes = Kubernetes { namespace: "shop".into(), node: None, pod: Some(pod), secret: None, serviceaccount };
+    let kubernetes = KubernetesClaims { namespace: "shop".into(), node: None, pod: Some(pod), secret: None, serviceaccount };
     let claims = Claims::new(id(2), kubernetes, audiences.iter().map(|&it| it.into()).collect(), issued, life);
     Tokens { issuer: Issuer::new(key(1)), trust_state }.check(&Issuer::new(key(2)).sign(&claims), &view, NOW).is_ok()
 }

@@ -4,12 +4,12 @@ use serde_json::Value;
 
 use skein_auth::trust::User;
 use skein_object::admission::Operation;
-use skein_object::write::{self, FieldValidation, How, Part, Rules, WriteError, Written};
+use skein_object::write::{self, FieldValidation, ApplyOptions, Part, Rules, WriteError, Written};
 use skein_object::{Key, view};
 
-use crate::admission::{Objects, Proposed};
-use crate::audit::Notes;
-use crate::present::Lens;
+use crate::admission::{Objects, ProposedWrite};
+use crate::audit::AuditAnnotations;
+use crate::present::Renderer;
 use crate::refusals;
 use crate::state::Api;
 use crate::status::Status;
@@ -25,7 +25,7 @@ pub struct Request<'a> {
     /// The API state.
     pub api: &'a Api,
     /// The kind and version that the client uses.
-    pub lens: &'a Lens,
+    pub lens: &'a Renderer,
     /// The requesting user.
     pub who: &'a User,
     /// The request's options.
@@ -33,13 +33,13 @@ pub struct Request<'a> {
     /// The options as sent to webhooks.
     pub shown_options: &'a Value,
     /// The request's audit annotations.
-    pub notes: Option<&'a Notes>,
+    pub notes: Option<&'a AuditAnnotations>,
 }
 
 impl Request<'_> {
-    fn asked<'b>(&'b self, operation: Operation, key: &'b Key, part: Part) -> Proposed<'b> {
+    fn asked<'b>(&'b self, operation: Operation, key: &'b Key, part: Part) -> ProposedWrite<'b> {
         let (dry_run, options) = (self.options.dry_run, self.shown_options);
-        Proposed { operation, key, part, action: None, who: self.who, dry_run, options }
+        ProposedWrite { operation, key, part, action: None, who: self.who, dry_run, options }
     }
 
     /// Converts an object to the request's version, or to a Scale for that subresource.
@@ -119,7 +119,7 @@ impl Request<'_> {
         key: &Key,
         current: Option<&Value>,
         body: &[u8],
-        how: How<'_>,
+        how: ApplyOptions<'_>,
     ) -> Result<Written, Status> {
         let rules = self.lens.rules();
         let operation = if current.is_some() { Operation::Update } else { Operation::Create };
@@ -148,14 +148,14 @@ impl Request<'_> {
     }
 
     /// Returns whether a webhook or LimitRange may mutate the object.
-    fn is_mutated(&self, asked: &Proposed<'_>) -> bool {
+    fn is_mutated(&self, asked: &ProposedWrite<'_>) -> bool {
         self.api.is_mutated(asked) || self.api.is_completed(asked)
     }
 
     /// Runs mutating admission, then decodes and validates the result as if the client had sent it.
     async fn mutated(
         &self,
-        asked: &Proposed<'_>,
+        asked: &ProposedWrite<'_>,
         first: Written,
         current: &Value,
         make: impl Fn(&[u8]) -> Result<Written, WriteError>,
@@ -172,7 +172,7 @@ impl Request<'_> {
     }
 
     /// Runs validating admission. Quota comes last, so that only objects that will be created are charged.
-    async fn judged(&self, asked: &Proposed<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
+    async fn judged(&self, asked: &ProposedWrite<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
         self.api.limit(asked, Objects { new: &written.object, old: current })?;
         let warnings = self.api.secure(asked, Objects { new: &written.object, old: current }, self.notes)?;
         written.warnings.extend(warnings);
@@ -202,7 +202,7 @@ pub async fn deleted(
 ) -> Result<Option<Vec<String>>, Status> {
     let options = shown_options("DeleteOptions", dry_run, None);
     let asked =
-        Proposed { operation: Operation::Delete, key, part: Part::Spec, action: None, who, dry_run, options: &options };
+        ProposedWrite { operation: Operation::Delete, key, part: Part::Spec, action: None, who, dry_run, options: &options };
     let objects = Objects { new: &Value::Null, old: object };
     if !api.is_mutated(&asked) && !api.is_judged(&asked) {
         return Ok(None);

@@ -4,11 +4,11 @@ use axum::body::Body;
 use axum::http::{Response, StatusCode};
 
 use skein_object::Key;
-use skein_object::write::{self, How, Part, Written};
+use skein_object::write::{self, ApplyOptions, Part, Written};
 use skein_state::store::{Change, Committed, Entry, Rejected};
 
 use crate::answer::warn;
-use crate::asked::Asked;
+use crate::asked::RequestInfo;
 use crate::body;
 use crate::state::{Api, Call};
 use crate::status::Status;
@@ -30,7 +30,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         let message = "Required value: is required for apply patch";
         return Err(Status::missing_option("PatchOptions", "fieldManager", message));
     }
-    let how = How { part, validation: options.validation, by: options.by(part), force: params.flag("force") };
+    let how = ApplyOptions { part, validation: options.validation, by: options.by(part), force: params.flag("force") };
     let bytes = body::read(headers, call.body).await?;
     let shown_options = shown_options("PatchOptions", options.dry_run, params.text("fieldManager"));
     let notes = call.head.extensions.get();
@@ -46,7 +46,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         if current.is_none() {
             open(&lens)?;
             // An apply that creates the object needs the create permission.
-            api.authorize(&call.who, &Asked::of_key("create", key))?;
+            api.authorize(&call.who, &RequestInfo::of_key("create", key))?;
         }
         let written = request.applied(key, current.as_ref(), &bytes, how).await?;
         api.may_grant(&call.who, key, current.as_ref(), &written.object)?;

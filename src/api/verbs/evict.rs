@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::Value;
 
-use skein_object::decode::{self, BadBody, FieldValidation, Target};
+use skein_object::decode::{self, DecodeError, FieldValidation, Target};
 use skein_object::disruption::{self, Disruption, Ledger};
 use skein_object::{Key, Selector, kinds, schema};
 use skein_state::store::{Change, Entry, Precondition, Rejected, Snapshot};
@@ -61,8 +61,8 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
                 return Ok(answer::warn(created, &[admitted.warnings, warnings].concat()));
             }
             // A concurrent eviction used this budget.
-            Err(Spent::Before) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
-            Err(Spent::Not(status)) => return Err(status),
+            Err(SpendError::Before) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
+            Err(SpendError::Not(status)) => return Err(status),
         }
     }
     Err(Status::modified(key))
@@ -80,8 +80,8 @@ fn read(key: &Key, bytes: &[u8], media: &str) -> Result<Value, Status> {
     let target = Target { group: "policy", version: "v1", kind: "Eviction", shape };
     let read = decode::decode(&target, bytes, media, FieldValidation::Ignore);
     let eviction = read.map_err(|bad| match bad {
-        BadBody::Content(why) => Status::bad_request(why),
-        BadBody::MediaType(why) => Status::unsupported_media_type(why),
+        DecodeError::Content(why) => Status::bad_request(why),
+        DecodeError::MediaType(why) => Status::unsupported_media_type(why),
     })?;
     let named = |field: &str| eviction.object["metadata"][field].as_str().unwrap_or_default();
     if named("name") != key.name {
@@ -127,13 +127,13 @@ fn may_go_unasked(pod: &Entry, budget: &Entry) -> bool {
 }
 
 /// The reason why the budget could not be spent.
-enum Spent {
+enum SpendError {
     /// The ledger changed concurrently. Retry.
     Before,
     Not(Status),
 }
 
-impl From<Rejected> for Spent {
+impl From<Rejected> for SpendError {
     fn from(rejected: Rejected) -> Self {
         match rejected {
             Rejected::Stale { .. } | Rejected::AlreadyExists { .. } => Self::Before,
@@ -143,13 +143,13 @@ impl From<Rejected> for Spent {
 }
 
 /// Adds the pod to the budget's ledger, if the budget allows a disruption.
-async fn spend(api: &Api, snapshot: &Snapshot, pod: &Entry, budget: &Entry, dry_run: bool) -> Result<(), Spent> {
+async fn spend(api: &Api, snapshot: &Snapshot, pod: &Entry, budget: &Entry, dry_run: bool) -> Result<(), SpendError> {
     let at = disruption::key(&budget.key);
     let lease = snapshot.get(&at);
     let mut ledger = lease.map(|lease| disruption::entries(&lease.value(), now())).unwrap_or_default();
     let object = budget.value();
     if let Some(why) = why_not(&object, &ledger) {
-        return Err(Spent::Not(Status::too_many_requests(REFUSED, "DisruptionBudget", why)));
+        return Err(SpendError::Not(Status::too_many_requests(REFUSED, "DisruptionBudget", why)));
     }
     ledger.insert(pod.key.name.clone(), now().to_string());
     let object = disruption::written(&object, &at, lease.map(|lease| lease.value()), &ledger);

@@ -4,7 +4,7 @@ use axum::http::{HeaderMap, header};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use skein_object::write::{By, FieldValidation, Part};
+use skein_object::write::{WriteInfo, FieldValidation, Part};
 
 use crate::body;
 use crate::clock::now;
@@ -54,9 +54,9 @@ impl Options {
     }
 
     /// Returns the `managedFields` attribution for a write of `part`.
-    pub fn by(&self, part: Part) -> By<'_> {
+    pub fn by(&self, part: Part) -> WriteInfo<'_> {
         let now = Timestamp::from_microsecond(now().0).unwrap_or_default();
-        By { manager: &self.manager, subresource: part.subresource(), now }
+        WriteInfo { manager: &self.manager, subresource: part.subresource(), now }
     }
 }
 

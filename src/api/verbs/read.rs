@@ -15,7 +15,7 @@ use crate::filter::Filter;
 use crate::lists::Token;
 use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::params::Params;
-use crate::present::{Lens, ListMeta};
+use crate::present::{Renderer, ListMeta};
 use crate::state::Api;
 use crate::status::Status;
 use crate::watch::{self, Options, Scope};
@@ -69,7 +69,7 @@ pub async fn collection(
     list(api, &scope, lens, params).await
 }
 
-async fn list(api: &Api, scope: &Scope, lens: Lens, params: &Params) -> Result<Response<Body>, Status> {
+async fn list(api: &Api, scope: &Scope, lens: Renderer, params: &Params) -> Result<Response<Body>, Status> {
     let limit = params.number("limit")?.and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0);
     let token = params.text("continue").map(Token::parse).transpose()?;
     let snapshot = match &token {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use skein_auth::authorization::Attributes;
 use skein_auth::trust::User;
 use skein_auth::trust::service_account::ISSUER;
-use skein_object::decode::{self, BadBody, Decoded, Target};
+use skein_object::decode::{self, DecodeError, Decoded, Target};
 use skein_object::{json as text, schema};
 
 use crate::answer::{self, warn};
@@ -21,7 +21,7 @@ use crate::clock::now;
 use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::state::{Api, Call};
 use crate::status::{Cause, Details, Status};
-use crate::unstored::{Question, Review};
+use crate::unstored::{ReviewType, Review};
 
 use super::options::Options;
 
@@ -56,18 +56,18 @@ pub(super) async fn read(target: &Target, options: &Options, call: Call) -> Resu
     let bytes = body::read(headers, call.body).await?;
     let decoded = decode::decode(target, &bytes, &body::media_type(headers), options.validation);
     decoded.map_err(|bad| match bad {
-        BadBody::Content(why) => Status::bad_request(why),
-        BadBody::MediaType(why) => Status::unsupported_media_type(why),
+        DecodeError::Content(why) => Status::bad_request(why),
+        DecodeError::MediaType(why) => Status::unsupported_media_type(why),
     })
 }
 
 fn answer(api: &Api, user: &User, review: &Review, namespace: Option<&str>, object: &Value) -> Result<Value, Status> {
     let spec = &object["spec"];
     match review.question {
-        Question::Who => Ok(json!({"userInfo": info(user)})),
-        Question::Whose => whose(api, spec),
-        Question::What => Ok(what(api, user, spec["namespace"].as_str().unwrap_or_default())),
-        Question::May { named } => {
+        ReviewType::Who => Ok(json!({"userInfo": info(user)})),
+        ReviewType::Whose => whose(api, spec),
+        ReviewType::What => Ok(what(api, user, spec["namespace"].as_str().unwrap_or_default())),
+        ReviewType::May { named } => {
             check(review, namespace, spec, named)?;
             let user = if named { &subject(spec) } else { user };
             let decision = api.decide(user, &asked(spec));

@@ -8,7 +8,7 @@ use skein_object::admission::Operation;
 use skein_object::write::{self, FieldValidation, Part};
 use skein_state::store::Change;
 
-use crate::admission::{Objects, Proposed};
+use crate::admission::{Objects, ProposedWrite};
 use crate::refusals;
 use crate::state::{Api, REQUEST_TIMEOUT};
 use crate::status::Status;
@@ -37,7 +37,7 @@ async fn reviewed(api: &Api, review: Review) -> Result<Change, Status> {
     let name = format!("system:serviceaccount:kube-system:{}", review.by);
     let who = User { name, groups: GROUPS.map(str::to_owned).into(), ..User::default() };
     let options = shown_options("CreateOptions", false, None);
-    let asked = Proposed {
+    let asked = ProposedWrite {
         operation: Operation::Create,
         key: &key,
         part: Part::Spec,

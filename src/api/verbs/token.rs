@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde_json::{Value, json};
 
-use skein_auth::trust::service_account::{Bound, Claims, Kubernetes, DEFAULT_LIFETIME, MAX_LIFETIME, MIN_LIFETIME};
+use skein_auth::trust::service_account::{BoundObject, Claims, KubernetesClaims, DEFAULT_LIFETIME, MAX_LIFETIME, MIN_LIFETIME};
 use skein_base::time::Wall;
 use skein_object::decode::Target;
 use skein_object::kinds::{NODE, POD, SECRET};
@@ -88,9 +88,9 @@ fn life(asked: &Value, key: &Key) -> Result<Duration, Status> {
 }
 
 /// Resolves `boundObjectRef` and builds the token's `kubernetes.io` claims.
-fn bound(view: &Snapshot, account: &Entry, reference: &Value) -> Result<Kubernetes, Status> {
-    let of = |entry: &Entry| Bound { name: entry.key.name.clone(), uid: entry.uid.to_string() };
-    let mut kubernetes = Kubernetes {
+fn bound(view: &Snapshot, account: &Entry, reference: &Value) -> Result<KubernetesClaims, Status> {
+    let of = |entry: &Entry| BoundObject { name: entry.key.name.clone(), uid: entry.uid.to_string() };
+    let mut kubernetes = KubernetesClaims {
         namespace: account.key.namespace.clone(),
         node: None,
         pod: None,

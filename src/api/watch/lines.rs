@@ -8,20 +8,20 @@ use skein_base::ids::Revision;
 use skein_object::Kind;
 use skein_state::store::{Entry, Snapshot, TooOld, WatchEvent};
 
-use crate::present::Lens;
+use crate::present::Renderer;
 use crate::status::Status;
 
 use super::options::Scope;
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Type {
+pub enum EventType {
     Added,
     Modified,
     Deleted,
 }
 
-impl Type {
+impl EventType {
     fn word(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
@@ -34,14 +34,14 @@ impl Type {
 /// One line of a watch response.
 #[derive(Clone, Debug)]
 pub enum Line {
-    Object { kind: Type, entry: Arc<Entry>, revision: Revision },
+    Object { kind: EventType, entry: Arc<Entry>, revision: Revision },
     Bookmark { revision: Revision, initial_end: bool },
     Error(Status),
 }
 
 impl Line {
     /// Appends the line to `out`. `columns` is whether a table includes its column definitions.
-    pub(super) fn write(&self, out: &mut Vec<u8>, lens: &Lens, columns: bool) {
+    pub(super) fn write(&self, out: &mut Vec<u8>, lens: &Renderer, columns: bool) {
         let word = match self {
             Self::Object { kind, .. } => kind.word(),
             Self::Bookmark { .. } => "BOOKMARK",
@@ -69,7 +69,7 @@ impl Line {
 /// Returns an ADDED line for each existing object in `scope`.
 pub(super) fn initial<'a>(scope: &'a Scope, snapshot: &'a Snapshot) -> impl Iterator<Item = Line> + 'a {
     let there = scope.filter.select(snapshot, scope.kind, scope.namespace.as_deref());
-    there.map(|e| Line::Object { kind: Type::Added, entry: Arc::clone(e), revision: e.revision })
+    there.map(|e| Line::Object { kind: EventType::Added, entry: Arc::clone(e), revision: e.revision })
 }
 
 /// Returns the lines for the events in `scope` after `cursor`. An object that starts to match is ADDED, and one that
@@ -94,11 +94,11 @@ fn step(scope: &Scope, event: &WatchEvent) -> Vec<Line> {
     let line = |kind, entry| Line::Object { kind, entry, revision: event.revision };
     match (matching(&event.old), matching(&event.new)) {
         (None, None) => Vec::new(),
-        (None, Some(new)) => vec![line(Type::Added, new)],
-        (Some(old), None) => vec![line(Type::Deleted, old)],
+        (None, Some(new)) => vec![line(EventType::Added, new)],
+        (Some(old), None) => vec![line(EventType::Deleted, old)],
         // The object was replaced by another of the same name.
-        (Some(old), Some(new)) if old.uid != new.uid => vec![line(Type::Deleted, old), line(Type::Added, new)],
-        (Some(_), Some(new)) => vec![line(Type::Modified, new)],
+        (Some(old), Some(new)) if old.uid != new.uid => vec![line(EventType::Deleted, old), line(EventType::Added, new)],
+        (Some(_), Some(new)) => vec![line(EventType::Modified, new)],
     }
 }
 

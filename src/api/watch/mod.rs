@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::answer;
 use super::clock::now;
-use super::present::Lens;
+use super::present::Renderer;
 use lines::Line;
 use watcher::{Next, Watcher};
 
@@ -46,7 +46,7 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BATCH_BYTES: usize = 64 * 1024;
 
 /// Serves a watch. It ends at its timeout or on `shutdown`, always between two events.
-pub fn watch(hub: &Hub, scope: Scope, options: Options, lens: Lens, shutdown: CancellationToken) -> Response<Body> {
+pub fn watch(hub: &Hub, scope: Scope, options: Options, lens: Renderer, shutdown: CancellationToken) -> Response<Body> {
     let reader = Reader::new(hub, scope, options, lens, shutdown);
     let frames = futures_util::stream::unfold(reader, |mut reader| async move {
         let frame = reader.frame().await?;
@@ -58,7 +58,7 @@ pub fn watch(hub: &Hub, scope: Scope, options: Options, lens: Lens, shutdown: Ca
 /// The response side of a watch. Pulls lines as fast as they can be sent.
 struct Reader {
     watcher: Arc<Watcher>,
-    lens: Lens,
+    lens: Renderer,
     shutdown: CancellationToken,
     bookmarks: bool,
     bookmark_every: Duration,
@@ -69,7 +69,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(hub: &Hub, scope: Scope, options: Options, lens: Lens, shutdown: CancellationToken) -> Self {
+    fn new(hub: &Hub, scope: Scope, options: Options, lens: Renderer, shutdown: CancellationToken) -> Self {
         let begin = Instant::now();
         Self {
             watcher: hub.begin(scope, options.start, options.mark_initial_end),

@@ -18,7 +18,7 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The reason a role or binding may not be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum EscalationError {
     /// The write grants more than the user has. Holds Kubernetes' message that follows "is forbidden: ".
     Escalation(String),
     /// The referenced role does not exist.
@@ -34,7 +34,7 @@ pub enum Refused {
 ///
 /// # Errors
 /// Fails if the write would escalate privileges or binds a missing role.
-pub fn check(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Refused> {
+pub fn check(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), EscalationError> {
     if user.is_admin() {
         return Ok(());
     }
@@ -47,7 +47,7 @@ pub fn check(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, afte
     Ok(())
 }
 
-fn role(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Refused> {
+fn role(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), EscalationError> {
     let same = |field: &str| before.is_some_and(|before| before.get(field) == after.get(field));
     if same("rules") && same("aggregationRule") || may(rules, user, key, "escalate", key.kind.plural, &key.name) {
         return Ok(());
@@ -62,13 +62,13 @@ fn role(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &V
             PolicyRule { non_resource_urls: all(), verbs, ..PolicyRule::default() },
         ];
         if !covers(&rules.list(user, "").rules, &everything).is_empty() {
-            return Err(Refused::Escalation("must have cluster-admin privileges to use an aggregationRule".into()));
+            return Err(EscalationError::Escalation("must have cluster-admin privileges to use an aggregationRule".into()));
         }
     }
     Ok(())
 }
 
-fn binding(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Refused> {
+fn binding(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), EscalationError> {
     let same = |field: &str| before.is_some_and(|before| before.get(field) == after.get(field));
     if same("roleRef") && same("subjects") {
         return Ok(());
@@ -79,7 +79,7 @@ fn binding(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after:
         return Ok(());
     }
     let Some(wanted) = rules.role(&key.namespace, &reference) else {
-        return Err(Refused::NoRole { resource, name: reference.name });
+        return Err(EscalationError::NoRole { resource, name: reference.name });
     };
     confirm(rules, user, &key.namespace, &wanted)
 }
@@ -90,7 +90,7 @@ fn may(rules: &Rules, user: &User, key: &Key, verb: &str, resource: &str, name: 
     rules.decide(user, &asked).allowed
 }
 
-fn confirm(rules: &Rules, user: &User, namespace: &str, wanted: &[PolicyRule]) -> Result<(), Refused> {
+fn confirm(rules: &Rules, user: &User, namespace: &str, wanted: &[PolicyRule]) -> Result<(), EscalationError> {
     let listed = rules.list(user, namespace);
     let missing = covers(&listed.rules, wanted);
     if missing.is_empty() {
@@ -109,5 +109,5 @@ fn confirm(rules: &Rules, user: &User, namespace: &str, wanted: &[PolicyRule]) -
         text.push_str("; resolution errors: ");
         text.push_str(&listed.errors);
     }
-    Err(Refused::Escalation(text))
+    Err(EscalationError::Escalation(text))
 }

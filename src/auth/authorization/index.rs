@@ -40,12 +40,12 @@ type RoleName = (String, String);
 
 /// The subject of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Who {
+pub(super) enum Principal {
     User(String),
     Group(String),
 }
 
-type Grants = BTreeMap<Who, Vec<Grant>>;
+type Grants = BTreeMap<Principal, Vec<Grant>>;
 
 /// The rules that one binding grants to one subject.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ struct Grant {
 
 /// A user's permissions in a namespace.
 #[derive(Debug, Default)]
-pub struct Listed {
+pub struct RuleList {
     /// The rules.
     pub rules: Vec<PolicyRule>,
     /// The errors in resolving bindings; empty if there are none.
@@ -138,8 +138,8 @@ impl Rules {
     }
 
     /// Lists the rules that apply to `user` in `namespace`, including non-resource rules.
-    pub fn list(&self, user: &User, namespace: &str) -> Listed {
-        let mut listed = Listed::default();
+    pub fn list(&self, user: &User, namespace: &str) -> RuleList {
+        let mut listed = RuleList::default();
         if user.is_admin() {
             let all = || Some(vec!["*".to_owned()]);
             let verbs = || vec!["*".to_owned()];
@@ -163,8 +163,8 @@ impl Rules {
         let within = self.within.get(namespace);
         let places = [Some(&self.everywhere), within].into_iter().flatten();
         places.flat_map(move |grants| {
-            let own = grants.get(&Who::User(user.name.clone()));
-            let groups = user.groups.iter().filter_map(|group| grants.get(&Who::Group(group.clone())));
+            let own = grants.get(&Principal::User(user.name.clone()));
+            let groups = user.groups.iter().filter_map(|group| grants.get(&Principal::Group(group.clone())));
             own.into_iter().chain(groups).flatten()
         })
     }
@@ -194,17 +194,17 @@ fn resolution_errors(mut missing: Vec<String>) -> String {
 
 /// Returns a subject's principal and its description in Kubernetes' format. A ServiceAccount maps to the user name in
 /// its tokens.
-pub(super) fn who(subject: &Subject, namespace: &str) -> Option<(Who, String)> {
+pub(super) fn who(subject: &Subject, namespace: &str) -> Option<(Principal, String)> {
     let name = &subject.name;
     let text = format!("{} {name:?}", subject.kind);
     match subject.kind.as_str() {
-        "User" => Some((Who::User(name.clone()), text)),
-        "Group" => Some((Who::Group(name.clone()), text)),
+        "User" => Some((Principal::User(name.clone()), text)),
+        "Group" => Some((Principal::Group(name.clone()), text)),
         "ServiceAccount" => {
             let given = subject.namespace.as_deref().filter(|given| !given.is_empty());
             let primary = given.or(Some(namespace).filter(|own| !own.is_empty()))?;
             let text = format!("ServiceAccount \"{name}/{primary}\"");
-            Some((Who::User(format!("system:serviceaccount:{primary}:{name}")), text))
+            Some((Principal::User(format!("system:serviceaccount:{primary}:{name}")), text))
         }
         _ => None,
     }

@@ -18,7 +18,7 @@ mod rule;
 #[cfg(test)]
 mod tests;
 
-pub use index::{Listed, Rules, Versions};
+pub use index::{RuleList, Rules, Versions};
 pub use privileged::PrivilegedAccounts;
 pub use rule::{compact, covers};
 

@@ -11,14 +11,14 @@ use skein_object::Key;
 use skein_object::kinds::{CLUSTER_ROLE_BINDING, ROLE_BINDING};
 use skein_state::store::Snapshot;
 
-use super::index::{Who, who};
+use super::index::{Principal, who};
 
 const SYSTEM: &str = "kube-system";
 
 /// The subjects of ClusterRoleBindings and of the RoleBindings in `kube-system`.
 #[derive(Clone, Debug, Default)]
 pub struct PrivilegedAccounts {
-    subjects: BTreeSet<Who>,
+    subjects: BTreeSet<Principal>,
     /// The revisions of both binding kinds when `subjects` was read.
     read_at: Option<[Revision; 2]>,
 }
@@ -60,7 +60,7 @@ impl PrivilegedAccounts {
         let names = [&pod.service_account_name, &pod.service_account];
         let account = names.into_iter().flatten().find(|name| !name.is_empty()).map_or("default", String::as_str);
         namespace == SYSTEM
-            || self.subjects.contains(&Who::User(format!("system:serviceaccount:{namespace}:{account}")))
-            || self.subjects.contains(&Who::Group(format!("system:serviceaccounts:{namespace}")))
+            || self.subjects.contains(&Principal::User(format!("system:serviceaccount:{namespace}:{account}")))
+            || self.subjects.contains(&Principal::Group(format!("system:serviceaccounts:{namespace}")))
     }
 }

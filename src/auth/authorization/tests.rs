@@ -11,7 +11,7 @@ use skein_state::store::{Entry, Snapshot};
 
 use crate::trust::User;
 
-use super::escalation::{self, Refused};
+use super::escalation::{self, EscalationError};
 use super::*;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -226,7 +226,7 @@ fn nobody_gives_away_more_than_they_have() {
     };
     let plain = rules(&objects(json!([])));
     assert_eq!(escalation::check(&plain, &jane_is, &key, None, &made(json!(["get"]))), Ok(()));
-    let Err(Refused::Escalation(text)) =
+    let Err(EscalationError::Escalation(text)) =
         escalation::check(&plain, &jane_is, &key, None, &made(json!(["get", "delete", "watch"])))
     else {
         panic!("jane granted permissions that she lacks");
@@ -246,9 +246,9 @@ fn nobody_gives_away_more_than_they_have() {
     let of = |role: (&str, &str)| bind("RoleBinding", "shop", role, &jane());
     assert_eq!(escalation::check(&plain, &jane_is, &binding, None, &of(("Role", "own"))), Ok(()));
     let refused = escalation::check(&plain, &jane_is, &binding, None, &of(("ClusterRole", "cluster-admin")));
-    assert!(matches!(refused, Err(Refused::Escalation(_))), "{refused:?}");
+    assert!(matches!(refused, Err(EscalationError::Escalation(_))), "{refused:?}");
     let gone = escalation::check(&plain, &jane_is, &binding, None, &of(("ClusterRole", "gone")));
-    assert_eq!(gone, Err(Refused::NoRole { resource: "clusterroles", name: "gone".into() }));
+    assert_eq!(gone, Err(EscalationError::NoRole { resource: "clusterroles", name: "gone".into() }));
 
     let verbs = json!([{"apiGroups": [RBAC], "resources": ["roles", "clusterroles"], "verbs": ["escalate", "bind"]}]);
     let more =

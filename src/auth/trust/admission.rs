@@ -19,7 +19,7 @@ const MAX_NAME_LEN: usize = 63;
 
 /// The reason a join request is refused. The message is shown to the joining user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum JoinRefusal {
     /// The token is invalid.
     #[error(transparent)]
     Token(#[from] BadToken),
@@ -95,8 +95,8 @@ impl Declined {
     }
 }
 
-impl From<Refused> for Declined {
-    fn from(refused: Refused) -> Self {
+impl From<JoinRefusal> for Declined {
+    fn from(refused: JoinRefusal) -> Self {
         Self::for_good(refused.to_string())
     }
 }
@@ -162,27 +162,27 @@ impl Members {
         request: &JoinRequest,
         by: NodeId,
         now: Wall,
-    ) -> Result<Member, Refused> {
-        let judge = self.get(&by).ok_or(Refused::NotAMember)?;
+    ) -> Result<Member, JoinRefusal> {
+        let judge = self.get(&by).ok_or(JoinRefusal::NotAMember)?;
         let Presented { token, name, member: intermediary } = Presented::verify(&request.token, &request.id)?;
         if token.cluster != judge.cluster {
-            return Err(Refused::Cluster { token: token.cluster, here: judge.cluster });
+            return Err(JoinRefusal::Cluster { token: token.cluster, here: judge.cluster });
         }
         if let Some(known) = self.get(&request.id) {
             return Ok(known.clone());
         }
         if let Some((former, _)) = self.removal(&request.id) {
-            return Err(Refused::Removed(former.name.clone()));
+            return Err(JoinRefusal::Removed(former.name.clone()));
         }
         self.check(&token, now)?;
         if let Some(intermediary) = intermediary.filter(|member| !self.is_trusted(member)) {
-            return Err(Refused::Intermediary(intermediary));
+            return Err(JoinRefusal::Intermediary(intermediary));
         }
         if let Some(taken) = name.as_deref().and_then(|name| self.named(name)) {
-            return Err(Refused::NameTaken(taken.name.clone()));
+            return Err(JoinRefusal::NameTaken(taken.name.clone()));
         }
         if let Some(wanted) = token.from.filter(|wanted| !request.address.is_some_and(|at| wanted.contains(&at))) {
-            return Err(Refused::Address(
+            return Err(JoinRefusal::Address(
                 wanted,
                 request.address.map_or("an unknown address".into(), |at| at.to_string()),
             ));
@@ -191,10 +191,10 @@ impl Members {
             cluster: judge.cluster,
             id: request.id,
             name: self.free_name(name.as_deref().unwrap_or(&request.name), token.role)?,
-            tag: self.free_tag().ok_or(Refused::Full(settings.pods))?,
+            tag: self.free_tag().ok_or(JoinRefusal::Full(settings.pods))?,
             pod_range: self
                 .free_range(settings.pods, judge.pod_range.prefix_len())
-                .ok_or(Refused::Full(settings.pods))?,
+                .ok_or(JoinRefusal::Full(settings.pods))?,
             joined: now,
             token: Some(token.id),
             by,
@@ -207,16 +207,16 @@ impl Members {
         self.removed().any(|(member, _)| member.name == name)
     }
 
-    fn check(&self, token: &Token, now: Wall) -> Result<(), Refused> {
-        let issuer = self.get(&token.issuer).ok_or(Refused::Issuer(token.issuer))?;
+    fn check(&self, token: &Token, now: Wall) -> Result<(), JoinRefusal> {
+        let issuer = self.get(&token.issuer).ok_or(JoinRefusal::Issuer(token.issuer))?;
         if !self.is_trusted(&issuer.id) {
-            return Err(Refused::Worker(issuer.name.clone()));
+            return Err(JoinRefusal::Worker(issuer.name.clone()));
         }
         if let Some(user) = self.past_and_present().find(|m| m.token == Some(token.id)) {
-            return Err(Refused::Used(user.name.clone()));
+            return Err(JoinRefusal::Used(user.name.clone()));
         }
         if now >= token.expires {
-            return Err(Refused::Expired(token.expires));
+            return Err(JoinRefusal::Expired(token.expires));
         }
         Ok(())
     }
@@ -224,7 +224,7 @@ impl Members {
     /// Returns `requested` if it is free, or else with the lowest free suffix from `-2` on, truncated to fit.
     ///
     /// A worker's suffix also skips the names of removed members, whose volumes and pods it could otherwise inherit.
-    fn free_name(&self, requested: &str, role: Role) -> Result<String, Refused> {
+    fn free_name(&self, requested: &str, role: Role) -> Result<String, JoinRefusal> {
         check_name(requested)?;
         if self.named(requested).is_none() {
             return Ok(requested.to_owned());
@@ -261,10 +261,10 @@ impl Members {
 ///
 /// # Errors
 /// Returns [`JoinRefusal::Name`] if it is not.
-pub fn check_name(name: &str) -> Result<(), Refused> {
+pub fn check_name(name: &str) -> Result<(), JoinRefusal> {
     let too_long = (name.len() > MAX_NAME_LEN).then(|| format!("it has more than {MAX_NAME_LEN} characters"));
     match too_long.or_else(|| names::dns_subdomain(name).into_iter().next()) {
-        Some(reason) => Err(Refused::Name { name: name.chars().take(MAX_NAME_LEN).collect(), reason }),
+        Some(reason) => Err(JoinRefusal::Name { name: name.chars().take(MAX_NAME_LEN).collect(), reason }),
         None => Ok(()),
     }
 }

@@ -46,7 +46,7 @@ fn table(members: &[Member]) -> Members {
     Members::of(cluster(), records.iter().map(Vec::as_slice))
 }
 
-fn admit(members: &[Member], request: &JoinRequest) -> Result<Member, Refused> {
+fn admit(members: &[Member], request: &JoinRequest) -> Result<Member, JoinRefusal> {
     table(members).admit(&settings(), request, id(1), NOW)
 }
 
@@ -89,7 +89,7 @@ fn a_taken_name_gets_a_suffix() {
 #[test]
 fn a_name_that_is_none_is_refused() {
     for name in ["", "UPPER", "a_b", "-a", &"a".repeat(64), &"ü".repeat(40)] {
-        assert!(matches!(admit(&[founder()], &request(2, name)), Err(Refused::Name { .. })), "{name}");
+        assert!(matches!(admit(&[founder()], &request(2, name)), Err(JoinRefusal::Name { .. })), "{name}");
     }
 }
 
@@ -108,13 +108,13 @@ fn expired_used_forged_and_foreign_tokens_are_refused() {
         admit(members, &request).unwrap_err()
     };
     let expired = Token { expires: NOW, ..token(2) };
-    assert_eq!(refused(&[founder()], &expired, 1), Refused::Expired(NOW));
-    assert!(Refused::Expired(NOW).to_string().contains("2027-01-15T08:00:00Z"));
+    assert_eq!(refused(&[founder()], &expired, 1), JoinRefusal::Expired(NOW));
+    assert!(JoinRefusal::Expired(NOW).to_string().contains("2027-01-15T08:00:00Z"));
     let second = admit(&[founder()], &request(2, "n2")).unwrap();
-    assert_eq!(refused(&[founder(), second], &token(2), 1), Refused::Used("n2".into()));
-    assert_eq!(refused(&[founder()], &token(2), 9), Refused::Token(BadToken::Forged));
+    assert_eq!(refused(&[founder(), second], &token(2), 1), JoinRefusal::Used("n2".into()));
+    assert_eq!(refused(&[founder()], &token(2), 9), JoinRefusal::Token(BadToken::Forged));
     let unknown_issuer = Token { issuer: id(9), ..token(2) };
-    assert_eq!(refused(&[founder()], &unknown_issuer, 9), Refused::Issuer(id(9)));
+    assert_eq!(refused(&[founder()], &unknown_issuer, 9), JoinRefusal::Issuer(id(9)));
 }
 
 #[test]
@@ -124,12 +124,12 @@ fn a_full_cluster_says_so() {
         members.push(admit(&members, &request(n, "n")).unwrap());
     }
     let why = admit(&members, &request(5, "n")).unwrap_err();
-    assert_eq!(why, Refused::Full(settings().pods));
+    assert_eq!(why, JoinRefusal::Full(settings().pods));
 }
 
 #[test]
 fn only_a_member_admits() {
-    assert_eq!(table(&[]).admit(&settings(), &request(2, "n2"), id(1), NOW), Err(Refused::NotAMember));
+    assert_eq!(table(&[]).admit(&settings(), &request(2, "n2"), id(1), NOW), Err(JoinRefusal::NotAMember));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_token_gives_its_role_to_a_machine_in_its_range_only() {
         members.admit(&settings(), &request, id(1), NOW).map(|member| member.role)
     };
     assert_eq!(admit("192.0.2.7"), Ok(Role::Worker));
-    assert!(matches!([admit("192.0.3.7"), admit("")], [Err(Refused::Address(..)), Err(Refused::Address(..))]));
+    assert!(matches!([admit("192.0.3.7"), admit("")], [Err(JoinRefusal::Address(..)), Err(JoinRefusal::Address(..))]));
 }
 
 /// Returns the request of key `n` through member `via`, with a version 3 worker token.
@@ -168,9 +168,9 @@ fn proved(n: u8, requested: &str, assigned: Option<&str>, via: u8) -> JoinReques
 fn a_proved_token_assigns_its_name_and_admits_once() {
     let second = admit(&[founder()], &proved(2, "host", Some("till"), 1)).unwrap();
     assert_eq!((second.name.as_str(), second.role), ("till", Role::Worker));
-    assert_eq!(admit(&[founder(), second], &proved(3, "n3", None, 1)), Err(Refused::Used("till".into())));
-    assert_eq!(admit(&[founder()], &proved(2, "n2", Some("n1"), 1)), Err(Refused::NameTaken("n1".into())));
-    assert_eq!(admit(&[founder()], &proved(2, "n2", None, 9)), Err(Refused::Intermediary(id(9))));
+    assert_eq!(admit(&[founder(), second], &proved(3, "n3", None, 1)), Err(JoinRefusal::Used("till".into())));
+    assert_eq!(admit(&[founder()], &proved(2, "n2", Some("n1"), 1)), Err(JoinRefusal::NameTaken("n1".into())));
+    assert_eq!(admit(&[founder()], &proved(2, "n2", None, 9)), Err(JoinRefusal::Intermediary(id(9))));
 }
 
 #[test]

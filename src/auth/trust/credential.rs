@@ -61,7 +61,7 @@ impl Credential {
 /// The value of a credential register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Entry {
+pub enum CredentialEntry {
     /// A certificate that a client has presented.
     Seen {
         /// The certificate.
@@ -80,7 +80,7 @@ pub enum Entry {
     },
 }
 
-impl Entry {
+impl CredentialEntry {
     /// Returns the name of this entry's register.
     pub fn register(&self) -> String {
         match self {
@@ -103,17 +103,17 @@ impl Entry {
 
 /// All credential entries, by register name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Credentials(pub BTreeMap<String, Entry>);
+pub struct Credentials(pub BTreeMap<String, CredentialEntry>);
 
 impl Credentials {
     /// Returns the time until which a certificate is valid, or `None` if it is revoked.
     pub fn until(&self, credential: &Credential) -> Option<Wall> {
-        if matches!(self.0.get(&of_user(&credential.user)), Some(Entry::Barred { at, .. }) if credential.issued <= *at)
+        if matches!(self.0.get(&of_user(&credential.user)), Some(CredentialEntry::Barred { at, .. }) if credential.issued <= *at)
         {
             return None;
         }
         match self.0.get(&of_serial(&credential.serial)) {
-            Some(Entry::Seen { revoked: true, .. }) => None,
+            Some(CredentialEntry::Seen { revoked: true, .. }) => None,
             Some(seen) => Some(seen.ends()),
             None => Some(credential.expires),
         }
@@ -121,7 +121,7 @@ impl Credentials {
 
     /// Returns whether a use of the certificate at `now` should be recorded.
     pub fn is_news(&self, credential: &Credential, now: Wall) -> bool {
-        !matches!(self.0.get(&of_serial(&credential.serial)), Some(Entry::Seen { used, .. }) if now < *used + USE_RECORD_INTERVAL)
+        !matches!(self.0.get(&of_serial(&credential.serial)), Some(CredentialEntry::Seen { used, .. }) if now < *used + USE_RECORD_INTERVAL)
     }
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::NodeId;
 
-use super::Ring;
+use super::KeyRing;
 use super::ring::{Grant, KeyEnvelope, digest};
 
 /// Maximum total [`cost`] of the Secrets in one grant. In base64 this still fits in a frame.
@@ -50,7 +50,7 @@ pub fn digest_of(ring: &[KeyId], secrets: &BTreeSet<String>) -> String {
 }
 
 /// Encrypts the keys of `secrets` for a worker. Returns `None` if `worker` is not a valid public key.
-pub fn encrypt(ring: &Ring, secrets: &BTreeSet<String>, leader: &SigningKey, worker: &NodeId) -> Option<KeyEnvelope> {
+pub fn encrypt(ring: &KeyRing, secrets: &BTreeSet<String>, leader: &SigningKey, worker: &NodeId) -> Option<KeyEnvelope> {
     let ids: Vec<KeyId> = ring.seals.iter().map(EncryptionKey::id).collect();
     let keys = |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.of(name).0).collect::<Vec<u8>>());
     let digest = digest_of(&ids, secrets);
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn a_grant_opens_for_its_worker_only_and_stays_within_its_cost() {
-        let ring = Ring { seals: vec![EncryptionKey([1; 32]), EncryptionKey([2; 32])], ..Ring::default() };
+        let ring = KeyRing { seals: vec![EncryptionKey([1; 32]), EncryptionKey([2; 32])], ..KeyRing::default() };
         let secrets: BTreeSet<String> = (0..300).map(|n| format!("shop/secret-{n}")).collect();
         let envelope = encrypt(&ring, &secrets, &key(1), &id(2)).unwrap();
         assert_eq!(decrypt(&envelope, &key(2)), Some(ring.grant(&secrets)));

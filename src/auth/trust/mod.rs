@@ -24,7 +24,7 @@ mod signed;
 pub mod token;
 pub mod user;
 
-pub use admission::{Admission, Declined, JoinRequest, Refused};
+pub use admission::{Admission, Declined, JoinRequest, JoinRefusal};
 pub use authority::{CaBundle, Ca};
 pub use credential::Credential;
 pub use invitation::{Invitation, Presented};
@@ -32,7 +32,7 @@ pub use kubeconfig::{Context, Kubeconfig};
 pub use member::{BadMember, ClusterSettings, Member, Members, Role, SignedMember};
 pub use recovery::Recovery;
 pub use removal::Removal;
-pub use ring::Ring;
+pub use ring::KeyRing;
 pub use roll::TrustState;
 pub use service_account::Issuer;
 pub use token::{BadToken, Token, TokenId};

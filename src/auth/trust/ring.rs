@@ -26,7 +26,7 @@ pub const SUMMARY: &str = "keys";
 
 /// All of the cluster's secret keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ring {
+pub struct KeyRing {
     /// A version number that grows with every change.
     pub serial: u64,
     /// The encryption keys for Secrets, oldest first.
@@ -36,14 +36,14 @@ pub struct Ring {
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates and key, once a member that held the key has handed it over.
-    pub authority: Option<(CaBundle, Private)>,
+    pub authority: Option<(CaBundle, PrivateKeyPem)>,
 }
 
 /// A private key in PEM. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Private(pub String);
+pub struct PrivateKeyPem(pub String);
 
-impl std::fmt::Debug for Private {
+impl std::fmt::Debug for PrivateKeyPem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Private(..)")
     }
@@ -51,7 +51,7 @@ impl std::fmt::Debug for Private {
 
 /// The public part of the key ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summary {
+pub struct KeyRingSummary {
     /// The ring's version number.
     pub serial: u64,
     /// The ids of the ring's keys.
@@ -67,10 +67,10 @@ pub struct Summary {
 /// A worker's keys, by the cluster key they are derived from and then by the Secret's `namespace/name`.
 pub type Grant = BTreeMap<KeyId, BTreeMap<String, EncryptionKey>>;
 
-impl Ring {
+impl KeyRing {
     /// Returns the public part of the ring.
-    pub fn summary(&self) -> Summary {
-        Summary {
+    pub fn summary(&self) -> KeyRingSummary {
+        KeyRingSummary {
             serial: self.serial,
             seals: self.seals.iter().map(EncryptionKey::id).collect(),
             current: self.current.clone(),

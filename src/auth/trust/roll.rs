@@ -5,8 +5,8 @@ use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 
 use super::credential::Credentials;
-use super::ring::Summary;
-use super::{CaBundle, Credential, Members, Ring, SignedMember};
+use super::ring::KeyRingSummary;
+use super::{CaBundle, Credential, Members, KeyRing, SignedMember};
 
 /// The committed decisions about members, keys and certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,10 +16,10 @@ pub struct TrustState {
     /// The signed records that `members` was built from.
     pub records: Vec<SignedMember>,
     /// The public part of the key ring; empty until the cluster has keys.
-    pub summary: Summary,
+    pub summary: KeyRingSummary,
     /// On a trusted member, the key ring and the envelope it came in. Only a ring that every trusted member has
     /// received appears here.
-    pub ring: Option<(Ring, Vec<u8>)>,
+    pub ring: Option<(KeyRing, Vec<u8>)>,
     /// The known client certificates.
     pub credentials: Credentials,
     /// Whether the slow probe rate (`agent pace slow`) is on.

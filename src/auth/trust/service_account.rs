@@ -42,7 +42,7 @@ const ALGORITHM: &str = "EdDSA";
 
 /// An object that a token is bound to. The token is invalid once the object is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bound {
+pub struct BoundObject {
     /// The object's name.
     pub name: String,
     /// The object's uid.
@@ -68,7 +68,7 @@ pub struct Claims {
     pub id: String,
     /// The Kubernetes-specific claims.
     #[serde(rename = "kubernetes.io")]
-    pub kubernetes: Kubernetes,
+    pub kubernetes: KubernetesClaims,
     #[serde(rename = "nbf")]
     not_before: i64,
     #[serde(rename = "sub")]
@@ -77,20 +77,20 @@ pub struct Claims {
 
 /// The `kubernetes.io` claims of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kubernetes {
+pub struct KubernetesClaims {
     /// The ServiceAccount's namespace.
     pub namespace: String,
     /// The node that the token is bound to, directly or through its pod.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub node: Option<Bound>,
+    pub node: Option<BoundObject>,
     /// The pod that the token is bound to.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub pod: Option<Bound>,
+    pub pod: Option<BoundObject>,
     /// The Secret that the token is bound to.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub secret: Option<Bound>,
+    pub secret: Option<BoundObject>,
     /// The ServiceAccount.
-    pub serviceaccount: Bound,
+    pub serviceaccount: BoundObject,
 }
 
 /// An error verifying a service account token.
@@ -118,7 +118,7 @@ impl Claims {
     /// token bound to a Secret may have.
     pub fn new(
         issuer: NodeId,
-        kubernetes: Kubernetes,
+        kubernetes: KubernetesClaims,
         audiences: Vec<String>,
         now: Wall,
         life: Option<Duration>,
@@ -145,7 +145,7 @@ impl Claims {
 
     /// Returns the user that the token authenticates.
     pub fn user(&self) -> User {
-        let Kubernetes { namespace, node, pod, serviceaccount, .. } = &self.kubernetes;
+        let KubernetesClaims { namespace, node, pod, serviceaccount, .. } = &self.kubernetes;
         let mut extra = BTreeMap::new();
         let mut add = |name: &str, value: String| {
             extra.insert(format!("authentication.kubernetes.io/{name}"), vec![value]);
@@ -324,8 +324,8 @@ mod tests {
     }
 
     fn claims(life: Option<Duration>) -> Claims {
-        let bound = |name: &str| Bound { name: name.into(), uid: format!("{name}-uid") };
-        let kubernetes = Kubernetes {
+        let bound = |name: &str| BoundObject { name: name.into(), uid: format!("{name}-uid") };
+        let kubernetes = KubernetesClaims {
             namespace: "shop".into(),
             node: Some(bound("n1")),
             pod: Some(bound("web")),

@@ -2,12 +2,12 @@
 
 use skein_base::ids::{NodeId, Term};
 
-use super::machine::{Election, Follower, Part};
+use super::machine::{Election, Follower, RoleState};
 use super::message::Message;
-use super::register::{Learnt, Registers, newest};
+use super::register::{CommitDelta, Registers, newest};
 use super::rule::Rule;
 use super::voters::Voters;
-use super::{Output, Undecided};
+use super::{Output, ProposalError};
 
 /// Prefixes of the registers that CLI commands read from the data directory: the feature level, and members and their
 /// removals. A new value is saved as committed at once, because an idle cluster has no next save.
@@ -18,10 +18,10 @@ impl Election {
     pub(super) fn step_down(&mut self) {
         self.retiring = false;
         let deadline = Some(self.now + self.wait(None));
-        let was = std::mem::replace(&mut self.part, Part::Follower(Follower { deadline, ..Follower::default() }));
-        if let Part::Leader(leader) = was {
+        let was = std::mem::replace(&mut self.part, RoleState::Follower(Follower { deadline, ..Follower::default() }));
+        if let RoleState::Leader(leader) = was {
             for id in leader.proposals() {
-                self.emit(Output::Decided { id, result: Err(Undecided::Lost) });
+                self.emit(Output::Decided { id, result: Err(ProposalError::Lost) });
             }
         }
     }
@@ -30,19 +30,19 @@ impl Election {
     /// processed.
     fn hear(&mut self, leader: NodeId, term: Term) -> bool {
         let other = match &self.part {
-            Part::Leader(_) => true,
-            Part::Follower(follower) => follower.leader.is_some_and(|known| known != leader),
+            RoleState::Leader(_) => true,
+            RoleState::Follower(follower) => follower.leader.is_some_and(|known| known != leader),
             _ => false,
         };
         if other || term != self.ballot.term {
             // A term cannot have two leaders. One of them is lying, and there is no reason to prefer the second.
             return false;
         }
-        if let Part::Follower(Follower { leader: Some(_), heard: Some(heard), gone: false, .. }) = self.part {
+        if let RoleState::Follower(Follower { leader: Some(_), heard: Some(heard), gone: false, .. }) = self.part {
             self.pace.silence(self.now, self.now.since(heard));
         }
         let deadline = Some(self.now + self.wait(Some(&leader)));
-        self.part = Part::Follower(Follower { leader: Some(leader), heard: Some(self.now), gone: false, deadline });
+        self.part = RoleState::Follower(Follower { leader: Some(leader), heard: Some(self.now), gone: false, deadline });
         true
     }
 
@@ -92,7 +92,7 @@ impl Election {
 
     /// Emits the newly committed registers. A changed value needs no save of its own: the value is already on disk,
     /// only not the fact that it is committed.
-    pub(super) fn show_learnt(&mut self, Learnt { new, is_first }: Learnt) {
+    pub(super) fn show_learnt(&mut self, CommitDelta { new, is_first }: CommitDelta) {
         let is_read_from_disk = |key: &String| READ_FROM_DISK.iter().any(|prefix| key.starts_with(prefix));
         if is_first || new.is_empty() || new.keys().any(is_read_from_disk) {
             self.saver.registers_changed();
@@ -114,14 +114,14 @@ impl Election {
     pub(super) fn gone(&mut self, peer: NodeId) {
         self.pace.died(peer);
         let soon = self.now + self.wait_gone(&peer);
-        if let Part::Follower(follower) = &mut self.part
+        if let RoleState::Follower(follower) = &mut self.part
             && follower.leader == Some(peer)
             && !follower.gone
         {
             follower.gone = true;
             follower.deadline = follower.deadline.map(|deadline| deadline.min(soon));
         }
-        if let Part::Leader(leader) = &mut self.part
+        if let RoleState::Leader(leader) = &mut self.part
             && let Some(peer) = leader.peers.get_mut(&peer)
         {
             peer.gone = true;
@@ -131,7 +131,7 @@ impl Election {
 
     /// Handles the election timeout: a voter starts a pre-vote, and a learner only forgets the leader.
     pub(super) fn follower_waits(&mut self) {
-        let Part::Follower(follower) = &self.part else { return };
+        let RoleState::Follower(follower) = &self.part else { return };
         if follower.deadline.is_some_and(|deadline| self.now < deadline) {
             return;
         }
@@ -149,8 +149,8 @@ impl Election {
     /// timeout, so that a node that has timed out is not refused just because this node got the last heartbeat later.
     pub(super) fn is_led(&self) -> bool {
         match &self.part {
-            Part::Leader(_) => true,
-            Part::Follower(Follower { heard: Some(heard), gone: false, .. }) => {
+            RoleState::Leader(_) => true,
+            RoleState::Follower(Follower { heard: Some(heard), gone: false, .. }) => {
                 self.now.since(*heard) < self.election_timeout() * 3 / 4
             }
             _ => false,

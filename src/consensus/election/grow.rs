@@ -7,7 +7,7 @@ use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
 use super::lead::Leader;
-use super::machine::{Election, Part};
+use super::machine::{Election, RoleState};
 use super::message::Message;
 use super::rule::Rule;
 use super::voters::wanted;
@@ -21,7 +21,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 impl Election {
     /// Adds or removes one voter if the set should change and the current one is settled.
     pub(super) fn change_voters(&mut self) {
-        let Part::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.part else { return };
         if !leader.established || !self.members.contains(&self.me) || !self.is_settled(leader) {
             return;
         }
@@ -129,7 +129,7 @@ impl Election {
     /// Asks a caught-up voter to take over: first the one heard from most recently and, if that fails, each in turn.
     pub(super) fn resign(&mut self) {
         let (now, term) = (self.now, self.ballot.term);
-        let Part::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.part else { return };
         let heard = |voter: &NodeId| {
             let peer = leader.peers.get(voter).filter(|peer| self.is_ready(leader, peer))?;
             self.members.contains(voter).then_some((*voter, peer.heard))
@@ -141,7 +141,7 @@ impl Election {
             None => ready.iter().max_by_key(|(_, heard)| **heard).map(|(voter, _)| *voter),
         };
         let Some(next) = next.filter(|_| leader.established) else { return };
-        if let Part::Leader(leader) = &mut self.part
+        if let RoleState::Leader(leader) = &mut self.part
             && leader.asked.is_none_or(|(last, at)| last != next || now.since(at) >= TRANSFER_TIMEOUT)
         {
             leader.asked = Some((next, now));

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
 
-use super::machine::{Election, Part};
+use super::machine::{Election, RoleState};
 use super::message::Message;
 use super::register::{MAX_VALUE, OVERHEAD, Register, Registers, Stamp, is_key, newest};
 use super::rule::Rule;
 use super::transfer::{MAX_TRANSFERS, Transfer, payload};
 use super::voters::VotersId;
-use super::{Output, ProposalId, Undecided};
+use super::{Output, ProposalId, ProposalError};
 
 /// The state of the leader of a term.
 #[derive(Clone, Debug)]
@@ -90,7 +90,7 @@ impl Election {
     pub(super) fn lead(&mut self, granted: &BTreeMap<NodeId, Stamp>) {
         self.ballot.voters.term = self.ballot.term;
         self.saver.ballot_changed();
-        self.part = Part::Leader(Box::new(Leader {
+        self.part = RoleState::Leader(Box::new(Leader {
             established: false,
             base: 0,
             seq: 0,
@@ -101,7 +101,7 @@ impl Election {
             asked: None,
         }));
         self.meet_peers();
-        if let Part::Leader(leader) = &mut self.part {
+        if let RoleState::Leader(leader) = &mut self.part {
             for (voter, held) in granted {
                 if let Some(peer) = leader.peers.get_mut(voter) {
                     peer.held = Some(*held);
@@ -124,7 +124,7 @@ impl Election {
 
     /// Keeps exactly one peer entry for each member and voter.
     fn meet_peers(&mut self) {
-        let Part::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.part else { return };
         let all = self.members.union(&self.ballot.voters.members).copied().filter(|node| *node != self.me);
         let mut old = std::mem::take(&mut leader.peers);
         leader.peers = all.map(|node| (node, old.remove(&node).unwrap_or_else(|| Peer::new(self.now)))).collect();
@@ -138,7 +138,7 @@ impl Election {
     /// Runs the takeover: restamps the newest state among a majority with this term. Until this node has that state,
     /// requests it.
     fn take_over(&mut self) {
-        let Part::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.part else { return };
         if leader.base > 0 {
             return;
         }
@@ -156,7 +156,7 @@ impl Election {
         }
         let writes = self.holding.restamp(self.ballot.term);
         self.saver.registers_changed();
-        let Part::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.part else { return };
         leader.base = writes.len() as u64;
         leader.seq = leader.base;
         leader.writes =
@@ -170,13 +170,13 @@ impl Election {
 
     pub(super) fn on_read(&mut self, from: NodeId, term: Term) {
         let is_due = term == self.ballot.term && self.holding.stamp().term < term;
-        if is_due && !matches!(self.part, Part::Leader(_)) && self.may_send_state(from) {
+        if is_due && !matches!(self.part, RoleState::Leader(_)) && self.may_send_state(from) {
             self.send(from, Message::Held { term, registers: self.holding.all().clone() });
         }
     }
 
     pub(super) fn on_held(&mut self, from: NodeId, term: Term, registers: Registers) {
-        let Part::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.part else { return };
         let stamp = newest(&registers);
         let asked = leader.base == 0 && leader.peers.contains_key(&from) && self.ballot.voters.members.contains(&from);
         if term != self.ballot.term || !asked || stamp.term >= term || stamp <= self.holding.stamp() {
@@ -190,7 +190,7 @@ impl Election {
 
     /// Records the state that a voter held when it voted.
     pub(super) fn note_held(&mut self, from: NodeId, held: Stamp) {
-        let Part::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.part else { return };
         if let Some(peer) = leader.peers.get_mut(&from) {
             peer.seat = Some(self.ballot.voters.seat(&from));
             peer.held = peer.held.max(Some(held));
@@ -199,7 +199,7 @@ impl Election {
     }
 
     pub(super) fn on_ack(&mut self, from: NodeId, term: Term, voters: VotersId, held: Stamp, seat: u64) {
-        let Part::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.part else { return };
         let newest = Stamp { term, seq: leader.seq };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         if term != self.ballot.term || held > newest {
@@ -223,7 +223,7 @@ impl Election {
     /// Sends a member the writes that it lacks, unless they are in flight.
     fn supply(&mut self, node: NodeId) {
         let (now, term) = (self.now, self.ballot.term);
-        let Part::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.part else { return };
         let Some(peer) = leader.peers.get(&node) else { return };
         let (acked, upto) = (peer.seq(term), leader.seq);
         let after = acked.max(peer.sent);
@@ -250,7 +250,7 @@ impl Election {
         if let Err(undecided) = self.check_proposal(&key, &value) {
             return self.emit(Output::Decided { id, result: Err(undecided) });
         }
-        let Part::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.part else { return };
         leader.seq += 1;
         let register = Register { stamp: Stamp { term: self.ballot.term, seq: leader.seq }, value };
         self.holding.extend(Registers::from([(key.clone(), register.clone())]));
@@ -265,17 +265,17 @@ impl Election {
         self.advance();
     }
 
-    fn check_proposal(&self, key: &str, value: &[u8]) -> Result<(), Undecided> {
+    fn check_proposal(&self, key: &str, value: &[u8]) -> Result<(), ProposalError> {
         match &self.part {
-            Part::Leader(leader) if leader.established => {}
-            _ => return Err(Undecided::NotLeader),
+            RoleState::Leader(leader) if leader.established => {}
+            _ => return Err(ProposalError::NotLeader),
         }
         let growth = match self.holding.all().get(key) {
             Some(old) => value.len().saturating_sub(old.value.len()),
             None => OVERHEAD + key.len() + value.len(),
         };
         let fits = value.len() <= MAX_VALUE && (growth == 0 || self.state_bytes() + growth <= self.capacity);
-        if is_key(key) && fits { Ok(()) } else { Err(Undecided::OutOfBounds) }
+        if is_key(key) && fits { Ok(()) } else { Err(ProposalError::OutOfBounds) }
     }
 
     /// Advances the commit index as far as a majority allows, and then changes the voters if that is due.
@@ -283,7 +283,7 @@ impl Election {
         let term = self.ballot.term;
         let own = if self.obeys(Rule::OwnDisk) { self.saver.durable().held } else { self.holding.stamp() };
         let own = if own.term == term { own.seq } else { 0 };
-        let Part::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.part else { return };
         let seq = |voter: &NodeId| match self.voter(leader, voter) {
             Some(peer) if self.obeys(Rule::AcksOfTerm) => peer.seq(term),
             Some(peer) => peer.held.unwrap_or_default().seq,
@@ -299,7 +299,7 @@ impl Election {
 
     /// Commits the writes up to `seq`, answers their proposals and broadcasts the new commit index.
     fn put_in_effect(&mut self, seq: u64) {
-        let Part::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.part else { return };
         leader.commit = seq;
         let later = leader.writes.split_off(&(seq + 1));
         let writes = std::mem::replace(&mut leader.writes, later);
@@ -318,7 +318,7 @@ impl Election {
 
     /// Sends a heartbeat to every member.
     pub(super) fn send_heartbeats(&mut self) {
-        let Part::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.part else { return };
         let heartbeat = Message::Heartbeat { term: self.ballot.term, voters: self.ballot.voters.clone(), commit: leader.commit };
         let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
         for node in peers {
@@ -331,7 +331,7 @@ impl Election {
     /// the leadership.
     pub(super) fn leader_waits(&mut self) {
         let timeout = self.election_timeout() + self.timing.election_timeout;
-        let Part::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.part else { return };
         let heard = |voter: &NodeId| {
             *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.heard) <= timeout)
         };
@@ -341,7 +341,7 @@ impl Election {
         if self.now < leader.next_heartbeat {
             return;
         }
-        let Part::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.part else { return };
         leader.next_heartbeat = self.now + self.timing.heartbeat;
         for peer in leader.peers.values_mut() {
             // Unacknowledged writes may be lost. The response to this heartbeat will show it.

@@ -11,9 +11,9 @@ use skein_base::time::Mono;
 
 use super::lead::Leader;
 use super::message::Message;
-use super::pace::Pace;
+use super::pace::AdaptiveTimeout;
 use super::recall::{Recall, AckedState};
-use super::register::{Holding, MAX_ALL, MAX_STATE, Registers, Stamp, size};
+use super::register::{RegisterSet, MAX_ALL, MAX_STATE, Registers, Stamp, size};
 use super::rule::Rule;
 use super::save::{Durable, Saver};
 use super::voters::{Ballot, LEGACY_MAX_VOTERS, Voters};
@@ -40,9 +40,9 @@ pub struct Election {
     /// Whether this node could do a leader's work.
     pub(super) able: bool,
     pub(super) now: Mono,
-    pub(super) pace: Pace,
+    pub(super) pace: AdaptiveTimeout,
     pub(super) ballot: Ballot,
-    pub(super) holding: Holding,
+    pub(super) holding: RegisterSet,
     /// Maximum total size of the registers, in bytes.
     pub(super) capacity: usize,
     /// Members that were sent a large state on request: the term, and the time until which it is not sent again.
@@ -54,7 +54,7 @@ pub struct Election {
     pub(super) workers: BTreeSet<NodeId>,
     /// Whether this node is the leader and must transfer leadership.
     pub(super) retiring: bool,
-    pub(super) part: Part,
+    pub(super) part: RoleState,
     pub(super) saver: Saver,
     pub(super) recall: Recall,
     /// The durable state that each peer has reported since this node started.
@@ -69,7 +69,7 @@ pub struct Election {
 
 /// The node's Raft role and its state.
 #[derive(Clone, Debug)]
-pub(super) enum Part {
+pub(super) enum RoleState {
     Follower(Follower),
     /// Runs a pre-vote: asks whether the voters would vote for it.
     Asking {
@@ -104,7 +104,7 @@ impl Election {
     /// count as committed. A joining node has an empty `ballot` and follows until a leader makes it a voter. The ballot
     /// of the node that creates the cluster names it as the only voter.
     pub fn new(me: NodeId, seed: u64, timing: Timing, mut ballot: Ballot, registers: Registers) -> Self {
-        let holding = Holding::of_disk(registers);
+        let holding = RegisterSet::of_disk(registers);
         // A register stamped with a term proves participation in that term just as the hard state does.
         if holding.stamp().term > ballot.term {
             ballot.term = holding.stamp().term;
@@ -117,7 +117,7 @@ impl Election {
             most: LEGACY_MAX_VOTERS,
             able: true,
             now: Mono::default(),
-            pace: Pace::default(),
+            pace: AdaptiveTimeout::default(),
             shown: Role::Follower { term: ballot.term, leader: None },
             ballot,
             holding,
@@ -128,7 +128,7 @@ impl Election {
             witnesses: BTreeSet::new(),
             workers: BTreeSet::new(),
             retiring: false,
-            part: Part::Follower(Follower::default()),
+            part: RoleState::Follower(Follower::default()),
             saver: Saver::new(durable),
             recall: Recall::default(),
             peer_acks: BTreeMap::new(),
@@ -156,7 +156,7 @@ impl Election {
                 self.reachable = reachable;
                 self.members_changed();
             }
-            Input::Retire => self.retiring = matches!(self.part, Part::Leader(_)),
+            Input::Retire => self.retiring = matches!(self.part, RoleState::Leader(_)),
             Input::Propose { id, key, value } => self.propose(id, key, value),
             Input::Able(able) => self.able = able,
             Input::Resign => self.resign(),
@@ -212,8 +212,8 @@ impl Election {
     /// Returns this node's role.
     pub fn role(&self) -> Role {
         let leader = match &self.part {
-            Part::Leader(leader) if leader.established => return Role::Leader(self.ballot.term),
-            Part::Follower(follower) => follower.leader,
+            RoleState::Leader(leader) if leader.established => return Role::Leader(self.ballot.term),
+            RoleState::Follower(follower) => follower.leader,
             _ => None,
         };
         Role::Follower { term: self.ballot.term, leader }
@@ -222,12 +222,12 @@ impl Election {
     /// Moves the deadlines forward by the time this node was stalled. Messages sent in that time are only arriving now.
     fn excuse(&mut self, time: Duration) {
         match &mut self.part {
-            Part::Follower(follower) if !follower.gone => {
+            RoleState::Follower(follower) if !follower.gone => {
                 follower.heard = follower.heard.map(|heard| heard + time);
                 follower.deadline = follower.deadline.map(|deadline| deadline + time);
             }
-            Part::Candidate { deadline, .. } => *deadline = *deadline + time,
-            Part::Leader(leader) => leader.peers.values_mut().for_each(|peer| peer.heard = peer.heard + time),
+            RoleState::Candidate { deadline, .. } => *deadline = *deadline + time,
+            RoleState::Leader(leader) => leader.peers.values_mut().for_each(|peer| peer.heard = peer.heard + time),
             _ => {}
         }
     }
@@ -235,8 +235,8 @@ impl Election {
     /// Returns whether this node knows a leader other than `node`.
     fn is_led_by_another(&self, node: NodeId) -> bool {
         match &self.part {
-            Part::Leader(_) => true,
-            Part::Follower(follower) => follower.leader.is_some_and(|leader| leader != node),
+            RoleState::Leader(_) => true,
+            RoleState::Follower(follower) => follower.leader.is_some_and(|leader| leader != node),
             _ => false,
         }
     }
@@ -291,7 +291,7 @@ impl Election {
             return;
         }
         // A node that only learns of the term can no longer vote in it, so a candidate requests its vote instead.
-        let asks = matches!(&self.part, Part::Candidate { granted, .. } if !granted.contains_key(&to));
+        let asks = matches!(&self.part, RoleState::Candidate { granted, .. } if !granted.contains_key(&to));
         let term = self.ballot.term;
         let voters = &self.ballot.voters;
         let answer = if asks && voters.members.contains(&to) {
@@ -313,16 +313,16 @@ impl Election {
     fn pass_time(&mut self) {
         self.send_recalls();
         match &self.part {
-            Part::Follower(Follower { deadline: None, .. }) => {
+            RoleState::Follower(Follower { deadline: None, .. }) => {
                 let deadline = Some(self.now + self.wait(None));
-                self.part = Part::Follower(Follower { deadline, ..Follower::default() });
+                self.part = RoleState::Follower(Follower { deadline, ..Follower::default() });
                 self.follower_waits();
             }
-            Part::Follower(_) => self.follower_waits(),
-            Part::Asking { again, .. } if self.now >= *again => self.ask(),
-            Part::Candidate { deadline, .. } if self.now >= *deadline => self.ask(),
-            Part::Candidate { again, .. } if self.now >= *again => self.ask_for_votes(),
-            Part::Leader(_) => self.leader_waits(),
+            RoleState::Follower(_) => self.follower_waits(),
+            RoleState::Asking { again, .. } if self.now >= *again => self.ask(),
+            RoleState::Candidate { deadline, .. } if self.now >= *deadline => self.ask(),
+            RoleState::Candidate { again, .. } if self.now >= *again => self.ask_for_votes(),
+            RoleState::Leader(_) => self.leader_waits(),
             _ => {}
         }
     }
@@ -427,7 +427,7 @@ impl Election {
         self.ballot.term = term;
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
-        if let Part::Follower(follower) = &mut self.part {
+        if let RoleState::Follower(follower) = &mut self.part {
             if let (Some(leader), Some(heard), false) = (follower.leader, follower.heard, follower.gone) {
                 self.pace.gives_up(self.now, leader, heard);
             }

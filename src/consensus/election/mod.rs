@@ -168,13 +168,13 @@ pub enum Output {
         /// The proposal ID.
         id: ProposalId,
         /// `Ok` if the write is committed. After an error it may still be committed by a later leader.
-        result: Result<(), Undecided>,
+        result: Result<(), ProposalError>,
     },
 }
 
 /// The reason why a proposal was not committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Undecided {
+pub enum ProposalError {
     /// This node is not the leader.
     #[error("this node is not the leader")]
     NotLeader,

@@ -24,7 +24,7 @@ const WINDOW: Duration = Duration::from_secs(3_600);
 
 /// The longest recent silences that one node has observed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct AdaptiveTimeout {
     /// The time of the last input.
     last: Option<Mono>,
     /// The longest silence in the current and the previous [`WINDOW`], and the start of the current one.
@@ -34,7 +34,7 @@ pub(super) struct Pace {
     given_up: Option<(NodeId, Mono)>,
 }
 
-impl Pace {
+impl AdaptiveTimeout {
     /// Records an input. Returns the time for which this node was stalled, and so could not receive anything.
     pub fn on_input(&mut self, now: Mono) -> Duration {
         let gap = self.last.map_or(Duration::ZERO, |last| now.since(last));
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn who_takes_turns_in_time_is_as_impatient_as_told() {
-        let mut pace = Pace::default();
+        let mut pace = AdaptiveTimeout::default();
         for tick in 0..1_000 {
             assert_eq!(pace.on_input(at(tick * 110)), Duration::ZERO);
             pace.silence(at(tick * 110), Duration::from_millis(220));
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_long_turn_is_excused_and_remembered_for_an_hour() {
-        let mut pace = Pace::default();
+        let mut pace = AdaptiveTimeout::default();
         pace.on_input(at(0));
         assert_eq!(pace.on_input(at(2_000)), Duration::from_millis(1_900));
         assert_eq!(pace.get(MIN_TIMEOUT), Duration::from_secs(3));
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn who_was_cut_off_or_suspended_was_not_busy() {
-        let mut pace = Pace::default();
+        let mut pace = AdaptiveTimeout::default();
         pace.on_input(at(0));
         assert_eq!(pace.on_input(at(60_000)), Duration::from_millis(59_900));
         pace.silence(at(60_000), Duration::from_secs(9));
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn a_leader_that_was_given_up_and_lives_was_only_slow() {
         let (slow, other) = (NodeId([1; 32]), NodeId([2; 32]));
-        let mut pace = Pace::default();
+        let mut pace = AdaptiveTimeout::default();
         pace.gives_up(at(330), slow, at(0));
         pace.lives(at(400), other);
         assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn a_leader_that_died_or_was_away_or_resigned_teaches_nothing() {
         let leader = NodeId([1; 32]);
-        let mut pace = Pace::default();
+        let mut pace = AdaptiveTimeout::default();
         pace.gives_up(at(330), leader, at(0));
         pace.died(leader);
         pace.lives(at(500), leader);

@@ -14,7 +14,7 @@ use minicbor::{Decode, Encode};
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
 
-use super::machine::{RESEND_INTERVAL, Election, Part};
+use super::machine::{RESEND_INTERVAL, Election, RoleState};
 use super::message::Message;
 use super::register::{Registers, Stamp, newest};
 use super::rule::Rule;
@@ -138,7 +138,7 @@ impl Election {
         }
         if stamp.term > self.ballot.term {
             self.observe(stamp.term);
-        } else if !matches!(self.part, Part::Follower(_)) {
+        } else if !matches!(self.part, RoleState::Follower(_)) {
             self.step_down();
         }
         self.holding.replace(registers);
@@ -151,7 +151,7 @@ impl Election {
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
         self.peer_acks.clear();
-        if !matches!(self.part, Part::Follower(_)) {
+        if !matches!(self.part, RoleState::Follower(_)) {
             self.step_down();
         }
         self.emit(Output::Unseated);

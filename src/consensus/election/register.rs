@@ -97,7 +97,7 @@ pub fn paired<'a>(
 
 /// A node's registers: the newest state that it has accepted, and the committed part of it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Holding {
+pub(super) struct RegisterSet {
     /// The newest state, committed or not.
     all: Registers,
     /// The stamp of that state.
@@ -110,14 +110,14 @@ pub(super) struct Holding {
 
 /// The changes to the committed registers in one commit.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Learnt {
+pub(super) struct CommitDelta {
     /// Registers whose committed value has changed. Dropped registers have empty values.
     pub new: Registers,
     /// Whether a register was added or dropped, and not just given a new value.
     pub is_first: bool,
 }
 
-impl Holding {
+impl RegisterSet {
     /// Loads the output of [`RegisterSet::to_disk`], or the initial registers of a new node, which all count as
     /// committed.
     pub fn of_disk(disk: Registers) -> Self {
@@ -226,7 +226,7 @@ impl Holding {
     }
 
     /// Commits one write of the current state, and records the change in `delta`.
-    fn commit(&mut self, key: &str, register: &Register, learnt: &mut Learnt) {
+    fn commit(&mut self, key: &str, register: &Register, learnt: &mut CommitDelta) {
         if key == TAKE_OVER {
             return self.forget(register.stamp, learnt);
         }
@@ -238,7 +238,7 @@ impl Holding {
     }
 
     /// Drops the committed registers that the takeover has omitted.
-    fn forget(&mut self, stamp: Stamp, learnt: &mut Learnt) {
+    fn forget(&mut self, stamp: Stamp, learnt: &mut CommitDelta) {
         let all = &self.all;
         for (key, register) in self.committed.extract_if(.., |key, _| !all.contains_key(key)) {
             learnt.is_first = true;
@@ -253,8 +253,8 @@ impl Holding {
         &mut self,
         known: Stamp,
         writes: impl IntoIterator<Item = (&'a str, &'a Register)>,
-    ) -> Learnt {
-        let mut learnt = Learnt::default();
+    ) -> CommitDelta {
+        let mut learnt = CommitDelta::default();
         for (key, register) in writes {
             self.commit(key, register, &mut learnt);
         }
@@ -264,7 +264,7 @@ impl Holding {
 
     /// Commits the writes of the current state's term up to `seq`, as far as this node has them. Returns the changes,
     /// or `None` if the commit index did not advance.
-    pub fn learn(&mut self, seq: u64) -> Option<Learnt> {
+    pub fn learn(&mut self, seq: u64) -> Option<CommitDelta> {
         let known = Stamp { term: self.stamp.term, seq: seq.min(self.stamp.seq) };
         if known <= self.known || known.seq == 0 {
             return None;
@@ -275,7 +275,7 @@ impl Holding {
             .filter(|(_, register, committed)| covered(register) && *committed != Some(*register))
             .map(|(key, register, _)| (key.clone(), register.clone()))
             .collect();
-        let mut learnt = Learnt::default();
+        let mut learnt = CommitDelta::default();
         for (key, register) in &covered {
             self.commit(key, register, &mut learnt);
         }

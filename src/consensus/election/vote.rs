@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_base::ids::{NodeId, Term};
 
-use super::machine::{RESEND_INTERVAL, Election, Follower, Part, PRE_VOTE_HOLDOFF};
+use super::machine::{RESEND_INTERVAL, Election, Follower, RoleState, PRE_VOTE_HOLDOFF};
 use super::message::Message;
 use super::register::Stamp;
 use super::rule::Rule;
@@ -17,7 +17,7 @@ impl Election {
             return self.campaign();
         }
         let again = self.now + RESEND_INTERVAL + self.chance();
-        self.part = Part::Asking { granted: BTreeSet::from([self.me]), again };
+        self.part = RoleState::Asking { granted: BTreeSet::from([self.me]), again };
         let question = Message::PreVote { term: self.ballot.term.next(), voters: self.ballot.voters.clone() };
         self.send_to_voters(&question);
     }
@@ -36,14 +36,14 @@ impl Election {
     fn give_way(&mut self) {
         let later = self.now + PRE_VOTE_HOLDOFF;
         match &mut self.part {
-            Part::Asking { again, .. } => *again = later.max(*again),
-            Part::Follower(Follower { deadline: Some(deadline), .. }) => *deadline = later.max(*deadline),
+            RoleState::Asking { again, .. } => *again = later.max(*again),
+            RoleState::Follower(Follower { deadline: Some(deadline), .. }) => *deadline = later.max(*deadline),
             _ => {}
         }
     }
 
     pub(super) fn on_pre_voted(&mut self, from: NodeId, term: Term) {
-        let Part::Asking { granted, .. } = &mut self.part else { return };
+        let RoleState::Asking { granted, .. } = &mut self.part else { return };
         if term != self.ballot.term.next() {
             return;
         }
@@ -59,13 +59,13 @@ impl Election {
         self.ballot.voted_for = Some(self.me);
         self.saver.ballot_changed();
         let deadline = self.now + self.wait(None).max(self.election_timeout());
-        self.part = Part::Candidate { granted: BTreeMap::new(), again: self.now, deadline };
+        self.part = RoleState::Candidate { granted: BTreeMap::new(), again: self.now, deadline };
         self.ask_for_votes();
     }
 
     /// Steps down and campaigns in the next term, as a follower does after [`Message::HandOver`].
     pub(super) fn stand_again(&mut self) {
-        if matches!(&self.part, Part::Leader(leader) if leader.established) && self.votes() {
+        if matches!(&self.part, RoleState::Leader(leader) if leader.established) && self.votes() {
             self.step_down();
             self.campaign();
         }
@@ -73,7 +73,7 @@ impl Election {
 
     /// Requests votes from the voters that have not responded.
     pub(super) fn ask_for_votes(&mut self) {
-        let Part::Candidate { granted, again, .. } = &mut self.part else { return };
+        let RoleState::Candidate { granted, again, .. } = &mut self.part else { return };
         *again = self.now + RESEND_INTERVAL;
         let silent: Vec<NodeId> =
             self.ballot.voters.members.iter().filter(|v| **v != self.me && !granted.contains_key(v)).copied().collect();
@@ -96,7 +96,7 @@ impl Election {
         if term != self.ballot.term || !(again || fresh) || !self.may_vote(&from, voters) {
             return;
         }
-        let Part::Follower(Follower { .. }) = &self.part else { return };
+        let RoleState::Follower(Follower { .. }) = &self.part else { return };
         if !again {
             self.ballot.voted_for = Some(from);
             self.saver.ballot_changed();
@@ -109,7 +109,7 @@ impl Election {
     /// timeout.
     fn meet_rival(&mut self) {
         let soon = self.now + self.wait_for_rival();
-        if let Part::Candidate { deadline, .. } = &mut self.part {
+        if let RoleState::Candidate { deadline, .. } = &mut self.part {
             *deadline = soon.min(*deadline);
         }
     }
@@ -134,19 +134,19 @@ impl Election {
             return;
         }
         match &mut self.part {
-            Part::Candidate { granted, .. } => {
+            RoleState::Candidate { granted, .. } => {
                 granted.insert(from, held);
                 self.tally();
             }
             // A late vote reports its voter's state, which the takeover may be waiting for.
-            Part::Leader(_) => self.note_held(from, held),
+            RoleState::Leader(_) => self.note_held(from, held),
             _ => {}
         }
     }
 
     /// Becomes the leader if a majority has voted for this node, counting its own vote once that is durable.
     pub(super) fn tally(&mut self) {
-        let Part::Candidate { granted, .. } = &self.part else { return };
+        let RoleState::Candidate { granted, .. } = &self.part else { return };
         let own = self.saver.durable().term == self.ballot.term || !self.obeys(Rule::SaveFirst);
         let has = |voter: &NodeId| granted.contains_key(voter) || (own && *voter == self.me);
         if self.ballot.voters.most(has) || (own && !self.obeys(Rule::VoteMajority)) {
@@ -158,7 +158,7 @@ impl Election {
     /// Handles a leadership transfer. Skips the pre-vote, which would fail because the other voters still hear the
     /// leader.
     pub(super) fn on_hand_over(&mut self, from: NodeId, term: Term) {
-        let led = matches!(&self.part, Part::Follower(follower) if follower.leader == Some(from));
+        let led = matches!(&self.part, RoleState::Follower(follower) if follower.leader == Some(from));
         if led && self.able && term == self.ballot.term && self.votes() && self.has_recalled() {
             self.campaign();
         }

@@ -76,7 +76,7 @@ use skein_base::time::Mono;
 
 use peer::Peer;
 use relays::Relays;
-use standing::Standing;
+use standing::MemberRecord;
 use swim::Swim;
 
 pub use message::{Malformed, Message, Rumour};
@@ -314,9 +314,9 @@ impl Membership {
         let peers = std::mem::take(&mut self.peers);
         let standing = |id: &NodeId| match peers.get(id).map(|peer| (peer, peer.silent_since())) {
             Some((peer, Some(since))) if peer.state != State::Alive => {
-                Standing::silent(self.me, peer.state, since, peer.refusal(), &self.config)
+                MemberRecord::silent(self.me, peer.state, since, peer.refusal(), &self.config)
             }
-            _ => Standing::well(),
+            _ => MemberRecord::well(),
         };
         self.swim.set_members(members.iter().map(|id| (*id, standing(id))).collect());
     }

@@ -16,7 +16,7 @@ const SUSPICION_TIMEOUTS: [Duration; MAX_ACCUSERS] =
 
 /// The gossiped state of one member.
 #[derive(Clone, Debug)]
-pub(super) struct Standing {
+pub(super) struct MemberRecord {
     /// The last reported state.
     pub state: State,
     incarnation: u64,
@@ -31,7 +31,7 @@ pub(super) struct Standing {
     news: Option<Mono>,
 }
 
-impl Standing {
+impl MemberRecord {
     /// Creates the record of an unsuspected member.
     pub fn well() -> Self {
         Self {

@@ -14,7 +14,7 @@ use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
 use super::message::{MAX_RUMOURS, Message, Rumour};
-use super::standing::Standing;
+use super::standing::MemberRecord;
 use super::{Config, Output, State};
 
 /// Interval between probes (SWIM's protocol period).
@@ -47,19 +47,19 @@ pub(super) struct Swim {
     /// Lifeguard's local health score. 0 is healthy, and a higher score lengthens this node's probe timeouts.
     illness: u32,
     local_health: bool,
-    standings: BTreeMap<NodeId, Standing>,
+    standings: BTreeMap<NodeId, MemberRecord>,
     workers: BTreeSet<NodeId>,
     /// Members to probe out of turn, oldest first, because an untrusted rumor contradicts their record.
     questioned: VecDeque<NodeId>,
     /// The members still to probe in this round, the next one last.
     order: Vec<NodeId>,
     next: Mono,
-    trials: Vec<Trial>,
+    trials: Vec<PendingProbe>,
 }
 
 /// A probe in flight.
 #[derive(Debug)]
-struct Trial {
+struct PendingProbe {
     peer: NodeId,
     number: u64,
     sent: Mono,
@@ -88,7 +88,7 @@ impl Swim {
     }
 
     /// Sets the other members. The given records are used only for new ones.
-    pub fn set_members(&mut self, members: BTreeMap<NodeId, Standing>) {
+    pub fn set_members(&mut self, members: BTreeMap<NodeId, MemberRecord>) {
         self.standings.retain(|id, _| members.contains_key(id));
         for (id, standing) in members {
             self.standings.entry(id).or_insert(standing);
@@ -132,7 +132,7 @@ impl Swim {
     }
 
     fn probe(&mut self, now: Mono, peer: NodeId, number: u64, out: &mut Vec<Output>) {
-        self.trials.push(Trial { peer, number, sent: now, helpers: BTreeSet::new(), asked: None });
+        self.trials.push(PendingProbe { peer, number, sent: now, helpers: BTreeSet::new(), asked: None });
         out.push(Output::Send { to: peer, message: Message::Probe(number) });
         out.extend(self.news_for(now, peer));
     }
@@ -217,7 +217,7 @@ impl Swim {
             self.trials.retain(|trial| trial.peer != from || trial.number > number);
             self.illness = self.illness.saturating_sub(1);
             let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
-            self.standings.entry(from).and_modify(Standing::acquit);
+            self.standings.entry(from).and_modify(MemberRecord::acquit);
             if was_away && !self.workers.is_empty() && self.questioned.is_empty() {
                 // A partition may have healed, and no refutation will clear suspicions that only workers raised.
                 self.questioned.extend(self.standings.iter().filter(|(_, s)| !s.is_well()).map(|(id, _)| *id));

@@ -18,7 +18,7 @@ pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
         // Ignore Events: any worker can write one, with arbitrary uid and fields.
         return Vec::new();
     }
-    let mut wake = Wake { view, keys: BTreeSet::new() };
+    let mut wake = Triggers { view, keys: BTreeSet::new() };
     if let (Some(before), Some(after)) = (&event.old, &event.new)
         && before.uid != after.uid
     {
@@ -33,7 +33,7 @@ pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
 
 /// Returns the keys to reconcile for an existing object. Used to fill the queue at startup and on becoming leader.
 pub fn concerned(entry: &Entry, view: &Snapshot) -> impl Iterator<Item = (Controller, Key)> + use<> {
-    let mut wake = Wake { view, keys: BTreeSet::new() };
+    let mut wake = Triggers { view, keys: BTreeSet::new() };
     wake.own(&entry.key);
     for row in ROWS {
         if let Keys::Any(concerns) = row.keys
@@ -56,12 +56,12 @@ pub fn always() -> Vec<(Controller, Key)> {
     wanted.flat_map(|(controller, keys)| keys.into_iter().map(move |key| (controller, key))).collect()
 }
 
-struct Wake<'a> {
+struct Triggers<'a> {
     view: &'a Snapshot,
     keys: BTreeSet<(Controller, Key)>,
 }
 
-impl Wake<'_> {
+impl Triggers<'_> {
     fn add(&mut self, controller: Controller, key: &Key) {
         self.keys.insert((controller, key.clone()));
     }

@@ -20,7 +20,7 @@ pub fn is_made_by_caretaker(pod: &Entry) -> bool {
 
 /// The part of a controller's work that a caretaker performs.
 #[derive(Debug)]
-pub enum Care {
+pub enum CaretakerPolicy {
     /// Everything that a leader does.
     All,
     /// Only those of the leader's changes that the predicate allows.
@@ -35,10 +35,10 @@ pub enum Care {
 pub fn reconcile_as_caretaker(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
     let row = controller.row();
     match row.caretaker {
-        Care::All => (row.reconcile)(view, key, now),
-        Care::Within(may) => (row.reconcile)(view, key, now).only(|change| may(view, change)),
-        Care::Other(look_after) => look_after(view, key, now),
+        CaretakerPolicy::All => (row.reconcile)(view, key, now),
+        CaretakerPolicy::Within(may) => (row.reconcile)(view, key, now).only(|change| may(view, change)),
+        CaretakerPolicy::Other(look_after) => look_after(view, key, now),
         // The requeue delay still applies.
-        Care::Nothing => Plan { again: (row.reconcile)(view, key, now).again, ..Plan::default() },
+        CaretakerPolicy::Nothing => Plan { again: (row.reconcile)(view, key, now).again, ..Plan::default() },
     }
 }

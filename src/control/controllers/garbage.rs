@@ -117,7 +117,7 @@ fn displaced(view: &Snapshot, reference: &Value) -> bool {
 
 /// The state of the owner that a reference points to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Owner {
+enum OwnerState {
     Gone,
     /// In foreground deletion, and blocked by this dependent.
     Waits,
@@ -126,38 +126,38 @@ enum Owner {
     Solid,
 }
 
-fn owner(view: &Snapshot, namespace: &str, reference: &Value) -> Owner {
+fn owner(view: &Snapshot, namespace: &str, reference: &Value) -> OwnerState {
     if displaced(view, reference) {
-        return Owner::Displaced;
+        return OwnerState::Displaced;
     }
     if gone(view, namespace, reference) {
-        return Owner::Gone;
+        return OwnerState::Gone;
     }
     let owner = reference["uid"].as_str().and_then(|u| u.parse().ok()).and_then(|uid| view.by_uid(uid));
     let blocks = reference["blockOwnerDeletion"] == true;
-    if blocks && owner.is_some_and(|o| waits(o)) { Owner::Waits } else { Owner::Solid }
+    if blocks && owner.is_some_and(|o| waits(o)) { OwnerState::Waits } else { OwnerState::Solid }
 }
 
 /// Deletes an object that has no live owner. If it has one, removes its references to the other owners instead, which
 /// would otherwise wait for it forever.
 fn as_dependant(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<Change> {
     let references = object["metadata"]["ownerReferences"].as_array();
-    let owners: Vec<Owner> = references.into_iter().flatten().map(|r| owner(view, &entry.key.namespace, r)).collect();
-    if owners.iter().all(|o| *o == Owner::Solid) {
+    let owners: Vec<OwnerState> = references.into_iter().flatten().map(|r| owner(view, &entry.key.namespace, r)).collect();
+    if owners.iter().all(|o| *o == OwnerState::Solid) {
         return Vec::new();
     }
-    if owners.contains(&Owner::Displaced) {
+    if owners.contains(&OwnerState::Displaced) {
         edit::retain_owners(&mut object, |r| {
-            matches!(owner(view, &entry.key.namespace, r), Owner::Solid | Owner::Waits)
+            matches!(owner(view, &entry.key.namespace, r), OwnerState::Solid | OwnerState::Waits)
         });
         return vec![edit::update(entry, object)];
     }
-    if owners.contains(&Owner::Solid) {
-        edit::retain_owners(&mut object, |r| owner(view, &entry.key.namespace, r) == Owner::Solid);
+    if owners.contains(&OwnerState::Solid) {
+        edit::retain_owners(&mut object, |r| owner(view, &entry.key.namespace, r) == OwnerState::Solid);
         return vec![edit::update(entry, object)];
     }
     let mut dependants = view.owned_by(entry.uid).filter(|d| !computed(d)).peekable();
-    if owners.contains(&Owner::Waits) && dependants.peek().is_some() {
+    if owners.contains(&OwnerState::Waits) && dependants.peek().is_some() {
         let circle = dependants.any(|d| waits(d));
         return foreground(entry, object, circle);
     }

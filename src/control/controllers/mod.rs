@@ -73,7 +73,7 @@ use std::time::Duration;
 pub use affected::{affected, always, concerned};
 pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, reconcile_as_caretaker};
 pub use horizontal_pod_autoscaler::{
-    Answer, Measured, Memory as Load, PodUse, Question, Survey, plan as scale_by_load, survey,
+    MetricResult, CollectedMetrics, ScaleHistory as Load, PodUsage, MetricQuery, MetricsRequest, plan as scale_by_load, survey,
 };
 pub use registry::Controller;
 pub use service_account_token::{Unsigned, holds_token};

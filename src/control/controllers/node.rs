@@ -26,12 +26,12 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 pub struct Nodes<'a> {
     view: &'a Snapshot,
     now: Wall,
-    known: BTreeMap<String, Known>,
+    known: BTreeMap<String, CachedNode>,
 }
 
 /// The reliability of what is known about a node's pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum NodeCertainty {
     /// The node is reachable or its pods are known to be lost, so no further information is expected.
     Settled,
     /// The node is unreachable but may return at any moment, or its Node object is gone.
@@ -41,8 +41,8 @@ pub enum Standing {
 }
 
 #[derive(Debug)]
-struct Known {
-    standing: Standing,
+struct CachedNode {
+    standing: NodeCertainty,
     /// The taint that makes its pods lost.
     lost: Option<Taint>,
 }
@@ -57,7 +57,7 @@ impl<'a> Nodes<'a> {
     pub fn until_lost(&mut self, pod: &Entry) -> Option<Duration> {
         let now = self.now;
         let taint = self.known(pod)?.lost.as_ref()?;
-        let spec = pod.typed::<Specified>().unwrap_or_default().spec;
+        let spec = pod.typed::<PartialPod>().unwrap_or_default().spec;
         time_left(&spec, taint, now)
     }
 
@@ -67,8 +67,8 @@ impl<'a> Nodes<'a> {
     }
 
     /// Returns the state of the pod's node. An unscheduled pod is `Settled`.
-    pub fn standing(&mut self, pod: &Entry) -> Standing {
-        self.known(pod).map_or(Standing::Settled, |known| known.standing)
+    pub fn standing(&mut self, pod: &Entry) -> NodeCertainty {
+        self.known(pod).map_or(NodeCertainty::Settled, |known| known.standing)
     }
 
     /// Returns whether any node is rejoining and may hold state that the snapshot does not show yet.
@@ -77,25 +77,25 @@ impl<'a> Nodes<'a> {
         self.view.list(&kinds::NODE, None).any(is_returning)
     }
 
-    fn known(&mut self, pod: &Entry) -> Option<&Known> {
+    fn known(&mut self, pod: &Entry) -> Option<&CachedNode> {
         let name = pod.node.as_ref()?;
         if !self.known.contains_key(name) {
             let node = self.view.get(&Key::cluster(&kinds::NODE, name.clone()));
-            self.known.insert(name.clone(), Known::of(node.map(|e| taints(e)).as_deref()));
+            self.known.insert(name.clone(), CachedNode::of(node.map(|e| taints(e)).as_deref()));
         }
         self.known.get(name)
     }
 }
 
-impl Known {
+impl CachedNode {
     fn of(taints: Option<&[Taint]>) -> Self {
-        let Some(taints) = taints else { return Self { standing: Standing::Doubtful, lost: None } };
+        let Some(taints) = taints else { return Self { standing: NodeCertainty::Doubtful, lost: None } };
         let has = |key: &str| taints.iter().any(|t| t.key == key);
         let lost = taints.iter().find(|t| t.key == UNREACHABLE && t.effect == NO_EXECUTE).cloned();
         let standing = match () {
-            () if has(RETURNING) => Standing::Returning,
-            () if has(UNREACHABLE) && lost.is_none() => Standing::Doubtful,
-            () => Standing::Settled,
+            () if has(RETURNING) => NodeCertainty::Returning,
+            () if has(UNREACHABLE) && lost.is_none() => NodeCertainty::Doubtful,
+            () => NodeCertainty::Settled,
         };
         Self { standing, lost }
     }
@@ -103,7 +103,7 @@ impl Known {
 
 /// Lists a node's taints, including projected ones.
 pub fn taints(node: &Entry) -> Vec<Taint> {
-    node.typed::<Tainted>().unwrap_or_default().spec.taints
+    node.typed::<PartialNode>().unwrap_or_default().spec.taints
 }
 
 /// Returns whether the node is both tainted `out-of-service` and unreachable, so that nothing runs on it.
@@ -131,14 +131,14 @@ pub fn time_left(spec: &PodSpec, taint: &Taint, now: Wall) -> Option<Duration> {
 /// Partial pod for deserializing only `spec`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Specified {
+struct PartialPod {
     spec: PodSpec,
 }
 
 /// Partial node for deserializing only `spec.taints`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Tainted {
+struct PartialNode {
     spec: Taints,
 }
 

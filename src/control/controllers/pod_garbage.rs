@@ -7,7 +7,7 @@ use std::time::Duration;
 use skein_base::time::{Now, Wall};
 use skein_object::disruption::Disruption;
 use skein_object::{Key, kinds};
-use skein_state::storage::disk::Disk;
+use skein_state::storage::disk::StorageNode;
 use skein_state::storage::items;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
@@ -57,7 +57,7 @@ pub fn pods_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 
 /// Returns whether a node cannot write its WAL. Its kubelet still reports pod status, but cannot delete pods.
 fn cannot_write(node: &Arc<Entry>) -> bool {
-    Disk::read(node).is_some_and(|disk| disk.log_failure().is_some())
+    StorageNode::read(node).is_some_and(|disk| disk.log_failure().is_some())
 }
 
 /// Returns whether the pod's status shows that it has stopped or never started.

@@ -16,7 +16,7 @@ use skein_object::{Key, Kind, Note, Selector, kinds};
 use skein_state::storage::snapshots;
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
-use super::caretaker::Care;
+use super::caretaker::CaretakerPolicy;
 use super::{
     Plan, api_service, claim, cluster_role, cron_job, custom_resources, daemon_set, deployment, disruption,
     ephemeral_volume, garbage, horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class, replica_set,
@@ -154,7 +154,7 @@ pub struct Row {
     /// Builds the Event for a rejected change. `None` records no Events.
     pub refused: Option<Refused>,
     /// The work done by a caretaker, when there is no leader.
-    pub caretaker: Care,
+    pub caretaker: CaretakerPolicy,
 }
 
 /// All controllers.
@@ -167,7 +167,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: deployment::reconcile,
         refused: Some(deployment::refused),
-        caretaker: Care::Other(deployment::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Other(deployment::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::ReplicaSet,
@@ -177,7 +177,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: replica_set::reconcile,
         refused: Some(replica_set::refused),
-        caretaker: Care::Other(replica_set::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Other(replica_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::StatefulSet,
@@ -191,7 +191,7 @@ pub const ROWS: &[Row] = &[
         reconcile: stateful_set::reconcile,
         refused: Some(stateful_set::refused),
         // The other side of a partition may have a pod with any ordinal.
-        caretaker: Care::Other(stateful_set::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Other(stateful_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::Namespace,
@@ -201,7 +201,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: namespace::terminating_namespace }],
         reconcile: namespace::reconcile,
         refused: None,
-        caretaker: Care::Within(namespace::may_without_leader),
+        caretaker: CaretakerPolicy::Within(namespace::may_without_leader),
     },
     Row {
         controller: Controller::Garbage,
@@ -211,7 +211,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: garbage::relatives }],
         reconcile: garbage::reconcile,
         refused: None,
-        caretaker: Care::Within(garbage::may_without_leader),
+        caretaker: CaretakerPolicy::Within(garbage::may_without_leader),
     },
     Row {
         controller: Controller::CustomResources,
@@ -224,7 +224,7 @@ pub const ROWS: &[Row] = &[
         ],
         reconcile: custom_resources::reconcile,
         refused: None,
-        caretaker: Care::Within(custom_resources::may_without_leader),
+        caretaker: CaretakerPolicy::Within(custom_resources::may_without_leader),
     },
     Row {
         controller: Controller::ServiceAccount,
@@ -234,7 +234,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: Some(&kinds::SERVICE_ACCOUNT), wakes: service_account::namespace_of_deleted }],
         reconcile: service_account::reconcile,
         refused: None,
-        caretaker: Care::All,
+        caretaker: CaretakerPolicy::All,
     },
     Row {
         controller: Controller::PodGarbage,
@@ -245,7 +245,7 @@ pub const ROWS: &[Row] = &[
         reconcile: pod_garbage::reconcile,
         refused: None,
         // The pod's node may be on the other side of a partition.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::TaintEviction,
@@ -255,7 +255,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: Some(&kinds::POD), wakes: taint_eviction::node_of_pod }],
         reconcile: taint_eviction::reconcile,
         refused: None,
-        caretaker: Care::All,
+        caretaker: CaretakerPolicy::All,
     },
     Row {
         controller: Controller::CronJob,
@@ -267,7 +267,7 @@ pub const ROWS: &[Row] = &[
         reconcile: cron_job::reconcile,
         refused: Some(cron_job::refused),
         // The other side of a partition may have started the same run.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::Job,
@@ -278,7 +278,7 @@ pub const ROWS: &[Row] = &[
         reconcile: job::reconcile,
         refused: Some(job::refused),
         // Attempts on the other side of a partition are unknown.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::ReplicationController,
@@ -288,7 +288,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: replication_controller::reconcile,
         refused: Some(replication_controller::refused),
-        caretaker: Care::Other(replication_controller::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Other(replication_controller::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::DaemonSet,
@@ -302,7 +302,7 @@ pub const ROWS: &[Row] = &[
         ],
         reconcile: daemon_set::reconcile,
         refused: Some(daemon_set::refused),
-        caretaker: Care::Other(daemon_set::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Other(daemon_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::Disruption,
@@ -317,7 +317,7 @@ pub const ROWS: &[Row] = &[
         reconcile: disruption::reconcile,
         refused: None,
         // Evictions need a leader anyway.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::ClusterRole,
@@ -328,7 +328,7 @@ pub const ROWS: &[Row] = &[
         reconcile: cluster_role::reconcile,
         refused: None,
         // The defaults already exist.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::ServiceAccountToken,
@@ -342,7 +342,7 @@ pub const ROWS: &[Row] = &[
         reconcile: service_account_token::reconcile,
         refused: None,
         // The other side of a partition would write a different token to the same Secret.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::PriorityClass,
@@ -353,7 +353,7 @@ pub const ROWS: &[Row] = &[
         reconcile: priority_class::reconcile,
         refused: None,
         // Pods may reference the built-in classes before they exist.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::ResourceQuota,
@@ -364,7 +364,7 @@ pub const ROWS: &[Row] = &[
         reconcile: resource_quota::reconcile,
         refused: None,
         // Reports the usage on this side of a partition. A leader recounts later.
-        caretaker: Care::All,
+        caretaker: CaretakerPolicy::All,
     },
     Row {
         controller: Controller::HorizontalPodAutoscaler,
@@ -375,7 +375,7 @@ pub const ROWS: &[Row] = &[
         reconcile: horizontal_pod_autoscaler::reconcile,
         refused: None,
         // Part of the load may be on the other side of a partition.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::ApiService,
@@ -386,7 +386,7 @@ pub const ROWS: &[Row] = &[
         reconcile: api_service::reconcile,
         refused: None,
         // Only a leader queries adapters.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::Claim,
@@ -397,7 +397,7 @@ pub const ROWS: &[Row] = &[
         reconcile: claim::reconcile,
         refused: None,
         // Writing a volume binding requires a quorum.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::Volume,
@@ -408,7 +408,7 @@ pub const ROWS: &[Row] = &[
         reconcile: volume::reconcile,
         refused: None,
         // The volume's pods may be running on the other side of a partition.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::EphemeralVolume,
@@ -419,7 +419,7 @@ pub const ROWS: &[Row] = &[
         reconcile: ephemeral_volume::reconcile,
         refused: Some(ephemeral_volume::refused),
         // The claims could not be bound without a leader.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::StorageDefaults,
@@ -430,7 +430,7 @@ pub const ROWS: &[Row] = &[
         reconcile: storage_defaults::reconcile,
         refused: None,
         // The other side of a partition would create them too.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
     Row {
         controller: Controller::VolumeSnapshot,
@@ -441,6 +441,6 @@ pub const ROWS: &[Row] = &[
         reconcile: volume_snapshot::reconcile,
         refused: None,
         // The claim may be on the other side of a partition.
-        caretaker: Care::Nothing,
+        caretaker: CaretakerPolicy::Nothing,
     },
 ];

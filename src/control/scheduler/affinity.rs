@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm};
 use skein_object::Selector;
 use skein_state::store::Entry;
 
-use super::view::{Facts, NodeView, View};
+use super::view::{IncomingPod, NodeView, View};
 
 /// Filter reason for unmet pod affinity. Preemption cannot resolve it.
 pub(super) const AFFINITY_MISMATCH: &str = "node(s) didn't match pod affinity rules";
@@ -40,7 +40,7 @@ pub(super) struct Affinity<'a> {
 impl<'a> Affinity<'a> {
     /// Computes the constraints from the affinity of `pod` and the anti-affinity of existing pods.
     pub(super) fn required(view: &'a View, pod: &Pod) -> Self {
-        let own = Facts::of(pod);
+        let own = IncomingPod::of(pod);
         let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
         let beside = affinity.and_then(|a| a.pod_affinity.as_ref());
         let beside = beside.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_deref());
@@ -70,7 +70,7 @@ impl<'a> Affinity<'a> {
 
 /// Returns the domains that satisfy the affinity `terms`. As upstream, only pods that match all terms count. If there
 /// are none, a pod that matches its own terms may be the first.
-fn beside_whom(view: &View, own: &Facts, terms: &[PodAffinityTerm]) -> Vec<(String, Option<BTreeSet<String>>)> {
+fn beside_whom(view: &View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Vec<(String, Option<BTreeSet<String>>)> {
     let matchers: Vec<_> = terms.iter().map(|term| Matcher::of(term, &own.namespace)).collect();
     let all = |namespace: &str, labels: &BTreeMap<String, String>| {
         matchers.iter().all(|m| m.matches(view, namespace, labels))
@@ -90,7 +90,7 @@ fn beside_whom(view: &View, own: &Facts, terms: &[PodAffinityTerm]) -> Vec<(Stri
 }
 
 /// Returns the domains in which one of `terms` matches a pod.
-fn holding<'a>(view: &'a View, own: &Facts, terms: &[PodAffinityTerm]) -> Domains<'a> {
+fn holding<'a>(view: &'a View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Domains<'a> {
     let mut domains = Domains::default();
     for term in terms {
         Matcher::of(term, &own.namespace).found(view).for_each(|(node, _)| domains.add(&term.topology_key, node));
@@ -99,7 +99,7 @@ fn holding<'a>(view: &'a View, own: &Facts, terms: &[PodAffinityTerm]) -> Domain
 }
 
 /// Returns the domains in which an existing pod's anti-affinity matches this pod.
-fn refusing<'a>(view: &'a View, own: &Facts) -> Domains<'a> {
+fn refusing<'a>(view: &'a View, own: &IncomingPod) -> Domains<'a> {
     let mut domains = Domains::default();
     // Replicas have identical terms, so cache the last result.
     let mut last = None;
@@ -120,7 +120,7 @@ fn refusing<'a>(view: &'a View, own: &Facts) -> Domains<'a> {
 /// Scores each node by the weights of the preferred affinity terms that it meets, minus those of the anti-affinity
 /// terms.
 pub(super) fn preferences(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
-    let own = Facts::of(pod);
+    let own = IncomingPod::of(pod);
     let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
     let like = affinity.and_then(|a| a.pod_affinity.as_ref());
     let like = like.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());

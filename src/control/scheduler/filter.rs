@@ -6,8 +6,8 @@ use skein_object::fit::{self, Misfit, Usage, PodRequirements};
 
 use super::affinity::Affinity;
 use super::spread::Spread;
-use super::view::{Kept, NodeView, View};
-use super::volumes::Volumes;
+use super::view::{Reservation, NodeView, View};
+use super::volumes::VolumeFilter;
 use super::workers;
 
 /// A pod's constraints, precomputed for all nodes.
@@ -17,9 +17,9 @@ pub(super) struct Filter<'a> {
     requirements: PodRequirements<'a>,
     spread: Spread<'a>,
     affinity: Affinity<'a>,
-    kept: Vec<Kept<'a>>,
+    kept: Vec<Reservation<'a>>,
     is_privileged: bool,
-    pub volumes: Volumes,
+    pub volumes: VolumeFilter,
 }
 
 impl<'a> Filter<'a> {
@@ -33,7 +33,7 @@ impl<'a> Filter<'a> {
             affinity,
             kept: view.kept_from(pod),
             is_privileged: view.workers.is_privileged(pod),
-            volumes: Volumes::of(view, pod),
+            volumes: VolumeFilter::of(view, pod),
         }
     }
 

@@ -25,7 +25,7 @@ use k8s_openapi::api::core::v1::Pod;
 use sha2::{Digest, Sha256};
 
 pub use needs::needs;
-pub use preempt::{Preemption, Refusal, preempt};
+pub use preempt::{Preemption, PreemptionError, preempt};
 pub use queue::{Rank, is_waiting};
 pub use rebalance::misplaced;
 pub use unschedulable::Unschedulable;

@@ -28,7 +28,7 @@ use skein_state::store::Entry;
 use super::affinity::AFFINITY_MISMATCH;
 use super::filter::{Filter, is_hopeless};
 use super::spread::NO_DOMAIN;
-use super::view::{Lifted, View, priority};
+use super::view::{Placement, View, priority};
 use super::{Unschedulable, first_of};
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
@@ -49,7 +49,7 @@ pub struct Preemption {
 
 /// The reason why no pod is preempted. Messages follow upstream.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum PreemptionError {
     /// The pod has `preemptionPolicy: Never`.
     #[error("not eligible due to preemptionPolicy=Never.")]
     Never,
@@ -67,7 +67,7 @@ pub enum Refusal {
     Useless(Unschedulable),
 }
 
-impl Refusal {
+impl PreemptionError {
     /// Returns whether the pod keeps its nomination.
     pub fn is_temporary(&self) -> bool {
         matches!(self, Self::Awaited | Self::Leaving | Self::InDoubt)
@@ -78,15 +78,15 @@ impl Refusal {
 ///
 /// # Errors
 /// Returns the reason why no pod is preempted.
-pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, Refusal> {
+pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, PreemptionError> {
     if pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
-        return Err(Refusal::Never);
+        return Err(PreemptionError::Never);
     }
     if view.is_in_doubt() {
-        return Err(Refusal::InDoubt);
+        return Err(PreemptionError::InDoubt);
     }
     if is_awaited(view, pod) {
-        return Err(Refusal::Awaited);
+        return Err(PreemptionError::Awaited);
     }
     let all = view.nodes().len();
     let (nodes, mut reasons) = candidates(view, pod);
@@ -105,9 +105,9 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, Refusal> {
             break;
         }
     }
-    let none = || Refusal::Useless(Unschedulable { nodes: all, reasons, preemption: None });
+    let none = || PreemptionError::Useless(Unschedulable { nodes: all, reasons, preemption: None });
     let Candidate { node, victims, .. } = best.ok_or_else(none)?;
-    if victims.is_empty() { Err(Refusal::Leaving) } else { Ok(Preemption { node, victims }) }
+    if victims.is_empty() { Err(PreemptionError::Leaving) } else { Ok(Preemption { node, victims }) }
 }
 
 /// Returns the candidate nodes for preemption, and the counted reasons for excluding the others.
@@ -161,13 +161,13 @@ struct Cost {
 }
 
 /// A pod removed from the view during a dry run.
-struct Absent {
+struct RemovedPod {
     entry: Arc<Entry>,
-    lifted: Lifted,
+    lifted: Placement,
     breaks_budget: bool,
 }
 
-impl Absent {
+impl RemovedPod {
     /// Returns whether the pod is already terminating, regardless of this preemption.
     fn leaves(&self) -> bool {
         self.lifted.1.leaves
@@ -184,10 +184,10 @@ fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, V
     let others: Vec<Arc<Entry>> = view.preemptible(node, priority(pod)).cloned().collect();
     let absent = others.into_iter().filter_map(|entry| {
         let lifted = view.lift(entry.uid)?;
-        Some(Absent { entry, lifted, breaks_budget: false })
+        Some(RemovedPod { entry, lifted, breaks_budget: false })
     });
-    let mut absent: Vec<Absent> = absent.collect();
-    absent.sort_by_cached_key(Absent::importance);
+    let mut absent: Vec<RemovedPod> = absent.collect();
+    absent.sort_by_cached_key(RemovedPod::importance);
     let why = misfits(view, pod, node);
     if !why.is_empty() {
         absent.into_iter().for_each(|absent| view.put(absent.entry.uid, absent.lifted));
@@ -197,7 +197,7 @@ fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, V
     absent.sort_by_key(|absent| (absent.leaves(), !absent.breaks_budget));
     let mut gone = Vec::new();
     for absent in absent {
-        let Absent { entry, lifted, .. } = &absent;
+        let RemovedPod { entry, lifted, .. } = &absent;
         view.put(entry.uid, lifted.clone());
         if !misfits(view, pod, node).is_empty() {
             view.lift(entry.uid);
@@ -206,7 +206,7 @@ fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, V
     }
     gone.iter().for_each(|absent| view.put(absent.entry.uid, absent.lifted.clone()));
     gone.retain(|absent| !absent.leaves());
-    gone.sort_by_cached_key(Absent::importance);
+    gone.sort_by_cached_key(RemovedPod::importance);
     let cost = cost(&gone);
     Ok(Candidate { node: node.to_owned(), victims: gone.into_iter().map(|absent| absent.entry).collect(), cost })
 }
@@ -221,7 +221,7 @@ fn helpless(reason: String) -> String {
 }
 
 /// Marks the pods whose eviction would violate a disruption budget, assuming that the preceding pods are evicted too.
-fn charge_budgets(view: &View, absent: &mut [Absent]) {
+fn charge_budgets(view: &View, absent: &mut [RemovedPod]) {
     let mut left: BTreeMap<Key, i32> = BTreeMap::new();
     for pod in absent.iter_mut().filter(|pod| !pod.leaves()) {
         for budget in view.budgets_of(&pod.entry) {
@@ -240,7 +240,7 @@ fn charge_budgets(view: &View, absent: &mut [Absent]) {
 }
 
 /// Computes the cost of `victims`, which must be sorted most important first.
-fn cost(victims: &[Absent]) -> Cost {
+fn cost(victims: &[RemovedPod]) -> Cost {
     let highest = victims.first().map(|victim| victim.lifted.1.priority);
     // Priorities can be negative. The offset ensures that more victims always cost more.
     let sum = victims.iter().map(|victim| i64::from(victim.lifted.1.priority) + (1 << 31)).sum();

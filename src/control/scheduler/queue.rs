@@ -31,7 +31,7 @@ pub struct Rank {
 impl Rank {
     /// Reads the rank of a pod.
     pub fn of(pod: &Entry) -> Self {
-        let Ranked { metadata, spec } = pod.typed().unwrap_or_default();
+        let PartialPod { metadata, spec } = pod.typed().unwrap_or_default();
         let created = metadata.creation_timestamp.as_ref().map(Wall::of).unwrap_or_default();
         Self { priority: Reverse(spec.priority), created }
     }
@@ -40,19 +40,19 @@ impl Rank {
 /// Partial pod for deserializing only the fields of a [`Rank`].
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Ranked {
-    metadata: Born,
-    spec: Important,
+struct PartialPod {
+    metadata: PartialMetadata,
+    spec: PartialSpec,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Born {
+struct PartialMetadata {
     creation_timestamp: Option<Time>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Important {
+struct PartialSpec {
     priority: i32,
 }

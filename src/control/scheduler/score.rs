@@ -8,7 +8,7 @@ use skein_base::ids::Uid;
 use skein_object::fit;
 use skein_state::store::Entry;
 
-use super::view::{Facts, NodeView, View};
+use super::view::{IncomingPod, NodeView, View};
 use super::{affinity, images, spread, workers};
 
 pub(super) const MAX_SCORE: i64 = 100;
@@ -87,7 +87,7 @@ fn spread_out(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
 
 /// Spreads a pod from its siblings. Zones weigh twice as much as nodes, as in upstream's SelectorSpread.
 fn apart_from_siblings(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
-    let own = Facts::of(pod);
+    let own = IncomingPod::of(pod);
     let mut by_name: BTreeMap<&str, i64> = BTreeMap::new();
     if let Some(controller) = own.controller {
         by_name.extend(view.siblings(controller));

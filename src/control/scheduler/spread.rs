@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, TopologySpreadConstraint};
 
 use skein_object::{Selector, fit};
 
-use super::view::{Facts, NodeView, View};
+use super::view::{IncomingPod, NodeView, View};
 
 /// Filter reason for a node that lacks the topology key.
 pub(super) const NO_DOMAIN: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
@@ -71,7 +71,7 @@ fn constraints<'p>(pod: &'p Pod, action: &str) -> impl Iterator<Item = (&'p PodS
 
 impl<'a> Counted<'a> {
     fn of(view: &'a View, pod: &Pod, spec: &PodSpec, constraint: &TopologySpreadConstraint) -> Self {
-        let own = Facts::of(pod);
+        let own = IncomingPod::of(pod);
         let selector = constraint.label_selector.as_ref().and_then(|s| Selector::of_typed(s).ok());
         let selector = selector.unwrap_or_else(Selector::nothing);
         let same: Vec<_> =

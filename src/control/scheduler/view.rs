@@ -32,7 +32,7 @@ pub struct View {
     cluster: Snapshot,
     nodes: BTreeMap<String, NodeView>,
     /// The node and resource usage of each bound pod.
-    taken: BTreeMap<Uid, (String, Taken)>,
+    taken: BTreeMap<Uid, (String, PodInfo)>,
     /// Node names by label.
     domains: ByLabel<String>,
     /// Pods with required anti-affinity, indexed by the labels that their terms select.
@@ -40,7 +40,7 @@ pub struct View {
     /// Number of non-terminating pods per controller and node.
     siblings: BTreeMap<Uid, BTreeMap<String, i64>>,
     /// The nominated node and the requests of each preemptor.
-    nominated: BTreeMap<Uid, Lifted>,
+    nominated: BTreeMap<Uid, Placement>,
     /// Pods removed during a preemption dry run.
     away: BTreeSet<Uid>,
     /// Nodes and pods to reread at the next refresh.
@@ -75,11 +75,11 @@ pub(super) struct NodeView {
 }
 
 /// A pod's node name and resource usage.
-pub(super) type Lifted = (String, Taken);
+pub(super) type Placement = (String, PodInfo);
 
 /// The scheduling-relevant data of a bound pod.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Taken {
+pub(super) struct PodInfo {
     namespace: String,
     requests: Resources,
     ports: BTreeSet<HostPort>,
@@ -96,19 +96,19 @@ pub(super) struct Taken {
 }
 
 /// Resources reserved for a nominated pod.
-pub(super) struct Kept<'a> {
+pub(super) struct Reservation<'a> {
     pub(super) node: &'a str,
-    taken: &'a Taken,
+    taken: &'a PodInfo,
 }
 
-impl Kept<'_> {
+impl Reservation<'_> {
     pub(super) fn count_in(&self, usage: &mut Usage) {
         usage.add(&self.taken.requests, &self.taken.ports);
     }
 }
 
 /// The attributes of an incoming pod that affinity and spreading depend on.
-pub(super) struct Facts {
+pub(super) struct IncomingPod {
     pub(super) namespace: String,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) controller: Option<Uid>,
@@ -200,7 +200,7 @@ impl View {
     fn refresh_pod(&mut self, uid: Uid) {
         let entry = self.cluster.by_uid_of(&kinds::POD, uid).filter(|entry| !is_finished(entry));
         let node = entry.and_then(|entry| entry.node.clone()).filter(|node| self.nodes.contains_key(node));
-        let now = entry.zip(node).and_then(|(entry, node)| Some((node, Taken::of(entry)?)));
+        let now = entry.zip(node).and_then(|(entry, node)| Some((node, PodInfo::of(entry)?)));
         if self.taken.get(&uid) == now.as_ref() {
             return;
         }
@@ -211,19 +211,19 @@ impl View {
     }
 
     /// Removes a pod for a preemption dry run. Pass the result to [`View::restore`] to undo that.
-    pub(super) fn lift(&mut self, uid: Uid) -> Option<Lifted> {
+    pub(super) fn lift(&mut self, uid: Uid) -> Option<Placement> {
         let lifted = self.count_out(uid)?;
         self.away.insert(uid);
         Some(lifted)
     }
 
     /// Restores a pod removed by [`View::remove_pod`].
-    pub(super) fn put(&mut self, uid: Uid, lifted: Lifted) {
+    pub(super) fn put(&mut self, uid: Uid, lifted: Placement) {
         self.away.remove(&uid);
         self.count_in(uid, lifted);
     }
 
-    fn count_out(&mut self, uid: Uid) -> Option<Lifted> {
+    fn count_out(&mut self, uid: Uid) -> Option<Placement> {
         let (node, taken) = self.taken.remove(&uid)?;
         taken.anti_affinity.iter().flat_map(hooks).for_each(|label| self.shy.remove(label, &uid));
         if let Some(controller) = taken.controller {
@@ -242,7 +242,7 @@ impl View {
         Some((node, taken))
     }
 
-    fn count_in(&mut self, uid: Uid, (name, taken): Lifted) {
+    fn count_in(&mut self, uid: Uid, (name, taken): Placement) {
         if let Some(node) = self.nodes.get_mut(&name) {
             node.count_stay(&taken, true);
             node.usage.add(&taken.requests, &taken.ports);
@@ -271,7 +271,7 @@ impl View {
     pub fn nominate(&mut self, pod: &Pod, node: &str) {
         let Some((uid, spec)) = uid(pod).zip(pod.spec.as_ref()) else { return };
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        self.nominated.insert(uid, (node.to_owned(), Taken::new(namespace, spec, None)));
+        self.nominated.insert(uid, (node.to_owned(), PodInfo::new(namespace, spec, None)));
     }
 
     /// Cancels the nomination of `pod`.
@@ -284,22 +284,22 @@ impl View {
     /// Marks a preemption victim as terminating, before the snapshot shows it.
     pub fn doom(&mut self, pod: Uid) {
         if let Some((node, taken)) = self.count_out(pod) {
-            self.count_in(pod, (node, Taken { leaves: true, ..taken }));
+            self.count_in(pod, (node, PodInfo { leaves: true, ..taken }));
             self.stale.1.insert(pod);
         }
     }
 
     /// Returns the reservations that `pod` must respect.
-    pub(super) fn kept_from(&self, pod: &Pod) -> Vec<Kept<'_>> {
+    pub(super) fn kept_from(&self, pod: &Pod) -> Vec<Reservation<'_>> {
         let (own, priority) = (uid(pod), priority(pod));
         let others = self.nominated.iter().filter(|(uid, (_, taken))| Some(**uid) != own && taken.priority >= priority);
-        others.map(|(_, (node, taken))| Kept { node, taken }).collect()
+        others.map(|(_, (node, taken))| Reservation { node, taken }).collect()
     }
 
     /// Returns the pods on `node` that a pod of this `priority` could displace: those of lower priority and those
     /// already terminating.
     pub(super) fn preemptible<'a>(&'a self, node: &'a str, priority: i32) -> impl Iterator<Item = &'a Arc<Entry>> {
-        let goes = move |(_, taken): &Lifted| taken.priority < priority || taken.leaves;
+        let goes = move |(_, taken): &Placement| taken.priority < priority || taken.leaves;
         self.cluster.on_node(node).filter(move |pod| self.taken.get(&pod.uid).is_some_and(goes))
     }
 
@@ -434,7 +434,7 @@ impl NodeView {
     }
 
     /// Updates `staying` or `leaving` for an added or removed pod.
-    fn count_stay(&mut self, pod: &Taken, comes: bool) {
+    fn count_stay(&mut self, pod: &PodInfo, comes: bool) {
         let count = if pod.leaves { &mut self.leaving } else { self.staying.entry(pod.priority).or_default() };
         *count = if comes { *count + 1 } else { *count - 1 };
         if *count == 0 && !pod.leaves {
@@ -458,22 +458,22 @@ impl NodeView {
     }
 }
 
-impl Taken {
+impl PodInfo {
     fn of(pod: &Entry) -> Option<Self> {
         #[derive(Deserialize)]
-        struct Specified {
-            metadata: Ending,
+        struct PartialPod {
+            metadata: PartialMetadata,
             spec: PodSpec,
             #[serde(default)]
             status: PodStatus,
         }
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
-        struct Ending {
+        struct PartialMetadata {
             #[serde(default)]
             deletion_grace_period_seconds: i64,
         }
-        let Specified { metadata, spec, status } = pod.typed()?;
+        let PartialPod { metadata, spec, status } = pod.typed()?;
         let mut taken = Self::new(&pod.key.namespace, &spec, status.start_time.as_ref());
         if status.container_statuses.is_some() {
             taken.requests = fit::requests_while_resized(&spec, &status);
@@ -509,7 +509,7 @@ pub(super) fn uid(pod: &Pod) -> Option<Uid> {
     pod.metadata.uid.as_ref()?.parse().ok()
 }
 
-impl Facts {
+impl IncomingPod {
     pub(super) fn of(pod: &Pod) -> Self {
         let meta = &pod.metadata;
         let owner = meta.owner_references.iter().flatten().find(|o| o.controller == Some(true));

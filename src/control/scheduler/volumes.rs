@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::Pod;
 
 use skein_state::storage::class::Class;
-use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{Claim, VolumeBinding, Sort, Volume, copies};
+use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind, Volume, copies};
 use skein_state::store::Snapshot;
 
 use super::view::{NodeView, View};
@@ -22,7 +22,7 @@ const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 
 /// The node constraints from a pod's claims.
 #[derive(Default)]
-pub(super) struct Volumes {
+pub(super) struct VolumeFilter {
     /// A reason that rules out every node.
     pub obstacle: Option<String>,
     /// The replicas of the volumes that have to move.
@@ -51,7 +51,7 @@ impl Unbound {
     }
 }
 
-impl Volumes {
+impl VolumeFilter {
     pub fn of(view: &View, pod: &Pod) -> Self {
         let mut all = Self::default();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
@@ -72,13 +72,13 @@ impl Volumes {
         let binding = VolumeBinding::of_claim(cluster, claim.entry.uid);
         let volume = claim.volume(cluster).or_else(|| Volume::named(cluster, &binding.as_ref()?.volume));
         match (binding, volume) {
-            (Some(binding), _) if binding.sort == Sort::Local => self.add_local(view, &claim, binding),
+            (Some(binding), _) if binding.sort == VolumeKind::Local => self.add_local(view, &claim, binding),
             (_, Some(volume)) => self.bound.push(volume),
             (Some(_), None) => {}
             (None, None) => {
                 let unbound = Unbound::of(cluster, claim).filter(|_| !view.is_cautious()).ok_or(UNBOUND)?;
-                if unbound.class.makes() == Some(Sort::Local) && unbound.candidates.is_empty() {
-                    let source = unbound.claim.source(cluster, Sort::Local);
+                if unbound.class.makes() == Some(VolumeKind::Local) && unbound.candidates.is_empty() {
+                    let source = unbound.claim.source(cluster, VolumeKind::Local);
                     let source = source.map_err(|why| format!("persistentvolumeclaim {name:?}: {why}"))?;
                     self.required_nodes.extend(source.map(|source| source.primary));
                 }
@@ -93,7 +93,7 @@ impl Volumes {
     /// being drained.
     fn add_local(&mut self, view: &View, claim: &Claim, binding: VolumeBinding) {
         let cluster = view.cluster();
-        let is_drained = Disk::of(cluster, &binding.primary).is_some_and(|primary| primary.is_cordoned() && primary.answers());
+        let is_drained = StorageNode::of(cluster, &binding.primary).is_some_and(|primary| primary.is_cordoned() && primary.answers());
         let is_idle = claim.users(cluster).next().is_none();
         if is_drained && is_idle && !view.is_cautious() && claim.replica_policy(cluster).replicas > 0 {
             self.moving = self.moving.saturating_add(claim.size());
@@ -151,8 +151,8 @@ impl Volumes {
                 }
                 match class.makes().filter(|_| class.allows(&labels)) {
                     None => return Some(NO_VOLUME),
-                    Some(Sort::Local) if free < claim.size() => return Some(NOT_ENOUGH_SPACE),
-                    Some(Sort::Local) => free -= claim.size(),
+                    Some(VolumeKind::Local) if free < claim.size() => return Some(NOT_ENOUGH_SPACE),
+                    Some(VolumeKind::Local) => free -= claim.size(),
                     Some(_) => {}
                 }
                 None

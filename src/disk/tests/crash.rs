@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use skein_base::ids::PersistId;
 
-use crate::disk::log::Log;
+use crate::disk::log::Wal;
 use crate::disk::memory::{MemoryFiles, Tail};
-use crate::disk::writer::{Job, Report, State};
+use crate::disk::writer::{WalJob, DiskReport, WriterState};
 use crate::disk::{Files, sealed};
 
 /// Returns a record long enough to span sectors and be torn in interesting places.
@@ -43,17 +43,17 @@ struct Run {
 fn workload(files: &MemoryFiles) -> Run {
     let seen = Rc::new(RefCell::new(Vec::new()));
     let into = Rc::clone(&seen);
-    let Ok((mut log, _)) = Log::open(files.clone()) else { return Run { acknowledged: 0, handed_in: 0 } };
+    let Ok((mut log, _)) = Wal::open(files.clone()) else { return Run { acknowledged: 0, handed_in: 0 } };
     log.roll_at(1_500);
-    let mut writer = State::new(log, move |report| into.borrow_mut().push(report));
+    let mut writer = WriterState::new(log, move |report| into.borrow_mut().push(report));
     let mut next = 0;
     for batch in 1..=8_u64 {
         let records: Vec<_> = (next + 1..=next + batch % 3 + 1).map(record).collect();
         next += records.len() as u64;
-        writer.take(Job::Append { id: PersistId(next), records, urgent: batch != 4 });
+        writer.take(WalJob::Append { id: PersistId(next), records, urgent: batch != 4 });
         if batch == 3 || batch == 6 {
             // Compact while there are unwritten records.
-            writer.take(Job::Compact((1..=next).map(|n| record(n).into()).collect()));
+            writer.take(WalJob::Compact((1..=next).map(|n| record(n).into()).collect()));
         }
         for _ in 0..3 {
             writer.flush();
@@ -61,13 +61,13 @@ fn workload(files: &MemoryFiles) -> Run {
         }
     }
     let acknowledged =
-        seen.borrow().iter().filter_map(|r| if let Report::Persisted(id) = r { Some(id.0) } else { None }).max();
+        seen.borrow().iter().filter_map(|r| if let DiskReport::Persisted(id) = r { Some(id.0) } else { None }).max();
     Run { acknowledged: acknowledged.unwrap_or_default(), handed_in: next }
 }
 
 /// Reopens the WAL twice, with a write in between, and checks its contents.
 fn check(files: &MemoryFiles, run: &Run, what: &str) {
-    let (mut log, recovered) = Log::open(files.clone()).expect("opens");
+    let (mut log, recovered) = Wal::open(files.clone()).expect("opens");
     for n in 1..=run.acknowledged {
         assert!(recovered.records.contains(&record(n)), "{what}: record {n} of {} is lost", run.acknowledged);
     }
@@ -78,7 +78,7 @@ fn check(files: &MemoryFiles, run: &Run, what: &str) {
     let last = b"written afterwards".to_vec();
     log.append([&last]).and_then(|()| log.sync()).expect("writes");
     files.crash(0);
-    let again = Log::open(files.clone()).expect("opens").1;
+    let again = Wal::open(files.clone()).expect("opens").1;
     assert_eq!(again.damage, [], "{what}, the second time");
     // A record duplicated after a failed sync may now appear only once.
     let lost = recovered.records.iter().filter(|record| !again.records.contains(record)).count();

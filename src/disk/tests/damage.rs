@@ -1,7 +1,7 @@
 //! Exhaustive corruption tests: flips each byte of a small WAL, truncates each file at every offset, and deletes each
 //! file.
 
-use crate::disk::log::{Log, Recovered};
+use crate::disk::log::{Wal, Recovered};
 use crate::disk::memory::MemoryFiles;
 use crate::disk::{Files, sealed};
 
@@ -14,7 +14,7 @@ fn log() -> (MemoryFiles, usize) {
     let files = MemoryFiles::default();
     let mut next = 0;
     for run in 0..3 {
-        let (mut log, _) = Log::open(files.clone()).expect("opens");
+        let (mut log, _) = Wal::open(files.clone()).expect("opens");
         log.roll_at(400);
         for _ in 0..6 {
             let batch = [record(next), record(next + 1)];
@@ -29,7 +29,7 @@ fn log() -> (MemoryFiles, usize) {
 }
 
 fn open(files: &MemoryFiles) -> Recovered {
-    Log::open(files.clone()).expect("opens").1
+    Wal::open(files.clone()).expect("opens").1
 }
 
 fn segments(files: &MemoryFiles) -> Vec<(String, usize)> {
@@ -72,7 +72,7 @@ fn every_truncation_is_told_but_one_that_looks_like_a_power_cut() {
                 is_sound(&found, all, &format!("{name} cut to {keep}"));
             }
             // The WAL stays usable: a later append is found at the next start.
-            let (mut log, _) = Log::open(files.clone()).expect("opens");
+            let (mut log, _) = Wal::open(files.clone()).expect("opens");
             log.append([&record(0)]).and_then(|()| log.sync()).expect("writes");
             assert!(open(&files).records.len() > found.records.len());
         }
@@ -101,7 +101,7 @@ fn a_segment_that_is_gone_is_told() {
 #[test]
 fn what_a_rewrite_has_left_behind_is_not_read_again() {
     let mut files = MemoryFiles::default();
-    let (mut log, _) = Log::open(files.clone()).expect("opens");
+    let (mut log, _) = Wal::open(files.clone()).expect("opens");
     log.append([&record(1)]).and_then(|()| log.sync()).expect("writes");
     let dead = files.read("000000000001.log").expect("is there");
     log.compact([&record(2)]).expect("compacts");

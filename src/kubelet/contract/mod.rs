@@ -7,13 +7,13 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use crate::action::{
-    Action, ContainerState, FileSpec, ImageError, MountSpec, Observation, PodEvent, ProbeHandler, ProbeKind, Step,
+    Action, ContainerState, FileSpec, ImageError, MountSpec, Observation, PodEvent, ProbeHandler, ProbeKind, PodStep,
     VolumeSource, VolumeSpec,
 };
 
 mod pod;
 
-pub use pod::{Plan, Pod};
+pub use pod::{PodPlan, Pod};
 
 /// Timeout for each observation. Generous, because real containers start slowly on busy machines.
 const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -117,7 +117,7 @@ fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
 
     let first = Behaviour::Exit { code: 3, message: "no more wool".into() };
     let image = pod.driver.program(&first).image;
-    pod.act(Step::PullImage { image: image.clone(), always: false, never: false, logins: vec![] });
+    pod.act(PodStep::PullImage { image: image.clone(), always: false, never: false, logins: vec![] });
     let size = pod.expect("ImageReady", |e| match e {
         PodEvent::ImageReady { image: i, pulled_in: None, size, .. } if *i == image => Some(*size),
         _ => None,
@@ -131,12 +131,12 @@ fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
 
     let (again, _) = pod.start("web", 1, &Behaviour::Run);
     assert_ne!(id, again, "a restart is a new container");
-    pod.act(Step::RemoveContainer { id: id.clone() });
+    pod.act(PodStep::RemoveContainer { id: id.clone() });
     pod.expect("ContainerRemoved", |e| (*e == PodEvent::ContainerRemoved { id: id.clone() }).then_some(()));
-    pod.act(Step::StopContainer { id: again.clone(), name: "web".into(), grace: Duration::from_secs(30) });
+    pod.act(PodStep::StopContainer { id: again.clone(), name: "web".into(), grace: Duration::from_secs(30) });
     assert_eq!(pod.exited(&again).code, 0, "the container got its stop signal before SIGKILL");
 
-    pod.act(Step::StopContainer { id: again.clone(), name: "web".into(), grace: Duration::from_secs(30) });
+    pod.act(PodStep::StopContainer { id: again.clone(), name: "web".into(), grace: Duration::from_secs(30) });
     assert_eq!(pod.exited(&again).code, 0, "stopping an exited container reports its exit again");
     pod.remove();
 }
@@ -145,7 +145,7 @@ fn a_deaf_container_is_killed_after_its_grace(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "deaf");
     pod.sandbox();
     let (id, _) = pod.start("deaf", 0, &Behaviour::Stubborn);
-    pod.act(Step::StopContainer { id: id.clone(), name: "deaf".into(), grace: Duration::from_secs(1) });
+    pod.act(PodStep::StopContainer { id: id.clone(), name: "deaf".into(), grace: Duration::from_secs(1) });
     let exit = pod.exited(&id);
     assert_eq!(exit.code, 137);
     assert!(!exit.oom, "the kill is not an OOM kill");
@@ -170,7 +170,7 @@ fn images_that_are_not_to_be_had_say_why(driver: &mut dyn Driver) {
         (absent, false, ImageError::PullFailed),
         ("No Such/IMAGE::", false, ImageError::InvalidName),
     ] {
-        pod.act(Step::PullImage { image: image.into(), always: false, never, logins: vec![] });
+        pod.act(PodStep::PullImage { image: image.into(), always: false, never, logins: vec![] });
         let (kind, message) = pod.expect("ImageFailed", |e| match e {
             PodEvent::ImageFailed { image: i, kind, message } if i == image => Some((*kind, message.clone())),
             _ => None,
@@ -219,7 +219,7 @@ fn a_dead_sandbox_is_reported_and_replaced(driver: &mut dyn Driver) {
     pod.expect("SandboxDied", |e| (*e == PodEvent::SandboxDied).then_some(()));
     // Containers of the old sandbox have no network and must not keep running beside their replacements.
     let spec = pod.sandbox_spec();
-    pod.act(Step::CreateSandbox(spec));
+    pod.act(PodStep::CreateSandbox(spec));
     let (mut second, mut ended) = (None, false);
     let second = pod.expect("SandboxReady with ContainerExited", |e| {
         match e {
@@ -240,7 +240,7 @@ fn a_finished_pod_leaves_its_address_and_keeps_its_containers(driver: &mut dyn D
     let (id, _) = pod.start("work", 0, &Behaviour::Exit { code: 0, message: "all done".into() });
     let exit = pod.exited(&id);
     for _ in 0..2 {
-        pod.act(Step::EndSandbox);
+        pod.act(PodStep::EndSandbox);
         pod.expect("SandboxEnded", |e| (*e == PodEvent::SandboxEnded).then_some(()));
     }
     let finished = pod.plan.clone();
@@ -294,7 +294,7 @@ fn follow_changes(driver: &mut dyn Driver, secret: bool) {
     let mut spec = pod.container("follows", 0, &waits("/config/greeting", "hello again"));
     spec.mounts = vec![mount.clone()];
     let (id, _) = pod.start_spec(spec);
-    pod.act(Step::WriteVolumes(vec![volume_of("config", secret, &[("greeting", "hello again")])]));
+    pod.act(PodStep::WriteVolumes(vec![volume_of("config", secret, &[("greeting", "hello again")])]));
     pod.expect("VolumesWritten", |e| (*e == PodEvent::VolumesWritten).then_some(()));
     assert_eq!(pod.exited(&id).code, 0);
 

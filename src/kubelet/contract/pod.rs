@@ -8,14 +8,14 @@ use skein_base::time::Wall;
 
 use crate::action::{
     Action, ContainerSpec, DnsSpec, Exit, ListedPod, ListedSandbox, Observation, PodEvent, PodRef, ProbeHandler,
-    ProbeId, ProbeKind, ProbeSpec, SandboxSpec, Step, VolumeSpec,
+    ProbeId, ProbeKind, ProbeSpec, SandboxSpec, PodStep, VolumeSpec,
 };
 
 use super::{Behaviour, Driver, OBSERVATION_TIMEOUT};
 
 /// The description of a scenario's pod.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct PodPlan {
     /// The pod's identity.
     pub pod: PodRef,
     /// The pod's address.
@@ -29,7 +29,7 @@ pub struct Pod<'a, D: Driver + ?Sized> {
     /// The runtime under test.
     pub driver: &'a mut D,
     /// The pod.
-    pub plan: Plan,
+    pub plan: PodPlan,
 }
 
 impl<'a, D: Driver + ?Sized> Pod<'a, D> {
@@ -38,16 +38,16 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         let uid = Uid::derived(&[b"contract", name.as_bytes()]);
         let pod = PodRef { namespace: "contract".into(), name: name.into(), uid };
         let address = driver.address();
-        Self { driver, plan: Plan { pod, address, volumes: Vec::new() } }
+        Self { driver, plan: PodPlan { pod, address, volumes: Vec::new() } }
     }
 
     /// Creates a handle for an existing pod.
-    pub fn again(driver: &'a mut D, plan: &Plan) -> Self {
+    pub fn again(driver: &'a mut D, plan: &PodPlan) -> Self {
         Self { driver, plan: plan.clone() }
     }
 
     /// Sends a step to the runtime.
-    pub fn act(&mut self, step: Step) {
+    pub fn act(&mut self, step: PodStep) {
         self.driver.act(Action { pod: self.plan.pod.clone(), step });
     }
 
@@ -122,7 +122,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
     /// # Panics
     /// Panics if creation fails.
     pub fn sandbox_of(&mut self, spec: SandboxSpec) -> ListedSandbox {
-        self.act(Step::CreateSandbox(spec));
+        self.act(PodStep::CreateSandbox(spec));
         let result = self.expect("SandboxReady", |e| match e {
             PodEvent::SandboxReady(sandbox) => Some(Ok(sandbox.clone())),
             PodEvent::SandboxFailed { message } => Some(Err(message.clone())),
@@ -160,7 +160,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
     /// Panics if the start fails.
     pub fn start_spec(&mut self, spec: ContainerSpec) -> (String, Wall) {
         let (name, attempt) = (spec.name.clone(), spec.attempt);
-        self.act(Step::StartContainer(spec));
+        self.act(PodStep::StartContainer(spec));
         let result = self.expect("ContainerStarted", |e| match e {
             PodEvent::ContainerStarted { name: n, attempt: a, id, started, .. } if *n == name && *a == attempt => {
                 Some(Ok((id.clone(), *started)))
@@ -177,7 +177,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
     /// Panics if the container starts.
     pub fn fails_to_start(&mut self, spec: ContainerSpec) -> (bool, String) {
         let name = spec.name.clone();
-        self.act(Step::StartContainer(spec));
+        self.act(PodStep::StartContainer(spec));
         let (created, message) = self.expect("ContainerFailed", |e| match e {
             PodEvent::ContainerFailed { name: n, created, message, .. } if *n == name => {
                 Some((*created, message.clone()))
@@ -214,7 +214,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
         timeout: Duration,
     ) -> (bool, String) {
         let id = ProbeId { container: "web".into(), attempt: 0, probe };
-        self.act(Step::Probe(ProbeSpec { id: id.clone(), container: container.into(), handler, timeout }));
+        self.act(PodStep::Probe(ProbeSpec { id: id.clone(), container: container.into(), handler, timeout }));
         self.expect("Probed", |e| match e {
             PodEvent::Probed { id: i, ok, message } if *i == id => Some((*ok, message.clone())),
             _ => None,
@@ -226,7 +226,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
     /// # Panics
     /// Panics on timeout.
     pub fn remove(&mut self) {
-        self.act(Step::RemovePod { grace: Duration::from_secs(5) });
+        self.act(PodStep::RemovePod { grace: Duration::from_secs(5) });
         self.expect("PodRemoved", |e| (*e == PodEvent::PodRemoved).then_some(()));
     }
 }

@@ -18,7 +18,7 @@ use rand::rngs::StdRng;
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now, Wall};
 
-use crate::action::{Action, Observation, PodEvent, PodRef, ProbeSpec, RuntimeInfo, Step};
+use crate::action::{Action, Observation, PodEvent, PodRef, ProbeSpec, RuntimeInfo, PodStep};
 
 pub use daemon::Start;
 pub use knobs::{Faults, Image, Knobs, Latency, Life};
@@ -39,7 +39,7 @@ pub struct FakeRuntime {
     /// In-flight and queued steps of the current agent.
     queues: BTreeMap<Uid, Queue>,
     /// Scheduled events, ordered by time and sequence number.
-    due: BTreeMap<(Mono, u64), Due>,
+    due: BTreeMap<(Mono, u64), Scheduled>,
     seq: u64,
     /// Observations ready for delivery, in order.
     ready: VecDeque<Observation>,
@@ -50,7 +50,7 @@ pub struct FakeRuntime {
 /// The steps of one pod. The first is in flight.
 #[derive(Debug, Default)]
 struct Queue {
-    steps: VecDeque<(PodRef, Step)>,
+    steps: VecDeque<(PodRef, PodStep)>,
     /// Completion time and sequence number of the first step. Timers with another sequence number are superseded.
     until: Option<(Mono, u64)>,
     /// Whether the first step took effect but will be reported as failed.
@@ -59,7 +59,7 @@ struct Queue {
 
 /// A scheduled event.
 #[derive(Debug)]
-enum Due {
+enum Scheduled {
     /// The first step of a pod completes.
     Step(Uid),
     Probe(PodRef, ProbeSpec),
@@ -86,7 +86,7 @@ enum Due {
     Again(Uid),
 }
 
-impl Due {
+impl Scheduled {
     /// Returns whether the event belongs to the agent and is lost when it dies.
     fn is_agents(&self) -> bool {
         !matches!(self, Self::Exit { .. } | Self::Vanish(_) | Self::SandboxDeath { .. })
@@ -110,7 +110,7 @@ impl FakeRuntime {
             faults: Faults::new(),
             now: Now::default(),
         };
-        fake.at(Mono::default(), Due::List);
+        fake.at(Mono::default(), Scheduled::List);
         fake
     }
 
@@ -135,12 +135,12 @@ impl FakeRuntime {
     pub fn act(&mut self, now: Now, action: Action) {
         self.now = now;
         let Action { pod, step } = action;
-        if let Step::Probe(probe) = step {
+        if let PodStep::Probe(probe) = step {
             let at = self.soon(self.knobs.quick);
-            return self.at(at, Due::Probe(pod, probe));
+            return self.at(at, Scheduled::Probe(pod, probe));
         }
         let uid = pod.uid;
-        if let Step::RemovePod { grace } = step {
+        if let PodStep::RemovePod { grace } = step {
             self.hurry(uid, grace);
         }
         let queue = self.queues.entry(uid).or_default();
@@ -229,47 +229,47 @@ impl FakeRuntime {
         }
     }
 
-    fn happen(&mut self, due: Due, seq: u64) {
+    fn happen(&mut self, due: Scheduled, seq: u64) {
         match due {
-            Due::Step(uid) => self.step_done(uid, seq),
-            Due::Again(uid) => self.begin(uid),
-            Due::Probe(pod, probe) => self.probed(pod, probe),
-            Due::Deliver(observation) => self.ready.push_back(observation),
-            Due::Exit { id, code, message } => self.exits(&id, code, &message),
-            Due::Vanish(id) => {
+            Scheduled::Step(uid) => self.step_done(uid, seq),
+            Scheduled::Again(uid) => self.begin(uid),
+            Scheduled::Probe(pod, probe) => self.probed(pod, probe),
+            Scheduled::Deliver(observation) => self.ready.push_back(observation),
+            Scheduled::Exit { id, code, message } => self.exits(&id, code, &message),
+            Scheduled::Vanish(id) => {
                 self.fault("container vanished");
                 self.vanishes(&id);
             }
-            Due::SandboxDeath { pod, id } => {
+            Scheduled::SandboxDeath { pod, id } => {
                 self.fault("sandbox died");
                 self.sandbox_dies(pod, &id);
             }
-            Due::List if self.up && self.heard => {
+            Scheduled::List if self.up && self.heard => {
                 self.ready.push_back(Observation::Listed { pods: self.daemon.list(), info: Self::info() });
             }
-            Due::Lost if !self.up && self.heard => {
+            Scheduled::Lost if !self.up && self.heard => {
                 let message = "Cannot connect to the Docker daemon at unix:///var/run/docker.sock".into();
                 self.ready.push_back(Observation::Down { message });
             }
-            Due::List | Due::Lost => {}
+            Scheduled::List | Scheduled::Lost => {}
         }
     }
 
     /// Schedules a listing, for a change that no event reports.
     fn relist(&mut self) {
         let at = self.soon(self.knobs.quick);
-        self.at(at, Due::List);
+        self.at(at, Scheduled::List);
     }
 
     /// Reports an unsolicited event if the daemon and the agent are up.
     fn report_unsolicited(&mut self, pod: PodRef, event: PodEvent) {
         // Events of a pod that is being removed are suppressed.
-        if self.up && self.heard && !matches!(self.under_way(pod.uid), Some(Step::RemovePod { .. })) {
+        if self.up && self.heard && !matches!(self.under_way(pod.uid), Some(PodStep::RemovePod { .. })) {
             self.report(pod, event);
         }
     }
 
-    fn under_way(&self, uid: Uid) -> Option<&Step> {
+    fn under_way(&self, uid: Uid) -> Option<&PodStep> {
         self.queues.get(&uid)?.steps.front().map(|(_, step)| step)
     }
 
@@ -282,7 +282,7 @@ impl FakeRuntime {
         if repeatable && strikes(&mut self.rng, self.knobs.echo) {
             self.fault("repeated report");
             let at = self.soon(self.knobs.late);
-            self.at(at, Due::Deliver(observation.clone()));
+            self.at(at, Scheduled::Deliver(observation.clone()));
         }
         self.ready.push_back(observation);
     }
@@ -296,7 +296,7 @@ impl FakeRuntime {
         self.now.mono + latency.draw(&mut self.rng)
     }
 
-    fn at(&mut self, at: Mono, due: Due) {
+    fn at(&mut self, at: Mono, due: Scheduled) {
         self.seq += 1;
         self.due.insert((at, self.seq), due);
     }

@@ -6,7 +6,7 @@ use skein_base::time::Now;
 use crate::action::PodEvent;
 
 use super::knobs::strikes;
-use super::{Due, FakeRuntime, daemon};
+use super::{Scheduled, FakeRuntime, daemon};
 
 impl FakeRuntime {
     /// Simulates an agent crash. Each in-flight step still takes effect with a probability of 50%. Containers keep
@@ -32,7 +32,7 @@ impl FakeRuntime {
         }
         self.now = now;
         self.heard = true;
-        let due = if self.up { Due::List } else { Due::Lost };
+        let due = if self.up { Scheduled::List } else { Scheduled::Lost };
         let at = self.soon(self.knobs.quick);
         self.at(at, due);
     }
@@ -46,7 +46,7 @@ impl FakeRuntime {
             self.kill_all();
         }
         let at = self.soon(self.knobs.quick);
-        self.at(at, Due::Lost);
+        self.at(at, Scheduled::Lost);
     }
 
     /// Brings the daemon back.
@@ -54,7 +54,7 @@ impl FakeRuntime {
         self.now = now;
         self.up = true;
         let at = self.soon(self.knobs.quick);
-        self.at(at, Due::List);
+        self.at(at, Scheduled::List);
     }
 
     /// Kills a container or sandbox with SIGKILL, bypassing the runtime.

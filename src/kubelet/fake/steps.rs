@@ -7,11 +7,11 @@ use skein_base::time::Mono;
 
 use crate::action::{
     ContainerSpec, ContainerState, Exit, ImageError, ListedSandbox, Observation, PodEvent, PodRef, ProbeHandler,
-    ProbeId, ProbeKind, ProbeSpec, SandboxSpec, Step,
+    ProbeId, ProbeKind, ProbeSpec, SandboxSpec, PodStep,
 };
 
 use super::knobs::{self, Life, strikes};
-use super::{Due, FakeRuntime};
+use super::{Scheduled, FakeRuntime};
 
 const NO_DAEMON: &str = "Cannot connect to the Docker daemon";
 /// Retry interval for a step that must succeed while the daemon is down.
@@ -26,21 +26,21 @@ impl FakeRuntime {
         };
         let mut hanging = false;
         let at = match &step {
-            Step::CreateSandbox(_) | Step::StartContainer(_) if strikes(&mut self.rng, self.knobs.hang) => {
+            PodStep::CreateSandbox(_) | PodStep::StartContainer(_) if strikes(&mut self.rng, self.knobs.hang) => {
                 self.fault("hanging call");
                 hanging = true;
                 self.wait(self.knobs.hang_for)
             }
-            Step::CreateSandbox(_) | Step::StartContainer(_) => self.soon(self.knobs.start),
-            Step::PullImage { image, always, never, .. } if !never && (*always || !self.is_local(image)) => {
+            PodStep::CreateSandbox(_) | PodStep::StartContainer(_) => self.soon(self.knobs.start),
+            PodStep::PullImage { image, always, never, .. } if !never && (*always || !self.is_local(image)) => {
                 self.soon(self.knobs.pull)
             }
-            Step::StopContainer { id, grace, .. } => {
+            PodStep::StopContainer { id, grace, .. } => {
                 let deaf = self.daemon.container(id).is_some_and(|(_, c)| c.is_running() && c.life == Life::Stubborn);
                 let quick = self.soon(self.knobs.quick);
                 if deaf { self.wait(*grace) } else { quick }
             }
-            Step::RemovePod { grace } => {
+            PodStep::RemovePod { grace } => {
                 let containers = self.daemon.pods.get(&uid).into_iter().flat_map(|p| &p.containers);
                 let deaf = containers.into_iter().any(|c| c.is_running() && c.life == Life::Stubborn);
                 let quick = self.soon(self.knobs.quick);
@@ -55,12 +55,12 @@ impl FakeRuntime {
         self.schedule(uid, at, hanging);
     }
 
-    fn first(&self, uid: Uid) -> Option<(PodRef, Step)> {
+    fn first(&self, uid: Uid) -> Option<(PodRef, PodStep)> {
         self.queues.get(&uid)?.steps.front().cloned()
     }
 
     fn schedule(&mut self, uid: Uid, at: Mono, hanging: bool) {
-        self.at(at, Due::Step(uid));
+        self.at(at, Scheduled::Step(uid));
         let seq = self.seq;
         if let Some(queue) = self.queues.get_mut(&uid) {
             queue.until = Some((at, seq));
@@ -71,8 +71,8 @@ impl FakeRuntime {
     /// Shortens the in-flight pull or stop of a pod that is being removed.
     pub(super) fn hurry(&mut self, uid: Uid, grace: Duration) {
         let soonest = match self.under_way(uid) {
-            Some(Step::PullImage { .. }) => self.now.mono,
-            Some(Step::StopContainer { .. } | Step::RemovePod { .. }) => self.wait(grace),
+            Some(PodStep::PullImage { .. }) => self.now.mono,
+            Some(PodStep::StopContainer { .. } | PodStep::RemovePod { .. }) => self.wait(grace),
             _ => return,
         };
         let until = self.queues.get(&uid).and_then(|q| q.until);
@@ -90,17 +90,17 @@ impl FakeRuntime {
         let (Some((pod, step)), hanging) = (queue.steps.front().cloned(), queue.hanging) else { return };
         let must = matches!(
             step,
-            Step::StopContainer { .. } | Step::RemoveContainer { .. } | Step::EndSandbox | Step::RemovePod { .. }
+            PodStep::StopContainer { .. } | PodStep::RemoveContainer { .. } | PodStep::EndSandbox | PodStep::RemovePod { .. }
         );
         if !self.up && must {
             let at = self.wait(RETRY_INTERVAL);
-            return self.at(at, Due::Again(uid));
+            return self.at(at, Scheduled::Again(uid));
         }
-        let cut_short = matches!(step, Step::PullImage { .. }) && self.queues[&uid].steps.len() > 1;
+        let cut_short = matches!(step, PodStep::PullImage { .. }) && self.queues[&uid].steps.len() > 1;
         let events = if hanging {
             self.relist();
             vec![failure(&step, "context deadline exceeded")]
-        } else if !self.up && !matches!(step, Step::WriteVolumes(_)) {
+        } else if !self.up && !matches!(step, PodStep::WriteVolumes(_)) {
             vec![failure(&step, NO_DAEMON)]
         } else if cut_short {
             vec![failure(&step, "the pull was cancelled because the pod is being removed")]
@@ -119,18 +119,18 @@ impl FakeRuntime {
     }
 
     /// Applies a step immediately and returns the resulting events.
-    pub(super) fn carry_out(&mut self, pod: &PodRef, step: Step) -> Vec<PodEvent> {
+    pub(super) fn carry_out(&mut self, pod: &PodRef, step: PodStep) -> Vec<PodEvent> {
         match step {
-            Step::CreateSandbox(spec) => self.create_sandbox(pod, spec),
-            Step::PullImage { image, always, never, .. } => vec![self.pull(image, always, never)],
-            Step::StartContainer(spec) => vec![self.start_container(pod, &spec)],
-            Step::StopContainer { id, name, .. } => vec![self.stop_container(id, name)],
-            Step::ResizeContainer { .. } => vec![PodEvent::ContainerResized(Ok(()))],
-            Step::RemoveContainer { id } => {
+            PodStep::CreateSandbox(spec) => self.create_sandbox(pod, spec),
+            PodStep::PullImage { image, always, never, .. } => vec![self.pull(image, always, never)],
+            PodStep::StartContainer(spec) => vec![self.start_container(pod, &spec)],
+            PodStep::StopContainer { id, name, .. } => vec![self.stop_container(id, name)],
+            PodStep::ResizeContainer { .. } => vec![PodEvent::ContainerResized(Ok(()))],
+            PodStep::RemoveContainer { id } => {
                 self.daemon.pod(pod).containers.retain(|c| c.listed.id != id);
                 vec![PodEvent::ContainerRemoved { id }]
             }
-            Step::WriteVolumes(volumes) => {
+            PodStep::WriteVolumes(volumes) => {
                 for volume in volumes {
                     let known = &mut self.daemon.pod(pod).volumes;
                     known.retain(|v| v.name != volume.name);
@@ -139,14 +139,14 @@ impl FakeRuntime {
                 self.check_awaited_files(pod);
                 vec![PodEvent::VolumesWritten]
             }
-            Step::EndSandbox => {
+            PodStep::EndSandbox => {
                 let known = self.daemon.pod(pod);
                 (known.sandbox, known.sandboxed) = (None, false);
                 known.volumes.clear();
                 vec![PodEvent::SandboxEnded]
             }
-            Step::RemovePod { .. } => self.remove_pod(pod),
-            Step::Probe(_) => Vec::new(),
+            PodStep::RemovePod { .. } => self.remove_pod(pod),
+            PodStep::Probe(_) => Vec::new(),
         }
     }
 
@@ -168,7 +168,7 @@ impl FakeRuntime {
         events.push(PodEvent::SandboxReady(sandbox));
         if strikes(&mut self.rng, self.knobs.sandbox_death) {
             let at = self.soon(self.knobs.life);
-            self.at(at, Due::SandboxDeath { pod: pod.uid, id });
+            self.at(at, Scheduled::SandboxDeath { pod: pod.uid, id });
         }
         events
     }
@@ -248,14 +248,14 @@ impl FakeRuntime {
         let id = id.to_owned();
         if let Life::Exit { after, code, message } = life {
             let at = self.wait(after);
-            self.at(at, Due::Exit { id, code, message });
+            self.at(at, Scheduled::Exit { id, code, message });
         } else if strikes(&mut self.rng, self.knobs.crash) {
             self.fault("container crashed");
             let at = self.soon(self.knobs.life);
-            self.at(at, Due::Exit { id, code: 1, message: "crashed".into() });
+            self.at(at, Scheduled::Exit { id, code: 1, message: "crashed".into() });
         } else if strikes(&mut self.rng, self.knobs.vanish) {
             let at = self.soon(self.knobs.life);
-            self.at(at, Due::Vanish(id));
+            self.at(at, Scheduled::Vanish(id));
         }
     }
 
@@ -271,7 +271,7 @@ impl FakeRuntime {
         let ended: Vec<String> = pod.containers.iter().filter(come).map(|c| c.listed.id.clone()).collect();
         for id in ended {
             let at = self.soon(self.knobs.quick);
-            self.at(at, Due::Exit { id, code: 0, message: String::new() });
+            self.at(at, Scheduled::Exit { id, code: 0, message: String::new() });
         }
     }
 
@@ -360,16 +360,16 @@ fn is_hook(kind: ProbeKind) -> bool {
 }
 
 /// Returns the failure event for a step.
-fn failure(step: &Step, message: &str) -> PodEvent {
+fn failure(step: &PodStep, message: &str) -> PodEvent {
     let message = message.to_owned();
     match step {
-        Step::PullImage { image, .. } => {
+        PodStep::PullImage { image, .. } => {
             PodEvent::ImageFailed { image: image.clone(), kind: ImageError::PullFailed, message }
         }
-        Step::StartContainer(spec) => {
+        PodStep::StartContainer(spec) => {
             PodEvent::ContainerFailed { name: spec.name.clone(), attempt: spec.attempt, created: false, message }
         }
-        Step::ResizeContainer { .. } => PodEvent::ContainerResized(Err(message)),
+        PodStep::ResizeContainer { .. } => PodEvent::ContainerResized(Err(message)),
         _ => PodEvent::SandboxFailed { message },
     }
 }

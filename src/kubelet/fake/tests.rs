@@ -107,7 +107,7 @@ fn the_same_seed_tells_the_same_story() {
             name: "web".into(),
             uid: skein_base::ids::Uid([7; 16]),
         };
-        let pull = crate::action::Step::PullImage { image: "web:1".into(), always: true, never: false, logins: vec![] };
+        let pull = crate::action::PodStep::PullImage { image: "web:1".into(), always: true, never: false, logins: vec![] };
         for _ in 0..20 {
             driver.act(Action { pod: pod.clone(), step: pull.clone() });
         }

@@ -7,10 +7,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
-use crate::action::{ContainerState, ListedContainer, Step};
+use crate::action::{ContainerState, ListedContainer, PodStep};
 use crate::fake::{Image, Knobs, Latency};
 
-use super::drive::Drive;
+use super::drive::Harness;
 
 fn spec(init: bool) -> serde_json::Value {
     let mut spec = json!({"terminationGracePeriodSeconds": 3, "containers": [
@@ -26,7 +26,7 @@ fn play(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut rng = StdRng::seed_from_u64(seed);
     // Raise the crash and duplicate rates: a late event of a dead run must not affect its successor.
     let late = Latency(Duration::from_millis(100), Duration::from_secs(20));
-    let mut drive = Drive::lying(seed, Knobs { crash: 150, vanish: 50, echo: 400, late, ..Knobs::lying() });
+    let mut drive = Harness::lying(seed, Knobs { crash: 150, vanish: 50, echo: 400, late, ..Knobs::lying() });
     drive.fake.set_image("far:1", Image { local: false, ..Image::default() });
     let mut alive = Vec::new();
     let (mut down, mut lost) = (false, false);
@@ -76,7 +76,7 @@ fn play(seed: u64) -> BTreeMap<&'static str, u64> {
     drive.fake.faults().clone()
 }
 
-fn addresses_are_unique(drive: &Drive) {
+fn addresses_are_unique(drive: &Harness) {
     let listed = drive.fake.listed();
     let mut addresses: Vec<_> = listed.iter().filter_map(|p| p.sandbox.as_ref()?.address).collect();
     let all = addresses.len();
@@ -85,14 +85,14 @@ fn addresses_are_unique(drive: &Drive) {
     assert_eq!(addresses.len(), all, "an address was allocated twice: {listed:?}");
 }
 
-fn heal(drive: &mut Drive) {
+fn heal(drive: &mut Harness) {
     drive.fake.start_daemon(drive.now());
     drive.fake.tune(Knobs::default());
     // Long enough for late crashes, hanging calls and the longest backoffs.
     drive.secs(1_500);
 }
 
-fn all_is_well(drive: &mut Drive, alive: &[String], seed: u64) {
+fn all_is_well(drive: &mut Harness, alive: &[String], seed: u64) {
     for name in alive {
         let status = drive.status(name);
         assert_eq!(status["phase"], "Running", "seed {seed} {name}: {status:#}");
@@ -117,7 +117,7 @@ fn all_is_well(drive: &mut Drive, alive: &[String], seed: u64) {
     assert_eq!(listed, expected, "seed {seed}: exactly the desired pods run");
     drive.forget();
     drive.secs(600);
-    let steps: Vec<&Step> = drive.steps();
+    let steps: Vec<&PodStep> = drive.steps();
     assert_eq!((steps.len(), drive.statuses.len()), (0, 0), "seed {seed}: not quiet: {steps:?}");
 }
 
@@ -146,7 +146,7 @@ fn whatever_happens_all_is_well_in_the_end() {
 #[test]
 fn the_same_seed_takes_the_same_course() {
     let course = |seed| {
-        let mut drive = Drive::lying(seed, Knobs::lying());
+        let mut drive = Harness::lying(seed, Knobs::lying());
         for n in 0..5 {
             drive.pod(&format!("pod-{n}"), spec(true));
             drive.secs(20);

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::action::Step;
+use crate::action::PodStep;
 
-use super::drive::Drive;
+use super::drive::Harness;
 
 /// Starts a pod whose containers each request one device, and returns the devices of the first container started.
-fn given(drive: &mut Drive, name: &str, lists: &[&str]) -> Vec<String> {
+fn given(drive: &mut Harness, name: &str, lists: &[&str]) -> Vec<String> {
     let container =
         |name: &str| json!([{"name": name, "image": "web:1", "resources": {"limits": {"a.example/d": "1"}}}]);
     drive.forget();
     drive.pod(name, lists.iter().map(|list| (*list, container(list))).collect());
     drive.secs(5);
     let started = drive.steps().into_iter().find_map(|step| match step {
-        Step::StartContainer(spec) => Some(&spec.devices),
+        PodStep::StartContainer(spec) => Some(&spec.devices),
         _ => None,
     });
     started.into_iter().flatten().map(ToString::to_string).collect()
@@ -25,7 +25,7 @@ fn given(drive: &mut Drive, name: &str, lists: &[&str]) -> Vec<String> {
 #[test]
 fn no_two_pods_have_one_device_also_after_a_restart_of_the_agent() {
     let (one, two) = ("a.example/d=/dev/one", "a.example/d=/dev/two+gpu:0");
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.kubelet.config.options.devices = vec![one.parse().unwrap(), two.parse().unwrap()];
     assert_eq!(given(&mut drive, "a", &["initContainers", "containers"]), [one]);
     assert_eq!(drive.node[0]["allocatable"]["a.example/d"], "2");

@@ -9,7 +9,7 @@ use skein_base::time::Now;
 use skein_object::{Key, Note, kinds};
 use skein_state::store::Snapshot;
 
-use crate::action::{Action, Observation, Step};
+use crate::action::{Action, Observation, PodStep};
 use crate::fake::{FakeRuntime, Image, Knobs};
 use crate::gauges::HostAction;
 use crate::{Input, Kubelet, Output};
@@ -19,7 +19,7 @@ use super::world;
 const TICK: Duration = Duration::from_millis(100);
 
 /// A node that consists of only a kubelet and a fake runtime.
-pub struct Drive {
+pub struct Harness {
     pub kubelet: Kubelet,
     pub fake: FakeRuntime,
     pub view: Snapshot,
@@ -37,7 +37,7 @@ pub struct Drive {
     saved: BTreeMap<Key, Value>,
 }
 
-impl Drive {
+impl Harness {
     pub fn new() -> Self {
         Self::lying(1, Knobs::default())
     }
@@ -228,8 +228,8 @@ impl Drive {
     }
 
     /// Returns all steps except probes.
-    pub fn steps(&self) -> Vec<&Step> {
-        self.actions.iter().map(|(_, a)| &a.step).filter(|s| !matches!(s, Step::Probe(_))).collect()
+    pub fn steps(&self) -> Vec<&PodStep> {
+        self.actions.iter().map(|(_, a)| &a.step).filter(|s| !matches!(s, PodStep::Probe(_))).collect()
     }
 
     /// Kills the agent, and starts a new one `pause` later.

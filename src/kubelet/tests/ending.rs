@@ -6,11 +6,11 @@ use serde_json::json;
 
 use crate::fake::{Image, Knobs, Latency, Life};
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 
 #[test]
 fn a_deleted_pod_is_not_ready_at_once_and_gone_after_its_grace() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
@@ -30,7 +30,7 @@ fn a_deleted_pod_is_not_ready_at_once_and_gone_after_its_grace() {
 
 #[test]
 fn a_pod_deleted_before_it_began_is_finished_at_once() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.secs(1);
     drive.pod("web", json!({"containers": [], "volumes": [{"name": "v", "configMap": {"name": "gone"}}]}));
     drive.secs(1);
@@ -41,7 +41,7 @@ fn a_pod_deleted_before_it_began_is_finished_at_once() {
 
 #[test]
 fn a_pod_deleted_by_force_is_removed_at_once() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
@@ -56,7 +56,7 @@ fn a_pod_deleted_by_force_is_removed_at_once() {
 
 #[test]
 fn a_pod_that_is_bound_elsewhere_now_is_ended_here_and_its_object_left_alone() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
@@ -77,7 +77,7 @@ fn a_pod_that_is_bound_elsewhere_now_is_ended_here_and_its_object_left_alone() {
 
 #[test]
 fn a_pod_bound_elsewhere_while_the_agent_was_away_is_ended() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     drive.die();
@@ -90,7 +90,7 @@ fn a_pod_bound_elsewhere_while_the_agent_was_away_is_ended() {
 
 #[test]
 fn a_pod_that_is_bound_here_again_runs_again() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     for pause in [0, 5] {
@@ -105,7 +105,7 @@ fn a_pod_that_is_bound_here_again_runs_again() {
 
 #[test]
 fn force_overtakes_a_graceful_end() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
@@ -118,7 +118,7 @@ fn force_overtakes_a_graceful_end() {
 
 #[test]
 fn a_shorter_grace_overtakes_a_longer_one() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
@@ -131,7 +131,7 @@ fn a_shorter_grace_overtakes_a_longer_one() {
 
 #[test]
 fn a_finalizer_keeps_the_object_but_not_the_containers() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     drive.edit("web", |pod| pod["metadata"]["finalizers"] = json!(["example.org/hold"]));
@@ -142,7 +142,7 @@ fn a_finalizer_keeps_the_object_but_not_the_containers() {
 
 #[test]
 fn the_agent_that_comes_back_goes_on_ending_a_pod() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
@@ -157,7 +157,7 @@ fn the_agent_that_comes_back_goes_on_ending_a_pod() {
 
 #[test]
 fn a_pod_past_its_deadline_fails() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let mut spec = web();
     spec["activeDeadlineSeconds"] = json!(10);
     spec["terminationGracePeriodSeconds"] = json!(1);
@@ -176,7 +176,7 @@ fn a_pod_past_its_deadline_fails() {
 
 #[test]
 fn a_start_under_way_at_the_deadline_is_awaited_and_its_end_shown() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let slow = Latency::fixed(Duration::from_secs(3));
     drive.fake.tune(Knobs { start: slow, ..Knobs::default() });
     let mut spec = web();
@@ -192,7 +192,7 @@ fn a_start_under_way_at_the_deadline_is_awaited_and_its_end_shown() {
 
 #[test]
 fn hooks_run_and_count_against_the_grace() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod(
         "web",
         json!({"containers": [{"name": "web", "image": "web:1", "lifecycle": {

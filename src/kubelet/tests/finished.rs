@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::action::Step;
+use crate::action::PodStep;
 use crate::fake::{Image, Life};
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 
-fn drive() -> Drive {
-    let mut drive = Drive::new();
+fn drive() -> Harness {
+    let mut drive = Harness::new();
     let life = Life::Exit { after: Duration::from_secs(2), code: 0, message: String::new() };
     drive.fake.set_image("work:1", Image { life, ..Image::default() });
     drive
@@ -21,7 +21,7 @@ fn work(policy: &str) -> Value {
 }
 
 /// Asserts that only a pod's containers remain and that its status still has its IP.
-fn only_its_containers_are_left(drive: &Drive, name: &str) {
+fn only_its_containers_are_left(drive: &Harness, name: &str) {
     let listed = drive.fake.listed();
     let pod = listed.iter().find(|p| p.pod.name == name).expect("the pod is listed");
     assert_eq!((&pod.sandbox, pod.sandboxed, pod.containers.len()), (&None, false, 1), "{name}");
@@ -127,13 +127,13 @@ fn a_pod_between_two_runs_keeps_its_sandbox() {
         assert_eq!(drive.fake.listed()[0].sandbox, sandbox);
     }
     assert!(drive.fake.starts().len() > 3, "it did run again");
-    assert!(!drive.steps().contains(&&Step::EndSandbox));
+    assert!(!drive.steps().contains(&&PodStep::EndSandbox));
 }
 
 #[test]
 fn a_node_without_a_free_address_says_so_while_it_has_none() {
     let mut drive = drive();
-    let unavailable = |drive: &Drive| {
+    let unavailable = |drive: &Harness| {
         let conditions = drive.node.last().expect("a status")["conditions"].as_array().expect("conditions").clone();
         conditions.into_iter().find(|c| c["type"] == "NetworkUnavailable")
     };

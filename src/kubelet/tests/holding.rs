@@ -8,13 +8,13 @@ use serde_json::json;
 use skein_base::time::Mono;
 use skein_object::hold::{HOLD, PARTITION, Slot};
 
-use crate::Claim;
-use crate::action::Step;
+use crate::SlotClaim;
+use crate::action::PodStep;
 
-use super::drive::{Drive, key, web};
+use super::drive::{Harness, key, web};
 use super::world;
 
-fn pod(drive: &mut Drive, name: &str) {
+fn pod(drive: &mut Harness, name: &str) {
     let mut spec = web();
     spec["nodeName"] = json!("n1");
     drive.apply(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "default", "name": name,
@@ -22,25 +22,25 @@ fn pod(drive: &mut Drive, name: &str) {
 }
 
 /// Grants a pod a run-lease of `secs` from now.
-fn lease(drive: &mut Drive, name: &str, secs: u64) {
+fn lease(drive: &mut Harness, name: &str, secs: u64) {
     let until = drive.now().mono + Duration::from_secs(secs);
     drive.kubelet.set_leases(drive.now(), BTreeMap::from([(world::uid(&key(name)), until)]));
 }
 
-fn claims(drive: &Drive) -> Vec<Claim> {
+fn claims(drive: &Harness) -> Vec<SlotClaim> {
     drive.kubelet.claims().expect("the runtime has listed").claims
 }
 
 #[test]
 fn without_a_lease_nothing_starts_and_the_status_says_why() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.kubelet.set_leases(drive.now(), BTreeMap::new());
     pod(&mut drive, "db");
     drive.secs(10);
-    assert_eq!(drive.steps(), [] as [&Step; 0]);
+    assert_eq!(drive.steps(), [] as [&PodStep; 0]);
     assert_eq!(drive.container("db")["state"]["waiting"]["reason"], "WaitingForRunLease");
     let slot = Slot("default/db".into());
-    assert_eq!(claims(&drive), [Claim { slot, pod: world::uid(&key("db")), there: false }], "the slot is still claimed");
+    assert_eq!(claims(&drive), [SlotClaim { slot, pod: world::uid(&key("db")), there: false }], "the slot is still claimed");
     lease(&mut drive, "db", 60);
     drive.secs(3);
     assert_eq!(drive.status("db")["phase"], "Running");
@@ -49,7 +49,7 @@ fn without_a_lease_nothing_starts_and_the_status_says_why() {
 
 #[test]
 fn what_runs_is_stopped_when_its_lease_is_over_and_starts_again_with_the_next() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     pod(&mut drive, "db");
     lease(&mut drive, "db", 10);
     drive.secs(9);
@@ -67,7 +67,7 @@ fn what_runs_is_stopped_when_its_lease_is_over_and_starts_again_with_the_next() 
 
 #[test]
 fn a_lease_that_is_renewed_in_time_disturbs_nothing() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     pod(&mut drive, "db");
     for _ in 0..20 {
         lease(&mut drive, "db", 10);
@@ -78,7 +78,7 @@ fn a_lease_that_is_renewed_in_time_disturbs_nothing() {
 
 #[test]
 fn nothing_is_concluded_while_a_pod_is_ended_that_nobody_knows() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     pod(&mut drive, "db");
     lease(&mut drive, "db", 600);
     drive.secs(3);
@@ -98,7 +98,7 @@ fn nothing_is_concluded_while_a_pod_is_ended_that_nobody_knows() {
 
 #[test]
 fn deadlines_are_told_of_every_pod_that_holds() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     pod(&mut drive, "db");
     drive.secs(1);

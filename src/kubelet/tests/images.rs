@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::action::Step;
+use crate::action::PodStep;
 use crate::fake::{Image, Life};
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 
 fn absent(error: Option<&str>) -> Image {
     Image { local: false, pull_error: error.map(str::to_owned), ..Image::default() }
@@ -15,7 +15,7 @@ fn absent(error: Option<&str>) -> Image {
 
 #[test]
 fn an_absent_image_is_pulled_and_that_is_told_in_time() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", absent(None));
     drive.pod("web", web());
     drive.run(Duration::from_millis(700));
@@ -29,11 +29,11 @@ fn an_absent_image_is_pulled_and_that_is_told_in_time() {
 
 #[test]
 fn a_pull_that_fails_is_retried_with_growing_pauses() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", absent(Some("manifest unknown")));
     drive.pod("web", web());
     drive.secs(3);
-    let waiting = |drive: &Drive| drive.container("web")["state"]["waiting"].clone();
+    let waiting = |drive: &Harness| drive.container("web")["state"]["waiting"].clone();
     assert_eq!(waiting(&drive), json!({"reason": "ErrImagePull", "message": "manifest unknown"}));
     drive.secs(4);
     let message = "Back-off pulling image \"web:1\": ErrImagePull: manifest unknown";
@@ -52,7 +52,7 @@ fn a_pull_that_fails_is_retried_with_growing_pauses() {
     let pulls: Vec<u64> = drive
         .actions
         .iter()
-        .filter(|(_, a)| matches!(a.step, Step::PullImage { never: false, .. }))
+        .filter(|(_, a)| matches!(a.step, PodStep::PullImage { never: false, .. }))
         .map(|(at, _)| at.as_secs())
         .collect();
     let gaps: Vec<u64> = pulls.windows(2).map(|w| w[1] - w[0]).collect();
@@ -67,7 +67,7 @@ fn a_pull_that_fails_is_retried_with_growing_pauses() {
 
 #[test]
 fn a_better_image_in_the_manifest_is_tried_at_once() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", absent(Some("manifest unknown")));
     drive.pod("web", web());
     drive.secs(100);
@@ -88,7 +88,7 @@ fn policies_and_names_that_cannot_work_say_so() {
             "Failed to apply default image tag \"NO/Image:1:\": couldn't parse image name \"NO/Image:1:\": invalid reference format",
         ),
     ] {
-        let mut drive = Drive::new();
+        let mut drive = Harness::new();
         drive.pod("web", json!({"containers": [{"name": "web", "image": image, "imagePullPolicy": policy}]}));
         drive.secs(5);
         let waiting = drive.container("web")["state"]["waiting"].clone();
@@ -99,7 +99,7 @@ fn policies_and_names_that_cannot_work_say_so() {
 
 #[test]
 fn always_asks_the_registry_even_for_a_local_image() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", json!({"containers": [{"name": "web", "image": "web:1", "imagePullPolicy": "Always"}]}));
     drive.secs(3);
     assert!(drive.events("web")[1].starts_with("Pulled: Successfully pulled image"), "{:?}", drive.events("web"));
@@ -107,7 +107,7 @@ fn always_asks_the_registry_even_for_a_local_image() {
 
 #[test]
 fn a_container_that_cannot_start_is_told_from_one_that_cannot_be_made() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Missing, ..Image::default() });
     drive.pod("web", web());
     drive.secs(4);
@@ -123,7 +123,7 @@ fn a_container_that_cannot_start_is_told_from_one_that_cannot_be_made() {
 
 #[test]
 fn a_pod_that_goes_does_not_wait_for_its_pull() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", absent(None));
     drive.pod("web", web());
     drive.run(Duration::from_millis(700));
@@ -134,7 +134,7 @@ fn a_pod_that_goes_does_not_wait_for_its_pull() {
 
 #[test]
 fn an_image_that_would_run_as_root_waits_for_a_better_one() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod(
         "web",
         json!({"containers": [{"name": "web", "image": "web:1", "securityContext": {"runAsNonRoot": true}}]}),

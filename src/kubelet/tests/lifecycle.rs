@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 
-use crate::action::{DnsSpec, Step};
+use crate::action::{DnsSpec, PodStep};
 use crate::fake::{Image, Life};
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 
 fn exits(after_secs: u64, code: i32) -> Image {
     let life = Life::Exit { after: Duration::from_secs(after_secs), code, message: "bye".into() };
@@ -19,7 +19,7 @@ fn exits(after_secs: u64, code: i32) -> Image {
 
 #[test]
 fn a_pod_runs_and_says_so_as_kubernetes_does() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     assert_eq!(
@@ -47,7 +47,7 @@ fn a_pod_runs_and_says_so_as_kubernetes_does() {
 
 #[test]
 fn a_pod_waits_as_container_creating() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.secs(1);
     drive.pod("web", web());
     let status = drive.status("web");
@@ -61,7 +61,7 @@ fn a_pod_waits_as_container_creating() {
 
 #[test]
 fn an_idle_node_writes_and_does_nothing() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     for n in 0..30 {
         drive.pod(&format!("web-{n}"), web());
     }
@@ -74,7 +74,7 @@ fn an_idle_node_writes_and_does_nothing() {
 
 #[test]
 fn a_crashing_container_is_restarted_with_growing_pauses() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", exits(1, 3));
     drive.pod("web", web());
     drive.secs(12);
@@ -108,7 +108,7 @@ fn restart_policies_end_in_their_phases() {
         ("OnFailure", 1, "Running", 3),
         ("Always", 0, "Running", 3),
     ] {
-        let mut drive = Drive::new();
+        let mut drive = Harness::new();
         drive.fake.set_image("web:1", exits(1, code));
         drive.pod("web", json!({"restartPolicy": policy, "containers": [{"name": "web", "image": "web:1"}]}));
         drive.secs(18);
@@ -125,7 +125,7 @@ fn restart_policies_end_in_their_phases() {
 
 #[test]
 fn init_containers_run_in_order_before_the_others() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("init:1", exits(2, 0));
     let init = |name: &str| json!({"name": name, "image": "init:1"});
     drive.pod(
@@ -151,7 +151,7 @@ fn init_containers_run_in_order_before_the_others() {
 #[test]
 fn a_failing_init_container_is_retried_or_fails_the_pod() {
     for (policy, phase) in [("Always", "Pending"), ("Never", "Failed")] {
-        let mut drive = Drive::new();
+        let mut drive = Harness::new();
         drive.fake.set_image("init:1", exits(1, 1));
         drive.pod(
             "web",
@@ -167,7 +167,7 @@ fn a_failing_init_container_is_retried_or_fails_the_pod() {
 
 #[test]
 fn a_sidecar_starts_first_outlives_the_others_and_does_not_keep_a_job_alive() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("work:1", exits(5, 0));
     drive.pod(
         "job",
@@ -197,13 +197,13 @@ fn a_sidecar_starts_first_outlives_the_others_and_does_not_keep_a_job_alive() {
     drive.forget();
     drive.delete("app", 30);
     drive.secs(3);
-    assert!(matches!(drive.steps()[..], [Step::StopContainer { .. }, Step::RemovePod { .. }]), "{:?}", drive.steps());
+    assert!(matches!(drive.steps()[..], [PodStep::StopContainer { .. }, PodStep::RemovePod { .. }]), "{:?}", drive.steps());
     assert_eq!(drive.finished, ["app"]);
 }
 
 #[test]
 fn a_changed_image_replaces_the_container_in_place() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     let before = drive.id("web");
@@ -217,7 +217,7 @@ fn a_changed_image_replaces_the_container_in_place() {
 
 #[test]
 fn a_host_network_pod_has_the_hosts_address() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let mut spec = web();
     spec["hostNetwork"] = json!(true);
     drive.pod("web", spec);
@@ -228,14 +228,14 @@ fn a_host_network_pod_has_the_hosts_address() {
 
 #[test]
 fn a_pod_gets_the_name_servers_that_the_host_has_when_it_starts() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.kubelet.set_upstream_dns(DnsSpec { servers: vec!["192.0.2.99".into()], ..DnsSpec::default() });
     let mut spec = web();
     spec["dnsPolicy"] = json!("Default");
     drive.pod("web", spec);
     drive.secs(2);
     let made = drive.actions.iter().find_map(|(_, action)| match &action.step {
-        Step::CreateSandbox(spec) => Some(spec.dns.servers.clone()),
+        PodStep::CreateSandbox(spec) => Some(spec.dns.servers.clone()),
         _ => None,
     });
     assert_eq!(made, Some(vec!["192.0.2.99".to_owned()]));
@@ -243,7 +243,7 @@ fn a_pod_gets_the_name_servers_that_the_host_has_when_it_starts() {
 
 #[test]
 fn what_does_not_fit_is_refused() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "spec": {"unschedulable": true},
         "status": {"allocatable": {"cpu": "2", "memory": "1Gi", "pods": "3"}}}));
@@ -275,7 +275,7 @@ fn what_does_not_fit_is_refused() {
 
 #[test]
 fn the_room_of_a_pod_that_says_it_has_ended_is_free() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "status": {"allocatable": {"cpu": "2", "memory": "1Gi", "pods": "3"}}}));
     let life = Life::Exit { after: Duration::from_millis(100), code: 0, message: String::new() };
@@ -293,7 +293,7 @@ fn the_room_of_a_pod_that_says_it_has_ended_is_free() {
 
 #[test]
 fn readiness_gates_and_foreign_conditions_are_respected() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let mut spec = web();
     spec["readinessGates"] = json!([{"conditionType": "example.org/lb"}]);
     drive.pod("web", spec);
@@ -310,7 +310,7 @@ fn readiness_gates_and_foreign_conditions_are_respected() {
 
 #[test]
 fn transition_times_move_only_with_their_condition() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     let since = drive.condition("web", "Ready")["lastTransitionTime"].clone();

@@ -4,23 +4,23 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::action::Step;
+use crate::action::PodStep;
 use crate::fake::{Image, Life};
 
-use super::drive::{Drive, key};
+use super::drive::{Harness, key};
 
 fn looked_at(target: Option<&str>) -> Value {
     json!({"restartPolicy": "Always", "containers": [{"name": "web", "image": "web:1"}],
         "ephemeralContainers": [{"name": "look", "image": "web:2", "targetContainerName": target}]})
 }
 
-fn looking(drive: &Drive) -> Value {
+fn looking(drive: &Harness) -> Value {
     drive.status("web")["ephemeralContainerStatuses"][0].clone()
 }
 
 #[test]
 fn one_that_is_added_runs_beside_and_counts_for_nothing() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", super::drive::web());
     drive.secs(2);
     let spec = looked_at(Some("web"))["ephemeralContainers"].clone();
@@ -31,7 +31,7 @@ fn one_that_is_added_runs_beside_and_counts_for_nothing() {
     assert_eq!(drive.condition("web", "Ready")["status"], "True");
     let web = drive.id("web");
     let processes = drive.actions.iter().find_map(|(_, action)| match &action.step {
-        Step::StartContainer(spec) if spec.name == "look" => spec.processes.clone(),
+        PodStep::StartContainer(spec) if spec.name == "look" => spec.processes.clone(),
         _ => None,
     });
     assert_eq!(processes, Some(web), "it joins the target's PID namespace");
@@ -40,7 +40,7 @@ fn one_that_is_added_runs_beside_and_counts_for_nothing() {
 
 #[test]
 fn one_that_has_ended_stays_ended_whatever_happens_to_the_pod() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let life = Life::Exit { after: Duration::from_secs(1), code: 0, message: String::new() };
     drive.fake.set_image("web:2", Image { life, ..Image::default() });
     drive.pod("web", looked_at(None));
@@ -50,13 +50,13 @@ fn one_that_has_ended_stays_ended_whatever_happens_to_the_pod() {
     drive.crash(Duration::from_secs(2));
     drive.secs(10);
     assert_eq!(looking(&drive)["state"]["terminated"]["reason"], "Completed");
-    let starts = drive.actions.iter().filter(|(_, a)| matches!(&a.step, Step::StartContainer(s) if s.name == "look"));
+    let starts = drive.actions.iter().filter(|(_, a)| matches!(&a.step, PodStep::StartContainer(s) if s.name == "look"));
     assert_eq!(starts.count(), 0, "it is not started again");
 }
 
 #[test]
 fn a_pod_that_does_not_start_can_be_looked_at() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let mut pod = looked_at(None);
     pod["initContainers"] = json!([{"name": "first", "image": "web:1"}]);
     drive.pod("web", pod);
@@ -67,7 +67,7 @@ fn a_pod_that_does_not_start_can_be_looked_at() {
 
 #[test]
 fn one_whose_target_does_not_run_waits_and_says_so() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let mut pod = looked_at(Some("web"));
     pod["initContainers"] = json!([{"name": "first", "image": "web:1"}]);
     drive.pod("web", pod);
@@ -77,7 +77,7 @@ fn one_whose_target_does_not_run_waits_and_says_so() {
 
 #[test]
 fn it_ends_with_its_pod() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", looked_at(None));
     drive.secs(2);
     drive.delete("web", 5);

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::action::{Exit, Observation, PodEvent, Step};
+use crate::action::{Exit, Observation, PodEvent, PodStep};
 use crate::fake::{Image, Knobs, Latency, Life};
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 
 #[test]
 fn nothing_is_done_before_the_runtime_has_listed() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.stop_daemon(drive.now(), true);
     drive.pod("web", web());
     drive.secs(10);
@@ -26,7 +26,7 @@ fn nothing_is_done_before_the_runtime_has_listed() {
 
 #[test]
 fn a_new_agent_adopts_what_runs_and_does_nothing() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image::default());
     drive.pod(
         "web",
@@ -41,7 +41,7 @@ fn a_new_agent_adopts_what_runs_and_does_nothing() {
     assert_eq!(before["containerStatuses"][0]["ready"], true);
     drive.crash(Duration::from_secs(60));
     drive.secs(30);
-    assert_eq!(drive.steps(), [] as [&Step; 0]);
+    assert_eq!(drive.steps(), [] as [&PodStep; 0]);
     assert_eq!(drive.status("web"), before, "not a field has changed");
     assert_eq!((drive.statuses.len(), drive.notes.len()), (0, 0));
     assert!(!drive.actions.is_empty(), "probes go on");
@@ -52,7 +52,7 @@ fn a_new_agent_adopts_what_runs_and_does_nothing() {
 
 #[test]
 fn what_was_not_adopted_by_anybody_is_removed() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.pod("stays", web());
     drive.secs(3);
@@ -66,7 +66,7 @@ fn what_was_not_adopted_by_anybody_is_removed() {
 
 #[test]
 fn what_died_while_the_agent_was_away_is_restarted_and_counted() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     let start = drive.status("web")["startTime"].clone();
@@ -83,7 +83,7 @@ fn what_died_while_the_agent_was_away_is_restarted_and_counted() {
 
 #[test]
 fn restart_counts_survive_containers_that_are_gone() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     for _ in 0..2 {
@@ -103,7 +103,7 @@ fn restart_counts_survive_containers_that_are_gone() {
 
 #[test]
 fn restart_counts_survive_runs_that_never_came_to_life() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Missing, ..Image::default() });
     drive.pod("web", web());
     drive.secs(100);
@@ -119,7 +119,7 @@ fn restart_counts_survive_runs_that_never_came_to_life() {
 
 #[test]
 fn the_attempt_of_a_container_that_vanished_is_not_used_again() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     drive.fake.kill(drive.now(), &drive.id("web"));
@@ -136,13 +136,13 @@ fn the_attempt_of_a_container_that_vanished_is_not_used_again() {
 #[test]
 fn an_end_that_is_told_before_the_start_counts() {
     let hour = Latency::fixed(Duration::from_secs(3600));
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]}));
     drive.run(Duration::from_millis(310));
     drive.fake.tune(Knobs { start: hour, ..Knobs::default() });
     drive.secs(1);
     let pod = drive.actions[0].1.pod.clone();
-    assert!(matches!(drive.steps().last(), Some(Step::StartContainer(_))));
+    assert!(matches!(drive.steps().last(), Some(PodStep::StartContainer(_))));
     let (name, id, wall) = ("web".to_owned(), "c1".to_owned(), drive.now().wall);
     let exit = Exit { code: 4, started: wall, finished: wall, ..Exit::default() };
     let exited = PodEvent::ContainerExited { name: name.clone(), id: id.clone(), exit };
@@ -156,7 +156,7 @@ fn an_end_that_is_told_before_the_start_counts() {
 
 #[test]
 fn a_start_that_is_told_again_after_the_end_wakes_nobody() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]}));
     drive.secs(2);
     let (pod, id) = (drive.actions[0].1.pod.clone(), drive.id("web"));
@@ -170,7 +170,7 @@ fn a_start_that_is_told_again_after_the_end_wakes_nobody() {
 
 #[test]
 fn a_daemon_that_is_away_changes_nothing_if_containers_live() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     let before = drive.status("web");
@@ -197,7 +197,7 @@ fn probed(handler: serde_json::Value) -> serde_json::Value {
 
 #[test]
 fn readiness_is_followed_while_the_daemon_is_away_and_nothing_is_restarted() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image::default());
     drive.pod("web", probed(json!({"httpGet": {"port": 80, "path": "/ok"}})));
     drive.secs(10);
@@ -220,13 +220,13 @@ fn readiness_is_followed_while_the_daemon_is_away_and_nothing_is_restarted() {
     drive.fake.start_daemon(drive.now());
     drive.secs(30);
     assert_eq!(drive.container("web"), before["containerStatuses"][0]);
-    assert_eq!(drive.steps(), [] as [&Step; 0]);
+    assert_eq!(drive.steps(), [] as [&PodStep; 0]);
     assert_eq!(drive.count("web", "Killing"), 0);
 }
 
 #[test]
 fn what_liveness_found_while_the_daemon_was_away_counts_when_it_is_back() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image::default());
     drive.pod("web", probed(json!({"tcpSocket": {"port": 80}})));
     drive.secs(10);
@@ -241,7 +241,7 @@ fn what_liveness_found_while_the_daemon_was_away_counts_when_it_is_back() {
 
 #[test]
 fn commands_wait_for_the_daemon() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image::default());
     drive.pod("web", probed(json!({"exec": {"command": ["ok"]}})));
     drive.secs(10);
@@ -259,7 +259,7 @@ fn commands_wait_for_the_daemon() {
 
 #[test]
 fn a_daemon_that_comes_back_with_everything_dead_gets_it_all_again() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.pod("once", json!({"restartPolicy": "Never", "containers": [{"name": "once", "image": "web:1"}]}));
     drive.secs(3);
@@ -279,7 +279,7 @@ fn a_daemon_that_comes_back_with_everything_dead_gets_it_all_again() {
 
 #[test]
 fn a_pod_made_while_the_daemon_is_away_starts_when_it_is_back() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.secs(1);
     drive.fake.stop_daemon(drive.now(), true);
     drive.secs(1);
@@ -293,7 +293,7 @@ fn a_pod_made_while_the_daemon_is_away_starts_when_it_is_back() {
 
 #[test]
 fn a_dead_sandbox_is_replaced_with_all_that_was_in_it() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     let sandbox = drive.fake.listed()[0].sandbox.clone().unwrap();
@@ -310,7 +310,7 @@ fn a_dead_sandbox_is_replaced_with_all_that_was_in_it() {
 
 #[test]
 fn a_sandbox_that_fails_is_tried_again() {
-    let mut drive = Drive::lying(1, crate::fake::Knobs { fail: 1_000, ..Default::default() });
+    let mut drive = Harness::lying(1, crate::fake::Knobs { fail: 1_000, ..Default::default() });
     drive.pod("web", web());
     drive.secs(10);
     assert_eq!(drive.status("web")["phase"], "Pending");
@@ -320,7 +320,7 @@ fn a_sandbox_that_fails_is_tried_again() {
 
 #[test]
 fn reports_about_nobody_are_nothing() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
     drive.forget();

@@ -3,30 +3,30 @@
 use serde_json::{Value, json};
 
 use crate::action::Observation;
-use crate::gauges::{HostAction, Files, Gauges, Image, Space, Weights};
+use crate::gauges::{HostAction, DiskUsage, Gauges, Image, FsStats, PodUsage};
 
-use super::drive::{Drive, key, web};
+use super::drive::{Harness, key, web};
 use super::world;
 
 const MI: u64 = 1 << 20;
 
-fn condition(drive: &Drive, at: usize) -> &Value {
+fn condition(drive: &Harness, at: usize) -> &Value {
     &drive.node.last().unwrap()["conditions"][at]["status"]
 }
 
-fn evicted(drive: &Drive) -> Vec<&str> {
+fn evicted(drive: &Harness) -> Vec<&str> {
     drive.notes.iter().filter(|(_, note)| note.reason == "Evicted").map(|(_, note)| &*note.regarding.name).collect()
 }
 
 fn written(name: &str, container: u64, volume: u64) -> Observation {
     let files =
-        Files { containers: [("web".into(), container * MI)].into(), volumes: [("v".into(), volume * MI)].into() };
-    Observation::Weighed(Weights::Files([(world::uid(&key(name)), files)].into()))
+        DiskUsage { containers: [("web".into(), container * MI)].into(), volumes: [("v".into(), volume * MI)].into() };
+    Observation::Weighed(PodUsage::Files([(world::uid(&key(name)), files)].into()))
 }
 
 #[test]
 fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.kubelet.config.options.least_memory = 100 * MI;
     // Name, priority, request and use.
     let pods = [
@@ -44,7 +44,7 @@ fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
         drive.pod(name, spec);
     }
     let left = |mi| Observation::Gauged(Gauges { memory: Some(mi * MI), ..Gauges::default() });
-    let used = Weights::Memory(pods.map(|(name, .., used)| (world::uid(&key(name)), used * MI)).into());
+    let used = PodUsage::Memory(pods.map(|(name, .., used)| (world::uid(&key(name)), used * MI)).into());
     for round in 1..=5 {
         drive.secs(5);
         drive.say(left(50));
@@ -67,7 +67,7 @@ fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
 
 #[test]
 fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(200);
     let images =
@@ -77,8 +77,8 @@ fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
             size: 1_000 * MI,
             unused_since: since.map(|at| world::at(at).wall),
         });
-    let left = |drive: &mut Drive, mi| {
-        let containers = Some(Space { capacity: 10_000 * MI, available: mi * MI });
+    let left = |drive: &mut Harness, mi| {
+        let containers = Some(FsStats { capacity: 10_000 * MI, available: mi * MI });
         drive.say(Observation::Gauged(Gauges { containers, images: images.to_vec(), ..Gauges::default() }));
         std::mem::take(&mut drive.host_actions)
     };
@@ -101,7 +101,7 @@ fn a_pod_is_held_to_what_it_said_it_would_write() {
         (0, 11, json!("Usage of EmptyDir volume \"v\" exceeds the limit \"10Mi\".")),
         (15, 6, json!("Pod ephemeral local storage usage exceeds the total limit of containers 20Mi.")),
     ] {
-        let (mut drive, mut spec) = (Drive::new(), web());
+        let (mut drive, mut spec) = (Harness::new(), web());
         spec["volumes"] = json!([{"name": "v", "emptyDir": {"sizeLimit": "10Mi"}}]);
         spec["containers"][0]["resources"] = json!({"limits": {"ephemeral-storage": "20Mi"}});
         drive.pod("web", spec);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::fake::Image;
 
-use super::drive::Drive;
+use super::drive::Harness;
 
 fn probed(kind: &str, probe: &Value) -> Value {
     json!({"containers": [{"name": "web", "image": "app:1", kind: probe}]})
@@ -14,8 +14,8 @@ fn http() -> Value {
     json!({"httpGet": {"port": 80, "path": "/ok"}, "periodSeconds": 2, "failureThreshold": 2})
 }
 
-fn drive(healthy: bool) -> Drive {
-    let mut drive = Drive::new();
+fn drive(healthy: bool) -> Harness {
+    let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image { healthy, ..Image::default() });
     drive
 }

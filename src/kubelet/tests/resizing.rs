@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::action::Step;
+use crate::action::PodStep;
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 
-fn running(policy: &str) -> Drive {
-    let (mut drive, mut spec) = (Drive::new(), web());
+fn running(policy: &str) -> Harness {
+    let (mut drive, mut spec) = (Harness::new(), web());
     spec["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
     spec["containers"][0]["resizePolicy"] = json!([{"resourceName": "cpu", "restartPolicy": policy}]);
     ["web", "other"].into_iter().for_each(|name| drive.pod(name, spec.clone()));
@@ -17,12 +17,12 @@ fn running(policy: &str) -> Drive {
     drive
 }
 
-fn ask(drive: &mut Drive, cpu: &Value) {
+fn ask(drive: &mut Harness, cpu: &Value) {
     drive.edit("web", |pod| pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = cpu.clone());
     drive.secs(5);
 }
 
-fn has(drive: &Drive) -> Value {
+fn has(drive: &Harness) -> Value {
     let status = drive.container("web");
     json!([status["resources"]["requests"]["cpu"], status["restartCount"]])
 }
@@ -34,7 +34,7 @@ fn a_container_is_restarted_only_if_it_wants_to_be() {
         ask(&mut drive, &json!("500m"));
         assert_eq!(has(&drive), json!(["500m", restarts]));
         let resizes =
-            |step: &&Step| matches!(step, Step::ResizeContainer { resources, .. } if resources.cpu_shares == Some(512));
+            |step: &&PodStep| matches!(step, PodStep::ResizeContainer { resources, .. } if resources.cpu_shares == Some(512));
         assert_eq!(drive.steps().into_iter().filter(resizes).count(), 1 - restarts);
     }
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::Input;
-use crate::action::Step;
+use crate::action::PodStep;
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 
 #[test]
 fn critical_pods_stop_last_and_only_what_can_be_replaced_fails() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     for (name, owner) in [("static", Some("Node")), ("bare", None), ("replica", Some("ReplicaSet"))] {
         drive.pod(name, web());
         let owners =
@@ -22,7 +22,7 @@ fn critical_pods_stop_last_and_only_what_can_be_replaced_fails() {
     drive.forget();
     drive.give(Input::Shutdown(Duration::from_secs(30)));
     assert_eq!(drive.node[0]["conditions"][3]["message"], "node is shutting down");
-    let in_time = |step: &&Step| matches!(step, Step::StopContainer { grace, .. } if grace.as_secs() == 20);
+    let in_time = |step: &&PodStep| matches!(step, PodStep::StopContainer { grace, .. } if grace.as_secs() == 20);
     assert!(drive.steps().len() == 2 && drive.steps().iter().all(in_time), "{:?}", drive.steps());
     assert_eq!(["bare", "static"].map(|name| drive.container(name)["ready"].clone()), [false, true]);
     assert!(!drive.kubelet.has_shut_down());

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use skein_auth::trust::service_account::{self, Claims};
 use skein_base::time::Wall;
 
-use crate::action::{Step, VolumeSource, VolumeSpec};
+use crate::action::{PodStep, VolumeSource, VolumeSpec};
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 use super::world;
 
 /// Token lifetime in these tests, in seconds.
@@ -32,17 +32,17 @@ fn token(volumes: &[VolumeSpec], now: Wall) -> Claims {
     service_account::read(std::str::from_utf8(&files[0].bytes).unwrap(), |id| *id == issuer, now).unwrap()
 }
 
-fn first(drive: &Drive) -> Claims {
+fn first(drive: &Harness) -> Claims {
     let made = drive.steps().into_iter().find_map(|step| match step {
-        Step::CreateSandbox(spec) => Some(spec.volumes.clone()),
+        PodStep::CreateSandbox(spec) => Some(spec.volumes.clone()),
         _ => None,
     });
     token(&made.unwrap(), drive.now().wall)
 }
 
-fn written(drive: &Drive) -> Vec<Claims> {
+fn written(drive: &Harness) -> Vec<Claims> {
     let volumes = drive.steps().into_iter().filter_map(|step| match step {
-        Step::WriteVolumes(volumes) => Some(token(volumes, drive.now().wall)),
+        PodStep::WriteVolumes(volumes) => Some(token(volumes, drive.now().wall)),
         _ => None,
     });
     volumes.collect()
@@ -50,7 +50,7 @@ fn written(drive: &Drive) -> Vec<Claims> {
 
 #[test]
 fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", asking());
     drive.secs(5);
     let why = "FailedMount: MountVolume.SetUp failed for volume \"access\" : failed to fetch token: serviceaccounts \
@@ -67,7 +67,7 @@ fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
 
 #[test]
 fn a_token_is_made_anew_at_four_fifths_of_its_life_and_not_before() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.apply(account(1));
     drive.pod("web", asking());
     drive.secs(2);
@@ -87,7 +87,7 @@ fn a_token_is_made_anew_at_four_fifths_of_its_life_and_not_before() {
 
 #[test]
 fn another_account_of_the_name_gets_another_token_and_other_changes_do_not() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.apply(account(1));
     drive.pod("web", asking());
     drive.secs(2);

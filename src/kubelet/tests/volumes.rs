@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::action::{Step, VolumeSource};
+use crate::action::{PodStep, VolumeSource};
 
-use super::drive::{Drive, web};
+use super::drive::{Harness, web};
 
 fn config(value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "default", "name": "c"},
@@ -20,7 +20,7 @@ fn mounted() -> Value {
 
 #[test]
 fn a_pod_waits_for_its_config_map_and_starts_when_it_comes() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.pod("web", mounted());
     drive.secs(20);
     assert_eq!(drive.container("web")["state"]["waiting"]["reason"], "ContainerCreating");
@@ -37,7 +37,7 @@ fn a_pod_waits_for_its_config_map_and_starts_when_it_comes() {
 
 #[test]
 fn a_changed_config_map_is_written_once() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.apply(config("hello"));
     drive.pod("web", mounted());
     drive.secs(2);
@@ -46,7 +46,7 @@ fn a_changed_config_map_is_written_once() {
     drive.apply(json!({"apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"namespace": "default", "name": "other"}}));
     drive.secs(5);
-    let [Step::WriteVolumes(volumes)] = drive.steps()[..] else { panic!("{:?}", drive.actions) };
+    let [PodStep::WriteVolumes(volumes)] = drive.steps()[..] else { panic!("{:?}", drive.actions) };
     let VolumeSource::Files { files, .. } = &volumes[0].source else { panic!("{volumes:?}") };
     assert_eq!((volumes.len(), files[0].bytes.as_slice()), (1, b"hello again".as_slice()));
     assert_eq!(drive.container("web")["restartCount"], 0);
@@ -54,18 +54,18 @@ fn a_changed_config_map_is_written_once() {
 
 #[test]
 fn a_new_agent_writes_what_may_have_changed_meanwhile() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     drive.apply(config("hello"));
     drive.pod("web", mounted());
     drive.secs(2);
     drive.crash(std::time::Duration::from_secs(1));
     drive.secs(5);
-    assert!(matches!(drive.steps()[..], [Step::WriteVolumes(_)]), "{:?}", drive.actions);
+    assert!(matches!(drive.steps()[..], [PodStep::WriteVolumes(_)]), "{:?}", drive.actions);
 }
 
 #[test]
 fn labels_in_files_follow_the_pod() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let mut spec = web();
     spec["volumes"] = json!([{"name": "info", "downwardAPI": {"items": [
         {"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]}}]);
@@ -74,14 +74,14 @@ fn labels_in_files_follow_the_pod() {
     drive.forget();
     drive.edit("web", |pod| pod["metadata"]["labels"] = json!({"app": "web"}));
     drive.secs(1);
-    let [Step::WriteVolumes(volumes)] = drive.steps()[..] else { panic!("{:?}", drive.actions) };
+    let [PodStep::WriteVolumes(volumes)] = drive.steps()[..] else { panic!("{:?}", drive.actions) };
     let VolumeSource::Files { files, .. } = &volumes[0].source else { panic!("{volumes:?}") };
     assert_eq!(files[0].bytes, b"app=\"web\"");
 }
 
 #[test]
 fn a_missing_key_in_the_environment_holds_the_container_until_it_comes() {
-    let mut drive = Drive::new();
+    let mut drive = Harness::new();
     let mut spec = web();
     spec["containers"][0]["env"] =
         json!([{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "c", "key": "greeting"}}}]);
@@ -94,7 +94,7 @@ fn a_missing_key_in_the_environment_holds_the_container_until_it_comes() {
     drive.secs(1);
     assert_eq!(drive.status("web")["phase"], "Running");
     let started = drive.steps().into_iter().find_map(|s| match s {
-        Step::StartContainer(spec) => Some(spec.env.clone()),
+        PodStep::StartContainer(spec) => Some(spec.env.clone()),
         _ => None,
     });
     assert_eq!(started.unwrap()[0], ("A".to_owned(), "hello".to_owned()));

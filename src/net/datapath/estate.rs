@@ -14,7 +14,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use skein_routing::fence::Fence;
-use skein_routing::lan::Seat;
+use skein_routing::lan::AddressElection;
 use skein_routing::routes::Listen;
 
 use crate::firewall::Firewall;
@@ -38,7 +38,7 @@ pub(super) struct HostResources {
 
 /// The reply to [`Hello::TakeOver`]. An agentless data path of a different node sends none and exits.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Will {
+pub(super) enum HandoverReply {
     /// The data path is serving a live agent.
     Refused,
     /// File descriptors follow: the control socket, the namespace, the tunnel if there is one, and one socket per
@@ -46,7 +46,7 @@ pub(super) enum Will {
     Bequeathed {
         tunnel: bool,
         places: Vec<Listen>,
-        seats: BTreeMap<Ipv4Addr, Seat>,
+        seats: BTreeMap<Ipv4Addr, AddressElection>,
         #[serde(default)]
         fence: Fence,
     },
@@ -58,10 +58,10 @@ impl HostResources {
         if let Ok(mut other) = UnixStream::connect(&setup.socket).await {
             send(&mut other, &Hello::Succeed(setup.namespace.clone())).await.ok();
             match timeout(HANDOVER_TIMEOUT, receive(&mut other)).await {
-                Ok(Ok(Will::Refused)) => {
+                Ok(Ok(HandoverReply::Refused)) => {
                     return Err(io::Error::other(NamespaceError::RangeTaken(setup.namespace.service_range)));
                 }
-                Ok(Ok(Will::Bequeathed { tunnel, places, seats, fence })) => {
+                Ok(Ok(HandoverReply::Bequeathed { tunnel, places, seats, fence })) => {
                     return Ok((
                         Self::inherit(setup, &other, tunnel, places, Lan::of(seats), fence).await?,
                         Some(other),
@@ -108,7 +108,7 @@ impl HostResources {
         let sockets = self.sockets.all();
         let (tunnel, places) = (self.tunnel.is_some(), sockets.keys().copied().collect());
         let fence = self.fencer.state().clone();
-        send(&mut heir, &Will::Bequeathed { tunnel, places, seats: self.lan.seats(), fence }).await?;
+        send(&mut heir, &HandoverReply::Bequeathed { tunnel, places, seats: self.lan.seats(), fence }).await?;
         send_file(&heir, &self.control).await?;
         send_file(&heir, &self.namespace.file().await?).await?;
         if let Some(tunnel) = &self.tunnel {

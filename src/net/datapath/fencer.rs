@@ -34,7 +34,7 @@ use skein_routing::writers::Generations;
 use crate::proxy::now;
 
 use super::session::Session;
-use super::ways::Ways;
+use super::ways::NodeDialer;
 use super::wire::Report;
 
 /// Delay before retrying a member that could not be queried, and the interval between state checks.
@@ -87,7 +87,7 @@ impl Fencer {
     pub async fn run(
         self: Arc<Self>,
         session: Arc<Session>,
-        ways: Arc<Ways>,
+        ways: Arc<NodeDialer>,
         mut blocked: watch::Receiver<BTreeSet<Ipv4Addr>>,
         own_name: String,
     ) {
@@ -151,7 +151,7 @@ impl Fencer {
 
     async fn keep_asking(
         self: Arc<Self>,
-        ways: Arc<Ways>,
+        ways: Arc<NodeDialer>,
         has_agent: bool,
         member: String,
         mut query: watch::Receiver<Query>,
@@ -166,7 +166,7 @@ impl Fencer {
 
     async fn ask(
         &self,
-        ways: &Ways,
+        ways: &NodeDialer,
         has_agent: bool,
         member: &str,
         query: &mut watch::Receiver<Query>,

@@ -25,5 +25,5 @@ mod wire;
 pub use door::{COMMAND, DataPathClient};
 pub use estate::listen;
 pub use process::run;
-pub use session::{HEARTBEAT_INTERVAL, Voice};
-pub use wire::{Order, Report, Setup, receive, send};
+pub use session::{HEARTBEAT_INTERVAL, Reporter};
+pub use wire::{AgentCommand, Report, Setup, receive, send};

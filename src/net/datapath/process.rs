@@ -24,9 +24,9 @@ use crate::firewall::Firewall;
 use crate::mesh::trunk::TunnelConns;
 use crate::proxy::{Exit, Proxy};
 
-use super::estate::{HostResources, Will};
-use super::session::{Session, Voice};
-use super::ways::Ways;
+use super::estate::{HostResources, HandoverReply};
+use super::session::{Session, Reporter};
+use super::ways::NodeDialer;
 use super::wire::{Hello, Report, Setup, receive, receive_file, send};
 
 /// Interval at which the process checks whether it is still needed. Also the timeout for a connection's first message.
@@ -39,7 +39,7 @@ const RETIRE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 struct Process {
     setup: Setup,
     session: Arc<Session>,
-    ways: Arc<Ways>,
+    ways: Arc<NodeDialer>,
     exit: Exit,
     /// Cancelled once the first routes have arrived.
     serving: CancellationToken,
@@ -52,7 +52,7 @@ struct Process {
 ///
 /// # Errors
 /// Fails if it cannot start.
-pub async fn run(setup: Setup, voice: Voice) -> io::Result<()> {
+pub async fn run(setup: Setup, voice: Reporter) -> io::Result<()> {
     let (started, mut word) = (start(setup, voice).await, Vec::new());
     send(&mut word, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
     io::stdout().write_all(&word).and_then(|()| io::stdout().flush())?;
@@ -68,10 +68,10 @@ pub async fn run(setup: Setup, voice: Voice) -> io::Result<()> {
     Ok(())
 }
 
-async fn start(setup: Setup, voice: Voice) -> io::Result<(Arc<Process>, Arc<HostResources>)> {
+async fn start(setup: Setup, voice: Reporter) -> io::Result<(Arc<Process>, Arc<HostResources>)> {
     let (host_resources, predecessor) = HostResources::acquire(&setup).await?;
     let tunnel_conns = Arc::new(TunnelConns::new(&setup.key.into())?);
-    let ways = Arc::new(Ways { tunnel_conns: Arc::clone(&tunnel_conns), agent: Arc::new(setup.agent_socket()) });
+    let ways = Arc::new(NodeDialer { tunnel_conns: Arc::clone(&tunnel_conns), agent: Arc::new(setup.agent_socket()) });
     let (routes, mut first) = watch::channel(Arc::default());
     let proxy = Proxy::new(setup.proxy.clone(), host_resources.namespace.clone(), routes.subscribe(), ways.clone());
     let proxy = proxy.with(Firewall::new(setup.firewall.clone()), Arc::clone(&host_resources.sockets)).await;
@@ -192,7 +192,7 @@ impl Process {
                     process.serving.cancelled().await;
                     process.answer(&weak, from, &call, Box::new(stream));
                 })),
-                Hello::Succeed(_) if self.session.voice.is_heard() => drop(send(&mut stream, &Will::Refused).await),
+                Hello::Succeed(_) if self.session.voice.is_heard() => drop(send(&mut stream, &HandoverReply::Refused).await),
                 Hello::Succeed(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
                     if host_resources.bequeath(stream).await.is_ok() {
                         return Ok(true);

@@ -16,7 +16,7 @@ use crate::mesh::trunk::TunnelConns;
 use crate::proxy::ApplyErrors;
 
 use super::fencer::Fencer;
-use super::wire::{Order, Report, receive, send};
+use super::wire::{AgentCommand, Report, receive, send};
 
 /// Maximum number of reports queued while the agent is away.
 const MAX_QUEUED_REPORTS: usize = 256;
@@ -27,20 +27,20 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Queues reports for the agent. Bytes written to it go to the agent's log.
 #[derive(Clone)]
-pub struct Voice {
+pub struct Reporter {
     said: mpsc::Sender<Report>,
     /// Locked while an agent is attached.
     heard: Arc<Mutex<mpsc::Receiver<Report>>>,
 }
 
-impl Default for Voice {
+impl Default for Reporter {
     fn default() -> Self {
         let (said, heard) = mpsc::channel(MAX_QUEUED_REPORTS);
         Self { said, heard: Arc::new(Mutex::new(heard)) }
     }
 }
 
-impl Voice {
+impl Reporter {
     pub(super) fn say(&self, report: Report) {
         self.said.try_send(report).ok();
     }
@@ -50,7 +50,7 @@ impl Voice {
     }
 }
 
-impl io::Write for Voice {
+impl io::Write for Reporter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.say(Report::Log(String::from_utf8_lossy(line).into()));
         Ok(line.len())
@@ -62,7 +62,7 @@ impl io::Write for Voice {
 }
 
 pub(super) struct Session {
-    pub voice: Voice,
+    pub voice: Reporter,
     pub tunnel_conns: Arc<TunnelConns>,
     pub routes: watch::Sender<Arc<Routes>>,
     pub applied: watch::Receiver<(Arc<Routes>, ApplyErrors)>,
@@ -101,13 +101,13 @@ impl Session {
         let obey = async {
             let mut routes = Routes::default();
             loop {
-                let order: Order = receive(&mut reader).await?;
+                let order: AgentCommand = receive(&mut reader).await?;
                 self.last_order.send_replace(Instant::now());
                 match order {
-                    Order::Heartbeat => {}
-                    Order::Trusted(members) => drop(self.trusted.send_replace(members)),
-                    Order::Members(directory) => self.tunnel_conns.set_directory(directory),
-                    Order::Routes(delta) => {
+                    AgentCommand::Heartbeat => {}
+                    AgentCommand::Trusted(members) => drop(self.trusted.send_replace(members)),
+                    AgentCommand::Members(directory) => self.tunnel_conns.set_directory(directory),
+                    AgentCommand::Routes(delta) => {
                         routes = delta.apply(routes);
                         self.fencer.follow(&routes);
                         let new = Arc::new(routes.clone());

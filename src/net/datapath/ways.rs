@@ -15,12 +15,12 @@ use crate::mesh::trunk::TunnelConns;
 use super::wire::{receive, send};
 
 #[derive(Clone)]
-pub(super) struct Ways {
+pub(super) struct NodeDialer {
     pub tunnel_conns: Arc<TunnelConns>,
     pub agent: Arc<PathBuf>,
 }
 
-impl Calls for Ways {
+impl Calls for NodeDialer {
     fn call(&self, node: &str, call: Call) -> BoxFuture<'static, io::Result<Stream>> {
         let (Self { tunnel_conns, agent }, node) = (self.clone(), node.to_owned());
         async move {

@@ -84,7 +84,7 @@ TunnelConn,
 
 /// A command from an agent to its data path.
 #[derive(Serialize, Deserialize)]
-pub enum Order {
+pub enum AgentCommand {
     /// New routes. The first delta on a connection is relative to empty routes.
     Routes(Box<Delta>),
     /// The directory of the other members.

@@ -11,14 +11,14 @@ const MAX_CACHE_BYTES: usize = 128 * 1024;
 const ID_BYTES: usize = 2;
 
 #[derive(Default)]
-pub(super) struct Recent {
+pub(super) struct ResponseCache {
     routes: Arc<Routes>,
     /// Responses by query, both without their id.
     answers: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
 }
 
-impl Recent {
+impl ResponseCache {
     pub fn find(&mut self, routes: &Arc<Routes>, query: &[u8]) -> Option<Vec<u8>> {
         if self.bytes > MAX_CACHE_BYTES || !Arc::ptr_eq(&self.routes, routes) {
             *self = Self { routes: Arc::clone(routes), answers: BTreeMap::new(), bytes: 0 };
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn an_answer_gets_the_askers_id_and_goes_with_its_routes() {
-        let (mut recent, routes) = (Recent::default(), Arc::default());
+        let (mut recent, routes) = (ResponseCache::default(), Arc::default());
         assert_eq!(recent.find(&routes, b"01web?"), None);
         recent.keep(b"01web?", b"01here");
         assert_eq!(recent.find(&routes, b"02web?"), Some(b"02here".to_vec()));

@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use skein_routing::Routes;
 
-use super::recent::Recent;
+use super::recent::ResponseCache;
 use super::reply::{Outcome, Reply, decide};
-use super::shares::Shares;
+use super::shares::FairLimiter;
 use super::upstream::{ForwardError, Forwarder, Upstreams};
 
 /// Maximum size of a UDP query, in bytes.
@@ -79,8 +79,8 @@ impl Server {
 
 async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &CancellationToken) {
     let socket = Arc::new(socket);
-    let (mut waiting, mut shares) = (JoinSet::new(), Shares::default());
-    let (mut buffer, mut recent) = (vec![0; MAX_QUERY_BYTES], Recent::default());
+    let (mut waiting, mut shares) = (JoinSet::new(), FairLimiter::default());
+    let (mut buffer, mut recent) = (vec![0; MAX_QUERY_BYTES], ResponseCache::default());
     loop {
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
@@ -129,7 +129,7 @@ async fn send(socket: &UdpSocket, client: SocketAddr, packet: Option<Vec<u8>>) {
 
 async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &CancellationToken) {
     let permits = Arc::new(Semaphore::new(worker.config.connections));
-    let (mut clients, mut shares) = (JoinSet::new(), Shares::default());
+    let (mut clients, mut shares) = (JoinSet::new(), FairLimiter::default());
     loop {
         while clients.try_join_next().is_some() {}
         let accepted = async {

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 /// Tracks usage per client through `Arc` reference counts.
 #[derive(Default)]
-pub(super) struct Shares {
+pub(super) struct FairLimiter {
     all: Arc<()>,
     clients: BTreeMap<IpAddr, Arc<()>>,
 }
 
 /// One slot, released on drop.
-pub(super) type Share = [Arc<()>; 2];
+pub(super) type FairPermit = [Arc<()>; 2];
 
-impl Shares {
+impl FairLimiter {
     /// Gives `client` one of `capacity` slots, unless it already holds seven times as many as are free.
-    pub fn take(&mut self, client: IpAddr, capacity: usize) -> Option<Share> {
+    pub fn take(&mut self, client: IpAddr, capacity: usize) -> Option<FairPermit> {
         let count = |counter: &Arc<()>| Arc::strong_count(counter) - 1;
         if self.clients.len() > 2 * capacity {
             self.clients.retain(|_, own| count(own) > 0);

@@ -130,7 +130,7 @@ impl Forwarder {
             return Err(ForwardError::Loop);
         }
         *count += 1;
-        Ok(Open { open: &self.open, key })
+        Ok(InFlightGuard { open: &self.open, key })
     }
 
     async fn servers(&self) -> Arc<[SocketAddr]> {
@@ -161,12 +161,12 @@ impl Forwarder {
     }
 }
 
-struct Open<'a> {
+struct InFlightGuard<'a> {
     open: &'a Mutex<BTreeMap<String, usize>>,
     key: String,
 }
 
-impl Drop for Open<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = open.get_mut(&self.key) {

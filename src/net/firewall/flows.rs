@@ -17,11 +17,11 @@ use tokio_util::task::AbortOnDropHandle;
 use skein_base::transport::Protocol;
 use skein_routing::routes::Listen;
 
-use super::table::Shortcut;
+use super::table::DnatTarget;
 
-type Shortcuts = BTreeMap<Listen, Shortcut>;
+type DnatRules = BTreeMap<Listen, DnatTarget>;
 
-pub(super) async fn forget_stale(before: &Shortcuts, now: &Shortcuts) {
+pub(super) async fn forget_stale(before: &DnatRules, now: &DnatRules) {
     let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let changed =
         all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));

@@ -21,7 +21,7 @@ use tokio::process::Command;
 
 use skein_routing::routes::Listen;
 
-pub use table::{Config, Rules, Shortcut, stand_in};
+pub use table::{Config, Rules, DnatTarget, stand_in};
 
 /// Exists while the kernel can filter bridged traffic.
 const BRIDGE_SETTINGS: &str = "/proc/sys/net/bridge";

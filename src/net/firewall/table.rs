@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use skein_routing::policy::{Gap, Policy, Shut};
+use skein_routing::policy::{AllowRule, Policy, BlockedServices};
 use skein_routing::routes::Listen;
 
 /// The interfaces and address ranges of one node.
@@ -40,7 +40,7 @@ pub struct Config {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Listeners whose traffic the kernel forwards.
-    pub shortcuts: BTreeMap<Listen, Shortcut>,
+    pub shortcuts: BTreeMap<Listen, DnatTarget>,
     /// Addresses of load balancers.
     pub lan: Vec<Ipv4Addr>,
     /// Addresses of all nodes.
@@ -48,14 +48,14 @@ pub struct Rules {
     /// The compiled NetworkPolicies.
     pub policy: Arc<Policy>,
     /// Services to drop early for pods that the proxy would accept only to reset.
-    pub shut: Shut,
+    pub shut: BlockedServices,
     /// Fenced pods, which may neither send nor receive any packet.
     pub fenced: BTreeSet<Ipv4Addr>,
 }
 
 /// The DNAT destinations of a listener: pods, or one of the proxy's sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shortcut {
+pub struct DnatTarget {
     /// The destinations, of which one is picked per connection.
     pub to: Vec<SocketAddrV4>,
     /// Whether a client always gets the same destination.
@@ -148,7 +148,7 @@ fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
     lines.into_iter().flatten()
 }
 
-fn shortcut(listen: Listen, way: &Shortcut) -> impl Iterator<Item = String> {
+fn shortcut(listen: Listen, way: &DnatTarget) -> impl Iterator<Item = String> {
     let not_allowed =
         way.sources.as_ref().map(|ranges| set(Ipv4Net::aggregate(ranges)).map(|set| format!("ip saddr != {set}")));
     let guard = not_allowed.map(|not_allowed| format!("{} fib saddr type != local drop", not_allowed.unwrap_or_default()));
@@ -222,7 +222,7 @@ fn walls(Config { link, dns, own_pods, .. }: &Config, Rules { policy, shut, .. }
     }
     for (name, own, other) in [("from", "saddr", "daddr"), ("to", "daddr", "saddr")] {
         let out = name == "from";
-        let gap = |gap: &Gap| {
+        let gap = |gap: &AllowRule| {
             let ports = gap.ports.map(|(protocol, first, last)| {
                 format!("meta l4proto {protocol} th dport >= {first} th dport <= {last}")
             });

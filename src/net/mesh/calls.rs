@@ -28,7 +28,7 @@ pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
     let mut stream = link.open(Purpose::Call).await?.compat();
     stream.write_all(&head).await?;
     stream.flush().await?;
-    Ok(Box::new(Carried { stream, link: link.clone(), _slot: slot, broken: None }))
+    Ok(Box::new(CallStream { stream, link: link.clone(), _slot: slot, broken: None }))
 }
 
 fn head_of(call: &Call) -> io::Result<Vec<u8>> {
@@ -43,7 +43,7 @@ fn head_of(call: &Call) -> io::Result<Vec<u8>> {
 /// Accepts an incoming call if it is well-formed and the caller may make it.
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
     let (from, address) = (link.node, link.address);
-    let mut stream = Carried { stream: stream.compat(), link, _slot: slot, broken: None };
+    let mut stream = CallStream { stream: stream.compat(), link, _slot: slot, broken: None };
     let head = tokio::time::timeout(limits::CALL_HEADER_TIMEOUT, read_head(&mut stream)).await;
     match head.unwrap_or_else(|late| Err(late.into())) {
         Ok(call) if stream.link.member.load().is_some() || matches!(call, Call::Join) => {
@@ -66,7 +66,7 @@ async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Call> {
 }
 
 /// The stream of a call. Received data counts as activity on its connection.
-struct Carried {
+struct CallStream {
     stream: Compat<Raw>,
     link: Arc<Link>,
     _slot: Slot,
@@ -75,13 +75,13 @@ struct Carried {
     broken: Option<io::ErrorKind>,
 }
 
-impl Carried {
+impl CallStream {
     fn whole(&mut self) -> io::Result<Pin<&mut Compat<Raw>>> {
         self.broken.map_or(Ok(Pin::new(&mut self.stream)), |kind| Err(kind.into()))
     }
 }
 
-impl AsyncRead for Carried {
+impl AsyncRead for CallStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(self.whole()?.poll_read(cx, buffer)).inspect_err(|error| self.broken = Some(error.kind()))?;
@@ -92,7 +92,7 @@ impl AsyncRead for Carried {
     }
 }
 
-impl AsyncWrite for Carried {
+impl AsyncWrite for CallStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.whole()?.poll_write(cx, bytes)
     }

@@ -16,11 +16,11 @@ use super::{Directory, identity, limits};
 #[derive(Default)]
 pub(super) struct Dialer {
     directory: Arc<Directory>,
-    tries: BTreeMap<NodeId, Try>,
+    tries: BTreeMap<NodeId, DialState>,
 }
 
 #[derive(Default)]
-struct Try {
+struct DialState {
     last: Option<Instant>,
     dialling: Option<ConnectionId>,
     found: VecDeque<SocketAddrV4>,

@@ -33,7 +33,7 @@ use super::{Event, dial, identity, limits, transport};
 pub(super) type Members = BTreeMap<NodeId, Arc<Member>>;
 
 /// The channel that receives the outcome of a dial by address.
-pub(super) type Reached = oneshot::Sender<Result<Arc<Link>, String>>;
+pub(super) type DialReply = oneshot::Sender<Result<Arc<Link>, String>>;
 
 /// The libp2p behaviour that admits and closes connections.
 pub(super) struct Gate {
@@ -45,7 +45,7 @@ pub(super) struct Gate {
     /// Inbound connections that are still in their handshake.
     pending: BTreeMap<ConnectionId, Option<IpAddr>>,
     links: BTreeMap<ConnectionId, Arc<Link>>,
-    direct_dials: BTreeMap<ConnectionId, Reached>,
+    direct_dials: BTreeMap<ConnectionId, DialReply>,
     closing: VecDeque<(PeerId, ConnectionId)>,
     waker: Option<Waker>,
     looked: Instant,
@@ -89,7 +89,7 @@ impl Gate {
     }
 
     /// Allows an outbound dial to a peer that may not be a member.
-    pub(super) fn expect(&mut self, dial: ConnectionId, reached: Reached) {
+    pub(super) fn expect(&mut self, dial: ConnectionId, reached: DialReply) {
         self.direct_dials.insert(dial, reached);
     }
 

@@ -17,9 +17,9 @@ use libp2p::yamux;
 
 /// The upgrade that runs yamux over a connection with coalesced flushes.
 #[derive(Clone)]
-pub(super) struct Gathering(pub(super) yamux::Config);
+pub(super) struct CoalescingUpgrade(pub(super) yamux::Config);
 
-impl UpgradeInfo for Gathering {
+impl UpgradeInfo for CoalescingUpgrade {
     type Info = &'static str;
     type InfoIter = std::iter::Once<Self::Info>;
 
@@ -28,10 +28,10 @@ impl UpgradeInfo for Gathering {
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for Gathering {
-    type Output = Gathered<C>;
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for CoalescingUpgrade {
+    type Output = CoalescingMuxer<C>;
     type Error = io::Error;
-    type Future = Ready<io::Result<Gathered<C>>>;
+    type Future = Ready<io::Result<CoalescingMuxer<C>>>;
 
     fn upgrade_inbound(self, io: C, info: Self::Info) -> Self::Future {
         let io = Shared::new(io);
@@ -39,10 +39,10 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrad
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for Gathering {
-    type Output = Gathered<C>;
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for CoalescingUpgrade {
+    type Output = CoalescingMuxer<C>;
     type Error = io::Error;
-    type Future = Ready<io::Result<Gathered<C>>>;
+    type Future = Ready<io::Result<CoalescingMuxer<C>>>;
 
     fn upgrade_outbound(self, io: C, info: Self::Info) -> Self::Future {
         let io = Shared::new(io);
@@ -50,8 +50,8 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
     }
 }
 
-fn over<C>(muxer: Ready<io::Result<yamux::Muxer<Shared<C>>>>, io: Shared<C>) -> Ready<io::Result<Gathered<C>>> {
-    future::ready(muxer.into_inner().map(|muxer| Gathered { muxer, io }))
+fn over<C>(muxer: Ready<io::Result<yamux::Muxer<Shared<C>>>>, io: Shared<C>) -> Ready<io::Result<CoalescingMuxer<C>>> {
+    future::ready(muxer.into_inner().map(|muxer| CoalescingMuxer { muxer, io }))
 }
 
 /// A connection that the muxer writes to and [`CoalescingMuxer`] flushes, both from the same task.
@@ -96,7 +96,7 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Shared<C> {
 
 /// The error that closed a connection.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum GatherError {
+pub(super) enum MuxerError {
     /// yamux failed.
     #[error("{0}")]
     Muxer(#[source] yamux::Error),
@@ -106,46 +106,46 @@ pub(super) enum GatherError {
 }
 
 /// A muxer that flushes once after each poll.
-pub(super) struct Gathered<C> {
+pub(super) struct CoalescingMuxer<C> {
     muxer: yamux::Muxer<Shared<C>>,
     io: Shared<C>,
 }
 
-impl<C: AsyncRead + AsyncWrite + Unpin + 'static> Gathered<C> {
+impl<C: AsyncRead + AsyncWrite + Unpin + 'static> CoalescingMuxer<C> {
     /// Polls the muxer, then flushes. If the flush is pending, this task is woken when the connection can take more.
     fn work<T>(
         &mut self,
         cx: &mut Context<'_>,
         work: impl FnOnce(Pin<&mut yamux::Muxer<Shared<C>>>, &mut Context<'_>) -> Poll<Result<T, yamux::Error>>,
-    ) -> Poll<Result<T, GatherError>> {
+    ) -> Poll<Result<T, MuxerError>> {
         let done = work(Pin::new(&mut self.muxer), cx);
         match Pin::new(&mut *self.io.lock()).poll_flush(cx) {
-            Poll::Ready(Err(error)) if done.is_pending() => Poll::Ready(Err(GatherError::Flush(error))),
-            _ => done.map_err(GatherError::Muxer),
+            Poll::Ready(Err(error)) if done.is_pending() => Poll::Ready(Err(MuxerError::Flush(error))),
+            _ => done.map_err(MuxerError::Muxer),
         }
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Unpin + 'static> StreamMuxer for Gathered<C> {
+impl<C: AsyncRead + AsyncWrite + Unpin + 'static> StreamMuxer for CoalescingMuxer<C> {
     type Substream = yamux::Stream;
-    type Error = GatherError;
+    type Error = MuxerError;
 
-    fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<yamux::Stream, GatherError>> {
+    fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<yamux::Stream, MuxerError>> {
         self.work(cx, StreamMuxer::poll_inbound)
     }
 
-    fn poll_outbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<yamux::Stream, GatherError>> {
+    fn poll_outbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<yamux::Stream, MuxerError>> {
         // Opening a stream writes nothing, so no flush is needed.
-        Pin::new(&mut self.muxer).poll_outbound(cx).map_err(GatherError::Muxer)
+        Pin::new(&mut self.muxer).poll_outbound(cx).map_err(MuxerError::Muxer)
     }
 
     /// Closes immediately. A graceful close waits for the peer, and a full socket to a dead host would delay reporting
     /// its death until TCP gives up.
-    fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), GatherError>> {
+    fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), MuxerError>> {
         Poll::Ready(Ok(()))
     }
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<StreamMuxerEvent, GatherError>> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<StreamMuxerEvent, MuxerError>> {
         self.work(cx, StreamMuxer::poll)
     }
 }

@@ -18,13 +18,13 @@ use tracing::debug;
 
 use skein_base::transport::Lane;
 
-use super::link::{Link, Open, Purpose};
+use super::link::{Link, OpenRequest, Purpose};
 use super::{Event, calls, lanes, limits};
 
 /// The handler of one connection.
 pub(super) struct Handler {
     link: Arc<Link>,
-    opens: mpsc::Receiver<Open>,
+    opens: mpsc::Receiver<OpenRequest>,
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
     control: Option<AbortHandle>,
@@ -34,7 +34,7 @@ pub(super) struct Handler {
 impl Handler {
     pub(super) fn new(
         link: Arc<Link>,
-        opens: mpsc::Receiver<Open>,
+        opens: mpsc::Receiver<OpenRequest>,
         events: mpsc::Sender<Event>,
         tasks: TaskTracker,
     ) -> Self {
@@ -80,13 +80,13 @@ impl Handler {
 impl ConnectionHandler for Handler {
     type FromBehaviour = Infallible;
     type ToBehaviour = Infallible;
-    type InboundProtocol = Accepts;
+    type InboundProtocol = InboundProtocols;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = oneshot::Sender<io::Result<Stream>>;
 
-    fn listen_protocol(&self) -> SubstreamProtocol<Accepts, ()> {
-        SubstreamProtocol::new(Accepts, ()).with_timeout(limits::OPEN_TIMEOUT)
+    fn listen_protocol(&self) -> SubstreamProtocol<InboundProtocols, ()> {
+        SubstreamProtocol::new(InboundProtocols, ()).with_timeout(limits::OPEN_TIMEOUT)
     }
 
     fn connection_keep_alive(&self) -> bool {
@@ -114,7 +114,7 @@ impl ConnectionHandler for Handler {
 
     fn on_connection_event(
         &mut self,
-        event: ConnectionEvent<'_, Accepts, Self::OutboundProtocol, (), Self::OutboundOpenInfo>,
+        event: ConnectionEvent<'_, InboundProtocols, Self::OutboundProtocol, (), Self::OutboundOpenInfo>,
     ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
@@ -142,9 +142,9 @@ fn io_error(error: StreamUpgradeError<Infallible>) -> io::Error {
 }
 
 /// The inbound upgrade that accepts the mesh's stream protocols.
-pub(super) struct Accepts;
+pub(super) struct InboundProtocols;
 
-impl UpgradeInfo for Accepts {
+impl UpgradeInfo for InboundProtocols {
     type Info = StreamProtocol;
     type InfoIter = std::array::IntoIter<StreamProtocol, 3>;
 
@@ -153,7 +153,7 @@ impl UpgradeInfo for Accepts {
     }
 }
 
-impl InboundUpgrade<Stream> for Accepts {
+impl InboundUpgrade<Stream> for InboundProtocols {
     type Output = (Stream, Option<Purpose>);
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;

@@ -45,7 +45,7 @@ impl Purpose {
 
 /// A request to the connection's handler to open a stream.
 #[derive(Debug)]
-pub(super) struct Open {
+pub(super) struct OpenRequest {
     pub(super) purpose: Purpose,
     pub(super) answer: oneshot::Sender<io::Result<Stream>>,
 }
@@ -64,7 +64,7 @@ pub(super) struct Link {
     pub(super) member: ArcSwapOption<Member>,
     /// Cancelled when the connection closes, which stops all of its tasks.
     pub(super) ended: CancellationToken,
-    opens: mpsc::Sender<Open>,
+    opens: mpsc::Sender<OpenRequest>,
     /// The time of the last received data, in milliseconds after `since`.
     heard: AtomicU64,
     /// Number of readers blocked on this node's own event loop. Silence during that time is not the peer's fault.
@@ -81,7 +81,7 @@ impl Link {
         node: NodeId,
         (dialled, address): (bool, Option<IpAddr>),
         ended: CancellationToken,
-    ) -> (Arc<Self>, mpsc::Receiver<Open>) {
+    ) -> (Arc<Self>, mpsc::Receiver<OpenRequest>) {
         let (opens, requests) = mpsc::channel(limits::OPEN_QUEUE_CAPACITY);
         let link = Self {
             id,
@@ -106,7 +106,7 @@ impl Link {
         let (answer, stream) = oneshot::channel();
         let gone = || io::Error::from(io::ErrorKind::NotConnected);
         let opened = async {
-            self.opens.send(Open { purpose, answer }).await.map_err(|_| gone())?;
+            self.opens.send(OpenRequest { purpose, answer }).await.map_err(|_| gone())?;
             stream.await.map_err(|_| gone())?
         };
         tokio::select! {
@@ -130,9 +130,9 @@ impl Link {
     }
 
     /// Marks a reader as blocked on this node until the guard is dropped.
-    pub(super) fn hold_up(&self) -> HeldUp<'_> {
+    pub(super) fn hold_up(&self) -> BlockedReader<'_> {
         self.held_up.fetch_add(1, Ordering::Relaxed);
-        HeldUp(self)
+        BlockedReader(self)
     }
 
     /// Reserves a slot for an incoming call.
@@ -148,9 +148,9 @@ impl Link {
 }
 
 /// The guard returned by [`Link::mark_blocked`].
-pub(super) struct HeldUp<'a>(&'a Link);
+pub(super) struct BlockedReader<'a>(&'a Link);
 
-impl Drop for HeldUp<'_> {
+impl Drop for BlockedReader<'_> {
     fn drop(&mut self) {
         self.0.hear();
         self.0.held_up.fetch_sub(1, Ordering::Relaxed);

@@ -68,7 +68,7 @@ use skein_io::{Call, Calls, Stream};
 
 use self::gate::Members;
 use self::link::Link;
-use self::swarm::{DialRequest, Task};
+use self::swarm::{DialRequest, SwarmTask};
 
 /// The configuration of a mesh.
 pub struct Config {
@@ -187,7 +187,7 @@ impl Mesh {
         let me = NodeId(config.key.verifying_key().to_bytes());
         let shared =
             Arc::new(Shared { me, roster: ArcSwap::default(), directory: changes, dial_requests, slow: false.into() });
-        let mut task = Task::new(&config, shared.clone(), events, shutdown)?;
+        let mut task = SwarmTask::new(&config, shared.clone(), events, shutdown)?;
         task.set_directory(&directory);
         tokio::spawn(task.run(directories, requests));
         Ok(Self { shared })

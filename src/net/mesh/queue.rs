@@ -19,12 +19,12 @@ pub(super) struct Outbox {
 
 #[derive(Default)]
 struct Queue {
-    frames: Mutex<Waiting>,
+    frames: Mutex<QueueState>,
     ready: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct QueueState {
     open: bool,
     frames: VecDeque<Bytes>,
     bytes: usize,
@@ -42,7 +42,7 @@ impl Outbox {
     /// Discards all queued frames, and sets whether new ones are accepted.
     pub(super) fn set_open(&self, open: bool) {
         for queue in [&self.control, &self.bulk] {
-            *queue.lock() = Waiting { open, ..Waiting::default() };
+            *queue.lock() = QueueState { open, ..QueueState::default() };
         }
     }
 
@@ -81,12 +81,12 @@ impl Outbox {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.frames.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Waiting {
+impl QueueState {
     fn push(&mut self, lane: Lane, frame: Bytes) -> bool {
         let full = match lane {
             Lane::Control => {

@@ -19,7 +19,7 @@ pub(super) struct Secure {
 }
 
 /// An authenticated peer and its encrypted connection.
-type Safe<C> = (PeerId, Either<TlsStream<C>, noise::Output<C>>);
+type Secured<C> = (PeerId, Either<TlsStream<C>, noise::Output<C>>);
 
 impl Secure {
     /// Creates an upgrade that authenticates with `key`.
@@ -41,9 +41,9 @@ impl UpgradeInfo for Secure {
 }
 
 impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for Secure {
-    type Output = Safe<C>;
+    type Output = Secured<C>;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Safe<C>>>;
+    type Future = BoxFuture<'static, io::Result<Secured<C>>>;
 
     fn upgrade_inbound(self, io: C, protocol: &'static str) -> Self::Future {
         match protocol {
@@ -54,9 +54,9 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrad
 }
 
 impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for Secure {
-    type Output = Safe<C>;
+    type Output = Secured<C>;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Safe<C>>>;
+    type Future = BoxFuture<'static, io::Result<Secured<C>>>;
 
     fn upgrade_outbound(self, io: C, protocol: &'static str) -> Self::Future {
         match protocol {
@@ -68,6 +68,6 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 
 fn by_noise<C: Send + 'static>(
     shaken: BoxFuture<'static, Result<(PeerId, noise::Output<C>), noise::Error>>,
-) -> BoxFuture<'static, io::Result<Safe<C>>> {
+) -> BoxFuture<'static, io::Result<Secured<C>>> {
     shaken.map_ok(|(peer, io)| (peer, Either::Right(io))).map_err(io::Error::other).boxed()
 }

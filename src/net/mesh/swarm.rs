@@ -19,7 +19,7 @@ use tracing::{debug, warn};
 use skein_base::ids::NodeId;
 
 use super::dial::{self, Dialer};
-use super::gate::{Gate, Members, Reached};
+use super::gate::{Gate, Members, DialReply};
 use super::member::Member;
 use super::{Config, Directory, Event, MeshError, Roster, Shared, identity, limits, transport};
 
@@ -27,7 +27,7 @@ use super::{Config, Directory, Event, MeshError, Roster, Shared, identity, limit
 pub(super) struct DialRequest {
     pub(super) address: SocketAddrV4,
     pub(super) expected: Option<NodeId>,
-    pub(super) reached: Reached,
+    pub(super) reached: DialReply,
 }
 
 /// The combined libp2p behaviour.
@@ -38,7 +38,7 @@ pub(super) struct Behaviour {
 }
 
 /// The state of the swarm task.
-pub(super) struct Task {
+pub(super) struct SwarmTask {
     swarm: Swarm<Behaviour>,
     shared: Arc<Shared>,
     dialer: Dialer,
@@ -48,7 +48,7 @@ pub(super) struct Task {
     shutdown: CancellationToken,
 }
 
-impl Task {
+impl SwarmTask {
     /// Creates the swarm and starts listening.
     ///
     /// # Errors

@@ -52,10 +52,10 @@ impl Tls {
         let signer = provider.key_provider.load_private_key(secret).map_err(io::Error::other)?;
         let own = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], signer)));
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
-        let client = client.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(Arc::new(Judge));
+        let client = client.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(Arc::new(PeerCertVerifier));
         let mut client = client.with_client_cert_resolver(own.clone());
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let server = server.map_err(io::Error::other)?.with_client_cert_verifier(Arc::new(Judge));
+        let server = server.map_err(io::Error::other)?.with_client_cert_verifier(Arc::new(PeerCertVerifier));
         let mut server = server.with_cert_resolver(own);
         (client.alpn_protocols, server.alpn_protocols) = (vec![ALPN.to_vec()], vec![ALPN.to_vec()]);
         // No session resumption: connections are long-lived, and each one must prove its keys.
@@ -118,9 +118,9 @@ fn has_aes() -> bool {
 
 /// Accepts any certificate signed by the node key that it contains. The gate decides which nodes may stay.
 #[derive(Debug)]
-struct Judge;
+struct PeerCertVerifier;
 
-impl Judge {
+impl PeerCertVerifier {
     fn judge(certificate: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Result<(), Error> {
         if !others.is_empty() {
             return Err(Error::General("a member must present exactly one certificate".into()));
@@ -143,7 +143,7 @@ impl Judge {
     }
 }
 
-impl ServerCertVerifier for Judge {
+impl ServerCertVerifier for PeerCertVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -178,7 +178,7 @@ impl ServerCertVerifier for Judge {
     }
 }
 
-impl ClientCertVerifier for Judge {
+impl ClientCertVerifier for PeerCertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

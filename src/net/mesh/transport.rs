@@ -10,7 +10,7 @@ use libp2p::identity::Keypair;
 use libp2p::{PeerId, Transport, tcp, yamux};
 use tokio::sync::mpsc;
 
-use super::gather::Gathering;
+use super::gather::CoalescingUpgrade;
 use super::secure::Secure;
 use super::{Event, limits, trunk};
 
@@ -25,13 +25,13 @@ pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Bo
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .and_then(move |stream, end| sort_out(stream, end.is_listener(), events))
         // Outer layers expose only an error's source, so wrap it.
-        .map_err(|error| Unreached(error.into_inner()))
+        .map_err(|error| ConnectError(error.into_inner()))
         // The codecs read 4 KiB and write 16 KiB at a time, and unbuffered each would be a system call. Writes wait for
         // a flush; see `coalesce`.
         .map(|stream, _| BufWriter::with_capacity(limits::WRITE_BUFFER_BYTES, reader(stream)))
         .upgrade(Version::V1Lazy)
         .authenticate(Secure::new(key)?)
-        .multiplex(Gathering(streams))
+        .multiplex(CoalescingUpgrade(streams))
         .timeout(limits::DIAL_TIMEOUT)
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
         .boxed();
@@ -55,7 +55,7 @@ async fn sort_out(
 /// An error connecting to a host.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Unreached(#[source] io::Error);
+struct ConnectError(#[source] io::Error);
 
 /// Makes the allocator keep freed blocks for the next frame.
 ///

@@ -22,9 +22,9 @@ use tokio::time::sleep;
 
 use skein_routing::Routes;
 use skein_routing::fence::Freshness;
-use skein_routing::lan::{Claim, Fitness, Heard, Say, Seat, Station as Mac};
+use skein_routing::lan::{Claim, Fitness, LanEvent, LanAction, AddressElection, MacAddress as Mac};
 
-use super::shared::{Complaints, lock};
+use super::shared::{LogLimiter, lock};
 use super::sockets::watched;
 use super::target::now;
 
@@ -44,18 +44,18 @@ const RELAYED: u8 = 1;
 /// This node's election state for all LAN addresses.
 #[derive(Default)]
 pub struct Lan {
-    seats: Mutex<BTreeMap<Ipv4Addr, Seat>>,
-    complaints: Complaints,
+    seats: Mutex<BTreeMap<Ipv4Addr, AddressElection>>,
+    complaints: LogLimiter,
 }
 
 impl Lan {
     /// Resumes from the state of a predecessor process.
-    pub fn of(seats: BTreeMap<Ipv4Addr, Seat>) -> Self {
+    pub fn of(seats: BTreeMap<Ipv4Addr, AddressElection>) -> Self {
         Self { seats: Mutex::new(seats), ..Self::default() }
     }
 
     /// Returns the state to hand over to a successor process.
-    pub fn seats(&self) -> BTreeMap<Ipv4Addr, Seat> {
+    pub fn seats(&self) -> BTreeMap<Ipv4Addr, AddressElection> {
         lock(&self.seats).clone()
     }
 
@@ -79,7 +79,7 @@ impl Lan {
                     links.iter().find(|(net, _)| net.contains(address)).map(|(_, link)| (*address, *link))
                 };
                 let places = fitness.keys().filter_map(link_to).collect();
-                let wire = Wire { socket: &socket, places, fitness };
+                let wire = ArpSender { socket: &socket, places, fitness };
                 tokio::time::timeout(RESCAN_INTERVAL, self.attend(&wire)).await.ok();
                 if all.is_empty() {
                     break;
@@ -89,7 +89,7 @@ impl Lan {
         Ok(())
     }
 
-    async fn attend(&self, wire: &Wire<'_>) {
+    async fn attend(&self, wire: &ArpSender<'_>) {
         lock(&self.seats).retain(|address, _| wire.places.contains_key(address));
         let mut bytes = [0; 64];
         loop {
@@ -106,16 +106,16 @@ impl Lan {
     }
 
     /// Sends all due frames and returns the time until the next one.
-    fn tick(&self, wire: &Wire) -> Duration {
+    fn tick(&self, wire: &ArpSender) -> Duration {
         let (mut seats, now) = (lock(&self.seats), now());
         for &address in wire.places.keys() {
-            let seat = seats.entry(address).or_insert_with(|| Seat::new(now, rand::random()));
+            let seat = seats.entry(address).or_insert_with(|| AddressElection::new(now, rand::random()));
             let held = seat.holds().is_some();
             match seat.tick(now, wire.fitness[&address]) {
                 None => {}
-                Some(Say::Ask) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
-                Some(Say::Heartbeat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
-                Some(Say::Announce(claim)) => wire.send(address, address, None, Some(claim)),
+                Some(LanAction::Ask) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
+                Some(LanAction::Heartbeat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
+                Some(LanAction::Announce(claim)) => wire.send(address, address, None, Some(claim)),
             }
             if !held && seat.holds().is_some() {
                 tracing::info!(%address, "now announcing LAN address");
@@ -124,15 +124,15 @@ impl Lan {
         seats.values().map(|seat| seat.due().since(now)).min().unwrap_or(RESCAN_INTERVAL)
     }
 
-    fn hear(&self, wire: &Wire, frame: &Frame, by: usize) {
+    fn hear(&self, wire: &ArpSender, frame: &Frame, by: usize) {
         let mut seats = lock(&self.seats);
         let is_here = |address| {
             wire.places.get(&address).is_some_and(|link| link.ifindex() == by && link.addr() != Some(frame.mac))
         };
         let claimed = if frame.claim.is_some() && frame.asks { frame.target } else { frame.sender };
         if let Some(seat) = seats.get_mut(&claimed).filter(|_| is_here(claimed)) {
-            let by_node = if frame.is_relayed { Heard::Relayed } else { Heard::Holder };
-            wire.relay(claimed, &seat.receive(now(), frame.mac, frame.claim.map_or(Heard::Device, by_node)));
+            let by_node = if frame.is_relayed { LanEvent::Relayed } else { LanEvent::Holder };
+            wire.relay(claimed, &seat.receive(now(), frame.mac, frame.claim.map_or(LanEvent::Device, by_node)));
             if frame.claim.is_none() {
                 let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
                 self.complaints.say("device", say);
@@ -141,20 +141,20 @@ impl Lan {
             if let Some(claim) = seat.holds() {
                 wire.send(frame.target, frame.target, Some(frame), Some(claim));
             } else if frame.sender.is_unspecified() {
-                wire.relay(frame.target, &seat.receive(now(), frame.mac, Heard::Ask));
+                wire.relay(frame.target, &seat.receive(now(), frame.mac, LanEvent::Ask));
             }
         }
     }
 }
 
-struct Wire<'a> {
+struct ArpSender<'a> {
     socket: &'a AsyncFd<File>,
     /// The interface of each address that this node may hold.
     places: BTreeMap<Ipv4Addr, LinkAddr>,
     fitness: BTreeMap<Ipv4Addr, Fitness>,
 }
 
-impl Wire<'_> {
+impl ArpSender<'_> {
     /// Replies to `request` or, without one, broadcasts a request for `address`.
     fn send(&self, address: Ipv4Addr, sender: Ipv4Addr, question: Option<&Frame>, claim: Option<Claim>) {
         let own = self.places[&address].addr().unwrap_or_default();

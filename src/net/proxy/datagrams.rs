@@ -76,13 +76,13 @@ pub(super) async fn write(stream: &mut (impl AsyncWrite + Unpin), datagram: &[u8
 
 /// Tracks the idle time of a flow.
 #[derive(Debug)]
-pub(super) struct Silence {
+pub(super) struct IdleTimer {
     /// Time of the last activity, in milliseconds since boot.
     heard: AtomicU64,
     idle: Duration,
 }
 
-impl Silence {
+impl IdleTimer {
     pub(super) fn new(idle: Duration) -> Self {
         Self { heard: AtomicU64::new(millis()), idle }
     }

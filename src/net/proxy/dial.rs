@@ -16,7 +16,7 @@ use skein_base::transport::Protocol;
 use skein_io::{Call, Stream};
 
 use super::access::Client;
-use super::pieced::Pieced;
+use super::pieced::ChunkedStream;
 use super::relay::relay;
 use super::shared::Shared;
 use super::target::{Pick, Target};
@@ -52,7 +52,7 @@ impl Server {
         match self {
             Self::Near(server) => server.write_all(bytes).await,
             Self::Far(stream) => {
-                let mut stream = Pieced::new(stream);
+                let mut stream = ChunkedStream::new(stream);
                 stream.write_all(bytes).await?;
                 stream.flush().await
             }
@@ -62,7 +62,7 @@ impl Server {
     pub fn into_stream(self) -> Stream {
         match self {
             Self::Near(server) => Box::new(server),
-            Self::Far(stream) => Box::new(Pieced::new(stream)),
+            Self::Far(stream) => Box::new(ChunkedStream::new(stream)),
         }
     }
 }

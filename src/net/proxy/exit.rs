@@ -17,10 +17,10 @@ use skein_io::{Call, Stream};
 use skein_routing::policy::GATEWAY;
 
 use super::access::Access;
-use super::datagrams::{self, Silence};
+use super::datagrams::{self, IdleTimer};
 use super::dial::{DIALLED, FORBIDDEN};
 use super::relay::reset;
-use super::shared::{Complaints, Config};
+use super::shared::{LogLimiter, Config};
 use super::tcp::prepare;
 use super::tunnel::tunnel;
 
@@ -36,7 +36,7 @@ struct Inner {
     tasks: TaskTracker,
     /// Cancelled to abort all open connections.
     cut: CancellationToken,
-    complaints: Complaints,
+    complaints: LogLimiter,
 }
 
 impl Exit {
@@ -54,7 +54,7 @@ impl Exit {
             permits,
             tasks,
             cut: CancellationToken::new(),
-            complaints: Complaints::default(),
+            complaints: LogLimiter::default(),
         }))
     }
 
@@ -157,7 +157,7 @@ async fn say_dialled(stream: &mut Stream) -> io::Result<()> {
 /// Forwards datagrams in both directions until the flow has been idle for `idle`.
 async fn carry(pod: &UdpSocket, stream: Stream, idle: Duration) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let silence = Silence::new(idle);
+    let silence = IdleTimer::new(idle);
     let to_pod = async {
         loop {
             let datagram = datagrams::read(&mut reader).await?;
@@ -187,7 +187,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use skein_routing::Routes;
-    use skein_routing::policy::{Gap, Policy, Walls};
+    use skein_routing::policy::{AllowRule, Policy, PodRules};
 
     use crate::proxy::access::v4;
 
@@ -200,7 +200,7 @@ mod tests {
         let (pods, own_pods) = (range("127.240.0.0/16"), range("127.240.1.0/24"));
         let pod = TcpListener::bind("127.240.1.3:0").await.unwrap();
         let (to, admitted) = (v4(pod.local_addr().unwrap()), u32::from_be_bytes(admitted));
-        let walls = Walls { ingress: Some(vec![Gap { peers: 0, ports: None }]), egress: None };
+        let walls = PodRules { ingress: Some(vec![AllowRule { peers: 0, ports: None }]), egress: None };
         let policy = Policy {
             guarded: Some(own_pods),
             pods: [(*to.ip(), walls)].into(),

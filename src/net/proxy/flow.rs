@@ -11,20 +11,20 @@ use skein_base::transport::Protocol;
 use skein_io::Stream;
 
 use super::access::Client;
-use super::datagrams::{self, Silence};
+use super::datagrams::{self, IdleTimer};
 use super::dial::{call, refused};
 use super::shared::Shared;
 use super::target::Pick;
 
 /// The destination of a client's datagrams.
-pub(super) enum Way {
+pub(super) enum FlowSender {
     /// A socket connected to the endpoint.
     Near(Arc<UdpSocket>),
     /// A channel to the task that owns the stream to the endpoint's node.
     Far(mpsc::Sender<Vec<u8>>),
 }
 
-impl Way {
+impl FlowSender {
     /// Sends a datagram and returns `false` if the endpoint is gone. A full queue drops the datagram, as UDP allows.
     pub(super) fn send(&self, datagram: &[u8]) -> bool {
         match self {
@@ -44,20 +44,20 @@ pub(super) fn is_sent(sent: &io::Result<usize>) -> bool {
 }
 
 /// The return path for an endpoint's replies.
-pub(super) struct Answers {
+pub(super) struct ReplyPath {
     pub(super) client: Client,
     pub(super) listener: Arc<UdpSocket>,
-    pub(super) silence: Arc<Silence>,
+    pub(super) silence: Arc<IdleTimer>,
     pub(super) pick: Pick,
 }
 
 /// Forwards the replies of a directly dialled endpoint.
-pub(super) struct Near {
+pub(super) struct LocalFlow {
     pub(super) server: Arc<UdpSocket>,
-    pub(super) answers: Answers,
+    pub(super) answers: ReplyPath,
 }
 
-impl Near {
+impl LocalFlow {
     pub(super) async fn carry(&self) {
         tokio::select! {
             () = self.carry_all() => {}
@@ -66,7 +66,7 @@ impl Near {
     }
 
     async fn carry_all(&self) {
-        let Answers { client, listener, silence, pick } = &self.answers;
+        let ReplyPath { client, listener, silence, pick } = &self.answers;
         while self.server.readable().await.is_ok() {
             let Ok(received) = datagrams::receive(&self.server) else { return pick.failed() };
             if let Some(datagram) = received {
@@ -80,13 +80,13 @@ impl Near {
 }
 
 /// Forwards datagrams to a remote endpoint, and its replies back.
-pub(super) struct Far {
+pub(super) struct RemoteFlow {
     pub(super) shared: Arc<Shared>,
     pub(super) inbox: mpsc::Receiver<Vec<u8>>,
-    pub(super) answers: Answers,
+    pub(super) answers: ReplyPath,
 }
 
-impl Far {
+impl RemoteFlow {
     /// Runs until the flow ends. If the endpoint is unreachable, returns the unsent datagrams.
     pub(super) async fn carry(mut self) -> Vec<Vec<u8>> {
         let pick = &self.answers.pick;
@@ -115,7 +115,7 @@ impl Far {
     }
 }
 
-async fn exchange(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: &Answers) -> io::Result<()> {
+async fn exchange(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: &ReplyPath) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let there = async {
         while let Some(datagram) = inbox.recv().await {

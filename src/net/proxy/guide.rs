@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_routing::http::{Mode, Place, Rule, Upstream, draw};
+use skein_routing::http::{Mode, BackendAddress, Rule, Upstream, draw};
 use skein_routing::policy::GATEWAY;
 use skein_routing::routes::{Backends, Listen};
 
@@ -10,7 +10,7 @@ use super::access::Client;
 use super::shared::Shared;
 use super::target::Target;
 
-pub(super) enum Want {
+pub(super) enum Disposition {
     /// Forward to an endpoint on behalf of this client.
     Service(Arc<Target>, Client),
     /// Report the number of local endpoints.
@@ -20,7 +20,7 @@ pub(super) enum Want {
 }
 
 /// Returns the handling of `client` on `listen`, or `None` to reject it.
-pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Want> {
+pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Disposition> {
     let (routes, own) = (shared.access.routes(), shared.config.own_pods);
     if let Some(backends) = routes.backends(listen) {
         let is_admitted = |ranges: &Vec<ipnet::Ipv4Net>| ranges.iter().any(|range| range.contains(&client.who));
@@ -28,10 +28,10 @@ pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Wa
             return None;
         }
         if backends.health {
-            return Some(Want::Health(Arc::clone(backends)));
+            return Some(Disposition::Health(Arc::clone(backends)));
         }
         let listen = backends.inside.filter(|_| own.contains(&client.who)).unwrap_or(listen);
-        return Some(Want::Service(shared.target(listen)?, client));
+        return Some(Disposition::Service(shared.target(listen)?, client));
     }
     let (entrance, protocol) = (routes.web.entrance(listen)?, listen.parts().0);
     let gateway = std::net::SocketAddrV4::new(GATEWAY, client.to.port());
@@ -41,14 +41,14 @@ pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Wa
         .or_else(|_| shared.access.check(protocol, client.who, client.to))
         .ok()?;
     if entrance.tls || entrance.sites("").all(|site| site.mode == Mode::Http) {
-        return Some(Want::Web(entrance.tls));
+        return Some(Disposition::Web(entrance.tls));
     }
-    Some(Want::Service(by_rule(shared, routes.web.stream(listen, "")?)?.0, Client { who: GATEWAY, ..client }))
+    Some(Disposition::Service(by_rule(shared, routes.web.stream(listen, "")?)?.0, Client { who: GATEWAY, ..client }))
 }
 
 /// Picks the Service for a stream from the rule's weighted backends.
 pub(super) fn by_rule<'a>(shared: &Shared, rule: &'a Rule) -> Option<(Arc<Target>, &'a Upstream)> {
     let upstream = draw(&rule.shares, rand::random())?.to.as_ref().ok()?;
-    let Place::Service(listen) = upstream.place else { return None };
+    let BackendAddress::Service(listen) = upstream.place else { return None };
     Some((shared.target(listen)?, upstream))
 }

@@ -52,5 +52,5 @@ pub use namespace::{Namespace, NamespaceConfig, NamespaceError};
 pub use packets::Tunnel;
 pub use server::{Proxy, ApplyErrors};
 pub use shared::Config;
-pub use sockets::{Lent, Sockets};
+pub use sockets::{SharedFd, Sockets};
 pub use target::now;

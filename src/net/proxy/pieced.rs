@@ -7,19 +7,19 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::tunnel::Pieces;
+use super::tunnel::ChunkDecoder;
 
-pub(super) struct Pieced<S> {
+pub(super) struct ChunkedStream<S> {
     far: S,
-    pieces: Pieces,
+    pieces: ChunkDecoder,
     /// The part of the last chunk that has not been written yet.
     unsent: Vec<u8>,
     finished: bool,
 }
 
-impl<S: AsyncWrite + Unpin> Pieced<S> {
+impl<S: AsyncWrite + Unpin> ChunkedStream<S> {
     pub fn new(far: S) -> Self {
-        Self { far, pieces: Pieces::default(), unsent: Vec::new(), finished: false }
+        Self { far, pieces: ChunkDecoder::default(), unsent: Vec::new(), finished: false }
     }
 
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -33,7 +33,7 @@ impl<S: AsyncWrite + Unpin> Pieced<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Pieced<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ChunkedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         while !self.pieces.ended && buffer.filled().len() == before && buffer.remaining() > 0 {
@@ -48,7 +48,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Pieced<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Pieced<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ChunkedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.send(cx))?;
         let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);

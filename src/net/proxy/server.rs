@@ -21,16 +21,16 @@ use skein_io::Calls;
 use skein_io::iptables::FirewallError;
 use skein_routing::Routes;
 use skein_routing::machine::Machine;
-use skein_routing::policy::{ServiceBlocker, Shut};
+use skein_routing::policy::{ServiceBlocker, BlockedServices};
 use skein_routing::routes::Listen;
 
-use crate::firewall::{Firewall, Rules, Shortcut};
+use crate::firewall::{Firewall, Rules, DnatTarget};
 
 use super::access::{Access, v4};
 use super::exit::Exit;
 use super::namespace::Namespace;
 use super::shared::{Config, Shared, lock};
-use super::sockets::{Lent, Sockets, is_own};
+use super::sockets::{SharedFd, Sockets, is_own};
 use super::{tcp, udp};
 
 /// Interval at which the host's firewall is checked and repaired.
@@ -62,7 +62,7 @@ pub struct Proxy {
     firewall: Option<Firewall>,
     blocker: ServiceBlocker,
     has_stand_ins: bool,
-    open: BTreeMap<Listen, Open>,
+    open: BTreeMap<Listen, OpenListener>,
     /// Ports that failed to open, with the attempt count and the error.
     failing: BTreeMap<Listen, (u32, String)>,
     applied: watch::Sender<(Arc<Routes>, ApplyErrors)>,
@@ -71,7 +71,7 @@ pub struct Proxy {
     blocked: watch::Sender<BTreeSet<Ipv4Addr>>,
 }
 
-struct Open {
+struct OpenListener {
     /// The address to which the socket is bound.
     bound: SocketAddrV4,
     task: JoinHandle<()>,
@@ -239,10 +239,10 @@ impl Proxy {
     }
 
     /// Computes the blocked Services on a blocking thread, since checking every pod against every Service can be slow.
-    async fn shut(&mut self, routes: &Arc<Routes>) -> Shut {
+    async fn shut(&mut self, routes: &Arc<Routes>) -> BlockedServices {
         let (mut blocker, routes) = (std::mem::take(&mut self.blocker), Arc::clone(routes));
         if routes.policy.guarded.is_none() {
-            return Shut::new();
+            return BlockedServices::new();
         }
         let (shut, blocker) =
             tokio::task::spawn_blocking(move || (blocker.follow(&routes), blocker)).await.unwrap_or_default();
@@ -251,7 +251,7 @@ impl Proxy {
     }
 
     /// Returns the DNAT rule for a listener. Only open listeners get one, so that no port is taken from a host program.
-    fn shortcut(&self, routes: &Routes, listen: Listen, bound: SocketAddrV4) -> Option<(Listen, Shortcut)> {
+    fn shortcut(&self, routes: &Routes, listen: Listen, bound: SocketAddrV4) -> Option<(Listen, DnatTarget)> {
         let backends = routes.backends(listen);
         let to = match (backends.filter(|backends| backends.suits_kernel(self.shared.config.own_pods)), listen) {
             (Some(backends), _) => backends.endpoints.iter().map(|endpoint| endpoint.address).collect(),
@@ -263,7 +263,7 @@ impl Proxy {
             other => other,
         };
         let sticky = backends.is_some_and(|backends| backends.affinity_seconds.is_some());
-        Some((place, Shortcut { to, sticky, sources: backends.and_then(|backends| backends.sources.clone()) }))
+        Some((place, DnatTarget { to, sticky, sources: backends.and_then(|backends| backends.sources.clone()) }))
     }
 
     async fn open(&mut self, listen: Listen, routes: &Routes, redirected: bool) {
@@ -285,7 +285,7 @@ impl Proxy {
         }
     }
 
-    async fn bind(&self, listen: Listen, routes: &Routes, redirected: bool) -> io::Result<Open> {
+    async fn bind(&self, listen: Listen, routes: &Routes, redirected: bool) -> io::Result<OpenListener> {
         if is_foreign_host_port(listen, routes) {
             return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, "the hostIP is not an address of this node"));
         }
@@ -295,7 +295,7 @@ impl Proxy {
         let own = routes.machine.address;
         let (socket, shared) = (self.sockets.bind(&self.namespace, listen, own).await?, Arc::clone(&self.shared));
         let bound = v4(SockRef::from(&socket).local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?);
-        let (lent, task): (Lent, _) = match listen.parts().0 {
+        let (lent, task): (SharedFd, _) = match listen.parts().0 {
             Protocol::Tcp => {
                 let listener = Arc::new(TcpListener::from_std(socket.into())?);
                 (listener.clone(), tokio::spawn(tcp::serve(listener, Some(listen).filter(|_| !redirected), shared)))
@@ -306,7 +306,7 @@ impl Proxy {
             }
         };
         lock(&self.sockets.open).insert(listen, lent);
-        Ok(Open { bound, task })
+        Ok(OpenListener { bound, task })
     }
 
     /// Returns whether `listen` is one of the agent's ports. They are free while the agent restarts, and it could not
@@ -319,8 +319,8 @@ impl Proxy {
     }
 
     /// Stops accepting on `listen`. Established connections continue.
-    async fn close(&mut self, listen: Listen) -> Option<Lent> {
-        let Open { task, .. } = self.open.remove(&listen)?;
+    async fn close(&mut self, listen: Listen) -> Option<SharedFd> {
+        let OpenListener { task, .. } = self.open.remove(&listen)?;
         task.abort();
         task.await.ok();
         lock(&self.sockets.open).remove(&listen)

@@ -92,7 +92,7 @@ pub(super) struct Shared {
     pub(super) cut: CancellationToken,
     /// Cancelled to close idle connections.
     pub(super) stopping: CancellationToken,
-    pub(super) complaints: Complaints,
+    pub(super) complaints: LogLimiter,
     pub(super) access: Arc<Access>,
     pub(super) gateway: Gateway,
     /// Notified when a scale-to-zero Service gets a client.
@@ -137,7 +137,7 @@ impl Shared {
             targets: Mutex::default(),
             tasks: TaskTracker::new(),
             cut: CancellationToken::new(),
-            complaints: Complaints::default(),
+            complaints: LogLimiter::default(),
             connections: Arc::new(connections),
             clients: Arc::default(),
             flows: Arc::new(flows),
@@ -220,12 +220,12 @@ impl Shared {
 
 /// Rate-limits log messages, for errors that can occur thousands of times per second.
 #[derive(Debug, Default)]
-pub(super) struct Complaints {
+pub(super) struct LogLimiter {
     /// The time until which each kind of message is suppressed.
     quiet: Mutex<BTreeMap<&'static str, Mono>>,
 }
 
-impl Complaints {
+impl LogLimiter {
     /// Calls `log` unless a message of this `kind` was logged recently.
     pub(super) fn say(&self, kind: &'static str, complaint: impl FnOnce()) {
         let now = now();

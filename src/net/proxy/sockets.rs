@@ -17,12 +17,12 @@ use super::namespace::{self, Namespace};
 use super::shared::lock;
 
 /// A shared handle to a socket in use.
-pub type Lent = Arc<dyn AsFd + Send + Sync>;
+pub type SharedFd = Arc<dyn AsFd + Send + Sync>;
 
 /// All listening sockets of a proxy.
 #[derive(Default)]
 pub struct Sockets {
-    pub(super) open: Mutex<BTreeMap<Listen, Lent>>,
+    pub(super) open: Mutex<BTreeMap<Listen, SharedFd>>,
     pub(super) inherited: Mutex<BTreeMap<Listen, OwnedFd>>,
 }
 
@@ -33,7 +33,7 @@ impl Sockets {
     }
 
     /// Returns the open sockets.
-    pub fn all(&self) -> BTreeMap<Listen, Lent> {
+    pub fn all(&self) -> BTreeMap<Listen, SharedFd> {
         lock(&self.open).clone()
     }
 

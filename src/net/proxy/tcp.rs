@@ -15,7 +15,7 @@ use skein_routing::routes::Listen;
 
 use super::access::v4;
 use super::dial::{Server, call, dial, is_shortage};
-use super::guide::{Want, want};
+use super::guide::{Disposition, want};
 use super::http;
 use super::relay::reset;
 use super::shared::Shared;
@@ -75,15 +75,15 @@ async fn connection(
     let client = shared.access.client(from, to);
     // The HTTP futures are boxed, or every connection's future would be as large as they are.
     let service = match listen.map(|listen| (listen, want(shared, listen, client))) {
-        Some((listen, Some(Want::Web(tls)))) => {
+        Some((listen, Some(Disposition::Web(tls)))) => {
             return shared
                 .cut
                 .run_until_cancelled(Box::pin(http::serve(stream, client, listen, tls, shared)))
                 .await
                 .unwrap_or(Ok(()));
         }
-        Some((_, Some(Want::Health(backends)))) => return Box::pin(http::health(stream, &backends)).await,
-        Some((_, Some(Want::Service(target, client)))) => Some((target, client)),
+        Some((_, Some(Disposition::Health(backends)))) => return Box::pin(http::health(stream, &backends)).await,
+        Some((_, Some(Disposition::Service(target, client)))) => Some((target, client)),
         Some((_, None)) | None => None,
     };
     let carried = async {

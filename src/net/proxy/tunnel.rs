@@ -96,7 +96,7 @@ fn send_some(cx: &mut Context<'_>, near: &mut NearReader<'_>, far: &mut WriteHal
 }
 
 async fn inward(mut far: ReadHalf<Stream>, near: &TcpStream) -> io::Result<()> {
-    let mut pieces = Pieces::default();
+    let mut pieces = ChunkDecoder::default();
     loop {
         match poll_fn(|cx| receive_some(cx, &mut far, &mut pieces, near)).await? {
             Copied::Rest(rest) => write_all(near, &rest).await?,
@@ -111,7 +111,7 @@ async fn inward(mut far: ReadHalf<Stream>, near: &TcpStream) -> io::Result<()> {
 fn receive_some(
     cx: &mut Context<'_>,
     far: &mut ReadHalf<Stream>,
-    pieces: &mut Pieces,
+    pieces: &mut ChunkDecoder,
     near: &TcpStream,
 ) -> Poll<io::Result<Copied>> {
     BUFFER.with_borrow_mut(|buffer| {
@@ -137,7 +137,7 @@ fn receive_some(
 
 /// Incremental decoder for the chunked framing.
 #[derive(Debug, Default)]
-pub(super) struct Pieces {
+pub(super) struct ChunkDecoder {
     /// Remaining bytes of the current chunk.
     left: usize,
     /// The first byte of a header that was split across reads.
@@ -146,7 +146,7 @@ pub(super) struct Pieces {
     pub ended: bool,
 }
 
-impl Pieces {
+impl ChunkDecoder {
     /// Moves the payload of all chunks in `buffer` to its front and returns its length.
     pub fn unpack(&mut self, buffer: &mut [u8]) -> usize {
         let (mut read, mut written) = (0, 0);
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     fn unpack_in(step: usize, packed: &[u8]) -> (Vec<u8>, bool) {
-        let (mut pieces, mut whole) = (Pieces::default(), Vec::new());
+        let (mut pieces, mut whole) = (ChunkDecoder::default(), Vec::new());
         for part in packed.chunks(step) {
             let mut part = part.to_vec();
             let length = pieces.unpack(&mut part);

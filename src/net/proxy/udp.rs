@@ -14,10 +14,10 @@ use tokio::time::sleep;
 use skein_routing::routes::Listen;
 
 use super::access::Client;
-use super::datagrams::{self, Silence};
+use super::datagrams::{self, IdleTimer};
 use super::dial::refused;
-use super::flow::{Answers, Far, Near, Way, is_sent};
-use super::guide::{Want, want};
+use super::flow::{ReplyPath, RemoteFlow, LocalFlow, FlowSender, is_sent};
+use super::guide::{Disposition, want};
 use super::shared::Shared;
 use super::target::{Pick, Target};
 
@@ -64,7 +64,7 @@ struct Listener {
     shared: Arc<Shared>,
     flows: BTreeMap<Client, Flow>,
     /// The tasks that forward replies. Dropping the set aborts them.
-    tasks: JoinSet<Ended>,
+    tasks: JoinSet<FlowEnd>,
     next: u64,
 }
 
@@ -72,14 +72,14 @@ struct Flow {
     number: u64,
     target: Arc<Target>,
     address: SocketAddrV4,
-    way: Way,
-    silence: Arc<Silence>,
+    way: FlowSender,
+    silence: Arc<IdleTimer>,
     task: AbortHandle,
     _permit: OwnedSemaphorePermit,
 }
 
 /// The result of a finished flow.
-struct Ended {
+struct FlowEnd {
     client: Client,
     number: u64,
     /// Datagrams to send to another endpoint, because this one was never reached.
@@ -98,7 +98,7 @@ impl Listener {
                 return flow.silence.broken();
             } else {
                 // The channel to a remote flow closes when the flow has just ended, which is not a failure.
-                if let Way::Near(_) = flow.way {
+                if let FlowSender::Near(_) = flow.way {
                     // An earlier datagram was answered with `port unreachable`.
                     flow.target.failed(flow.address);
                     tried.push(flow.address);
@@ -106,7 +106,7 @@ impl Listener {
                 self.end(client);
             }
         }
-        let Some(Want::Service(target, Client { who, .. })) = want(&self.shared, self.listen, client) else { return };
+        let Some(Disposition::Service(target, Client { who, .. })) = want(&self.shared, self.listen, client) else { return };
         while let Some(pick) = target.pick(*client.from.ip(), &tried) {
             tried.push(pick.address);
             let Some(permit) = self.acquire_slot(client) else { return };
@@ -143,13 +143,13 @@ impl Listener {
     fn begin_near(&mut self, client: Client, server: UdpSocket, pick: Pick, permit: OwnedSemaphorePermit) {
         let (address, server, answers) = (pick.address, Arc::new(server), self.answers(client, pick));
         let (silence, target) = (Arc::clone(&answers.silence), Arc::clone(&answers.pick.target));
-        let near = Near { server: Arc::clone(&server), answers };
+        let near = LocalFlow { server: Arc::clone(&server), answers };
         let number = self.number();
         let task = self.tasks.spawn(async move {
             near.carry().await;
-            Ended { client, number, undelivered: Vec::new(), tried: Vec::new() }
+            FlowEnd { client, number, undelivered: Vec::new(), tried: Vec::new() }
         });
-        let flow = Flow { number, target, address, way: Way::Near(server), silence, task, _permit: permit };
+        let flow = Flow { number, target, address, way: FlowSender::Near(server), silence, task, _permit: permit };
         self.flows.insert(client, flow);
     }
 
@@ -162,22 +162,22 @@ impl Listener {
         permit: OwnedSemaphorePermit,
     ) {
         let (inbox_in, inbox) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
-        let way = Way::Far(inbox_in);
+        let way = FlowSender::Far(inbox_in);
         way.send(datagram);
         let (address, answers) = (pick.address, self.answers(Client { who, ..client }, pick));
         let (silence, target) = (Arc::clone(&answers.silence), Arc::clone(&answers.pick.target));
-        let far = Far { shared: Arc::clone(&self.shared), inbox, answers };
+        let far = RemoteFlow { shared: Arc::clone(&self.shared), inbox, answers };
         let number = self.number();
         let task = self.tasks.spawn(async move {
             let undelivered = far.carry().await;
-            Ended { client, number, undelivered, tried }
+            FlowEnd { client, number, undelivered, tried }
         });
         self.flows.insert(client, Flow { number, target, address, way, silence, task, _permit: permit });
     }
 
-    fn answers(&self, client: Client, pick: Pick) -> Answers {
-        let silence = Arc::new(Silence::new(self.shared.config.udp_idle));
-        Answers { client, listener: Arc::clone(&self.socket), silence, pick }
+    fn answers(&self, client: Client, pick: Pick) -> ReplyPath {
+        let silence = Arc::new(IdleTimer::new(self.shared.config.udp_idle));
+        ReplyPath { client, listener: Arc::clone(&self.socket), silence, pick }
     }
 
     fn number(&mut self) -> u64 {
@@ -191,8 +191,8 @@ impl Listener {
         }
     }
 
-    async fn ended(&mut self, ended: Ended) {
-        let Ended { client, number, undelivered, tried } = ended;
+    async fn ended(&mut self, ended: FlowEnd) {
+        let FlowEnd { client, number, undelivered, tried } = ended;
         if self.flows.get(&client).is_some_and(|flow| flow.number == number) {
             self.flows.remove(&client);
         }

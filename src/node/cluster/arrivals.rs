@@ -14,10 +14,10 @@ use skein_state::gossip::{self, Relay, Source};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{Merged, Quarantined, Slot, Store, Verified};
 
-use crate::host::Health;
+use crate::host::DiskHealth;
 use crate::ledger::Ledger;
 
-use super::conduct::{self, Verdict};
+use super::conduct::{self, RecordVerdict};
 use super::{Cluster, removals};
 
 /// Merge budget of one iteration, in microseconds as estimated by [`skein_state::store::Store::cost`]. A more expensive
@@ -33,8 +33,8 @@ const MAX_RELAYED_AGE: Duration = Duration::from_secs(120);
 
 /// Received records that wait to be merged.
 #[derive(Default)]
-pub(super) struct Arrivals {
-    queue: VecDeque<Arrival>,
+pub(super) struct MergeQueue {
+    queue: VecDeque<QueueItem>,
     /// Whether any record of the current delivery was rejected.
     any_rejected: bool,
     /// Start of each author's rate-limit window, and the number of rejections in it.
@@ -42,7 +42,7 @@ pub(super) struct Arrivals {
 }
 
 /// An item of the merge queue, in the order in which gossip delivered it.
-enum Arrival {
+enum QueueItem {
     Record {
         from: NodeId,
         record: Box<Verified>,
@@ -66,7 +66,7 @@ enum Outcome {
     Rejected,
 }
 
-impl Arrivals {
+impl MergeQueue {
     /// Returns whether there is anything to merge.
     pub fn are_waiting(&self) -> bool {
         !self.queue.is_empty()
@@ -93,13 +93,13 @@ impl Arrivals {
             Source::Exchange => (true, None),
             Source::Batch(relay) => (false, relay),
         };
-        let arrivals = records.into_iter().map(|record| Arrival::Record { from, record: Box::new(record), is_held });
-        self.queue.extend(arrivals.chain([Arrival::End(relay)]));
+        let arrivals = records.into_iter().map(|record| QueueItem::Record { from, record: Box::new(record), is_held });
+        self.queue.extend(arrivals.chain([QueueItem::End(relay)]));
     }
 
     /// Queues the end of an anti-entropy session with `peer`, whose records may not be merged yet.
     pub(super) fn all_arrived(&mut self, peer: NodeId, began: Mono) {
-        self.queue.push_back(Arrival::Exchanged { peer, began });
+        self.queue.push_back(QueueItem::Exchanged { peer, began });
     }
 }
 
@@ -123,31 +123,31 @@ fn may_be_deleted_long_ago(store: &Store, record: &Record, now: Wall) -> bool {
 impl Cluster {
     /// Merges as many queued records as fit into one iteration and as the disk's `health` allows. Returns whether a
     /// peer's state has replaced this node's.
-    pub fn merge_arrivals(&mut self, now: Now, ledger: &mut Ledger, health: &mut Health) -> bool {
+    pub fn merge_arrivals(&mut self, now: Now, ledger: &mut Ledger, health: &mut DiskHealth) -> bool {
         let (mut spent, mut lacking, mut is_another) = (0, BTreeSet::new(), false);
         // The end of a delivery is free and must not wait for another iteration.
-        while spent < MERGE_BUDGET_MICROS || matches!(self.arrivals.queue.front(), Some(Arrival::End(_))) {
+        while spent < MERGE_BUDGET_MICROS || matches!(self.arrivals.queue.front(), Some(QueueItem::End(_))) {
             match self.arrivals.queue.pop_front() {
                 None => break,
                 // Some records of this session were dropped, so it does not count as complete.
-                Some(Arrival::Exchanged { .. }) if health.must_let_go(&ledger.store) => {}
-                Some(Arrival::Exchanged { peer, began }) => {
+                Some(QueueItem::Exchanged { .. }) if health.must_let_go(&ledger.store) => {}
+                Some(QueueItem::Exchanged { peer, began }) => {
                     is_another |= self.exchange_finished(now, ledger, peer, began);
                 }
-                Some(Arrival::End(relay)) => {
+                Some(QueueItem::End(relay)) => {
                     if let (false, Some(relay)) = (std::mem::take(&mut self.arrivals.any_rejected), relay) {
                         self.gossip(now, ledger, gossip::Input::Accepted(relay));
                     }
                 }
-                Some(Arrival::Record { record, .. })
+                Some(QueueItem::Record { record, .. })
                     if waits_for_the_disk(&record) && health.must_drop(&ledger.store, record.record()) =>
                 {
                     self.arrivals.any_rejected = true;
                 }
-                Some(Arrival::Record { from, record, is_held }) => {
+                Some(QueueItem::Record { from, record, is_held }) => {
                     let cost = ledger.store.cost(&record);
                     if spent > 0 && spent + cost > MERGE_BUDGET_MICROS {
-                        self.arrivals.queue.push_front(Arrival::Record { from, record, is_held });
+                        self.arrivals.queue.push_front(QueueItem::Record { from, record, is_held });
                         break;
                     }
                     spent += cost;
@@ -248,8 +248,8 @@ impl Cluster {
             return None;
         }
         let verdict = match conduct::judge(&ledger.store, member, record) {
-            Verdict::Taken if is_removed && members.named(&member.name).is_some() => {
-                Verdict::Forbidden("another member has its author's name now".into())
+            RecordVerdict::Taken if is_removed && members.named(&member.name).is_some() => {
+                RecordVerdict::Forbidden("another member has its author's name now".into())
             }
             verdict => verdict,
         };
@@ -257,12 +257,12 @@ impl Cluster {
             self.peers.conduct.charge(now.mono, author, 1);
         }
         match verdict {
-            Verdict::Taken => return None,
-            Verdict::Late => return Some(Outcome::Accepted),
-            Verdict::Early => self.exchange_soon(now, ledger, from),
-            Verdict::Misplaced(why) if from == author => self.blame(now, ledger, author, &why),
-            Verdict::Misplaced(_) => {}
-            Verdict::Forbidden(why) => {
+            RecordVerdict::Taken => return None,
+            RecordVerdict::Late => return Some(Outcome::Accepted),
+            RecordVerdict::Early => self.exchange_soon(now, ledger, from),
+            RecordVerdict::Misplaced(why) if from == author => self.blame(now, ledger, author, &why),
+            RecordVerdict::Misplaced(_) => {}
+            RecordVerdict::Forbidden(why) => {
                 self.peers.conduct.charge_misdeed(now.mono, author);
                 ledger.store.refuse(record, &why);
             }

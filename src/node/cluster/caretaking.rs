@@ -75,7 +75,7 @@ impl ActingAs {
 
 /// Leader liveness as seen by this node, and its caretaker state.
 #[derive(Debug)]
-pub(super) struct Caretaking {
+pub(super) struct CaretakerState {
     pub(super) pace: super::pace::Pace,
     newest: Heartbeat,
     /// Arrival time of the newest heartbeat, moved forward by the time this node was stalled since.
@@ -90,7 +90,7 @@ pub(super) struct Caretaking {
     unbound: BTreeMap<Uid, Mono>,
 }
 
-impl Caretaking {
+impl CaretakerState {
     pub fn new(now: Mono) -> Self {
         Self {
             pace: Default::default(),

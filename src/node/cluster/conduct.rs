@@ -29,14 +29,14 @@ const BAN_DURATION: Duration = Duration::from_secs(60);
 
 /// Leaky-bucket rate limiter for workers.
 #[derive(Default)]
-pub(super) struct Conduct {
+pub(super) struct WorkerLimiter {
     /// The time at which each worker's debt is repaid.
     even: BTreeMap<NodeId, Mono>,
     /// Banned workers, and the end of each ban.
     shunned: BTreeMap<NodeId, Mono>,
 }
 
-impl Conduct {
+impl WorkerLimiter {
     pub fn charge(&mut self, now: Mono, worker: NodeId, points: u32) {
         let even = self.even.entry(worker).or_default();
         *even = now.max(*even) + Duration::from_millis(points.into());
@@ -52,7 +52,7 @@ impl Conduct {
 }
 
 /// The result of validating a record signed by a worker.
-pub(super) enum Verdict {
+pub(super) enum RecordVerdict {
     Taken,
     /// The record concerns a deleted object.
     Late,
@@ -72,26 +72,26 @@ pub(super) fn may_sign(body: &Body) -> bool {
     matches!(body, Body::Event { .. } | Body::Register { slot: Slot::Observation, .. })
 }
 
-pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> Verdict {
+pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> RecordVerdict {
     let (uid, value) = match &record.body {
-        Body::Event { object: None, .. } => return Verdict::Taken,
+        Body::Event { object: None, .. } => return RecordVerdict::Taken,
         Body::Event { object: Some(object), .. } => {
             return judge_types(&kinds::EVENT, None, &record.raw[object.clone()]);
         }
         Body::Register { uid, slot: Slot::Observation, value, .. } => (*uid, &record.raw[value.clone()]),
-        _ => return Verdict::Forbidden(FORBIDDEN_FOR_WORKERS.into()),
+        _ => return RecordVerdict::Forbidden(FORBIDDEN_FOR_WORKERS.into()),
     };
     match store.subject(uid) {
-        _ if store.has_ended(uid) => Verdict::Late,
-        None => Verdict::Early,
+        _ if store.has_ended(uid) => RecordVerdict::Late,
+        None => RecordVerdict::Early,
         Some((key, _)) if *key.kind == kinds::NODE && key.name == worker.name => {
             judge_types(key.kind, Some("status"), value)
         }
-        Some((key, _)) if *key.kind != kinds::POD => Verdict::Forbidden(FORBIDDEN_FOR_WORKERS.into()),
-        Some((_, None)) => Verdict::Early,
+        Some((key, _)) if *key.kind != kinds::POD => RecordVerdict::Forbidden(FORBIDDEN_FOR_WORKERS.into()),
+        Some((_, None)) => RecordVerdict::Early,
         Some((key, Some(node))) if node == worker.name => judge_types(key.kind, Some("status"), value),
         Some((key, Some(node))) => {
-            Verdict::Misplaced(format!("a worker may not report on {key}, which is on node {node}"))
+            RecordVerdict::Misplaced(format!("a worker may not report on {key}, which is on node {node}"))
         }
     }
 }
@@ -110,8 +110,8 @@ pub(crate) fn check_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Resu
     decode::typed(&Target::of(kind), object).map(drop)
 }
 
-fn judge_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Verdict {
-    check_types(kind, field, json).map_or_else(Verdict::Forbidden, |()| Verdict::Taken)
+fn judge_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> RecordVerdict {
+    check_types(kind, field, json).map_or_else(RecordVerdict::Forbidden, |()| RecordVerdict::Taken)
 }
 
 impl Cluster {
@@ -201,7 +201,7 @@ impl Cluster {
 impl Node {
     /// Bans workers that exceed their rate limit, and lifts expired bans.
     pub(crate) fn judge_conduct(&mut self, now: Now) {
-        let Conduct { even, shunned } = &mut self.cluster.peers.conduct;
+        let WorkerLimiter { even, shunned } = &mut self.cluster.peers.conduct;
         let behind: Vec<_> = even.extract_if(.., |_, even| even.since(now.mono) > MAX_DEBT).map(|(id, _)| id).collect();
         let pardoned = shunned.extract_if(.., |_, until| *until <= now.mono).count();
         shunned.extend(behind.iter().map(|id| (*id, now.mono + BAN_DURATION)));

@@ -40,7 +40,7 @@ pub(crate) struct Watermarks {
     connected: BTreeSet<NodeId>,
     reported: BTreeMap<NodeId, PeerProgress>,
     /// The progress last broadcast by this node, and when.
-    said: (Said, Mono),
+    said: (ProgressReport, Mono),
     asked: BTreeMap<NodeId, Mono>,
     /// The records that will replace the store's, while this node does a full resync.
     pub(super) shadow: Option<Shadow>,
@@ -52,7 +52,7 @@ pub(crate) struct Watermarks {
 
 /// A member's report of its own watermark progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Said {
+pub struct ProgressReport {
     /// The member's progress.
     pub standing: WatermarkProgress,
     /// Whether the member is in a full resync and offers no records of its own.
@@ -62,7 +62,7 @@ pub struct Said {
 /// The last report received from a member.
 #[derive(Clone, Copy, Debug)]
 struct PeerProgress {
-    said: Said,
+    said: ProgressReport,
     /// The time at which this report was first received.
     since: Mono,
     /// The watermark that the member had acked before this report.
@@ -111,8 +111,8 @@ impl Watermarks {
         }
     }
 
-    fn own_standing(&self, store: &Store) -> Said {
-        Said { standing: store.watermark_progress(), blank: self.shadow.is_some() }
+    fn own_standing(&self, store: &Store) -> ProgressReport {
+        ProgressReport { standing: store.watermark_progress(), blank: self.shadow.is_some() }
     }
 
     /// Broadcasts this node's progress if it has changed or is due to be sent again.
@@ -130,7 +130,7 @@ impl Watermarks {
     }
 
     /// Handles a member's progress report.
-    pub(super) fn on_progress(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, said: Said, ask: bool) {
+    pub(super) fn on_progress(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, said: ProgressReport, ask: bool) {
         let known = self.reported.get(&from).copied();
         let peer_state = match known {
             Some(known) if known.said == said => known,

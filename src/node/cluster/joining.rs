@@ -10,11 +10,11 @@ use skein_auth::trust::{Admission, ClusterSettings, Declined, JoinRequest, Membe
 use skein_base::features::{self, Feature};
 use skein_base::ids::{NodeId, RequestId};
 use skein_base::time::{Mono, Now};
-use skein_consensus::election::{self, ProposalId, Undecided};
+use skein_consensus::election::{self, ProposalId, ProposalError};
 
 use crate::Effect;
 use crate::ledger::{Ledger, Outbox};
-use crate::message::{Ask, Message};
+use crate::message::{LeaderRequest, Message};
 
 use super::{Cluster, former_names};
 
@@ -25,7 +25,7 @@ const MAX_QUEUED_JOINS: usize = 64;
 
 /// The origin of a join request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asker {
+pub(crate) enum JoinRequester {
     /// A joining node connected to this node.
     Here(RequestId),
     /// Another member, on behalf of a joining node connected to it.
@@ -33,21 +33,21 @@ pub(crate) enum Asker {
 }
 
 /// The response to a join request.
-type Answer = Result<Admission, Declined>;
+type JoinResponse = Result<Admission, Declined>;
 
 /// Join requests in progress.
-pub(super) struct Joining {
+pub(super) struct JoinQueue {
     key: SigningKey,
     settings: ClusterSettings,
     /// Leader only: the waiting requests. The first one's record is being committed.
-    queue: VecDeque<(Asker, JoinRequest)>,
+    queue: VecDeque<(JoinRequester, JoinRequest)>,
     deciding: Option<ProposalId>,
     /// Requests forwarded to the leader, with their deadlines.
     asked: BTreeMap<u64, (RequestId, Mono)>,
     asks: u64,
 }
 
-impl Joining {
+impl JoinQueue {
     pub fn new(key: SigningKey, settings: ClusterSettings) -> Self {
         Self { key, settings, queue: VecDeque::new(), deciding: None, asked: BTreeMap::new(), asks: 0 }
     }
@@ -58,9 +58,9 @@ impl Joining {
     }
 
     /// Handles the leader's response to a forwarded request.
-    pub fn answered(&mut self, out: &mut Outbox, id: u64, result: Answer) {
+    pub fn answered(&mut self, out: &mut Outbox, id: u64, result: JoinResponse) {
         if let Some((request, _)) = self.asked.remove(&id) {
-            answer(out, Asker::Here(request), result);
+            answer(out, JoinRequester::Here(request), result);
         }
     }
 
@@ -94,7 +94,7 @@ impl Joining {
 impl Cluster {
     /// Handles a join request: the leader queues it, and any other node forwards it to the leader. Returns whether it
     /// was queued for [`Cluster::next_to_join`].
-    pub fn asked_to_join(&mut self, now: Now, ledger: &mut Ledger, asker: Asker, request: JoinRequest) -> bool {
+    pub fn asked_to_join(&mut self, now: Now, ledger: &mut Ledger, asker: JoinRequester, request: JoinRequest) -> bool {
         let me = ledger.store.node_id();
         match (asker, self.leading.leader(me)) {
             (_, Some(leader)) if leader == me => {
@@ -113,11 +113,11 @@ impl Cluster {
                 self.joining.queue.push_back((asker, request));
                 return true;
             }
-            (Asker::Here(id), Some(leader)) => {
+            (JoinRequester::Here(id), Some(leader)) => {
                 self.joining.asks += 1;
                 let ask = self.joining.asks;
                 self.joining.asked.insert(ask, (id, now.mono + JOIN_TIMEOUT));
-                ledger.out.say(leader, Message::Ask { id: ask, ask: Ask::Join(request) });
+                ledger.out.say(leader, Message::Ask { id: ask, ask: LeaderRequest::Join(request) });
             }
             _ => answer(&mut ledger.out, asker, Err(no_leader())),
         }
@@ -125,12 +125,12 @@ impl Cluster {
     }
 
     /// Handles a request forwarded by another member. Returns whether it was queued for [`Cluster::next_to_join`].
-    pub(super) fn asked_as_leader(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, id: u64, ask: Ask) -> bool {
-        let Ask::Join(request) = ask;
+    pub(super) fn asked_as_leader(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, id: u64, ask: LeaderRequest) -> bool {
+        let LeaderRequest::Join(request) = ask;
         if self.leading.is_leader() {
-            return self.asked_to_join(now, ledger, Asker::There(from, id), request);
+            return self.asked_to_join(now, ledger, JoinRequester::There(from, id), request);
         }
-        answer(&mut ledger.out, Asker::There(from, id), Err(no_leader()));
+        answer(&mut ledger.out, JoinRequester::There(from, id), Err(no_leader()));
         false
     }
 
@@ -172,7 +172,7 @@ impl Cluster {
     }
 
     /// Handles the outcome of the join proposal. Returns the requester and its response.
-    pub(super) fn join_decided(&mut self, result: Result<(), Undecided>) -> Option<(Asker, Answer)> {
+    pub(super) fn join_decided(&mut self, result: Result<(), ProposalError>) -> Option<(JoinRequester, JoinResponse)> {
         self.joining.deciding = None;
         let (asker, request) = self.joining.queue.pop_front()?;
         self.read_members();
@@ -186,7 +186,7 @@ impl Cluster {
         Some((asker, answer))
     }
 
-    fn admission(&self, id: &NodeId) -> Answer {
+    fn admission(&self, id: &NodeId) -> JoinResponse {
         let own = self.leading.registers().get(&Member::register(id));
         let own = own.ok_or_else(|| Declined::for_now("the membership record is not committed yet: try again"))?;
         Ok(Admission {
@@ -198,10 +198,10 @@ impl Cluster {
 }
 
 /// Sends the response to the requester.
-pub(super) fn answer(out: &mut Outbox, asker: Asker, result: Answer) {
+pub(super) fn answer(out: &mut Outbox, asker: JoinRequester, result: JoinResponse) {
     match asker {
-        Asker::Here(id) => out.push(Effect::Admit { id, result }),
-        Asker::There(to, id) => out.say(to, Message::Answer { id, answer: result }),
+        JoinRequester::Here(id) => out.push(Effect::Admit { id, result }),
+        JoinRequester::There(to, id) => out.say(to, Message::Answer { id, answer: result }),
     }
 }
 

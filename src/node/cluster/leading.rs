@@ -8,7 +8,7 @@ use skein_auth::trust::SignedMember;
 use skein_auth::trust::member::REGISTERS;
 use skein_base::features::{self, Feature};
 use skein_base::ids::{NodeId, RequestId, Term, Uid};
-use skein_base::time::{Mono, Now, Slowed, Wall};
+use skein_base::time::{Mono, Now, ScaledClock, Wall};
 use skein_consensus::election::{
     Ballot, Election, LEGACY_MAX_VOTERS, Input, MAX_VOTERS, Output, ProposalId, Registers, Role, Stamp, Timing, Voters,
 };
@@ -35,7 +35,7 @@ pub fn leads(view: &Snapshot, node: &str) -> bool {
 }
 
 /// The election, and this node's leadership state.
-pub(crate) struct Leading {
+pub(crate) struct Leadership {
     pub(super) election: Election,
     /// The recovery request that waits for this node to lead its new generation, and the response to send then.
     pub(super) recovering: Option<(RequestId, String)>,
@@ -46,10 +46,10 @@ pub(crate) struct Leading {
     proposals: u64,
     pub(super) budget: Budget,
     pub(super) pace: Pace,
-    clock: Slowed,
+    clock: ScaledClock,
 }
 
-impl Leading {
+impl Leadership {
     pub fn new(me: NodeId, seed: u64, ballot: Ballot, registers: Registers) -> Self {
         let election = Election::new(me, seed, Timing::default(), ballot, registers);
         let (budget, pace, clock) = Default::default();

@@ -9,7 +9,7 @@ use skein_consensus::election::{self, ProposalId};
 
 use crate::message::Message;
 
-use super::leading::Leading;
+use super::leading::Leadership;
 use super::peers::Peers;
 
 /// The members' feature levels.
@@ -68,7 +68,7 @@ impl Levels {
     pub fn rise(
         &mut self,
         me: NodeId,
-        leading: &mut Leading,
+        leading: &mut Leadership,
         members: &Members,
         nobody_joins: bool,
     ) -> Option<election::Input> {

@@ -34,7 +34,7 @@ use skein_auth::trust::JoinRequest;
 use skein_base::features::{self, Feature};
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::{Mono, Now};
-use skein_consensus::election::{self, Output, ProposalId, Registers, Role, Undecided};
+use skein_consensus::election::{self, Output, ProposalId, Registers, Role, ProposalError};
 use skein_consensus::membership;
 use skein_state::gossip::{self, Origin};
 use skein_state::store::{Store, WatchEvent};
@@ -43,42 +43,42 @@ use super::ledger::{Ledger, Outbox};
 use super::message::Message;
 use super::{Config, Effect, Node};
 
-use arrivals::Arrivals;
-use caretaking::Caretaking;
+use arrivals::MergeQueue;
+use caretaking::CaretakerState;
 use clock::Clock;
 use horizon::Watermarks;
-use joining::Joining;
+use joining::JoinQueue;
 use leases::Leases;
 use levels::Levels;
 use partings::PartitionHistory;
 use peers::Peers;
-use removals::Review;
-use returns::Returns;
-use telling::Telling;
+use removals::RemovalReview;
+use returns::RejoinBarrier;
+use telling::Dissemination;
 
 pub use caretaking::CARETAKER;
 pub(super) use caretaking::{ActingAs, signed};
 pub(super) use conduct::check_types;
 pub(super) use horizon::REGISTER as WATERMARK;
-pub use horizon::Said;
-pub(super) use joining::Asker;
-pub(super) use leading::Leading;
+pub use horizon::ProgressReport;
+pub(super) use joining::JoinRequester;
+pub(super) use leading::Leadership;
 pub use leading::{LEADER, leads};
 pub(super) use peers::MESH_ADDRESS;
 
 /// This node's knowledge of the cluster. The public fields expose the leader, the members and their progress; the rest
 /// is private to this module.
 pub(super) struct Cluster {
-    pub leading: Leading,
+    pub leading: Leadership,
     pub peers: Peers,
     pub watermarks: Watermarks,
-    pub returns: Returns,
-    caretaking: Caretaking,
+    pub returns: RejoinBarrier,
+    caretaking: CaretakerState,
     partitions: PartitionHistory,
-    telling: Telling,
-    joining: Joining,
-    arrivals: Arrivals,
-    review: Review,
+    telling: Dissemination,
+    joining: JoinQueue,
+    arrivals: MergeQueue,
+    review: RemovalReview,
     levels: Levels,
     leases: Leases,
     clock: Clock,
@@ -89,16 +89,16 @@ impl Cluster {
     pub fn new(config: &Config, seed: u64, now: Mono) -> Self {
         let (me, run) = (config.store.node, config.store.incarnation);
         Self {
-            leading: Leading::new(me, seed, config.ballot.clone(), config.registers.clone()),
+            leading: Leadership::new(me, seed, config.ballot.clone(), config.registers.clone()),
             peers: Peers::new(me, seed, config.cluster, config.seeds.clone()),
             watermarks: Watermarks::new(),
-            caretaking: Caretaking::new(now),
+            caretaking: CaretakerState::new(now),
             partitions: PartitionHistory::default(),
-            returns: Returns::new(now),
-            telling: Telling::new(Origin { node: me, incarnation: run }, seed),
-            joining: Joining::new(config.store.key.clone(), config.settings.clone()),
-            arrivals: Arrivals::default(),
-            review: Review::default(),
+            returns: RejoinBarrier::new(now),
+            telling: Dissemination::new(Origin { node: me, incarnation: run }, seed),
+            joining: JoinQueue::new(config.store.key.clone(), config.settings.clone()),
+            arrivals: MergeQueue::default(),
+            review: RemovalReview::default(),
             levels: Levels::new(config.level),
             leases: Leases::new(run),
             clock: Clock::default(),
@@ -375,7 +375,7 @@ impl Node {
     }
 
     /// Handles a join request.
-    pub(super) fn asked_to_join(&mut self, now: Now, asker: Asker, request: JoinRequest) {
+    pub(super) fn asked_to_join(&mut self, now: Now, asker: JoinRequester, request: JoinRequest) {
         if self.cluster.asked_to_join(now, &mut self.ledger, asker, request) {
             self.have_next_join(now);
         }
@@ -390,7 +390,7 @@ impl Node {
         }
     }
 
-    fn join_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
+    fn join_decided(&mut self, now: Now, id: ProposalId, result: Result<(), ProposalError>) {
         if !self.cluster.joining.is_deciding(id) {
             return;
         }

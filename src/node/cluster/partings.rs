@@ -42,7 +42,7 @@ const MAX_MESSAGE_CHARS: usize = 1_024;
 /// The current partition and the recent ones.
 #[derive(Debug, Default)]
 pub(super) struct PartitionHistory {
-    open: Option<Open>,
+    open: Option<OpenPartition>,
     past: VecDeque<Partition>,
     /// Whether there are unpublished changes.
     changed: bool,
@@ -50,15 +50,15 @@ pub(super) struct PartitionHistory {
 
 /// A partition that is ongoing or healing.
 #[derive(Debug, Default)]
-struct Open {
+struct OpenPartition {
     since: Now,
-    away: BTreeMap<NodeId, Away>,
+    away: BTreeMap<NodeId, AbsentMember>,
     here: Vec<String>,
     /// Whether this node reports the partition. One node on each side does.
     speaks: bool,
     caretaker: String,
     /// Changes by side (`true` for the other side) and object.
-    changes: BTreeMap<(bool, Uid), Done>,
+    changes: BTreeMap<(bool, Uid), ObjectChanges>,
     more: bool,
     /// Created pods, and whether each was created on the other side.
     pods: BTreeMap<Uid, bool>,
@@ -74,7 +74,7 @@ struct Open {
 
 /// A member that is or was unreachable.
 #[derive(Debug)]
-struct Away {
+struct AbsentMember {
     name: String,
     lost: bool,
     back: Option<Now>,
@@ -83,14 +83,14 @@ struct Away {
 
 /// The changes that one side made to an object.
 #[derive(Debug)]
-struct Done {
+struct ObjectChanges {
     key: Key,
     made: bool,
     deleted: bool,
 }
 
 /// The effect of one record on an object.
-pub(super) struct Act {
+pub(super) struct RecordEffect {
     author: NodeId,
     uid: Uid,
     kind: ChangeKind,
@@ -98,7 +98,7 @@ pub(super) struct Act {
     pub key: Option<Key>,
 }
 
-impl Act {
+impl RecordEffect {
     /// Extracts a record's effect on the desired state. Observations and decisions are ignored.
     fn of(record: &Record) -> Option<Self> {
         let (uid, kind, key) = match &record.body {
@@ -120,8 +120,8 @@ impl Act {
 impl PartitionHistory {
     /// Records that a member has become unreachable.
     pub fn silent(&mut self, now: Now, id: NodeId, name: String) {
-        let open = self.open.get_or_insert_with(|| Open { since: now, ..Open::default() });
-        let away = open.away.entry(id).or_insert_with(|| Away { name, lost: false, back: None, heard: None });
+        let open = self.open.get_or_insert_with(|| OpenPartition { since: now, ..OpenPartition::default() });
+        let away = open.away.entry(id).or_insert_with(|| AbsentMember { name, lost: false, back: None, heard: None });
         (away.back, away.heard) = (None, None);
     }
 
@@ -169,9 +169,9 @@ impl PartitionHistory {
     }
 
     /// Returns the effect of a record if it belongs to the current partition.
-    pub fn read(&self, record: &Record) -> Option<Act> {
+    pub fn read(&self, record: &Record) -> Option<RecordEffect> {
         let open = self.open.as_ref()?;
-        let act = Act::of(record)?;
+        let act = RecordEffect::of(record)?;
         let counts = match open.away.get(&act.author) {
             Some(away) => away.heard.is_none(),
             None => !open.is_healing(),
@@ -180,7 +180,7 @@ impl PartitionHistory {
     }
 
     /// Counts a record's effect on the object at `key`.
-    pub fn count(&mut self, act: &Act, key: Key) {
+    pub fn count(&mut self, act: &RecordEffect, key: Key) {
         let Some(open) = &mut self.open else { return };
         let there = open.away.contains_key(&act.author);
         self.changed = true;
@@ -198,7 +198,7 @@ impl PartitionHistory {
             open.more = true;
             return;
         }
-        let done = open.changes.entry((there, act.uid)).or_insert(Done { key, made: false, deleted: false });
+        let done = open.changes.entry((there, act.uid)).or_insert(ObjectChanges { key, made: false, deleted: false });
         done.made |= act.kind == ChangeKind::Made;
         done.deleted |= act.kind == ChangeKind::Deleted;
     }
@@ -236,8 +236,8 @@ impl PartitionHistory {
         self.changed = true;
         let speaks = over.speaks;
         if !still.is_empty() {
-            let Open { since, here, caretaker, .. } = over;
-            self.open = Some(Open { since, away: still, here, speaks, caretaker, ..Open::default() });
+            let OpenPartition { since, here, caretaker, .. } = over;
+            self.open = Some(OpenPartition { since, away: still, here, speaks, caretaker, ..OpenPartition::default() });
         }
         speaks.then_some(partition)
     }
@@ -247,12 +247,12 @@ impl PartitionHistory {
         if !std::mem::take(&mut self.changed) {
             return None;
         }
-        let lasting = self.open.as_ref().filter(|open| open.is_real()).map(Open::report);
+        let lasting = self.open.as_ref().filter(|open| open.is_real()).map(OpenPartition::report);
         Some(self.past.iter().cloned().chain(lasting).collect())
     }
 }
 
-impl Open {
+impl OpenPartition {
     /// Returns whether any member was away long enough to be declared lost.
     fn is_real(&self) -> bool {
         self.away.values().any(|away| away.lost)
@@ -338,7 +338,7 @@ impl Open {
     }
 }
 
-impl Open {
+impl OpenPartition {
     /// Lists the pods stopped since the first member returned. Pods stopped earlier, by either side, were not surplus.
     /// The Events may arrive before their author is known to be back.
     fn surplus(&self) -> Names {
@@ -363,7 +363,7 @@ impl PartitionHistory {
     }
 
     /// Counts the effect of a record.
-    pub(super) fn note_act(&mut self, store: &Store, mut act: Act) {
+    pub(super) fn note_act(&mut self, store: &Store, mut act: RecordEffect) {
         let key = act.key.take().or_else(|| store.key_of(act.uid()).cloned());
         if let Some(key) = key {
             self.count(&act, key);

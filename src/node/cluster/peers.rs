@@ -6,7 +6,7 @@ use std::net::SocketAddrV4;
 use skein_auth::trust::member::MAX_MEMBER_BYTES;
 use skein_auth::trust::{Member, Members, SignedMember};
 use skein_base::ids::{ClusterId, NodeId, PersistId};
-use skein_base::time::{Mono, Now, Slowed};
+use skein_base::time::{Mono, Now, ScaledClock};
 use skein_consensus::membership::{self, Membership, Output, State};
 use skein_object::kinds;
 use skein_state::gossip;
@@ -17,7 +17,7 @@ use crate::ledger::Ledger;
 use crate::message::Message;
 
 use super::Cluster;
-use super::conduct::Conduct;
+use super::conduct::WorkerLimiter;
 use super::pace::Pace;
 
 /// The annotation that holds a node's mesh address.
@@ -38,8 +38,8 @@ pub(crate) struct Peers {
     heard: BTreeSet<SignedMember>,
     membership: Membership,
     pub(super) pace: Pace,
-    clock: Slowed,
-    pub(super) conduct: Conduct,
+    clock: ScaledClock,
+    pub(super) conduct: WorkerLimiter,
     contacts: BTreeMap<NodeId, Contact>,
     /// The addresses last sent to the mesh.
     directory: BTreeMap<NodeId, (String, Vec<SocketAddrV4>)>,
@@ -74,8 +74,8 @@ impl Peers {
             heard: BTreeSet::new(),
             membership: Membership::new(me, membership::Config::default(), seed),
             pace: Pace::default(),
-            clock: Slowed::default(),
-            conduct: Conduct::default(),
+            clock: ScaledClock::default(),
+            conduct: WorkerLimiter::default(),
             contacts: BTreeMap::new(),
             directory: BTreeMap::new(),
         }

@@ -14,10 +14,10 @@ use crate::ledger::{Ledger, Outbox};
 use crate::message::Message;
 use crate::{Effect, Node};
 
-use super::leading::Leading;
+use super::leading::Leadership;
 use super::peers::Peers;
 
-impl Leading {
+impl Leadership {
     /// Checks whether this node should recover without the other voters. Returns a description of what may be lost, or
     /// the reason to refuse.
     fn may_recover(&self, ledger: &Ledger, peers: &Peers, force: bool) -> Result<String, String> {

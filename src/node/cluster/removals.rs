@@ -31,7 +31,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Progress of checking the store against the removals.
 #[derive(Default)]
-pub(super) struct Review {
+pub(super) struct RemovalReview {
     /// The removed members for which the store was searched, and whether their manifest was held then.
     searched: Vec<(NodeId, bool)>,
     /// The time at which records to discard were found.

@@ -39,7 +39,7 @@ const MAX_OWNER_DEPTH: usize = 4;
 
 /// The state of the rejoin barrier, and the objects exempt from it.
 #[derive(Debug)]
-pub(crate) struct Returns {
+pub(crate) struct RejoinBarrier {
     /// Time of the last sign of a returning member.
     sign: Option<Mono>,
     /// Start of the current pause, if there is one.
@@ -53,7 +53,7 @@ pub(crate) struct Returns {
     fresh: BTreeSet<Uid>,
 }
 
-impl Returns {
+impl RejoinBarrier {
     pub fn new(now: Mono) -> Self {
         Self { sign: None, since: None, left: MAX_PAUSE, counted: now, spent: false, fresh: BTreeSet::new() }
     }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     /// Updates the barrier every 100 ms over `times`. Returns the paused time in milliseconds.
-    fn waited(returns: &mut Returns, times: std::ops::Range<u64>, half: bool, missing: bool) -> u64 {
+    fn waited(returns: &mut RejoinBarrier, times: std::ops::Range<u64>, half: bool, missing: bool) -> u64 {
         let mut waited = 0;
         for millis in times.step_by(100) {
             returns.update(at(millis), half, missing);
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn who_is_back_is_heard_out_and_who_was_away_with_it_is_hoped_for() {
-        let mut returns = Returns::new(at(0));
+        let mut returns = RejoinBarrier::new(at(0));
         assert_eq!(waited(&mut returns, 0..10_000, false, true), 0, "no member has returned");
         returns.sign(at(10_000));
         assert_eq!(waited(&mut returns, 10_000..11_000, true, true), 1_000);
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn who_never_is_heard_out_holds_up_nothing_for_long() {
-        let mut returns = Returns::new(at(0));
+        let mut returns = RejoinBarrier::new(at(0));
         assert_eq!(waited(&mut returns, 0..20_000, true, false), 6_000);
         let hour = waited(&mut returns, 20_000..3_620_000, true, false);
         assert!((300_000..=360_000).contains(&hour), "{hour} ms of an hour");

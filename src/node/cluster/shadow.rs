@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use skein_base::time::Now;
 use skein_object::NoteType;
-use skein_state::store::{Displaced, How, Index, Verified};
+use skein_state::store::{Displaced, DisplacedKind, Index, Verified};
 
 use crate::Effect;
 use crate::ledger::Ledger;
@@ -58,11 +58,11 @@ impl Watermarks {
 
 /// Builds a `List` that a user can review and apply.
 fn list(displaced: &[Displaced]) -> Value {
-    let of = |how: How| displaced.iter().filter(move |d| d.how == how);
-    let names = |how: How| of(how).map(|d| d.key.to_string()).collect::<Vec<_>>();
-    let items: Vec<&Value> = displaced.iter().filter(|d| d.how != How::Deleted).map(|d| &d.object).collect();
+    let of = |how: DisplacedKind| displaced.iter().filter(move |d| d.how == how);
+    let names = |how: DisplacedKind| of(how).map(|d| d.key.to_string()).collect::<Vec<_>>();
+    let items: Vec<&Value> = displaced.iter().filter(|d| d.how != DisplacedKind::Deleted).map(|d| &d.object).collect();
     json!({
         "apiVersion": "v1", "kind": "List", "items": items,
-        "madeHere": names(How::Made), "changedHere": names(How::Changed), "deletedHere": names(How::Deleted),
+        "madeHere": names(DisplacedKind::Made), "changedHere": names(DisplacedKind::Changed), "deletedHere": names(DisplacedKind::Deleted),
     })
 }

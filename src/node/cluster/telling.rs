@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skein_base::ids::{NodeId, PersistId};
 use skein_base::time::{Mono, Now};
-use skein_state::gossip::{Gossip, Holdings, Input, Numbers, Origin, Output};
+use skein_state::gossip::{Gossip, RecordSet, Input, VersionVector, Origin, Output};
 use skein_state::store::{Index, PARTS, Range, RecordId, Store, Sum, Verified};
 
 use crate::ledger::Ledger;
@@ -21,28 +21,28 @@ const EAGER_PERIOD: Duration = Duration::from_secs(2);
 const RESEND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The gossip state, and the local records that wait for the disk.
-pub(super) struct Telling {
+pub(super) struct Dissemination {
     gossip: Gossip,
     me: Origin,
     seed: u64,
     /// Local records whose batch is not durable yet.
     held: VecDeque<(PersistId, Vec<Verified>)>,
     /// The batch numbers, and the time of their last change.
-    numbers: (Numbers, Mono),
+    numbers: (VersionVector, Mono),
     /// The time at which the numbers were last sent to each peer.
     sent: BTreeMap<NodeId, Mono>,
 }
 
 /// The record set used for anti-entropy: the store's, or the staged one during a full resync.
-struct Held<'a>(&'a Store, Option<&'a Shadow>);
+struct LocalRecords<'a>(&'a Store, Option<&'a Shadow>);
 
-impl Held<'_> {
+impl LocalRecords<'_> {
     fn index(&self) -> &Index {
         self.1.map_or_else(|| self.0.held(), Shadow::index)
     }
 }
 
-impl Holdings for Held<'_> {
+impl RecordSet for LocalRecords<'_> {
     fn sum(&self) -> Sum {
         self.index().sum()
     }
@@ -69,7 +69,7 @@ impl Holdings for Held<'_> {
     }
 }
 
-impl Telling {
+impl Dissemination {
     pub fn new(me: Origin, seed: u64) -> Self {
         Self {
             gossip: Gossip::new(me, seed),
@@ -95,12 +95,12 @@ impl Telling {
 
     /// Returns this node's batch numbers for all origins, or none if `peer` has received them often enough. Otherwise
     /// they would make up most of an idle cluster's traffic.
-    pub fn numbers_for(&mut self, now: Mono, peer: NodeId) -> Numbers {
+    pub fn numbers_for(&mut self, now: Mono, peer: NodeId) -> VersionVector {
         if *self.gossip.numbers() != self.numbers.0 {
             self.numbers = (self.gossip.numbers().clone(), now);
         }
         if self.sent.get(&peer).is_some_and(|at| *at > self.numbers.1 + EAGER_PERIOD && now.since(*at) < RESEND_INTERVAL) {
-            return Numbers::new();
+            return VersionVector::new();
         }
         self.sent.insert(peer, now);
         self.numbers.0.clone()
@@ -115,7 +115,7 @@ impl Telling {
 impl Cluster {
     /// Passes an input to the gossip protocol and executes its outputs.
     pub fn gossip(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
-        let outputs = self.telling.gossip.handle(now.mono, input, &Held(&ledger.store, self.watermarks.shadow.as_ref()));
+        let outputs = self.telling.gossip.handle(now.mono, input, &LocalRecords(&ledger.store, self.watermarks.shadow.as_ref()));
         for output in outputs {
             match output {
                 Output::Send { to, message } => ledger.out.say(to, Message::Gossip(message)),

@@ -12,14 +12,14 @@ use crate::leases::record;
 use crate::message::{LeaseWrite, Message};
 use crate::{Effect, Node};
 
-use super::{Done, Order, rights};
+use super::{OrderResult, Order, rights};
 
 /// Timeout for the leader's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The origin of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(super) enum OrderRequester {
     /// A client of this node.
     Here(RequestId),
     /// Another member.
@@ -27,12 +27,12 @@ pub(super) enum Asker {
 }
 
 /// The orders that this node has forwarded to the leader.
-pub(super) struct Asking {
+pub(super) struct OrderForwarder {
     last: u64,
     open: BTreeMap<u64, (RequestId, Mono)>,
 }
 
-impl Asking {
+impl OrderForwarder {
     /// Seeds the request IDs with `run`, so that a response to an earlier run cannot match a request of this one.
     pub fn new(run: u64) -> Self {
         Self { last: run.rotate_left(20), open: BTreeMap::new() }
@@ -49,20 +49,20 @@ impl Node {
     pub(crate) fn order(&mut self, now: Now, request: RequestId, order: Order) {
         let me = self.ledger.store.node_id();
         match self.cluster.leading.leader(me) {
-            Some(leader) if leader == me => self.take_order(now, Asker::Here(request), order),
+            Some(leader) if leader == me => self.take_order(now, OrderRequester::Here(request), order),
             Some(leader) => {
                 let id = self.guard.asking.number();
                 self.guard.asking.open.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
                 self.ledger.out.say(leader, Message::Order { id, order: Box::new(order) });
             }
-            None => self.answer_order(Asker::Here(request), Err(no_leader())),
+            None => self.answer_order(OrderRequester::Here(request), Err(no_leader())),
         }
     }
 
     /// Handles an order from another member.
     pub(crate) fn ordered(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
         let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
-        let asker = Asker::There(from, id);
+        let asker = OrderRequester::There(from, id);
         match order {
             _ if !self.cluster.leading.is_leader() => self.answer_order(asker, Err(no_leader())),
             Order::ForwardedWrite(forwarded_write) => {
@@ -101,7 +101,7 @@ impl Node {
         may
     }
 
-    fn take_order(&mut self, now: Now, asker: Asker, order: Order) {
+    fn take_order(&mut self, now: Now, asker: OrderRequester, order: Order) {
         if !self.may_use(Feature::Guard) {
             let (needed, level) = (Feature::Guard.level(), self.level());
             let why =
@@ -114,17 +114,17 @@ impl Node {
         }
     }
 
-    pub(super) fn answer_order(&mut self, asker: Asker, done: Done) {
+    pub(super) fn answer_order(&mut self, asker: OrderRequester, done: OrderResult) {
         match asker {
-            Asker::Here(id) => self.ledger.out.push(Effect::Done { id, done }),
-            Asker::There(to, id) => self.ledger.out.say(to, Message::Done { id, done }),
+            OrderRequester::Here(id) => self.ledger.out.push(Effect::Done { id, done }),
+            OrderRequester::There(to, id) => self.ledger.out.say(to, Message::Done { id, done }),
         }
     }
 
     /// Handles the leader's response to an order from this node.
-    pub(crate) fn order_answered(&mut self, now: Now, id: u64, done: Done) {
+    pub(crate) fn order_answered(&mut self, now: Now, id: u64, done: OrderResult) {
         match self.guard.asking.open.remove(&id) {
-            Some((request, _)) => self.answer_order(Asker::Here(request), done),
+            Some((request, _)) => self.answer_order(OrderRequester::Here(request), done),
             None => self.on_forwarded_response(now, id, done),
         }
     }
@@ -132,7 +132,7 @@ impl Node {
     pub(super) fn give_up_on_orders(&mut self, now: Now) {
         let late: Vec<_> = self.guard.asking.open.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
         for (_, (request, _)) in late {
-            self.answer_order(Asker::Here(request), Err(Declined::for_now("the leader does not answer")));
+            self.answer_order(OrderRequester::Here(request), Err(Declined::for_now("the leader does not answer")));
         }
     }
 }

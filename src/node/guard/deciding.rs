@@ -3,16 +3,16 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use skein_auth::trust::{CaBundle, Declined, Ring};
+use skein_auth::trust::{CaBundle, Declined, KeyRing};
 use skein_base::features::Feature;
 use skein_base::time::{Mono, Now};
-use skein_consensus::election::{self, ProposalId, Undecided};
+use skein_consensus::election::{self, ProposalId, ProposalError};
 
 use crate::Node;
 
-use super::asking::{Asker, no_leader};
+use super::asking::{OrderRequester, no_leader};
 use super::granting::Granting;
-use super::{Order, PACE_REGISTER, Succession, Writes};
+use super::{Order, PACE_REGISTER, CaRotation, Writes};
 
 /// Maximum number of queued orders.
 const MAX_QUEUED_ORDERS: usize = 64;
@@ -22,18 +22,18 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(600);
 const FULL_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The plan for an order: the registers to write, and the response to send once they are committed.
-pub(super) type Verdict = Result<(Writes, String), Declined>;
+pub(super) type OrderPlan = Result<(Writes, String), Declined>;
 
 /// The order in progress and the queued ones.
 #[derive(Default)]
-pub(super) struct Deciding {
-    queue: VecDeque<(Asker, Order)>,
+pub(super) struct OrderExecutor {
+    queue: VecDeque<(OrderRequester, Order)>,
     open: BTreeSet<ProposalId>,
     /// The open proposals that write workers' registers. Their failure fails nothing else.
     optional: BTreeSet<ProposalId>,
     /// The requester and the response to send once no proposal is open.
-    answer: Option<(Asker, String)>,
-    failed: Option<Undecided>,
+    answer: Option<(OrderRequester, String)>,
+    failed: Option<ProposalError>,
     /// Time of the next reconciliation of the registers.
     next_reconcile: Mono,
     rest: Mono,
@@ -43,7 +43,7 @@ pub(super) struct Deciding {
     workers_rest: Mono,
 }
 
-impl Deciding {
+impl OrderExecutor {
     pub fn is_idle(&self) -> bool {
         self.open.is_empty()
     }
@@ -52,7 +52,7 @@ impl Deciding {
         self.next_reconcile = Mono::default();
     }
 
-    pub fn wait(&mut self, asker: Asker, order: Order) -> Result<(), Declined> {
+    pub fn wait(&mut self, asker: OrderRequester, order: Order) -> Result<(), Declined> {
         // Any client causes `Seen` by connecting, and must not crowd out a removal. Its next connection reports it again.
         let limit = if matches!(order, Order::Seen(_)) { MAX_QUEUED_ORDERS / 4 } else { MAX_QUEUED_ORDERS };
         if self.queue.len() >= limit {
@@ -108,14 +108,14 @@ impl Node {
         for (id, (key, value)) in numbered {
             if self.guard.deciding.failed.is_some() {
                 // Later writes depend on the earlier ones.
-                self.guard_decided(now, id, Err(Undecided::NotLeader));
+                self.guard_decided(now, id, Err(ProposalError::NotLeader));
             } else {
                 self.elect(now, election::Input::Propose { id, key, value });
             }
         }
     }
 
-    fn unasked(&mut self, now: Now, ring: Ring) -> Writes {
+    fn unasked(&mut self, now: Now, ring: KeyRing) -> Writes {
         let mut writes = Writes::new();
         if now.mono >= self.guard.deciding.next_reconcile {
             self.guard.deciding.next_reconcile = now.mono + RECONCILE_INTERVAL;
@@ -130,7 +130,7 @@ impl Node {
         self.next_of_the_ring(now, ring).map(|ring| self.hand_out(ring, None)).unwrap_or_default()
     }
 
-    fn due_worker_registers(&mut self, now: Now, ring: &Ring) -> Writes {
+    fn due_worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
         let deciding = &mut self.guard.deciding;
         deciding.workers_differ |= self.guard.granting.take_changed();
         if now.mono < deciding.workers_rest || !std::mem::take(&mut deciding.workers_differ) {
@@ -139,7 +139,7 @@ impl Node {
         self.worker_registers(now, ring)
     }
 
-    fn judge(&mut self, now: Now, mut ring: Ring, order: Order) -> Verdict {
+    fn judge(&mut self, now: Now, mut ring: KeyRing, order: Order) -> OrderPlan {
         let text = match order {
             Order::Remove { node, lost } => return self.remove(now, ring, &node, lost),
             Order::Revoke(serial) => return self.revoke(now, &serial),
@@ -171,21 +171,21 @@ impl Node {
     }
 
     /// Handles the outcome of a proposal.
-    pub(crate) fn guard_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
+    pub(crate) fn guard_decided(&mut self, now: Now, id: ProposalId, result: Result<(), ProposalError>) {
         let deciding = &mut self.guard.deciding;
         if !deciding.open.remove(&id) {
             return;
         }
         if !deciding.optional.remove(&id) {
             deciding.failed = deciding.failed.or(result.err());
-        } else if result == Err(Undecided::OutOfBounds) {
+        } else if result == Err(ProposalError::OutOfBounds) {
             deciding.workers_rest = now.mono + FULL_BACKOFF;
         }
         if !deciding.is_idle() {
             return;
         }
         let (failed, answer) = (deciding.failed.take(), deciding.answer.take());
-        if failed == Some(Undecided::OutOfBounds) {
+        if failed == Some(ProposalError::OutOfBounds) {
             tracing::error!("failed to store keys: the quorum registers are full");
             deciding.rest = now.mono + FULL_BACKOFF;
         }
@@ -198,8 +198,8 @@ impl Node {
 }
 
 /// Installs a new CA in the key ring.
-pub(super) fn succeed(ring: &mut Ring, succession: Succession, overlap: Duration, now: Now) -> Result<(), Declined> {
-    let Succession { after, certificate, key, bridge } = succession;
+pub(super) fn succeed(ring: &mut KeyRing, succession: CaRotation, overlap: Duration, now: Now) -> Result<(), Declined> {
+    let CaRotation { after, certificate, key, bridge } = succession;
     let former = match ring.authority.take() {
         Some((former, _)) if former.current != after => {
             return Err(Declined::for_now("the CA has just changed"));

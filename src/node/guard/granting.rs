@@ -14,7 +14,7 @@ use ed25519_dalek::SigningKey;
 
 use skein_auth::trust::grant::{self, MAX_GRANT_BYTES};
 use skein_auth::trust::ring::KeyEnvelope;
-use skein_auth::trust::{Member, Ring};
+use skein_auth::trust::{Member, KeyRing};
 use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Mono;
@@ -46,7 +46,7 @@ pub(super) struct Context<'a> {
     pub view: &'a Snapshot,
     pub registers: &'a Registers,
     /// The committed key ring.
-    pub ring: &'a Ring,
+    pub ring: &'a KeyRing,
     /// The leader's own key.
     pub key: &'a SigningKey,
     /// Whether the cluster's level allows grants outside the registers.

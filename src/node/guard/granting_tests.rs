@@ -20,7 +20,7 @@ struct Rig {
     granting: Granting,
     view: Snapshot,
     registers: Registers,
-    ring: Ring,
+    ring: KeyRing,
     workers: Vec<Member>,
     now: Mono,
     /// Whether writes to the grant log become durable, and whether workers acknowledge.
@@ -38,7 +38,7 @@ impl Rig {
             granting: Granting::default(),
             view: Snapshot::default(),
             registers: Registers::new(),
-            ring: Ring { seals: vec![EncryptionKey([1; 32])], ..Ring::default() },
+            ring: KeyRing { seals: vec![EncryptionKey([1; 32])], ..KeyRing::default() },
             workers: (2..2 + workers).map(|n| Member { role: Role::Worker, ..member(n, 1) }).collect(),
             now: Mono::default(),
             disk_works: true,

@@ -40,25 +40,25 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use skein_auth::trust::credential::{self, Credentials};
-use skein_auth::trust::ring::{self, KeyEnvelope, Summary};
-use skein_auth::trust::{Ring, TrustState};
+use skein_auth::trust::ring::{self, KeyEnvelope, KeyRingSummary};
+use skein_auth::trust::{KeyRing, TrustState};
 use skein_base::crypto::EncryptionKey;
 use skein_base::features::Feature;
 use skein_base::ids::NodeId;
 use skein_base::time::Now;
 use skein_consensus::election::Registers;
-use skein_state::store::Keys;
+use skein_state::store::SecretKeys;
 
 use super::{Effect, Node};
 
-use asking::Asking;
-use deciding::Deciding;
+use asking::OrderForwarder;
+use deciding::OrderExecutor;
 use granting::Granting;
 use grants::OwnGrant;
-use turning::Turning;
+use turning::KeyRotation;
 
 pub use grant_log::granted_report;
-pub use order::{Done, Order, Succession};
+pub use order::{OrderResult, Order, CaRotation};
 pub use petitions::ForwardedWrite;
 pub(super) use petitions::ForwardedWrites;
 
@@ -75,12 +75,12 @@ pub(super) struct Guard {
     chance: EncryptionKey,
     trust_state: Arc<TrustState>,
     /// The key ring as this node received it, or as it has just proposed it.
-    ring: Option<Ring>,
+    ring: Option<KeyRing>,
     /// Number of lost members whose records the store has been searched for.
     searched: usize,
-    asking: Asking,
-    deciding: Deciding,
-    turning: Turning,
+    asking: OrderForwarder,
+    deciding: OrderExecutor,
+    turning: KeyRotation,
     granting: Granting,
     /// The digests of the workers' envelopes that did not fit into the registers, so that each causes one Event.
     too_large: BTreeMap<NodeId, String>,
@@ -92,21 +92,21 @@ impl Guard {
     pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
         let chance = EncryptionKey(seed).of(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
         let (trust_state, deciding, turning, granting, too_large, own) = Default::default();
-        let asking = Asking::new(run);
+        let asking = OrderForwarder::new(run);
         Self { key, chance, trust_state, ring: None, searched: 0, asking, deciding, turning, granting, too_large, own }
     }
 }
 
 /// Decrypts the envelope of the member that owns `key`. Returns the key ring, if the member is trusted, and the keys
 /// for Secrets.
-pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<Ring>, Keys) {
+pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<KeyRing>, SecretKeys) {
     let key_envelope = own_key_envelope(registers, key).and_then(KeyEnvelope::read);
     let Some(key_envelope) = key_envelope else { return Default::default() };
     if !key_envelope.secrets.is_empty() {
-        return (None, Keys { named: key_envelope.open(key).unwrap_or_default(), ..Keys::default() });
+        return (None, SecretKeys { named: key_envelope.open(key).unwrap_or_default(), ..SecretKeys::default() });
     }
-    let ring: Option<Ring> = key_envelope.open(key);
-    let keys = |ring: &Ring| Keys { whole: ring.seals.clone(), current: ring.current.clone(), ..Keys::default() };
+    let ring: Option<KeyRing> = key_envelope.open(key);
+    let keys = |ring: &KeyRing| SecretKeys { whole: ring.seals.clone(), current: ring.current.clone(), ..SecretKeys::default() };
     let keys = ring.as_ref().map(keys).unwrap_or_default();
     (ring, keys)
 }
@@ -131,7 +131,7 @@ impl Node {
     pub(super) fn reload_trust_state(&mut self, now: Now) -> bool {
         let (registers, guard) = (self.cluster.leading.registers(), &mut self.guard);
         let summary = registers.get(ring::SUMMARY).and_then(|register| serde_json::from_slice(&register.value).ok());
-        let summary: Summary = summary.unwrap_or_default();
+        let summary: KeyRingSummary = summary.unwrap_or_default();
         let (ring, mut keys) = keys_in(registers, &guard.key);
         keys.is_partial = self.ledger.forwarded_writes.is_some();
         keys.pads = self.cluster.leading.may_use(Feature::PaddedSecrets);

@@ -7,7 +7,7 @@ use skein_auth::trust::grant;
 use skein_base::ids::{Revision, Uid};
 use skein_kubelet::secrets_of;
 use skein_object::{Key, Selector, kinds};
-use skein_state::store::{Entry, Keys, Snapshot};
+use skein_state::store::{Entry, SecretKeys, Snapshot};
 
 /// The label of a Secret that every worker may decrypt, such as a certificate for their gateways.
 const FOR_WORKERS: &str = "skein.dev/for-workers";
@@ -69,10 +69,10 @@ impl Needs {
         pods.sort_by(|(_, a), (_, b)| a.created.cmp(&b.created));
         for (uid, pod) in pods {
             let existing = pod.secrets.iter().filter(|key| view.get(key).is_some() || view.is_sealed(key));
-            add(&pod.key, *uid, existing.map(Keys::name_of).collect());
+            add(&pod.key, *uid, existing.map(SecretKeys::name_of).collect());
         }
         for secret in view.selected(&kinds::SECRET, None, &Selector::of_labels([(FOR_WORKERS, "true")])) {
-            add(&secret.key, secret.uid, vec![Keys::name_of(&secret.key)]);
+            add(&secret.key, secret.uid, vec![SecretKeys::name_of(&secret.key)]);
         }
         selection
     }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use skein_auth::trust::ring::Private;
+use skein_auth::trust::ring::PrivateKeyPem;
 use skein_auth::trust::{Credential, Declined};
 
 use super::ForwardedWrite;
 
 /// The result of an order: a message for the requester, or the reason it was declined.
-pub type Done = Result<String, Declined>;
+pub type OrderResult = Result<String, Declined>;
 
 /// A command for the leader. A worker may only remove itself and forward writes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub enum Order {
         /// The member's name.
         node: String,
         /// Set if the machine may be compromised: the CA to switch to if it held the CA key.
-        lost: Option<Succession>,
+        lost: Option<CaRotation>,
     },
     /// Revokes the certificate whose serial number starts with this prefix.
     Revoke(String),
@@ -34,12 +34,12 @@ pub enum Order {
         /// The CA certificate.
         certificate: String,
         /// The CA's private key.
-        key: Private,
+        key: PrivateKeyPem,
     },
     /// Replaces the CA.
     Succeed {
         /// The new CA.
-        succession: Succession,
+        succession: CaRotation,
         /// The time for which client certificates from former CAs stay valid.
         overlap: Duration,
     },
@@ -58,13 +58,13 @@ ForwardedWrite(ForwardedWrite),
 
 /// A replacement CA, in PEM. It is generated where the order is issued, because that needs a source of randomness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Succession {
+pub struct CaRotation {
     /// The certificate of the CA being replaced.
     pub after: String,
     /// The new CA certificate.
     pub certificate: String,
     /// The new CA's private key.
-    pub key: Private,
+    pub key: PrivateKeyPem,
     /// The new certificate cross-signed by the former CA, or empty if that key is no longer available.
     pub bridge: String,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skein_auth::trust::ring::{self, KeyEnvelope, digest, json};
-use skein_auth::trust::{Member, Ring, Role};
+use skein_auth::trust::{Member, KeyRing, Role};
 use skein_base::crypto::EncryptionKey;
 use skein_base::ids::NodeId;
 use skein_base::time::Now;
@@ -19,7 +19,7 @@ const ECHO_REGISTER: &str = "keys-echo";
 
 impl Node {
     /// Returns the writes that distribute a changed ring to all trusted members except `without`.
-    pub(super) fn hand_out(&mut self, mut ring: Ring, without: Option<NodeId>) -> Writes {
+    pub(super) fn hand_out(&mut self, mut ring: KeyRing, without: Option<NodeId>) -> Writes {
         ring.serial += 1;
         let writes = self.envelope_writes(&ring, without);
         self.guard.ring = Some(ring);
@@ -32,7 +32,7 @@ impl Node {
     ///
     /// This takes two steps, because any prefix of the writes may be all that is committed. No member encrypts with the
     /// key before it is in the register of every member that could lead next.
-    pub(super) fn replace_key_now(&mut self, now: Now, mut ring: Ring, without: Option<NodeId>) -> Writes {
+    pub(super) fn replace_key_now(&mut self, now: Now, mut ring: KeyRing, without: Option<NodeId>) -> Writes {
         self.guard.add_key(&mut ring, now);
         let mut writes = self.hand_out(ring.clone(), without);
         (ring.serial, ring.current) = (ring.serial + 1, ring.seals.last().map(EncryptionKey::id));
@@ -41,7 +41,7 @@ impl Node {
     }
 
     /// Returns the writes that bring the trusted members' envelopes in line with `ring`. The summary comes last.
-    pub(super) fn envelope_writes(&self, ring: &Ring, without: Option<NodeId>) -> Writes {
+    pub(super) fn envelope_writes(&self, ring: &KeyRing, without: Option<NodeId>) -> Writes {
         if ring.serial == 0 {
             return Writes::new();
         }

@@ -21,7 +21,7 @@ use crate::Node;
 use crate::ledger::Waiter;
 use crate::message::Message;
 
-use super::{Done, Order, rights};
+use super::{OrderResult, Order, rights};
 
 /// Interval at which an unanswered write is sent again.
 const RESEND_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,9 +47,9 @@ pub enum ForwardedWrite {
 
 /// The forwarded writes in flight, by object.
 #[derive(Default)]
-pub(crate) struct ForwardedWrites(BTreeMap<Key, Open>);
+pub(crate) struct ForwardedWrites(BTreeMap<Key, PendingWrite>);
 
-struct Open {
+struct PendingWrite {
     forwarded_write: ForwardedWrite,
     waiter: Waiter,
     before: Option<Arc<Entry>>,
@@ -90,7 +90,7 @@ impl ForwardedWrites {
             (Change::Delete { options, .. }, Some(is)) => ForwardedWrite::Delete(options.when.uid.unwrap_or(is.uid)),
             _ => return Err(Rejected::Forbidden { key, message: "a worker may not do that".into() }),
         };
-        self.0.insert(key, Open { forwarded_write, waiter, before, since: now, sent: None, granted: None });
+        self.0.insert(key, PendingWrite { forwarded_write, waiter, before, since: now, sent: None, granted: None });
         Ok(())
     }
 }
@@ -116,20 +116,20 @@ impl Node {
     pub(super) fn send_forwarded_writes(&mut self, now: Now) {
         let (leader, view) = (self.cluster.leading.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
         let Some(ForwardedWrites(open)) = &mut self.ledger.forwarded_writes else { return };
-        let is_over = |key: &Key, open: &mut Open| match open.granted {
+        let is_over = |key: &Key, open: &mut PendingWrite| match open.granted {
             Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= REPLICATION_TIMEOUT,
             None => now.mono.since(open.since) >= RESPONSE_TIMEOUT && !matches!(open.waiter, Waiter::Nobody),
         };
         let over: Vec<_> =
             open.extract_if(.., is_over).map(|(key, open)| (view.get(&key).cloned(), key, open)).collect();
         let is_due =
-            |open: &&mut Open| open.granted.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL);
+            |open: &&mut PendingWrite| open.granted.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL);
         for (open, leader) in open.values_mut().filter(is_due).filter_map(|open| Some((open, leader?))) {
             let id = open.sent.map_or_else(|| self.guard.asking.number(), |(id, _)| id);
             open.sent = Some((id, now.mono));
             self.ledger.out.say(leader, Message::Order { id, order: Box::new(Order::ForwardedWrite(open.forwarded_write.clone())) });
         }
-        for (is, key, Open { waiter, before, granted, .. }) in over {
+        for (is, key, PendingWrite { waiter, before, granted, .. }) in over {
             let removed = is.is_none();
             match is.or(before).filter(|_| granted.is_some()) {
                 Some(entry) => self.notify_committed(now, waiter, Committed { entry, removed }),
@@ -142,7 +142,7 @@ impl Node {
         }
     }
 
-    pub(super) fn on_forwarded_response(&mut self, now: Now, id: u64, done: Done) {
+    pub(super) fn on_forwarded_response(&mut self, now: Now, id: u64, done: OrderResult) {
         let Some(ForwardedWrites(all)) = &mut self.ledger.forwarded_writes else { return };
         let Some((key, open)) = all.iter_mut().find(|(_, open)| open.sent.is_some_and(|(sent, _)| sent == id)) else {
             return;
@@ -160,7 +160,7 @@ impl Node {
     }
 
     /// Leader only: authorizes and applies a write forwarded by a worker.
-    pub(super) fn petitioned(&mut self, now: Now, worker: &Member, forwarded_write: ForwardedWrite) -> Done {
+    pub(super) fn petitioned(&mut self, now: Now, worker: &Member, forwarded_write: ForwardedWrite) -> OrderResult {
         let (author, change) = match rights::judge(self.ledger.store.snapshot(), worker, forwarded_write, now.wall) {
             Ok(Some(granted)) => granted,
             Ok(None) => return Ok(String::new()),

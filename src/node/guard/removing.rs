@@ -6,24 +6,24 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use skein_auth::trust::{Declined, Member, Ring, Role, service_account};
+use skein_auth::trust::{Declined, Member, KeyRing, Role, service_account};
 use skein_base::time::{Now, Wall};
 use skein_consensus::election;
 use skein_object::{Key, NoteType, kinds};
-use skein_state::storage::{self, VolumeBinding, Sort};
-use skein_state::store::{Author, Entry, Keys, Snapshot};
+use skein_state::storage::{self, VolumeBinding, VolumeKind};
+use skein_state::store::{Author, Entry, SecretKeys, Snapshot};
 
 use crate::Node;
 
-use super::deciding::{Verdict, succeed};
+use super::deciding::{OrderPlan, succeed};
 use super::granting::named_in;
-use super::{Succession, Writes, grant_log};
+use super::{CaRotation, Writes, grant_log};
 
 /// Maximum number of Secrets named in the Event about a worker's removal.
 const MAX_SECRETS_IN_EVENT: usize = 10;
 
 impl Node {
-    pub(super) fn remove(&mut self, now: Now, mut ring: Ring, name: &str, lost: Option<Succession>) -> Verdict {
+    pub(super) fn remove(&mut self, now: Now, mut ring: KeyRing, name: &str, lost: Option<CaRotation>) -> OrderPlan {
         let members = &self.cluster.peers.members;
         let Some(member) = members.named(name).cloned() else {
             let former =
@@ -77,7 +77,7 @@ impl Node {
     fn remove_worker_again(
         &mut self,
         now: Now,
-        ring: Ring,
+        ring: KeyRing,
         worker: &Member,
         at: Wall,
         is_lost: bool,
@@ -132,7 +132,7 @@ impl Node {
         } else if is_lost {
             lines.push("It held the CA key, so the cluster has a new CA: fetch `agent kubeconfig` again, and reissue \
                  users' certificates".into());
-            let all = view.list(&kinds::SECRET, None).map(|secret| Keys::name_of(&secret.key)).collect();
+            let all = view.list(&kinds::SECRET, None).map(|secret| SecretKeys::name_of(&secret.key)).collect();
             lines.push(grant_log::report(&all, None, is_lost));
         }
         lines.join("\n")
@@ -203,7 +203,7 @@ impl Node {
 
 fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
     VolumeBinding::of_node(view, node)
-        .filter(|binding| binding.sort == Sort::Local && binding.primary == node)
+        .filter(|binding| binding.sort == VolumeKind::Local && binding.primary == node)
         .map(|binding| binding.volume)
         .collect()
 }

@@ -1,7 +1,7 @@
 //! Certificate revocation, and the list of client certificates seen in use.
 
 use skein_auth::trust::authority::LEAF_LIFETIME;
-use skein_auth::trust::credential::Entry;
+use skein_auth::trust::credential::CredentialEntry;
 use skein_auth::trust::ring::json;
 use skein_auth::trust::{Credential, Declined};
 use skein_base::time::Now;
@@ -10,7 +10,7 @@ use crate::Node;
 use crate::cluster::budget::{Demand, Pool};
 
 use super::Writes;
-use super::deciding::Verdict;
+use super::deciding::OrderPlan;
 
 /// Maximum number of user certificates listed. Administrators' and revoked certificates are always listed, because
 /// their validity depends on it.
@@ -31,7 +31,7 @@ impl Node {
             return Writes::new();
         }
         let user = credential.node.is_none().then(|| credential.user.clone());
-        let entry = Entry::Seen { credential, used: now.wall, revoked: false };
+        let entry = CredentialEntry::Seen { credential, used: now.wall, revoked: false };
         let (register, value) = (entry.register(), json(&entry));
         if let Some(owner) = user {
             let demand =
@@ -44,7 +44,7 @@ impl Node {
         vec![(register, value)]
     }
 
-    pub(super) fn revoke(&self, now: Now, serial: &str) -> Verdict {
+    pub(super) fn revoke(&self, now: Now, serial: &str) -> OrderPlan {
         let serial = serial.replace(':', "").to_ascii_lowercase();
         if !(MIN_SERIAL_DIGITS..=SERIAL_DIGITS).contains(&serial.len()) || !serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             let why =
@@ -53,7 +53,7 @@ impl Node {
             return Err(Declined::for_good(why));
         }
         let found = self.guard.trust_state.credentials.0.values().filter_map(|entry| match entry {
-            Entry::Seen { credential, used, .. } if credential.serial.starts_with(&serial) => {
+            CredentialEntry::Seen { credential, used, .. } if credential.serial.starts_with(&serial) => {
                 Some((credential.clone(), *used))
             }
             _ => None,
@@ -72,21 +72,21 @@ impl Node {
             _ => return Err(Declined::for_good(format!("several certificates begin with {serial}: give more digits"))),
         };
         let text = format!("certificate {} is revoked", credential.serial);
-        Ok((write(&Entry::Seen { credential, used, revoked: true }), text))
+        Ok((write(&CredentialEntry::Seen { credential, used, revoked: true }), text))
     }
 
-    pub(super) fn bar(&self, now: Now, user: String) -> Verdict {
+    pub(super) fn bar(&self, now: Now, user: String) -> OrderPlan {
         if user.is_empty() || user.len() > MAX_USER_BYTES {
             return Err(Declined::for_good(format!("a user's name has 1 to {MAX_USER_BYTES} bytes")));
         }
         let text = format!("all certificates that user {user:?} was issued so far are revoked");
         // The issuer's clock may be ahead.
         let made = self.guard.trust_state.credentials.0.values().filter_map(|entry| match entry {
-            Entry::Seen { credential, .. } if credential.user == user => Some(credential.issued),
+            CredentialEntry::Seen { credential, .. } if credential.user == user => Some(credential.issued),
             _ => None,
         });
         let at = made.fold(now.wall, Ord::max);
-        Ok((write(&Entry::Barred { user, at }), text))
+        Ok((write(&CredentialEntry::Barred { user, at }), text))
     }
 
     /// Returns the writes that delete the entries of expired certificates.
@@ -96,6 +96,6 @@ impl Node {
     }
 }
 
-fn write(entry: &Entry) -> Writes {
+fn write(entry: &CredentialEntry) -> Writes {
     vec![(entry.register(), json(entry))]
 }

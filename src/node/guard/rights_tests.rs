@@ -1,13 +1,13 @@
 //! Tests of the authorization of workers' writes.
 
 use skein_base::ids::{Revision, Uid};
-use skein_state::storage::Sort;
+use skein_state::storage::VolumeKind;
 
 use super::*;
 
 #[test]
 fn a_worker_hands_over_a_volume_but_adds_no_owner_to_its_binding() {
-    let (view, key) = view_with(&VolumeBinding { to: Some("n1".into()), ..VolumeBinding::new("data", Sort::Local, None, "n4") });
+    let (view, key) = view_with(&VolumeBinding { to: Some("n1".into()), ..VolumeBinding::new("data", VolumeKind::Local, None, "n4") });
     let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().give("n1") else { panic!("expected an update") };
     assert!(may_write_lease(&view, "n4", &key, &object));
     object["metadata"]["ownerReferences"] = json!([{"uid": Uid([2; 16]), "blockOwnerDeletion": true}]);
@@ -26,7 +26,7 @@ fn view_with(binding: &VolumeBinding) -> (Snapshot, Key) {
 #[test]
 fn a_promoted_worker_cannot_say_that_the_former_primary_handed_over() {
     let (view, key) =
-        view_with(&VolumeBinding { to: Some("n4".into()), forced: true, ..VolumeBinding::new("data", Sort::Local, None, "n1") });
+        view_with(&VolumeBinding { to: Some("n4".into()), forced: true, ..VolumeBinding::new("data", VolumeKind::Local, None, "n1") });
     let binding = VolumeBinding::of(&view, "data").unwrap();
     for (change, is_allowed) in [(binding.take("n4"), true), (binding.give("n4"), false)] {
         let Change::Update { object, .. } = change else { panic!("expected an update") };
@@ -36,7 +36,7 @@ fn a_promoted_worker_cannot_say_that_the_former_primary_handed_over() {
 
 #[test]
 fn a_worker_writes_no_field_of_a_wrong_type_into_a_binding() {
-    let (view, key) = view_with(&VolumeBinding { to: Some("n1".into()), ..VolumeBinding::new("data", Sort::Local, None, "n4") });
+    let (view, key) = view_with(&VolumeBinding { to: Some("n1".into()), ..VolumeBinding::new("data", VolumeKind::Local, None, "n4") });
     let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().give("n1") else { panic!("expected an update") };
     object["spec"]["renewTime"] = json!(5);
     assert!(!may_write_lease(&view, "n4", &key, &object));
@@ -45,7 +45,7 @@ fn a_worker_writes_no_field_of_a_wrong_type_into_a_binding() {
 #[test]
 fn a_worker_reports_no_field_of_a_wrong_type_on_its_claim() {
     let uid = Uid([2; 16]);
-    let (mut view, _) = view_with(&VolumeBinding::new("data", Sort::Local, Some(uid), "n4"));
+    let (mut view, _) = view_with(&VolumeBinding::new("data", VolumeKind::Local, Some(uid), "n4"));
     let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "shop", "data");
     let claim = json!({"metadata": {"name": "data", "namespace": "shop", "uid": uid}});
     view.show(&key, Some(Entry::of(key.clone(), Revision(2), &claim).into()), Revision(2));

@@ -10,11 +10,11 @@
 
 use std::time::Duration;
 
-use skein_auth::trust::Ring;
+use skein_auth::trust::KeyRing;
 use skein_base::features::Feature;
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::{Mono, Now};
-use skein_state::store::Want;
+use skein_state::store::SecretTask;
 
 use crate::Node;
 
@@ -29,7 +29,7 @@ const SECRETS_PER_TICK: usize = 8;
 
 /// Progress of the key rotation.
 #[derive(Default)]
-pub(super) struct Turning {
+pub(super) struct KeyRotation {
     /// The time after which members must have synced. `None` means the time of the next check.
     since: Option<Mono>,
     /// The Secrets remaining in this pass, and whether none so far needed work.
@@ -41,7 +41,7 @@ pub(super) struct Turning {
     with_annotations: bool,
 }
 
-impl Turning {
+impl KeyRotation {
     pub fn restart(&mut self, now: Mono) {
         *self = Self { next: now, ..Self::default() };
     }
@@ -54,7 +54,7 @@ impl Turning {
 
 impl Guard {
     /// Adds a new key to `ring`.
-    pub(super) fn add_key(&mut self, ring: &mut Ring, now: Now) {
+    pub(super) fn add_key(&mut self, ring: &mut KeyRing, now: Now) {
         ring.seals.push(self.chance.of("a key"));
         ring.since = now.wall;
         // Ratchet the seed, so that later memory contents cannot reveal this key.
@@ -64,7 +64,7 @@ impl Guard {
 
 impl Node {
     /// Runs the next step of the rotation. Returns the new ring if it should change.
-    pub(super) fn next_of_the_ring(&mut self, now: Now, mut ring: Ring) -> Option<Ring> {
+    pub(super) fn next_of_the_ring(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
         let newest = ring.seals.last().map(skein_base::crypto::EncryptionKey::id);
         let ends = |(_, until): &(String, _)| *until <= now.wall;
         if let Some((authorities, _)) =
@@ -82,9 +82,9 @@ impl Node {
         Some(ring)
     }
 
-    fn go_through_secrets(&mut self, now: Now, mut ring: Ring) -> Option<Ring> {
+    fn go_through_secrets(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
         if self.may_use(Feature::PaddedSecrets) && !self.guard.turning.with_annotations {
-            self.guard.turning = Turning { with_annotations: true, ..Turning::default() };
+            self.guard.turning = KeyRotation { with_annotations: true, ..KeyRotation::default() };
         }
         if self.guard.turning.pass.is_none() && now.mono < self.guard.turning.next {
             return None;
@@ -100,7 +100,7 @@ impl Node {
             match self.ledger.store.want_of(uid) {
                 None => continue,
                 // The write-ahead logs are rewritten only when a key is dropped.
-                Some(Want::Sealing | Want::Cutting) if !is_turning => {
+                Some(SecretTask::Sealing | SecretTask::Cutting) if !is_turning => {
                     self.guard.add_key(&mut ring, now);
                     return Some(ring);
                 }

@@ -31,7 +31,7 @@ const MAX_UNSAVED_BYTES: usize = 16 << 20;
 
 /// The health of the local disk.
 #[derive(Debug, Default)]
-pub(crate) struct Health {
+pub(crate) struct DiskHealth {
     /// The write error, while the disk is failing.
     error: Option<String>,
     /// Whether peers' records were dropped during the failure.
@@ -42,7 +42,7 @@ pub(crate) struct Health {
     since: Option<Mono>,
 }
 
-impl Health {
+impl DiskHealth {
     /// Returns whether no records are known to be lost.
     pub fn is_whole(&self) -> bool {
         self.lost.is_empty()
@@ -95,7 +95,7 @@ impl Health {
     }
 
     fn show(&self, kubelet: &mut Kubelet) {
-        kubelet.set_disk(kubelet::Disk { error: self.error.clone(), lost: self.lost.clone() });
+        kubelet.set_disk(kubelet::DiskHealth { error: self.error.clone(), lost: self.lost.clone() });
     }
 }
 

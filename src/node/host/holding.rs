@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
-use skein_kubelet::{Claim, Claims};
+use skein_kubelet::{SlotClaim, SlotClaims};
 use skein_object::hold::Slot;
 
 use crate::Effect;
 use crate::ledger::Ledger;
-use crate::message::{Held, Leased};
+use crate::message::{SlotReport, RunLease};
 
 use super::Host;
 
@@ -31,7 +31,7 @@ const MAX_REQUESTS: usize = 16;
 
 /// The run-leases of this node's pods.
 #[derive(Debug, Default)]
-pub(super) struct Holding {
+pub(super) struct LeaseHolder {
     /// The number of this run of the agent.
     run: u64,
     /// Sequence number of the last request.
@@ -50,7 +50,7 @@ pub(super) struct Holding {
     published: BTreeMap<Uid, Mono>,
 }
 
-impl Holding {
+impl LeaseHolder {
     /// Creates the state with the leases left from an earlier run.
     pub fn new(run: u64, leases: BTreeMap<Uid, Mono>) -> Self {
         Self { run, leases, ..Self::default() }
@@ -62,13 +62,13 @@ impl Holding {
     }
 
     /// Builds the next request for `claims`. It names one pod per slot, preferring the one that may be running.
-    fn ask(&mut self, now: Mono, claims: &Claims) -> Held {
+    fn ask(&mut self, now: Mono, claims: &SlotClaims) -> SlotReport {
         self.number += 1;
         self.asked.insert(self.number, now);
         while self.asked.len() > MAX_REQUESTS {
             self.asked.pop_first();
         }
-        let mut chosen: BTreeMap<&Slot, &Claim> = BTreeMap::new();
+        let mut chosen: BTreeMap<&Slot, &SlotClaim> = BTreeMap::new();
         let mut crowded = false;
         for claim in &claims.claims {
             match chosen.get(&claim.slot) {
@@ -84,7 +84,7 @@ impl Holding {
         self.wanted = chosen.into_iter().map(|(s, c)| (s.clone(), (c.pod, since(s, c.pod)))).collect();
         let wanted = &self.wanted;
         self.leases.retain(|pod, _| wanted.values().any(|(wanted, _)| wanted == pod));
-        Held {
+        SlotReport {
             number: self.number,
             complete: claims.complete && !crowded,
             slots: self.wanted.iter().map(|(slot, (pod, _))| (slot.clone(), *pod)).collect(),
@@ -92,10 +92,10 @@ impl Holding {
     }
 
     /// Applies the leases granted for request `number`. Returns whether any is new or extended.
-    fn take(&mut self, number: u64, leased: &[Leased]) -> bool {
+    fn take(&mut self, number: u64, leased: &[RunLease]) -> bool {
         let Some(asked) = self.asked.get(&number).copied() else { return false };
         let mut changed = false;
-        for Leased { slot, pod, millis } in leased {
+        for RunLease { slot, pod, millis } in leased {
             // Ignore a grant for a request from before the slot was last released: the leader may have concluded from
             // the release that the pod has stopped.
             let known = self.wanted.get(slot).is_some_and(|(wanted, first)| wanted == pod && *first <= number);
@@ -138,7 +138,7 @@ impl Host {
         now: Now,
         ledger: &mut Ledger,
         heeded: impl FnOnce() -> bool,
-    ) -> Option<(u64, Held)> {
+    ) -> Option<(u64, SlotReport)> {
         if !self.holding.begun || now.mono < self.holding.next {
             return None;
         }
@@ -155,7 +155,7 @@ impl Host {
     }
 
     /// Applies the leases that the leader granted in response to a request.
-    pub fn leased(&mut self, now: Now, ledger: &mut Ledger, run: u64, number: u64, leased: &[Leased]) {
+    pub fn leased(&mut self, now: Now, ledger: &mut Ledger, run: u64, number: u64, leased: &[RunLease]) {
         if run == self.holding.run && self.holding.take(number, leased) {
             self.leases_changed(now, ledger);
         }

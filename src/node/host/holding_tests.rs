@@ -1,24 +1,24 @@
 use super::*;
 
-fn claim(slot: &str, pod: u8, there: bool) -> Claim {
-    Claim { slot: Slot(slot.into()), pod: Uid([pod; 16]), there }
+fn claim(slot: &str, pod: u8, there: bool) -> SlotClaim {
+    SlotClaim { slot: Slot(slot.into()), pod: Uid([pod; 16]), there }
 }
 
 fn at(secs: u64) -> Mono {
     Mono(Duration::from_secs(1_000 + secs))
 }
 
-fn leased(slot: &str, pod: u8, millis: u64) -> Leased {
-    Leased { slot: Slot(slot.into()), pod: Uid([pod; 16]), millis }
+fn leased(slot: &str, pod: u8, millis: u64) -> RunLease {
+    RunLease { slot: Slot(slot.into()), pod: Uid([pod; 16]), millis }
 }
 
-fn all(claims: &[Claim]) -> Claims {
-    Claims { claims: claims.to_vec(), complete: true }
+fn all(claims: &[SlotClaim]) -> SlotClaims {
+    SlotClaims { claims: claims.to_vec(), complete: true }
 }
 
 #[test]
 fn a_lease_counts_from_when_it_was_asked_for_and_two_thirds_are_used() {
-    let mut holding = Holding::default();
+    let mut holding = LeaseHolder::default();
     let held = holding.ask(at(0), &all(&[claim("d/0", 1, true)]));
     assert!(held.complete && held.names(&Slot("d/0".into()), Uid([1; 16])));
     assert!(holding.lacks(at(0)));
@@ -32,7 +32,7 @@ fn a_lease_counts_from_when_it_was_asked_for_and_two_thirds_are_used() {
 
 #[test]
 fn what_was_not_asked_for_or_was_let_go_meanwhile_is_not_taken() {
-    let mut holding = Holding::default();
+    let mut holding = LeaseHolder::default();
     let early = holding.ask(at(0), &all(&[claim("d/0", 1, true)]));
     holding.take(99, &[leased("d/0", 1, 15_000)]);
     holding.take(early.number, &[leased("d/0", 2, 15_000), leased("d/1", 1, 15_000)]);
@@ -48,7 +48,7 @@ fn what_was_not_asked_for_or_was_let_go_meanwhile_is_not_taken() {
 
 #[test]
 fn of_two_pods_of_a_slot_the_one_that_may_be_running_is_asked_for() {
-    let mut holding = Holding::default();
+    let mut holding = LeaseHolder::default();
     let slot = Slot("d/0".into());
     for claims in [[claim("d/0", 1, false), claim("d/0", 2, true)], [claim("d/0", 2, true), claim("d/0", 1, false)]] {
         let held = holding.ask(at(0), &all(&claims));
@@ -62,7 +62,7 @@ fn of_two_pods_of_a_slot_the_one_that_may_be_running_is_asked_for() {
 #[test]
 fn leases_of_an_earlier_run_are_kept_for_what_is_still_there() {
     let (one, other) = (Uid([1; 16]), Uid([2; 16]));
-    let mut holding = Holding::new(1, BTreeMap::from([(one, at(9)), (other, at(9))]));
+    let mut holding = LeaseHolder::new(1, BTreeMap::from([(one, at(9)), (other, at(9))]));
     holding.ask(at(0), &all(&[claim("d/0", 1, true)]));
     assert_eq!(holding.leases, BTreeMap::from([(one, at(9))]));
 }

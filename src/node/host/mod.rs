@@ -26,10 +26,10 @@ use skein_state::store::{Snapshot, WatchEvent};
 
 use super::Node;
 use super::ledger::Ledger;
-use super::message::{Leased, Message};
+use super::message::{RunLease, Message};
 use super::office::holders;
-pub(super) use health::Health;
-use holding::Holding;
+pub(super) use health::DiskHealth;
+use holding::LeaseHolder;
 use root_ca::RootCa;
 use traffic::Traffic;
 
@@ -39,9 +39,9 @@ pub(super) use machine::{Machine, WITNESS_ROLE};
 /// The state of the local machine.
 pub(super) struct Host {
     pub machine: Machine,
-    pub health: Health,
+    pub health: DiskHealth,
     kubelet: Kubelet,
-    holding: Holding,
+    holding: LeaseHolder,
     traffic: Traffic,
     root_ca: RootCa,
     /// The empty snapshot that the kubelet sees instead of the cluster once this node is removed.
@@ -63,9 +63,9 @@ impl Host {
     ) -> Self {
         Self {
             machine,
-            health: Health::default(),
+            health: DiskHealth::default(),
             kubelet: Kubelet::new(kubelet),
-            holding: Holding::new(run, leases),
+            holding: LeaseHolder::new(run, leases),
             traffic: Traffic::new(routing),
             root_ca: RootCa::new(ca_certificate),
             retired: None,
@@ -227,7 +227,7 @@ impl Node {
 
     /// Handles run-leases granted by the leader. Grants from an older term are ignored: the next leader may have given
     /// the slot to another node.
-    pub(super) fn leased(&mut self, now: Now, term: Term, run: u64, number: u64, leased: &[Leased]) {
+    pub(super) fn leased(&mut self, now: Now, term: Term, run: u64, number: u64, leased: &[RunLease]) {
         if term >= self.cluster.leading.term() {
             self.host.leased(now, &mut self.ledger, run, number, leased);
         }

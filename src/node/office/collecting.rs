@@ -6,7 +6,7 @@ use std::time::Duration;
 use skein_base::features::Feature;
 use skein_base::ids::NodeId;
 use skein_base::time::{Mono, Now};
-use skein_consensus::election::{self, ProposalId, Undecided};
+use skein_consensus::election::{self, ProposalId, ProposalError};
 use skein_state::store::{Watermark, WatermarkProgress, RecordId, Store};
 
 use crate::cluster::{Cluster, WATERMARK};
@@ -22,7 +22,7 @@ const CHECKS_PER_PERIOD: u32 = 8_640;
 const WARMUP_DIVISOR: u32 = 24;
 
 /// The leader's progress in tombstone collection.
-pub(super) struct Collecting {
+pub(super) struct TombstoneGc {
     /// Interval at which the watermark advances.
     period: Duration,
     /// Number of tombstones that triggers a collection before the period ends.
@@ -38,7 +38,7 @@ pub(super) struct Collecting {
     sure: bool,
 }
 
-impl Collecting {
+impl TombstoneGc {
     pub fn new(period: Duration, many: usize) -> Self {
         let start = Mono::default();
         Self { period, many, next_check: start, counted: start, sealed: None, proposed: None, sure: false }
@@ -104,7 +104,7 @@ impl Collecting {
     }
 
     /// Handles the outcome of a proposal.
-    pub fn decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), Undecided>) {
+    pub fn decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), ProposalError>) {
         let Some((_, acks)) = self.proposed.take_if(|(proposed, _)| *proposed == id) else { return };
         if result.is_ok() {
             // The leader holds the batch that it closed.
@@ -123,7 +123,7 @@ fn may_hurry(cluster: &Cluster, known: &Watermark, idle: bool) -> bool {
 
 impl LeaderTasks {
     /// Handles the outcome of a watermark proposal.
-    pub fn watermark_decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), Undecided>) {
+    pub fn watermark_decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), ProposalError>) {
         self.collecting.decided(store, id, result);
     }
 

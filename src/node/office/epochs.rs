@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skein_base::features::Feature;
 use skein_base::time::{Mono, Now};
-use skein_state::store::Overgrown;
+use skein_state::store::CompactionCandidate;
 
 use crate::cluster::Cluster;
 use crate::ledger::Ledger;
@@ -26,11 +26,11 @@ const MAX_CANDIDATES: usize = 64;
 
 /// The long histories found by one scan.
 #[derive(Debug)]
-struct Found {
+struct CompactionCandidates {
     since: Mono,
     /// The time of the last anti-entropy request.
     asked: Option<Mono>,
-    histories: Vec<Overgrown>,
+    histories: Vec<CompactionCandidate>,
 }
 
 /// The state of history compaction.
@@ -40,7 +40,7 @@ pub(super) struct Epochs {
     /// The time of the last scan, and the number of large records then.
     looked: (Mono, u64),
     /// The histories that wait to be compacted.
-    found: Option<Found>,
+    found: Option<CompactionCandidates>,
     /// The GC watermark at which superseded documents were last dropped.
     watermark: u64,
 }
@@ -72,7 +72,7 @@ impl Epochs {
         }
         let found = self.found.take().or_else(|| {
             let histories = ledger.store.overgrown(MAX_CANDIDATES);
-            (!histories.is_empty()).then_some(Found { since: now.mono, asked: None, histories })
+            (!histories.is_empty()).then_some(CompactionCandidates { since: now.mono, asked: None, histories })
         });
         if let Some(found) = found {
             self.cut_if_held(now, ledger, cluster, found);
@@ -80,7 +80,7 @@ impl Epochs {
     }
 
     /// Compacts one candidate, once all reachable members have completed anti-entropy with this node since the scan.
-    fn cut_if_held(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster, mut found: Found) {
+    fn cut_if_held(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster, mut found: CompactionCandidates) {
         let behind = cluster.peers.unheard_since(found.since);
         if behind.is_empty() {
             self.next = now.mono + RETRY_INTERVAL;

@@ -27,10 +27,10 @@ use skein_state::store::Snapshot;
 
 use crate::Node;
 use crate::cluster::budget::{Demand, Pool, SLOT_REGISTERS as REGISTERS};
-use crate::cluster::{Cluster, Leading};
+use crate::cluster::{Cluster, Leadership};
 use crate::host::RUN_LEASE;
 use crate::ledger::Outbox;
-use crate::message::{Held, Leased, Message};
+use crate::message::{SlotReport, RunLease, Message};
 
 /// Interval at which voters are asked to vouch while any node requests leases.
 const VOUCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,9 +80,9 @@ pub(crate) fn holders(registers: &Registers) -> impl Iterator<Item = (Slot, Hold
 
 /// The leader's state of the slots, valid for the current term only.
 #[derive(Debug, Default)]
-pub(super) struct Granting {
+pub(super) struct LeaseGranter {
     /// The last report of each node, with the number of its run.
-    said: BTreeMap<NodeId, (u64, Held)>,
+    said: BTreeMap<NodeId, (u64, SlotReport)>,
     /// Expiry of the last lease granted for each slot.
     granted: BTreeMap<Slot, Mono>,
     /// The send time of the last request that each voter has vouched for.
@@ -95,9 +95,9 @@ pub(super) struct Granting {
     deciding: BTreeMap<ProposalId, Slot>,
 }
 
-impl Granting {
+impl LeaseGranter {
     /// Stores a node's report unless a newer one is known. Returns whether it was stored.
-    fn hear(&mut self, from: NodeId, run: u64, held: Held) -> bool {
+    fn hear(&mut self, from: NodeId, run: u64, held: SlotReport) -> bool {
         let last = self.said.get(&from).map(|(run, held)| (*run, held.number));
         let newer = last.is_none_or(|last| (run, held.number) > last);
         if newer {
@@ -150,10 +150,10 @@ impl Granting {
         &mut self,
         now: Mono,
         me: NodeId,
-        leading: &Leading,
+        leading: &Leadership,
         view: &Snapshot,
         node: NodeId,
-    ) -> Option<(u64, u64, Vec<Leased>)> {
+    ) -> Option<(u64, u64, Vec<RunLease>)> {
         let until = self.vouched_until(now, me, leading.voters());
         let (run, held) = self.said.get(&node)?;
         let (run, number) = (*run, held.number);
@@ -167,8 +167,8 @@ impl Granting {
             return None;
         }
         let millis = u64::try_from(until.since(now).as_millis()).unwrap_or_default();
-        let leased: Vec<Leased> = slots.into_iter().map(|(slot, pod)| Leased { slot, pod, millis }).collect();
-        for Leased { slot, .. } in &leased {
+        let leased: Vec<RunLease> = slots.into_iter().map(|(slot, pod)| RunLease { slot, pod, millis }).collect();
+        for RunLease { slot, .. } in &leased {
             let last = self.granted.entry(slot.clone()).or_default();
             *last = (*last).max(until);
         }
@@ -249,7 +249,7 @@ fn is_out_of_service(view: &Snapshot, node: &str) -> bool {
 /// Slot holders are committed through the election, and the leader itself may request leases.
 impl Node {
     /// Handles a node's slot report. Only the leader responds.
-    pub(crate) fn asked_for_run_leases(&mut self, now: Now, from: NodeId, run: u64, held: Held) {
+    pub(crate) fn asked_for_run_leases(&mut self, now: Now, from: NodeId, run: u64, held: SlotReport) {
         if !self.cluster.leading.is_leader() || !self.may_use(Feature::RunLeases) {
             return;
         }
@@ -285,7 +285,7 @@ impl Node {
     }
 
     /// Handles the outcome of a holder proposal.
-    pub(crate) fn holder_decided(&mut self, now: Now, id: ProposalId, result: Result<(), election::Undecided>) {
+    pub(crate) fn holder_decided(&mut self, now: Now, id: ProposalId, result: Result<(), election::ProposalError>) {
         let Some(slot) = self.leader_tasks.granting.deciding.remove(&id) else { return };
         if result.is_ok()
             && let Some(holder) = holder_of(self.cluster.leading.registers(), &slot)

@@ -32,15 +32,15 @@ use super::cluster::Cluster;
 use super::ledger::Ledger;
 use super::{Config, Node};
 
-use collecting::Collecting;
+use collecting::TombstoneGc;
 use duty::SelfCheck;
 use epochs::Epochs;
-use granting::Granting;
+use granting::LeaseGranter;
 use placement::Placement;
 use rebalancing::Rebalancing;
 use reviewing::Reviews;
 use scaling::Scaling;
-use securing::Securing;
+use securing::PodSecurityState;
 use upkeep::Upkeep;
 use work::WorkQueue;
 
@@ -55,11 +55,11 @@ pub(super) struct LeaderTasks {
     pub rebalancing: Rebalancing,
     reviews: Reviews,
     scaling: Scaling,
-    securing: Securing,
+    securing: PodSecurityState,
     placement: Placement,
     self_check: SelfCheck,
-    granting: Granting,
-    collecting: Collecting,
+    granting: LeaseGranter,
+    collecting: TombstoneGc,
     epochs: Epochs,
 }
 
@@ -71,11 +71,11 @@ impl LeaderTasks {
             rebalancing: Rebalancing::default(),
             reviews: Reviews::default(),
             scaling: Scaling::default(),
-            securing: Securing::new(config.dir.clone(), config.pod_security),
+            securing: PodSecurityState::new(config.dir.clone(), config.pod_security),
             placement: Placement::default(),
             self_check: SelfCheck::default(),
-            granting: Granting::default(),
-            collecting: Collecting::new(config.watermark, config.tombstones),
+            granting: LeaseGranter::default(),
+            collecting: TombstoneGc::new(config.watermark, config.tombstones),
             epochs: Epochs::default(),
         }
     }
@@ -83,7 +83,7 @@ impl LeaderTasks {
     /// Starts the leader tasks after this node was elected.
     pub fn start(&mut self, now: Now, ledger: &mut Ledger, cluster: &Cluster) {
         self.forget_reviews(now, ledger);
-        self.granting = Granting::default();
+        self.granting = LeaseGranter::default();
         self.collecting.begin(now.mono, &mut ledger.store, cluster.peers.members.iter().count());
         self.resync();
     }
@@ -93,7 +93,7 @@ impl LeaderTasks {
         self.forget_reviews(now, ledger);
         self.work.rest();
         self.placement.rest();
-        self.granting = Granting::default();
+        self.granting = LeaseGranter::default();
     }
 
     /// Schedules a full resync of the controllers and the scheduler.

@@ -37,7 +37,7 @@ const MAX_UPDATES_PER_SEC: u32 = 50;
 const SCAN_BATCH: usize = 512;
 
 /// A pod's position in the queue.
-type Place = (Rank, Key);
+type QueuePosition = (Rank, Key);
 
 /// The queue of unscheduled pods.
 #[derive(Default)]
@@ -47,13 +47,13 @@ pub(super) struct Placement {
     /// The last pod visited, while the initial scan for pending pods runs.
     search: Option<Key>,
     /// Pods to try now.
-    fresh: BTreeSet<Place>,
+    fresh: BTreeSet<QueuePosition>,
     /// Pods that another node may have bound, and the time of their next attempt.
-    put_off: (BTreeSet<Place>, Mono),
+    put_off: (BTreeSet<QueuePosition>, Mono),
     /// Unschedulable pods.
-    stuck: BTreeMap<Place, Stuck>,
+    stuck: BTreeMap<QueuePosition, StuckPod>,
     /// The last pod tried, while a pass over the unschedulable pods runs.
-    round: Option<Bound<Place>>,
+    round: Option<Bound<QueuePosition>>,
     /// Whether a change may have made unschedulable pods fit.
     again: bool,
     /// Deadline for the next pass over the unschedulable pods.
@@ -67,7 +67,7 @@ pub(super) struct Placement {
 }
 
 /// An unschedulable pod.
-struct Stuck {
+struct StuckPod {
     /// A hash of the pod's requirements, if they alone decide where it fits.
     needs: Option<u64>,
     /// A hash of the last reported reason.
@@ -87,7 +87,7 @@ pub(super) struct SchedulingCycle {
 }
 
 /// The result of a failed scheduling attempt.
-struct Verdict {
+struct SchedulingFailure {
     reason: String,
     /// A hash of the pod's requirements, if they alone decide where it fits.
     needs: Option<u64>,
@@ -170,7 +170,7 @@ impl Placement {
         self.fresh.insert((rank, pod.key.clone()));
     }
 
-    fn place_of(&self, key: &Key) -> Place {
+    fn place_of(&self, key: &Key) -> QueuePosition {
         (self.ranks.get(key).copied().unwrap_or_default(), key.clone())
     }
 
@@ -197,7 +197,7 @@ impl Placement {
         if now >= self.put_off.1 {
             self.fresh.append(&mut self.put_off.0);
         }
-        let mut due: Vec<Place> = std::iter::from_fn(|| self.fresh.pop_first()).take(most).collect();
+        let mut due: Vec<QueuePosition> = std::iter::from_fn(|| self.fresh.pop_first()).take(most).collect();
         if self.round.is_none() && (std::mem::take(&mut self.again) || now >= self.next_round) {
             self.next_round = now + RETRY_INTERVAL;
             self.round = Some(Bound::Unbounded);
@@ -205,7 +205,7 @@ impl Placement {
         if let Some(from) = self.round.take() {
             let capacity = most - due.len();
             let stuck = self.stuck.range((from.clone(), Bound::Unbounded)).take(capacity);
-            let more: Vec<Place> = stuck.map(|(place, _)| place.clone()).collect();
+            let more: Vec<QueuePosition> = stuck.map(|(place, _)| place.clone()).collect();
             if more.len() == capacity {
                 self.round = Some(more.last().map_or(from, |last| Bound::Excluded(last.clone())));
             }
@@ -342,7 +342,7 @@ impl LeaderTasks {
                 let needs = if node.is_none() { scheduler::needs(&cycle.view, &pod) } else { None };
                 cycle.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
                 let moved = node != nominated(&pod);
-                self.report_unschedulable(now, ledger, cycle.acting_as, entry, Verdict { reason, needs, node, moved });
+                self.report_unschedulable(now, ledger, cycle.acting_as, entry, SchedulingFailure { reason, needs, node, moved });
             }
         }
     }
@@ -372,8 +372,8 @@ impl LeaderTasks {
     }
 
     /// Reports why a pod is unschedulable, unless that is already reported.
-    fn report_unschedulable(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, verdict: Verdict) {
-        let Verdict { reason, needs, node, moved } = verdict;
+    fn report_unschedulable(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, verdict: SchedulingFailure) {
+        let SchedulingFailure { reason, needs, node, moved } = verdict;
         let reason_hash = hash(&reason);
         let place = self.placement.place_of(&entry.key);
         let before = self.placement.stuck.get_mut(&place);
@@ -391,7 +391,7 @@ impl LeaderTasks {
         // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
         let is_correction = is_first && !known && !moved && status["conditions"][0]["reason"] == "Unschedulable";
         let has_to_wait = is_correction && !self.placement.may_correct(now.mono);
-        self.placement.stuck.insert(place, Stuck { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
+        self.placement.stuck.insert(place, StuckPod { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
         if has_to_wait {
             return;
         }

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use skein_base::ids::Revision;
 use skein_base::time::{Mono, Now};
-use skein_object::admission::{Operation, Reach, forms};
+use skein_object::admission::{Operation, RequestMatcher, forms};
 use skein_object::kinds::{
     LIMIT_RANGE, MUTATING_WEBHOOK_CONFIGURATION, NAMESPACE, VALIDATING_ADMISSION_POLICY,
     VALIDATING_WEBHOOK_CONFIGURATION,
@@ -42,15 +42,15 @@ const SOURCES: [&Kind; 3] =
 #[derive(Default)]
 pub(super) struct Reviews {
     /// The match rules of webhooks and policies, and the revisions of [`SOURCES`] at which they were read.
-    reaches: Vec<Reach>,
+    reaches: Vec<RequestMatcher>,
     read: [Revision; 3],
-    asked: BTreeMap<u64, Asked>,
+    asked: BTreeMap<u64, PendingReview>,
     asks: u64,
-    plans: BTreeMap<Work, Held>,
+    plans: BTreeMap<Work, HeldPlan>,
 }
 
 /// A change under review.
-struct Asked {
+struct PendingReview {
     work: Work,
     change: Change,
     acting_as: ActingAs,
@@ -58,7 +58,7 @@ struct Asked {
 }
 
 /// A plan with changes under review.
-struct Held {
+struct HeldPlan {
     changes: usize,
     refused: bool,
     notes: Vec<Note>,
@@ -76,7 +76,7 @@ impl Reviews {
             (self.read, self.reaches) = (now, read(view));
         }
         let namespace = || Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, &*key.namespace))?.labels));
-        let wants = |reach: &Reach| {
+        let wants = |reach: &RequestMatcher| {
             let form = reach.form(Operation::Create, key.kind, "", forms(key.kind));
             let selects =
                 |form| reach.selects(Operation::Create, form, "", &key.name, [object, &Value::Null], namespace);
@@ -93,11 +93,11 @@ fn is_limited(view: &Snapshot, key: &Key) -> bool {
     quota::is_counted(key.kind) && view.tally(&key.namespace).is_some() || limits::concern(key.kind) && has_range()
 }
 
-fn read(view: &Snapshot) -> Vec<Reach> {
+fn read(view: &Snapshot) -> Vec<RequestMatcher> {
     let all = SOURCES.into_iter().flat_map(|kind| view.list(kind, None)).map(|entry| entry.value());
     let reaches = all.flat_map(|object| match object["webhooks"].as_array() {
-        Some(hooks) => hooks.iter().map(Reach::of).collect(),
-        None => vec![Reach::of(&object["spec"]["matchConstraints"])],
+        Some(hooks) => hooks.iter().map(RequestMatcher::of).collect(),
+        None => vec![RequestMatcher::of(&object["spec"]["matchConstraints"])],
     });
     reaches.collect()
 }
@@ -119,8 +119,8 @@ impl Reviews {
         let id = self.asks;
         let by = skein_control::controllers::account(work.0);
         ledger.out.push(Effect::Review(Box::new(Review { id, by, change: change.clone() })));
-        self.asked.insert(id, Asked { work: work.clone(), change, acting_as, until: now.mono + REVIEW_TIMEOUT });
-        let held = Held { changes: 0, refused: false, notes: Vec::new() };
+        self.asked.insert(id, PendingReview { work: work.clone(), change, acting_as, until: now.mono + REVIEW_TIMEOUT });
+        let held = HeldPlan { changes: 0, refused: false, notes: Vec::new() };
         self.plans.entry(work.clone()).or_insert(held).changes += 1;
         None
     }
@@ -136,7 +136,7 @@ impl Reviews {
 impl LeaderTasks {
     /// Drops all reviews in flight when this node becomes the leader or steps down.
     pub(super) fn forget_reviews(&mut self, now: Now, ledger: &mut Ledger) {
-        for (_, Asked { work, .. }) in std::mem::take(&mut self.reviews.asked) {
+        for (_, PendingReview { work, .. }) in std::mem::take(&mut self.reviews.asked) {
             self.work.change_shown(&work, now.mono);
             self.reviews.plans.entry(work.clone()).and_modify(|held| held.notes.clear());
             self.answered_for(now, ledger, &work);
@@ -148,7 +148,7 @@ impl LeaderTasks {
         let Some(held) = self.reviews.plans.get_mut(work) else { return };
         held.changes -= 1;
         if held.changes == 0
-            && let Some(Held { refused, notes, .. }) = self.reviews.plans.remove(work)
+            && let Some(HeldPlan { refused, notes, .. }) = self.reviews.plans.remove(work)
         {
             self.work.handed_in(now, ledger, work, refused, notes, false);
         }
@@ -159,7 +159,7 @@ impl Node {
     /// Handles the result of a review: commits the mutated change, or records the denial.
     pub(crate) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, String>) {
         // A review requested in an earlier leadership period is no longer known.
-        let Some(Asked { work, change, acting_as, .. }) = self.leader_tasks.reviews.asked.remove(&id) else { return };
+        let Some(PendingReview { work, change, acting_as, .. }) = self.leader_tasks.reviews.asked.remove(&id) else { return };
         let made = match result {
             Ok(change)
                 if self.may_act(now) == Some(acting_as)

@@ -1,7 +1,7 @@
 //! Collects metrics for HorizontalPodAutoscalers, and reconciles each autoscaler once per collection.
 //!
 //! Nodes measure their own pods, so the API layer queries them. All autoscalers' queries go out as one
-//! [`Effect::Measure`] and come back as [`Input::Measured`](crate::Input::Measured). The result is lost if the
+//! [`Effect::Measure`] and come back as [`Input::CollectedMetrics`](crate::Input::CollectedMetrics). The result is lost if the
 //! agent exits.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
-use skein_control::controllers::{self, Controller, Load, Measured, Plan};
+use skein_control::controllers::{self, Controller, Load, CollectedMetrics, Plan};
 use skein_object::Key;
 use skein_object::kinds::HORIZONTAL_POD_AUTOSCALER;
 use skein_state::store::Snapshot;
@@ -25,7 +25,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Scaling {
     next: Mono,
-    measured: Measured,
+    measured: CollectedMetrics,
     /// The autoscalers that have not processed the latest metrics yet.
     fresh: BTreeSet<Key>,
     memories: BTreeMap<Uid, Load>,
@@ -64,7 +64,7 @@ impl Node {
     }
 
     /// Queues all autoscalers to process new metrics.
-    pub(crate) fn measured(&mut self, now: Now, measured: Measured) {
+    pub(crate) fn measured(&mut self, now: Now, measured: CollectedMetrics) {
         let view = self.ledger.store.snapshot();
         let keys: BTreeSet<Key> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.key.clone()).collect();
         let work = keys.iter().map(|key| (Controller::HorizontalPodAutoscaler, key.clone()));

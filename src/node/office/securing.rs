@@ -21,14 +21,14 @@ use crate::ledger::{Ledger, Waiter};
 use super::work::{Work, reason};
 
 /// This agent's pod security settings.
-pub(super) struct Securing {
+pub(super) struct PodSecurityState {
     /// The agent's data directory, which pods must not access.
     dir: PathBuf,
     /// The level to which the cluster's default still has to be raised.
     wanted: Option<Level>,
 }
 
-impl Securing {
+impl PodSecurityState {
     pub fn new(dir: PathBuf, wanted: Option<Level>) -> Self {
         Self { dir, wanted }
     }

@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, MESH_ADDRESS};
 use crate::host::Machine;
 use crate::ledger::Ledger;
 
-use super::securing::Securing;
+use super::securing::PodSecurityState;
 
 /// Namespaces that are created if they are missing.
 pub const NAMESPACES: [&str; 4] = ["default", NODE_LEASES, "kube-public", "kube-system"];
@@ -51,7 +51,7 @@ impl Upkeep {
         ledger: &mut Ledger,
         cluster: &mut Cluster,
         machine: &Machine,
-        securing: &mut Securing,
+        securing: &mut PodSecurityState,
     ) {
         self.next = now.mono + UPKEEP_INTERVAL;
         cluster.show_leader(now, ledger);

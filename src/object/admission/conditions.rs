@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::cel::{Budget, Fault, Program, Shape, Val};
+use crate::cel::{Budget, EvalError, Program, StaticType, Val};
 use crate::custom::Type;
 
 /// CEL variables available to match conditions.
@@ -17,7 +17,7 @@ pub struct Conditions(Vec<Result<Program, String>>);
 impl Conditions {
     /// Compiles a `matchConditions` list. Compile errors are reported on evaluation.
     pub fn of(json: &Value) -> Self {
-        let names = VARIABLES.map(|name| (name, Shape::Any));
+        let names = VARIABLES.map(|name| (name, StaticType::Any));
         let texts = json.as_array().into_iter().flatten().map(|c| c["expression"].as_str().unwrap_or_default());
         let read = |text| Program::compile(text, &names, Some(Type::Boolean)).map_err(|bad| bad.to_string());
         Self(texts.map(read).collect())
@@ -40,8 +40,8 @@ impl Conditions {
                 Ok(Ok(Val::Bool(true))) => {}
                 Ok(Ok(Val::Bool(false))) => return Ok(false),
                 Ok(Ok(_)) => errors.push("match condition must evaluate to a bool".to_owned()),
-                Ok(Err(Fault::Error(why))) => errors.push(why),
-                Ok(Err(Fault::Cost)) => errors.push("match conditions: running out of cost budget".to_owned()),
+                Ok(Err(EvalError::Error(why))) => errors.push(why),
+                Ok(Err(EvalError::Cost)) => errors.push("match conditions: running out of cost budget".to_owned()),
                 Err(why) => errors.push(why.clone()),
             }
         }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use super::{Conditions, Reach};
+use super::{Conditions, RequestMatcher};
 
 /// Default for `timeoutSeconds`.
 const DEFAULT_TIMEOUT_SECS: u64 = 10;
@@ -17,7 +17,7 @@ pub struct Hook {
     /// Name of the webhook.
     pub name: String,
     /// Rules and selectors for the requests sent to the webhook.
-    pub reach: Reach,
+    pub reach: RequestMatcher,
     /// Whether the request proceeds if the call fails (`failurePolicy: Ignore`).
     pub ignores_failure: bool,
     /// Whether `sideEffects` allows calling the webhook for dry-run requests.
@@ -27,7 +27,7 @@ pub struct Hook {
     /// Timeout of a call, 1 to 30 s.
     pub timeout: Duration,
     /// Address of the webhook.
-    pub at: Place,
+    pub at: WebhookTarget,
     /// PEM-encoded CA certificates that verify the webhook's serving certificate.
     pub ca_bundle: Vec<u8>,
     /// The webhook's `matchConditions`.
@@ -36,7 +36,7 @@ pub struct Hook {
 
 /// The address of a webhook, from its `clientConfig`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum WebhookTarget {
     /// A Service.
     Service {
         /// Namespace of the Service.
@@ -58,8 +58,8 @@ impl Hook {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let config = &json["clientConfig"];
         let at = match (&config["service"], config["url"].as_str()) {
-            (_, Some(url)) => Place::Url(url.to_owned()),
-            (service, None) => Place::Service {
+            (_, Some(url)) => WebhookTarget::Url(url.to_owned()),
+            (service, None) => WebhookTarget::Service {
                 namespace: text(&service["namespace"]),
                 name: service["name"].as_str()?.to_owned(),
                 // No Service has port 0: with a port out of range the call fails, and the failure policy applies.
@@ -69,7 +69,7 @@ impl Hook {
         };
         Some(Self {
             name: json["name"].as_str()?.to_owned(),
-            reach: Reach::of(json),
+            reach: RequestMatcher::of(json),
             ignores_failure: json["failurePolicy"] == "Ignore",
             dry_runs: matches!(json["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
             reinvoked: json["reinvocationPolicy"] == "IfNeeded",
@@ -91,7 +91,7 @@ mod tests {
     fn a_hook_is_read_with_upstreams_defaults() {
         let hook = json!({"name": "a", "clientConfig": {"service": {"namespace": "n", "name": "s"}}});
         let hook = Hook::of(&hook).unwrap();
-        let at = Place::Service { namespace: "n".into(), name: "s".into(), port: 443, path: "/".into() };
+        let at = WebhookTarget::Service { namespace: "n".into(), name: "s".into(), port: 443, path: "/".into() };
         assert_eq!((hook.at.clone(), hook.timeout), (at, Duration::from_secs(10)));
         assert!(!hook.ignores_failure && !hook.reinvoked && !hook.dry_runs);
     }

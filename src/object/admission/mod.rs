@@ -6,9 +6,9 @@ mod policy;
 mod reach;
 
 pub use conditions::{Conditions, VARIABLES};
-pub use hook::{Hook, Place};
-pub use policy::{Binding, Denied, Missing, Params, Policy, faults as policy_faults};
-pub use reach::{MatchError, Reach, forms};
+pub use hook::{Hook, WebhookTarget};
+pub use policy::{Binding, Denied, ParamNotFoundAction, ParamRef, Policy, faults as policy_faults};
+pub use reach::{MatchError, RequestMatcher, forms};
 
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 
-use crate::cel::{Budget, Fault, Program, Shape, Val};
+use crate::cel::{Budget, EvalError, Program, StaticType, Val};
 use crate::custom::Type;
 use crate::selector::{BadSelector, Selector};
 
-use super::{Conditions, VARIABLES, Reach};
+use super::{Conditions, VARIABLES, RequestMatcher};
 
 /// CEL variables available to policy expressions.
 const POLICY_VARIABLES: [&str; 6] = [VARIABLES[0], VARIABLES[1], VARIABLES[2], "params", "namespaceObject", "variables"];
@@ -20,24 +20,24 @@ pub struct Policy {
     /// Name of the policy.
     pub name: String,
     /// The policy's `matchConstraints`.
-    pub reach: Reach,
+    pub reach: RequestMatcher,
     /// The policy's `matchConditions`.
     pub conditions: Conditions,
     /// Whether evaluation errors are ignored (`failurePolicy: Ignore`).
     pub ignores_failure: bool,
     /// The `apiVersion` and `kind` from `paramKind`, if the policy takes parameters.
     pub params: Option<(String, String)>,
-    variables: Vec<(String, Read)>,
+    variables: Vec<(String, Compiled)>,
     validations: Vec<Validation>,
 }
 
 /// A compiled expression, or its compile error.
-type Read = Result<Program, String>;
+type Compiled = Result<Program, String>;
 
 #[derive(Clone, Debug)]
 struct Validation {
     text: String,
-    rule: Read,
+    rule: Compiled,
     message: String,
     better_message: Option<Program>,
     reason: String,
@@ -60,9 +60,9 @@ pub struct Binding {
     /// Name of the bound policy.
     pub policy: String,
     /// The binding's `paramRef`.
-    pub params: Option<Params>,
+    pub params: Option<ParamRef>,
     /// The binding's `matchResources`, which narrow the requests that the policy matches.
-    pub reach: Option<Reach>,
+    pub reach: Option<RequestMatcher>,
     /// Whether `validationActions` includes `Deny`.
     pub denies: bool,
     /// Whether `validationActions` includes `Warn`.
@@ -71,7 +71,7 @@ pub struct Binding {
 
 /// A binding's `paramRef`, which selects the parameter objects.
 #[derive(Clone, Debug)]
-pub struct Params {
+pub struct ParamRef {
     /// Name of a single parameter object.
     pub name: Option<String>,
     /// Namespace of the parameter objects; defaults to that of the request.
@@ -79,12 +79,12 @@ pub struct Params {
     /// Label selector for the parameter objects.
     pub selector: Option<Result<Selector, BadSelector>>,
     /// Action to take if no parameter object is found.
-    pub missing: Missing,
+    pub missing: ParamNotFoundAction,
 }
 
 /// A binding's `parameterNotFoundAction`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Missing {
+pub enum ParamNotFoundAction {
     /// The binding is skipped.
     Allow,
     /// Missing parameters count as a failure.
@@ -95,8 +95,8 @@ fn text(json: &Value) -> String {
     json.as_str().unwrap_or_default().trim().to_owned()
 }
 
-fn read(json: &Value, wanted: Option<Type>) -> Read {
-    Program::compile(&text(json), &POLICY_VARIABLES.map(|name| (name, Shape::Any)), wanted).map_err(|bad| bad.to_string())
+fn read(json: &Value, wanted: Option<Type>) -> Compiled {
+    Program::compile(&text(json), &POLICY_VARIABLES.map(|name| (name, StaticType::Any)), wanted).map_err(|bad| bad.to_string())
 }
 
 /// Returns the compile errors in a policy's `spec` as `(list, index, field, message)`.
@@ -133,7 +133,7 @@ impl Policy {
         let params = &spec["paramKind"];
         Some(Self {
             name: json["metadata"]["name"].as_str()?.to_owned(),
-            reach: Reach::of(&spec["matchConstraints"]),
+            reach: RequestMatcher::of(&spec["matchConstraints"]),
             conditions: Conditions::of(&spec["matchConditions"]),
             ignores_failure: spec["failurePolicy"] == "Ignore",
             params: params.is_object().then(|| (text(&params["apiVersion"]), text(&params["kind"]))),
@@ -184,8 +184,8 @@ impl Policy {
                     better.or(given).map_or_else(|| format!("failed expression: {}", rule.text), str::to_owned);
                 Some(Denied { message, reason: rule.reason.clone() })
             }
-            Err(Fault::Error(why)) => failed(&why),
-            Err(Fault::Cost) => failed("operation cancelled: actual cost limit exceeded"),
+            Err(EvalError::Error(why)) => failed(&why),
+            Err(EvalError::Cost) => failed("operation cancelled: actual cost limit exceeded"),
         }
     }
 }
@@ -203,16 +203,16 @@ impl Binding {
             name: json["metadata"]["name"].as_str()?.to_owned(),
             policy: text(&spec["policyName"]),
             params: if params.is_object() {
-                Some(Params {
+                Some(ParamRef {
                     name: named(&params["name"]),
                     namespace: named(&params["namespace"]),
                     selector: (!selector.is_null()).then(|| Selector::of_object(selector)),
-                    missing: if params["parameterNotFoundAction"] == "Allow" { Missing::Allow } else { Missing::Deny },
+                    missing: if params["parameterNotFoundAction"] == "Allow" { ParamNotFoundAction::Allow } else { ParamNotFoundAction::Deny },
                 })
             } else {
                 None
             },
-            reach: reach.is_object().then(|| Reach::of(reach)),
+            reach: reach.is_object().then(|| RequestMatcher::of(reach)),
             denies: acts("Deny"),
             warns: acts("Warn"),
         })

@@ -13,7 +13,7 @@ use super::Operation;
 
 /// The rules and selectors that decide which requests a webhook, policy or binding applies to.
 #[derive(Clone, Debug)]
-pub struct Reach {
+pub struct RequestMatcher {
     rules: Vec<Rule>,
     excluded: Vec<Rule>,
     namespaces: Result<Selector, BadSelector>,
@@ -86,7 +86,7 @@ impl Rule {
     }
 }
 
-impl Reach {
+impl RequestMatcher {
     /// Parses the rules and selectors of a webhook, or of `matchConstraints` or `matchResources`.
     pub fn of(json: &Value) -> Self {
         let selector = |value: &Value| {
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     fn wants(rule: &Value, operation: Operation, kind: &'static Kind, subresource: &str) -> bool {
-        let reach = Reach::of(&json!({"rules": [rule], "matchPolicy": "Exact"}));
+        let reach = RequestMatcher::of(&json!({"rules": [rule], "matchPolicy": "Exact"}));
         reach.form(operation, kind, subresource, forms(kind)).is_some()
     }
 
@@ -221,7 +221,7 @@ mod tests {
         let rule =
             json!({"operations": ["*"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"], "resources": ["*"]});
         for (policy, version) in [("Equivalent", Some("v1")), ("Exact", None)] {
-            let reach = Reach::of(&json!({"rules": [rule], "matchPolicy": policy}));
+            let reach = RequestMatcher::of(&json!({"rules": [rule], "matchPolicy": policy}));
             let kind = &HORIZONTAL_POD_AUTOSCALER;
             let form = reach.form(Operation::Create, kind, "", forms(kind));
             assert_eq!(form.map(|form| form.version), version);
@@ -242,7 +242,7 @@ mod tests {
             (json!({"resourceRules": [any], "namespaceSelector": {"matchLabels": {"env": "test"}}}), true),
             (json!({"resourceRules": [any], "namespaceSelector": {"matchLabels": {"env": "live"}}}), false),
         ] {
-            let read = Reach::of(&reach);
+            let read = RequestMatcher::of(&reach);
             let found =
                 read.selects(Operation::Create, &POD, "", "a", [&pod, &Value::Null], || Some(Arc::clone(&labels)));
             assert_eq!(found, Ok(selected), "{reach}");
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn an_unknown_namespace_is_not_taken_for_an_unselected_one() {
-        let reach = Reach::of(&json!({"namespaceSelector": {"matchLabels": {"env": "live"}}}));
+        let reach = RequestMatcher::of(&json!({"namespaceSelector": {"matchLabels": {"env": "live"}}}));
         let found = reach.selects(Operation::Create, &POD, "", "a", [&json!({}), &Value::Null], || None);
         assert_eq!(found, Err(MatchError::NoNamespace));
     }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::custom::{Pattern, Schema, Type};
 
-use super::expr::{Call, Expr, How, Literal, Loop, Name, Op, Select, Sort};
-use super::functions::{self, Known};
+use super::expr::{Call, Expr, SelectMode, Literal, Comprehension, Name, Op, Select, ComprehensionKind};
+use super::functions::{self, FunctionSupport};
 use super::run::type_named;
 
 /// The static type of a CEL value.
 #[derive(Clone, Copy, Debug)]
-pub enum Shape<'s> {
+pub enum StaticType<'s> {
     /// Unknown until runtime (`dyn`).
     Any,
     /// A resource with this schema, plus `apiVersion`, `kind` and `metadata`.
@@ -22,7 +22,7 @@ pub enum Shape<'s> {
     Is(Type),
 }
 
-impl Shape<'_> {
+impl StaticType<'_> {
     /// Returns the type of the value, if it is known.
     fn kind(self) -> Option<Type> {
         match self {
@@ -37,7 +37,7 @@ impl Shape<'_> {
 
 /// An error from type-checking an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum CheckError {
     /// The expression is invalid. Holds the character offset and the message.
     Wrong(usize, String),
     /// The expression uses a Kubernetes CEL function that is not implemented.
@@ -46,7 +46,7 @@ pub enum Refused {
 
 /// Information collected while checking a valid expression.
 #[derive(Debug, Default)]
-pub struct Facts {
+pub struct CheckOutput {
     /// Variables that the expression reads.
     pub reads: BTreeSet<String>,
     /// Precompiled regular expression literals, by source text.
@@ -58,27 +58,27 @@ pub struct Facts {
 ///
 /// # Errors
 /// [`CheckError`] for the first problem found.
-pub fn check<'s>(expr: &mut Expr, names: &[(&str, Shape<'s>)], wanted: Option<Type>) -> Result<Facts, Refused> {
+pub fn check<'s>(expr: &mut Expr, names: &[(&str, StaticType<'s>)], wanted: Option<Type>) -> Result<CheckOutput, CheckError> {
     let names = names.iter().map(|(name, shape)| ((*name).to_owned(), *shape)).collect::<Vec<_>>();
-    let mut checker = Checker { outer: names.len(), names, facts: Facts::default() };
+    let mut checker = Checker { outer: names.len(), names, facts: CheckOutput::default() };
     let found = checker.shape(expr)?;
     if let Some(wanted) = wanted.filter(|wanted| found.kind().is_some_and(|kind| kind != *wanted)) {
         let wanted = if wanted == Type::Boolean { "bool" } else { wanted.name() };
-        return Err(Refused::Wrong(0, format!("must evaluate to a {wanted}")));
+        return Err(CheckError::Wrong(0, format!("must evaluate to a {wanted}")));
     }
     Ok(checker.facts)
 }
 
 struct Checker<'s> {
     /// Names in scope with their types, innermost last.
-    names: Vec<(String, Shape<'s>)>,
+    names: Vec<(String, StaticType<'s>)>,
     /// Number of leading entries in `names` that are top-level variables.
     outer: usize,
-    facts: Facts,
+    facts: CheckOutput,
 }
 
 impl<'s> Checker<'s> {
-    fn shape(&mut self, expr: &mut Expr) -> Result<Shape<'s>, Refused> {
+    fn shape(&mut self, expr: &mut Expr) -> Result<StaticType<'s>, CheckError> {
         match expr {
             Expr::Literal(literal) => Ok(written(literal)),
             Expr::Name(name) => self.named(name),
@@ -86,62 +86,62 @@ impl<'s> Checker<'s> {
             Expr::Index(index) => {
                 let of = self.shape(&mut index.of)?;
                 self.shape(&mut index.at)?;
-                Ok(if index.optional { Shape::Any } else { element(of) })
+                Ok(if index.optional { StaticType::Any } else { element(of) })
             }
             Expr::List(items) => {
                 items.iter_mut().try_for_each(|(_, item)| self.shape(item).map(drop))?;
-                Ok(Shape::Is(Type::Array))
+                Ok(StaticType::Is(Type::Array))
             }
             Expr::Map(entries) => {
                 for (_, key, value) in entries {
                     self.shape(key)?;
                     self.shape(value)?;
                 }
-                Ok(Shape::Is(Type::Object))
+                Ok(StaticType::Is(Type::Object))
             }
             Expr::And(parts) | Expr::Or(parts) => {
                 parts.iter_mut().try_for_each(|part| self.condition(part))?;
-                Ok(Shape::Is(Type::Boolean))
+                Ok(StaticType::Is(Type::Boolean))
             }
             Expr::Not(inner) => {
                 self.condition(inner)?;
-                Ok(Shape::Is(Type::Boolean))
+                Ok(StaticType::Is(Type::Boolean))
             }
             Expr::If(parts) => {
                 let [condition, yes, no] = &mut **parts;
                 self.condition(condition)?;
                 let (yes, no) = (self.shape(yes)?, self.shape(no)?);
-                Ok(yes.kind().filter(|kind| no.kind() == Some(*kind)).map_or(Shape::Any, Shape::Is))
+                Ok(yes.kind().filter(|kind| no.kind() == Some(*kind)).map_or(StaticType::Any, StaticType::Is))
             }
-            Expr::Minus(inner) => self.shape(inner).map(|_| Shape::Any),
+            Expr::Minus(inner) => self.shape(inner).map(|_| StaticType::Any),
             Expr::Pair(op, parts) => {
                 parts.iter_mut().try_for_each(|part| self.shape(part).map(drop))?;
                 let adds = matches!(op, Op::Add | Op::Subtract | Op::Multiply | Op::Divide | Op::Modulo);
-                Ok(if adds { Shape::Any } else { Shape::Is(Type::Boolean) })
+                Ok(if adds { StaticType::Any } else { StaticType::Is(Type::Boolean) })
             }
             Expr::Call(call) => self.call(call),
             Expr::Loop(inner) => self.each(inner),
             Expr::Bind(bind) => {
                 let value = self.shape(&mut bind.value)?;
-                let value = if bind.how == super::expr::Binding::Plain { value } else { Shape::Any };
+                let value = if bind.how == super::expr::Binding::Plain { value } else { StaticType::Any };
                 self.names.push((bind.name.clone(), value));
                 let body = self.shape(&mut bind.body)?;
                 self.names.pop();
-                Ok(if bind.how == super::expr::Binding::Plain { body } else { Shape::Any })
+                Ok(if bind.how == super::expr::Binding::Plain { body } else { StaticType::Any })
             }
         }
     }
 
     /// Checks an expression that must be a boolean.
-    fn condition(&mut self, expr: &mut Expr) -> Result<(), Refused> {
+    fn condition(&mut self, expr: &mut Expr) -> Result<(), CheckError> {
         let kind = self.shape(expr)?.kind();
         match kind.filter(|kind| *kind != Type::Boolean) {
             None => Ok(()),
-            Some(kind) => Err(Refused::Wrong(0, format!("expected type 'bool' but found '{}'", kind.name()))),
+            Some(kind) => Err(CheckError::Wrong(0, format!("expected type 'bool' but found '{}'", kind.name()))),
         }
     }
 
-    fn named(&mut self, name: &Name) -> Result<Shape<'s>, Refused> {
+    fn named(&mut self, name: &Name) -> Result<StaticType<'s>, CheckError> {
         if let Some(at) = self.names.iter().rposition(|(known, _)| *known == name.name) {
             if at < self.outer {
                 self.facts.reads.insert(name.name.clone());
@@ -149,25 +149,25 @@ impl<'s> Checker<'s> {
             return Ok(self.names[at].1);
         }
         if type_named(&name.name).is_some() {
-            return Ok(Shape::Any);
+            return Ok(StaticType::Any);
         }
         if functions::is_missing_family(&name.name) {
-            return Err(Refused::Missing(name.name.clone()));
+            return Err(CheckError::Missing(name.name.clone()));
         }
         Err(undeclared(name.at, &name.name))
     }
 
-    fn select(&mut self, select: &mut Select) -> Result<Shape<'s>, Refused> {
+    fn select(&mut self, select: &mut Select) -> Result<StaticType<'s>, CheckError> {
         let of = self.shape(&mut select.of)?;
         let member = member(of, select)?;
         Ok(match select.how {
-            How::Value => member,
-            How::Has => Shape::Is(Type::Boolean),
-            How::Optional => Shape::Any,
+            SelectMode::Value => member,
+            SelectMode::Has => StaticType::Is(Type::Boolean),
+            SelectMode::Optional => StaticType::Any,
         })
     }
 
-    fn call(&mut self, call: &mut Call) -> Result<Shape<'s>, Refused> {
+    fn call(&mut self, call: &mut Call) -> Result<StaticType<'s>, CheckError> {
         let is_variable =
             |name: &Expr| matches!(name, Expr::Name(name) if self.names.iter().any(|(n, _)| *n == name.name));
         if !call.target.as_ref().is_some_and(is_variable)
@@ -180,96 +180,96 @@ impl<'s> Checker<'s> {
         }
         call.args.iter_mut().try_for_each(|arg| self.shape(arg).map(drop))?;
         match functions::known(&call.name, call.target.is_some(), call.args.len()) {
-            Known::Yes => {}
-            Known::Missing => return Err(Refused::Missing(call.name.clone())),
-            Known::No => return Err(undeclared(call.at, &call.name)),
+            FunctionSupport::Yes => {}
+            FunctionSupport::Missing => return Err(CheckError::Missing(call.name.clone())),
+            FunctionSupport::No => return Err(undeclared(call.at, &call.name)),
         }
         // The pattern follows the string, which is either the receiver or the first argument.
         let form = call.args.get(usize::from(call.target.is_none()));
         if let ("matches" | "find" | "findAll", Some(Expr::Literal(Literal::Text(form)))) = (&*call.name, form) {
             let pattern = Pattern::of(form);
             if pattern.regex().is_none() {
-                return Err(Refused::Wrong(call.at, format!("invalid {} argument", call.name)));
+                return Err(CheckError::Wrong(call.at, format!("invalid {} argument", call.name)));
             }
             self.facts.patterns.insert(form.clone(), pattern);
         }
         let is_test =
             call.name.starts_with("is") || ["matches", "startsWith", "endsWith", "contains"].contains(&&*call.name);
-        Ok(if is_test { Shape::Is(Type::Boolean) } else { Shape::Any })
+        Ok(if is_test { StaticType::Is(Type::Boolean) } else { StaticType::Any })
     }
 
-    fn each(&mut self, inner: &mut Loop) -> Result<Shape<'s>, Refused> {
+    fn each(&mut self, inner: &mut Comprehension) -> Result<StaticType<'s>, CheckError> {
         let over = self.shape(&mut inner.over)?;
         let depth = self.names.len();
-        let one = if over.kind() == Some(Type::Array) { element(over) } else { Shape::Any };
-        let shapes = if inner.names.len() == 1 { [one, Shape::Any] } else { [Shape::Any, element(over)] };
+        let one = if over.kind() == Some(Type::Array) { element(over) } else { StaticType::Any };
+        let shapes = if inner.names.len() == 1 { [one, StaticType::Any] } else { [StaticType::Any, element(over)] };
         self.names.extend(inner.names.iter().cloned().zip(shapes));
         if let Some(filter) = &mut inner.filter {
             self.condition(filter)?;
         }
-        if matches!(inner.sort, Sort::Map | Sort::MapOfKeys) {
+        if matches!(inner.sort, ComprehensionKind::Map | ComprehensionKind::MapOfKeys) {
             self.shape(&mut inner.body)?;
         } else {
             self.condition(&mut inner.body)?;
         }
         self.names.truncate(depth);
         Ok(match inner.sort {
-            Sort::All | Sort::Exists | Sort::ExistsOne => Shape::Is(Type::Boolean),
-            Sort::Filter if over.kind() == Some(Type::Array) => over,
-            Sort::Filter | Sort::Map => Shape::Is(Type::Array),
-            Sort::MapOfKeys => Shape::Is(Type::Object),
+            ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => StaticType::Is(Type::Boolean),
+            ComprehensionKind::Filter if over.kind() == Some(Type::Array) => over,
+            ComprehensionKind::Filter | ComprehensionKind::Map => StaticType::Is(Type::Array),
+            ComprehensionKind::MapOfKeys => StaticType::Is(Type::Object),
         })
     }
 }
 
-fn undeclared(at: usize, name: &str) -> Refused {
-    Refused::Wrong(at, format!("undeclared reference to '{name}' (in container '')"))
+fn undeclared(at: usize, name: &str) -> CheckError {
+    CheckError::Wrong(at, format!("undeclared reference to '{name}' (in container '')"))
 }
 
-fn written<'s>(literal: &Literal) -> Shape<'s> {
+fn written<'s>(literal: &Literal) -> StaticType<'s> {
     match literal {
-        Literal::Bool(_) => Shape::Is(Type::Boolean),
-        Literal::Text(_) => Shape::Is(Type::String),
-        Literal::Int(_) => Shape::Is(Type::Integer),
-        Literal::Double(_) => Shape::Is(Type::Number),
-        Literal::Null | Literal::Uint(_) | Literal::Bytes(_) => Shape::Any,
+        Literal::Bool(_) => StaticType::Is(Type::Boolean),
+        Literal::Text(_) => StaticType::Is(Type::String),
+        Literal::Int(_) => StaticType::Is(Type::Integer),
+        Literal::Double(_) => StaticType::Is(Type::Number),
+        Literal::Null | Literal::Uint(_) | Literal::Bytes(_) => StaticType::Any,
     }
 }
 
 /// Returns the element type of a list or the value type of a map.
-fn element(of: Shape<'_>) -> Shape<'_> {
+fn element(of: StaticType<'_>) -> StaticType<'_> {
     match of {
-        Shape::Of(schema) => schema.items.as_deref().or(schema.values.as_deref()).map_or(Shape::Any, Shape::Of),
-        _ => Shape::Any,
+        StaticType::Of(schema) => schema.items.as_deref().or(schema.values.as_deref()).map_or(StaticType::Any, StaticType::Of),
+        _ => StaticType::Any,
     }
 }
 
 /// Returns the type of the selected field, or an error if the schema does not define it.
-fn member<'s>(of: Shape<'s>, select: &Select) -> Result<Shape<'s>, Refused> {
+fn member<'s>(of: StaticType<'s>, select: &Select) -> Result<StaticType<'s>, CheckError> {
     let schema = match of {
-        Shape::Object(schema) | Shape::Of(schema) => schema,
-        Shape::Any => return Ok(Shape::Any),
-        Shape::Is(Type::Object) => return Ok(Shape::Any),
-        Shape::Is(kind) => return Err(unselectable(select, kind)),
+        StaticType::Object(schema) | StaticType::Of(schema) => schema,
+        StaticType::Any => return Ok(StaticType::Any),
+        StaticType::Is(Type::Object) => return Ok(StaticType::Any),
+        StaticType::Is(kind) => return Err(unselectable(select, kind)),
     };
     match of.kind() {
         Some(Type::Object) => {}
         Some(kind) => return Err(unselectable(select, kind)),
-        None => return Ok(Shape::Any),
+        None => return Ok(StaticType::Any),
     }
     let name = select.unescaped.as_ref().unwrap_or(&select.field);
     let is_common = ["apiVersion", "kind", "metadata"].contains(&name.as_str());
-    if is_common && (schema.embedded || matches!(of, Shape::Object(_))) {
-        return Ok(Shape::Any);
+    if is_common && (schema.embedded || matches!(of, StaticType::Object(_))) {
+        return Ok(StaticType::Any);
     }
     let found = schema.member(name).or_else(|| schema.member(&select.field));
     match found {
-        Some(found) => Ok(Shape::Of(found)),
-        None if schema.preserves => Ok(Shape::Any),
-        None => Err(Refused::Wrong(select.at, format!("undefined field '{}'", select.field))),
+        Some(found) => Ok(StaticType::Of(found)),
+        None if schema.preserves => Ok(StaticType::Any),
+        None => Err(CheckError::Wrong(select.at, format!("undefined field '{}'", select.field))),
     }
 }
 
-fn unselectable(select: &Select, kind: Type) -> Refused {
-    Refused::Wrong(select.at, format!("type '{}' does not support field selection", kind.name()))
+fn unselectable(select: &Select, kind: Type) -> CheckError {
+    CheckError::Wrong(select.at, format!("type '{}' does not support field selection", kind.name()))
 }

@@ -1,14 +1,14 @@
 //! Evaluation of CEL comprehensions (`all`, `exists`, `map`, `filter` and others) over lists and maps.
 
-use super::budget::{Answer, Fault, no_overload};
-use super::expr::{Loop, Sort};
+use super::budget::{EvalResult, EvalError, no_overload};
+use super::expr::{Comprehension, ComprehensionKind};
 use super::functions;
-use super::run::Run;
+use super::run::Evaluator;
 use super::value::{Val, same};
 
-impl<'a> Run<'a, '_> {
+impl<'a> Evaluator<'a, '_> {
     /// Evaluates a comprehension, stopping as soon as the result is known.
-    pub(super) fn each(&mut self, inner: &'a Loop) -> Answer<'a> {
+    pub(super) fn each(&mut self, inner: &'a Comprehension) -> EvalResult<'a> {
         let over = self.value(&inner.over)?;
         let is_map = matches!(over, Val::Map(_));
         let entries = match &over {
@@ -17,7 +17,7 @@ impl<'a> Run<'a, '_> {
             _ => return no_overload(),
         };
         self.budget.spend(entries.len() as u64)?;
-        let mut state = Gathered::default();
+        let mut state = Accumulator::default();
         for (key, value) in entries {
             self.pay(Some(&value))?;
             let depth = self.names.len();
@@ -39,37 +39,37 @@ impl<'a> Run<'a, '_> {
     /// Processes one element. Returns the result if the remaining elements cannot change it.
     fn step(
         &mut self,
-        inner: &'a Loop,
+        inner: &'a Comprehension,
         key: Val<'a>,
         item: Val<'a>,
-        state: &mut Gathered<'a>,
-    ) -> Result<Option<Val<'a>>, Fault> {
+        state: &mut Accumulator<'a>,
+    ) -> Result<Option<Val<'a>>, EvalError> {
         if let Some(filter) = &inner.filter
             && !self.truth(filter)?
         {
             return Ok(None);
         }
         match inner.sort {
-            Sort::All | Sort::Exists => {
-                let decisive = inner.sort == Sort::Exists;
+            ComprehensionKind::All | ComprehensionKind::Exists => {
+                let decisive = inner.sort == ComprehensionKind::Exists;
                 match self.truth(&inner.body) {
                     Ok(holds) if holds == decisive => return Ok(Some(Val::Bool(decisive))),
                     Ok(_) => {}
-                    Err(Fault::Cost) => return Err(Fault::Cost),
+                    Err(EvalError::Cost) => return Err(EvalError::Cost),
                     Err(error) => state.fault = state.fault.take().or(Some(error)),
                 }
             }
-            Sort::ExistsOne => state.count += usize::from(self.truth(&inner.body)?),
-            Sort::Filter => {
+            ComprehensionKind::ExistsOne => state.count += usize::from(self.truth(&inner.body)?),
+            ComprehensionKind::Filter => {
                 if self.truth(&inner.body)? {
                     state.items.push(item);
                 }
             }
-            Sort::Map => {
+            ComprehensionKind::Map => {
                 let value = self.value(&inner.body)?;
                 state.items.push(value);
             }
-            Sort::MapOfKeys => {
+            ComprehensionKind::MapOfKeys => {
                 let value = self.value(&inner.body)?;
                 self.insert(&mut state.entries, key, value)?;
             }
@@ -83,13 +83,13 @@ impl<'a> Run<'a, '_> {
         map: &mut Vec<(Val<'a>, Val<'a>)>,
         key: Val<'a>,
         value: Val<'a>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), EvalError> {
         self.budget.spend(map.len() as u64)?;
         if !matches!(key, Val::Text(_) | Val::Int(_) | Val::Uint(_) | Val::Bool(_)) {
-            return Err(Fault::Error(format!("unsupported key type: {}", key.type_name())));
+            return Err(EvalError::Error(format!("unsupported key type: {}", key.type_name())));
         }
         if map.iter().any(|(known, _)| same(known, &key)) {
-            return Err(Fault::Error(format!("insert failed: key {} already exists", functions::shown(&key))));
+            return Err(EvalError::Error(format!("insert failed: key {} already exists", functions::shown(&key))));
         }
         map.push((key, value));
         Ok(())
@@ -98,24 +98,24 @@ impl<'a> Run<'a, '_> {
 
 /// The intermediate state of a comprehension.
 #[derive(Default)]
-struct Gathered<'a> {
-    fault: Option<Fault>,
+struct Accumulator<'a> {
+    fault: Option<EvalError>,
     count: usize,
     items: Vec<Val<'a>>,
     entries: Vec<(Val<'a>, Val<'a>)>,
 }
 
-impl<'a> Gathered<'a> {
-    fn end(self, sort: Sort) -> Answer<'a> {
+impl<'a> Accumulator<'a> {
+    fn end(self, sort: ComprehensionKind) -> EvalResult<'a> {
         if let Some(fault) = self.fault {
             return Err(fault);
         }
         Ok(match sort {
-            Sort::All => Val::Bool(true),
-            Sort::Exists => Val::Bool(false),
-            Sort::ExistsOne => Val::Bool(self.count == 1),
-            Sort::Map | Sort::Filter => Val::list(self.items),
-            Sort::MapOfKeys => Val::map(self.entries),
+            ComprehensionKind::All => Val::Bool(true),
+            ComprehensionKind::Exists => Val::Bool(false),
+            ComprehensionKind::ExistsOne => Val::Bool(self.count == 1),
+            ComprehensionKind::Map | ComprehensionKind::Filter => Val::list(self.items),
+            ComprehensionKind::MapOfKeys => Val::map(self.entries),
         })
     }
 }

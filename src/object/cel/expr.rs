@@ -30,7 +30,7 @@ pub enum Expr {
     /// A function call.
     Call(Box<Call>),
     /// A comprehension over a list or map.
-    Loop(Box<Loop>),
+    Loop(Box<Comprehension>),
     /// An expression with a local variable binding.
     Bind(Box<Bind>),
 }
@@ -69,12 +69,12 @@ pub struct Select {
     pub field: String,
     /// The field's name in JSON, if `field` is an escaped form of it.
     pub unescaped: Option<String>,
-    pub how: How,
+    pub how: SelectMode,
 }
 
 /// The mode of a field selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum SelectMode {
     /// The field's value: `a.b`.
     Value,
     /// A presence test: `has(a.b)`.
@@ -122,8 +122,8 @@ pub struct Call {
 
 /// A comprehension over the elements of a list or the keys of a map.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Loop {
-    pub sort: Sort,
+pub struct Comprehension {
+    pub sort: ComprehensionKind,
     pub over: Expr,
     /// Iteration variables: one for the element, or two for the index or key and the value.
     pub names: Vec<String>,
@@ -134,7 +134,7 @@ pub struct Loop {
 
 /// The macro that a comprehension was expanded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sort {
+pub enum ComprehensionKind {
     /// True if the predicate holds for all elements.
     All,
     /// True if the predicate holds for at least one element.

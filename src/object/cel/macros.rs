@@ -1,10 +1,10 @@
 //! CEL macro expansion: comprehensions, variable bindings and `has()`.
 
-use super::expr::{Bind, Binding, Call, Expr, How, Loop, Sort};
-use super::parse::Wrong;
+use super::expr::{Bind, Binding, Call, Expr, SelectMode, Comprehension, ComprehensionKind};
+use super::parse::SyntaxError;
 
 /// Expands `call` if it is a macro, and otherwise returns it as a plain call.
-pub fn expanded(mut call: Call) -> Result<Expr, Wrong> {
+pub fn expanded(mut call: Call) -> Result<Expr, SyntaxError> {
     let count = call.args.len();
     let Some(target) = call.target.take() else {
         return if call.name == "has" && count == 1 { has(call) } else { Ok(Expr::Call(Box::new(call))) };
@@ -15,13 +15,13 @@ pub fn expanded(mut call: Call) -> Result<Expr, Wrong> {
         ("bind", 3) if is_family => return bind(call, None, Binding::Plain),
         ("optMap", 2) => return bind(call, Some(target), Binding::Optional),
         ("optFlatMap", 2) => return bind(call, Some(target), Binding::Flat),
-        ("all", 2 | 3) => (Sort::All, count - 1, false),
-        ("exists", 2 | 3) => (Sort::Exists, count - 1, false),
-        ("exists_one", 2) | ("existsOne", 2 | 3) => (Sort::ExistsOne, count - 1, false),
-        ("map", 2 | 3) => (Sort::Map, 1, count == 3),
-        ("filter", 2) => (Sort::Filter, 1, false),
-        ("transformList", 3 | 4) => (Sort::Map, 2, count == 4),
-        ("transformMap", 3 | 4) => (Sort::MapOfKeys, 2, count == 4),
+        ("all", 2 | 3) => (ComprehensionKind::All, count - 1, false),
+        ("exists", 2 | 3) => (ComprehensionKind::Exists, count - 1, false),
+        ("exists_one", 2) | ("existsOne", 2 | 3) => (ComprehensionKind::ExistsOne, count - 1, false),
+        ("map", 2 | 3) => (ComprehensionKind::Map, 1, count == 3),
+        ("filter", 2) => (ComprehensionKind::Filter, 1, false),
+        ("transformList", 3 | 4) => (ComprehensionKind::Map, 2, count == 4),
+        ("transformMap", 3 | 4) => (ComprehensionKind::MapOfKeys, 2, count == 4),
         _ => {
             call.target = Some(target);
             return Ok(Expr::Call(Box::new(call)));
@@ -31,13 +31,13 @@ pub fn expanded(mut call: Call) -> Result<Expr, Wrong> {
     let names = call.args.into_iter().map(|arg| named(call.at, arg)).collect::<Result<Vec<_>, _>>()?;
     let filter = if filtered { rest.next() } else { None };
     let body = rest.next().ok_or((call.at, "a body is missing".to_owned()))?;
-    Ok(Expr::Loop(Box::new(Loop { sort, over: target, names, filter, body })))
+    Ok(Expr::Loop(Box::new(Comprehension { sort, over: target, names, filter, body })))
 }
 
-fn has(mut call: Call) -> Result<Expr, Wrong> {
+fn has(mut call: Call) -> Result<Expr, SyntaxError> {
     match call.args.pop() {
-        Some(Expr::Select(mut select)) if select.how == How::Value => {
-            select.how = How::Has;
+        Some(Expr::Select(mut select)) if select.how == SelectMode::Value => {
+            select.how = SelectMode::Has;
             Ok(Expr::Select(select))
         }
         _ => Err((call.at, "invalid argument to has() macro".into())),
@@ -45,7 +45,7 @@ fn has(mut call: Call) -> Result<Expr, Wrong> {
 }
 
 /// Expands a binding macro. Its arguments are a name, the value (unless that is `target`) and a body.
-fn bind(call: Call, target: Option<Expr>, how: Binding) -> Result<Expr, Wrong> {
+fn bind(call: Call, target: Option<Expr>, how: Binding) -> Result<Expr, SyntaxError> {
     let (at, mut args) = (call.at, call.args.into_iter());
     let missing = || (at, "an argument is missing".to_owned());
     let name = named(at, args.next().ok_or_else(missing)?)?;
@@ -54,7 +54,7 @@ fn bind(call: Call, target: Option<Expr>, how: Binding) -> Result<Expr, Wrong> {
     Ok(Expr::Bind(Box::new(Bind { name, value, body, how })))
 }
 
-fn named(at: usize, arg: Expr) -> Result<String, Wrong> {
+fn named(at: usize, arg: Expr) -> Result<String, SyntaxError> {
     match arg {
         Expr::Name(name) => Ok(name.name),
         _ => Err((at, "argument must be a simple name".into())),

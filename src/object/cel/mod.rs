@@ -21,14 +21,14 @@ mod value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-pub use budget::{Budget, Fault};
-pub use check::Shape;
+pub use budget::{Budget, EvalError};
+pub use check::StaticType;
 pub use value::Val;
 
 use super::custom::{Pattern, Type};
-use check::Refused;
+use check::CheckError;
 use expr::Expr;
-use run::Run;
+use run::Evaluator;
 
 /// Maximum length of an expression, in bytes.
 const MAX_EXPRESSION_BYTES: usize = 100_000;
@@ -43,14 +43,14 @@ pub struct Program {
 
 /// An error from compiling a CEL expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Bad {
+pub enum CompileError {
     /// The expression is invalid. The message uses upstream's wording and includes the position.
     Wrong(String),
     /// The expression uses a Kubernetes CEL function that is not implemented.
     Missing(String),
 }
 
-impl fmt::Display for Bad {
+impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Wrong(why) => f.write_str(why),
@@ -64,15 +64,15 @@ impl Program {
     ///
     /// # Errors
     /// [`CompileError`] if the expression is invalid or uses an unsupported function.
-    pub fn compile(text: &str, names: &[(&str, Shape<'_>)], wanted: Option<Type>) -> Result<Self, Bad> {
+    pub fn compile(text: &str, names: &[(&str, StaticType<'_>)], wanted: Option<Type>) -> Result<Self, CompileError> {
         if text.len() > MAX_EXPRESSION_BYTES {
-            return Err(Bad::Wrong(format!("an expression may not be longer than {MAX_EXPRESSION_BYTES} bytes")));
+            return Err(CompileError::Wrong(format!("an expression may not be longer than {MAX_EXPRESSION_BYTES} bytes")));
         }
-        let mut expr = parse::parse(text).map_err(|(at, why)| Bad::Wrong(placed(text, at, &why)))?;
+        let mut expr = parse::parse(text).map_err(|(at, why)| CompileError::Wrong(placed(text, at, &why)))?;
         match check::check(&mut expr, names, wanted) {
             Ok(facts) => Ok(Self { expr, reads: facts.reads, patterns: facts.patterns }),
-            Err(Refused::Wrong(at, why)) => Err(Bad::Wrong(placed(text, at, &why))),
-            Err(Refused::Missing(name)) => Err(Bad::Missing(name)),
+            Err(CheckError::Wrong(at, why)) => Err(CompileError::Wrong(placed(text, at, &why))),
+            Err(CheckError::Missing(name)) => Err(CompileError::Missing(name)),
         }
     }
 
@@ -85,8 +85,8 @@ impl Program {
     ///
     /// # Errors
     /// [`EvalError`] if evaluation fails or `budget` runs out.
-    pub fn run<'a>(&'a self, names: &[(&'a str, Val<'a>)], budget: &mut Budget) -> Result<Val<'a>, Fault> {
-        Run { names: names.to_vec(), patterns: &self.patterns, budget }.value(&self.expr)
+    pub fn run<'a>(&'a self, names: &[(&'a str, Val<'a>)], budget: &mut Budget) -> Result<Val<'a>, EvalError> {
+        Evaluator { names: names.to_vec(), patterns: &self.patterns, budget }.value(&self.expr)
     }
 
     /// Evaluates the expression in at most `limit` steps, which are charged to the shared `budget`.
@@ -98,7 +98,7 @@ impl Program {
         names: &[(&'a str, Val<'a>)],
         budget: &mut Budget,
         most: u64,
-    ) -> Result<Val<'a>, Fault> {
+    ) -> Result<Val<'a>, EvalError> {
         let all = budget.left().min(most);
         let mut own = Budget::new(all);
         let found = self.run(names, &mut own);

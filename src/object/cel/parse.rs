@@ -1,9 +1,9 @@
 //! A recursive-descent parser for CEL. Nesting depth is limited, so that walking the syntax tree cannot overflow the
 //! stack.
 
-use super::expr::{Call, Expr, How, Index, Literal, Name, Op, Select, is_reserved, unescape};
+use super::expr::{Call, Expr, SelectMode, Index, Literal, Name, Op, Select, is_reserved, unescape};
 use super::macros::expanded;
-use super::token::{Token, Word, tokens};
+use super::token::{Token, TokenKind, tokens};
 
 /// Maximum depth of the syntax tree; `a.b.c` has depth three.
 const MAX_DEPTH: usize = 100;
@@ -24,32 +24,32 @@ const PRECEDENCE: &[&[(&str, Op)]] = &[
 ];
 
 /// A syntax error: the character offset and the message.
-pub type Wrong = (usize, String);
+pub type SyntaxError = (usize, String);
 
 /// An expression and its nesting depth.
-struct Part {
+struct Subtree {
     expr: Expr,
     depth: usize,
 }
 
-impl Part {
+impl Subtree {
     fn leaf(expr: Expr) -> Self {
         Self { expr, depth: 1 }
     }
 }
 
-type Parsed = Result<Part, Wrong>;
+type Parsed = Result<Subtree, SyntaxError>;
 
 /// Parses a CEL expression.
 ///
 /// # Errors
 /// The character offset and message of the first syntax error.
-pub fn parse(text: &str) -> Result<Expr, Wrong> {
+pub fn parse(text: &str) -> Result<Expr, SyntaxError> {
     let tokens = tokens(text).map_err(|(at, why)| (at, format!("Syntax error: {why}")))?;
     let mut parser = Parser { tokens, at: 0, depth: 0 };
     let part = parser.expression()?;
     match parser.peek() {
-        Word::End => Ok(part.expr),
+        TokenKind::End => Ok(part.expr),
         _ => Err(parser.unexpected("<EOF>")),
     }
 }
@@ -62,7 +62,7 @@ struct Parser {
 }
 
 impl Parser {
-    fn peek(&self) -> &Word {
+    fn peek(&self) -> &TokenKind {
         &self.tokens[self.at].word
     }
 
@@ -70,7 +70,7 @@ impl Parser {
         self.tokens[self.at].at
     }
 
-    fn next(&mut self) -> Word {
+    fn next(&mut self) -> TokenKind {
         let word = self.peek().clone();
         // Never advance past the final end-of-input token.
         self.at = (self.at + 1).min(self.tokens.len() - 1);
@@ -78,23 +78,23 @@ impl Parser {
     }
 
     fn takes(&mut self, sign: &str) -> bool {
-        let there = matches!(self.peek(), Word::Sign(found) if *found == sign);
+        let there = matches!(self.peek(), TokenKind::Sign(found) if *found == sign);
         if there {
             self.next();
         }
         there
     }
 
-    fn expect(&mut self, sign: &str) -> Result<(), Wrong> {
+    fn expect(&mut self, sign: &str) -> Result<(), SyntaxError> {
         if self.takes(sign) { Ok(()) } else { Err(self.unexpected(&format!("'{sign}'"))) }
     }
 
-    fn unexpected(&self, wanted: &str) -> Wrong {
+    fn unexpected(&self, wanted: &str) -> SyntaxError {
         let found = match self.peek() {
-            Word::Name(name) => name.clone(),
-            Word::Sign(sign) => (*sign).to_owned(),
-            Word::End => "<EOF>".into(),
-            Word::Text(text) => format!("{text:?}"),
+            TokenKind::Name(name) => name.clone(),
+            TokenKind::Sign(sign) => (*sign).to_owned(),
+            TokenKind::End => "<EOF>".into(),
+            TokenKind::Text(text) => format!("{text:?}"),
             other => format!("{other:?}"),
         };
         (self.place(), format!("Syntax error: mismatched input '{found}' expecting {wanted}"))
@@ -106,7 +106,7 @@ impl Parser {
         if depth > MAX_DEPTH {
             return Err((self.place(), format!("expression is nested more than {MAX_DEPTH} levels deep")));
         }
-        Ok(Part { expr, depth })
+        Ok(Subtree { expr, depth })
     }
 
     fn expression(&mut self) -> Parsed {
@@ -158,8 +158,8 @@ impl Parser {
         let mut left = self.pairs(level + 1)?;
         loop {
             let found = match self.peek() {
-                Word::Sign(sign) => operators.iter().find(|(text, _)| text == sign),
-                Word::Name(name) => operators.iter().find(|(text, _)| text == name),
+                TokenKind::Sign(sign) => operators.iter().find(|(text, _)| text == sign),
+                TokenKind::Name(name) => operators.iter().find(|(text, _)| text == name),
                 _ => None,
             };
             let Some((_, op)) = found else { return Ok(left) };
@@ -181,11 +181,11 @@ impl Parser {
             if self.at == begin {
                 continue;
             }
-            if let (Word::Int(number), true, "-") = (self.peek().clone(), odd, sign) {
+            if let (TokenKind::Int(number), true, "-") = (self.peek().clone(), odd, sign) {
                 let place = self.place();
                 self.next();
                 let number = 0_i64.checked_sub_unsigned(number).ok_or((place, "invalid int literal".into()))?;
-                return self.members(Part::leaf(Expr::Literal(Literal::Int(number))));
+                return self.members(Subtree::leaf(Expr::Literal(Literal::Int(number))));
             }
             let inner = self.value()?;
             return if odd { self.above([inner.depth], outer(Box::new(inner.expr))) } else { Ok(inner) };
@@ -200,29 +200,29 @@ impl Parser {
 
     fn primary(&mut self) -> Parsed {
         let (at, begin) = (self.place(), self.at);
-        let literal = |literal| Ok(Part::leaf(Expr::Literal(literal)));
+        let literal = |literal| Ok(Subtree::leaf(Expr::Literal(literal)));
         match self.next() {
-            Word::Int(number) => {
+            TokenKind::Int(number) => {
                 literal(Literal::Int(i64::try_from(number).map_err(|_| (at, "invalid int literal".into()))?))
             }
-            Word::Uint(number) => literal(Literal::Uint(number)),
-            Word::Double(number) => literal(Literal::Double(number)),
-            Word::Text(text) => literal(Literal::Text(text)),
-            Word::Bytes(bytes) => literal(Literal::Bytes(bytes)),
-            Word::Sign("(") => {
+            TokenKind::Uint(number) => literal(Literal::Uint(number)),
+            TokenKind::Double(number) => literal(Literal::Double(number)),
+            TokenKind::Text(text) => literal(Literal::Text(text)),
+            TokenKind::Bytes(bytes) => literal(Literal::Bytes(bytes)),
+            TokenKind::Sign("(") => {
                 let inner = self.expression()?;
                 self.expect(")")?;
                 Ok(inner)
             }
-            Word::Sign("[") => self.list(),
-            Word::Sign("{") => self.map(),
-            Word::Name(name) => match name.as_str() {
+            TokenKind::Sign("[") => self.list(),
+            TokenKind::Sign("{") => self.map(),
+            TokenKind::Name(name) => match name.as_str() {
                 "null" => literal(Literal::Null),
                 "true" => literal(Literal::Bool(true)),
                 "false" => literal(Literal::Bool(false)),
                 name if is_reserved(name) => Err((at, format!("reserved identifier: {name}"))),
                 _ if self.takes("(") => self.call(at, name, None),
-                _ => Ok(Part::leaf(Expr::Name(Name { at, name }))),
+                _ => Ok(Subtree::leaf(Expr::Name(Name { at, name }))),
             },
             _ => {
                 self.at = begin;
@@ -264,18 +264,18 @@ impl Parser {
     }
 
     /// Parses the postfix operations after an operand: field selections, indexes and method calls.
-    fn members(&mut self, mut part: Part) -> Parsed {
+    fn members(&mut self, mut part: Subtree) -> Parsed {
         loop {
             let at = self.place();
             if self.takes(".") {
                 let optional = self.takes("?");
-                let Word::Name(name) = self.peek().clone() else { return Err(self.unexpected("IDENTIFIER")) };
+                let TokenKind::Name(name) = self.peek().clone() else { return Err(self.unexpected("IDENTIFIER")) };
                 self.next();
                 if !optional && self.takes("(") {
                     part = self.call(at, name, Some(part))?;
                     continue;
                 }
-                let how = if optional { How::Optional } else { How::Value };
+                let how = if optional { SelectMode::Optional } else { SelectMode::Value };
                 let depth = part.depth;
                 let select = Select { at, of: part.expr, unescaped: unescape(&name), field: name, how };
                 part = self.above([depth], Expr::Select(Box::new(select)))?;
@@ -293,7 +293,7 @@ impl Parser {
     }
 
     /// Parses a call whose opening parenthesis has been consumed.
-    fn call(&mut self, at: usize, name: String, target: Option<Part>) -> Parsed {
+    fn call(&mut self, at: usize, name: String, target: Option<Subtree>) -> Parsed {
         let (mut args, mut depths) = (Vec::new(), Vec::new());
         while !self.takes(")") {
             let arg = self.expression()?;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use crate::custom::Pattern;
 
-use super::budget::{Answer, Budget, Fault, no_overload};
-use super::expr::{Bind, Binding, Expr, How, Index, Literal, Op, Select};
+use super::budget::{EvalResult, Budget, EvalError, no_overload};
+use super::expr::{Bind, Binding, Expr, SelectMode, Index, Literal, Op, Select};
 use super::functions;
 use super::value::{Map, Text, Val, compare, same};
 
 /// The state of one CEL evaluation.
-pub struct Run<'a, 'b> {
+pub struct Evaluator<'a, 'b> {
     /// Names in scope with their values, innermost last.
     pub names: Vec<(&'a str, Val<'a>)>,
     /// Precompiled regular expression literals, by source text.
@@ -19,9 +19,9 @@ pub struct Run<'a, 'b> {
     pub budget: &'b mut Budget,
 }
 
-impl<'a> Run<'a, '_> {
+impl<'a> Evaluator<'a, '_> {
     /// Evaluates an expression.
-    pub fn value(&mut self, expr: &'a Expr) -> Answer<'a> {
+    pub fn value(&mut self, expr: &'a Expr) -> EvalResult<'a> {
         self.budget.spend(1)?;
         match expr {
             Expr::Literal(literal) => Ok(written(literal)),
@@ -45,22 +45,22 @@ impl<'a> Run<'a, '_> {
         }
     }
 
-    pub(super) fn truth(&mut self, expr: &'a Expr) -> Result<bool, Fault> {
+    pub(super) fn truth(&mut self, expr: &'a Expr) -> Result<bool, EvalError> {
         match self.value(expr)? {
             Val::Bool(holds) => Ok(holds),
             _ => no_overload(),
         }
     }
 
-    fn named(&self, name: &str) -> Answer<'a> {
+    fn named(&self, name: &str) -> EvalResult<'a> {
         let found = self.names.iter().rev().find(|(known, _)| *known == name).map(|(_, value)| value.clone());
-        found.or_else(|| type_named(name)).ok_or_else(|| Fault::Error(format!("no such attribute(s): {name}")))
+        found.or_else(|| type_named(name)).ok_or_else(|| EvalError::Error(format!("no such attribute(s): {name}")))
     }
 
-    fn select(&mut self, select: &'a Select) -> Answer<'a> {
+    fn select(&mut self, select: &'a Select) -> EvalResult<'a> {
         let of = self.value(&select.of)?;
         let (of, chained) = match of {
-            Val::Optional(None) if select.how == How::Has => return Ok(Val::Bool(false)),
+            Val::Optional(None) if select.how == SelectMode::Has => return Ok(Val::Bool(false)),
             Val::Optional(None) => return Ok(Val::Optional(None)),
             Val::Optional(Some(inner)) => ((*inner).clone(), true),
             other => (other, false),
@@ -69,19 +69,19 @@ impl<'a> Run<'a, '_> {
         let found = select.unescaped.as_deref().and_then(|name| map.member(name)).or_else(|| map.member(&select.field));
         self.pay(found.as_ref())?;
         match select.how {
-            How::Has => Ok(Val::Bool(found.is_some())),
-            How::Optional => Ok(Val::optional(found)),
-            How::Value if chained => Ok(Val::optional(found)),
-            How::Value => found.ok_or_else(|| Fault::Error(format!("no such key: {}", select.field))),
+            SelectMode::Has => Ok(Val::Bool(found.is_some())),
+            SelectMode::Optional => Ok(Val::optional(found)),
+            SelectMode::Value if chained => Ok(Val::optional(found)),
+            SelectMode::Value => found.ok_or_else(|| EvalError::Error(format!("no such key: {}", select.field))),
         }
     }
 
     /// Charges for reading a value. Only bytes cost anything, because they are decoded on every access.
-    pub(super) fn pay(&mut self, found: Option<&Val<'a>>) -> Result<(), Fault> {
+    pub(super) fn pay(&mut self, found: Option<&Val<'a>>) -> Result<(), EvalError> {
         if let Some(Val::Bytes(bytes)) = found { self.budget.spend(bytes.len() as u64 / 10) } else { Ok(()) }
     }
 
-    fn index(&mut self, index: &'a Index) -> Answer<'a> {
+    fn index(&mut self, index: &'a Index) -> EvalResult<'a> {
         let (of, at) = (self.value(&index.of)?, self.value(&index.at)?);
         let (of, optional) = match of {
             Val::Optional(None) => return Ok(Val::Optional(None)),
@@ -100,11 +100,11 @@ impl<'a> Run<'a, '_> {
             _ => return no_overload(),
         };
         self.pay(found.as_ref().ok())?;
-        if optional { Ok(Val::optional(found.ok())) } else { found.map_err(Fault::Error) }
+        if optional { Ok(Val::optional(found.ok())) } else { found.map_err(EvalError::Error) }
     }
 
     /// Evaluates an element of a list or map literal. Returns `None` if it is marked with `?` and is an empty optional.
-    fn element(&mut self, marked: bool, expr: &'a Expr) -> Result<Option<Val<'a>>, Fault> {
+    fn element(&mut self, marked: bool, expr: &'a Expr) -> Result<Option<Val<'a>>, EvalError> {
         match (marked, self.value(expr)?) {
             (true, Val::Optional(value)) => Ok(value.map(|value| (*value).clone())),
             (true, _) => no_overload(),
@@ -112,7 +112,7 @@ impl<'a> Run<'a, '_> {
         }
     }
 
-    fn list(&mut self, items: &'a [(bool, Expr)]) -> Answer<'a> {
+    fn list(&mut self, items: &'a [(bool, Expr)]) -> EvalResult<'a> {
         let mut found = Vec::with_capacity(items.len());
         for (marked, item) in items {
             found.extend(self.element(*marked, item)?);
@@ -120,7 +120,7 @@ impl<'a> Run<'a, '_> {
         Ok(Val::list(found))
     }
 
-    fn map(&mut self, entries: &'a [(bool, Expr, Expr)]) -> Answer<'a> {
+    fn map(&mut self, entries: &'a [(bool, Expr, Expr)]) -> EvalResult<'a> {
         let mut found = Vec::with_capacity(entries.len());
         for (marked, key, value) in entries {
             let key = self.value(key)?;
@@ -133,20 +133,20 @@ impl<'a> Run<'a, '_> {
 
     /// Evaluates an `&&` or `||` chain. An operand equal to `decisive` determines the result, even if other operands
     /// fail.
-    fn holds(&mut self, parts: &'a [Expr], decisive: bool) -> Answer<'a> {
+    fn holds(&mut self, parts: &'a [Expr], decisive: bool) -> EvalResult<'a> {
         let mut fault = None;
         for part in parts {
             match self.truth(part) {
                 Ok(holds) if holds == decisive => return Ok(Val::Bool(decisive)),
                 Ok(_) => {}
-                Err(Fault::Cost) => return Err(Fault::Cost),
+                Err(EvalError::Cost) => return Err(EvalError::Cost),
                 Err(error) => fault = fault.or(Some(error)),
             }
         }
         fault.map_or(Ok(Val::Bool(!decisive)), Err)
     }
 
-    fn pair(&mut self, op: Op, parts: &'a [Expr; 2]) -> Answer<'a> {
+    fn pair(&mut self, op: Op, parts: &'a [Expr; 2]) -> EvalResult<'a> {
         let (left, right) = (self.value(&parts[0])?, self.value(&parts[1])?);
         self.budget.spend(effort(op, &left, &right))?;
         let ordered = |fits: fn(std::cmp::Ordering) -> bool| match compare(&left, &right) {
@@ -167,7 +167,7 @@ impl<'a> Run<'a, '_> {
         }
     }
 
-    fn within(&mut self, item: &Val<'a>, of: &Val<'a>) -> Answer<'a> {
+    fn within(&mut self, item: &Val<'a>, of: &Val<'a>) -> EvalResult<'a> {
         match of {
             Val::List(list) => {
                 self.budget.spend((1 + item.weight()).saturating_mul(list.len() as u64))?;
@@ -181,7 +181,7 @@ impl<'a> Run<'a, '_> {
         }
     }
 
-    fn bind(&mut self, bind: &'a Bind) -> Answer<'a> {
+    fn bind(&mut self, bind: &'a Bind) -> EvalResult<'a> {
         let value = match (bind.how, self.value(&bind.value)?) {
             (Binding::Plain, value) => value,
             (_, Val::Optional(None)) => return Ok(Val::Optional(None)),
@@ -229,7 +229,7 @@ fn written(literal: &Literal) -> Val<'_> {
     }
 }
 
-fn minus<'a>(value: &Val<'a>) -> Answer<'a> {
+fn minus<'a>(value: &Val<'a>) -> EvalResult<'a> {
     match value {
         Val::Int(number) => number.checked_neg().map(Val::Int).ok_or("integer overflow".into()),
         Val::Span(nanos) => nanos.checked_neg().map(Val::Span).ok_or("integer overflow".into()),

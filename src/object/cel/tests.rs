@@ -11,13 +11,13 @@ fn computed(text: &str, object: &Value) -> Result<String, String> {
 }
 
 fn computed_by(text: &str, object: &Value, schema: Option<&Schema>) -> Result<String, String> {
-    let program = Program::compile(text, &[("self", Shape::Any)], None);
+    let program = Program::compile(text, &[("self", StaticType::Any)], None);
     let program = program.map_err(|bad| bad.to_string())?;
     let mut budget = Budget::new(1_000_000);
     match program.run(&[("self", Val::of(object, schema))], &mut budget) {
         Ok(value) => Ok(functions::shown(&value)),
-        Err(Fault::Error(why)) => Err(why),
-        Err(Fault::Cost) => Err("too much".into()),
+        Err(EvalError::Error(why)) => Err(why),
+        Err(EvalError::Cost) => Err("too much".into()),
     }
 }
 

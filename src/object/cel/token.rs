@@ -4,12 +4,12 @@
 #[derive(Clone, Debug, PartialEq)]
 pub struct Token {
     pub at: usize,
-    pub word: Word,
+    pub word: TokenKind,
 }
 
 /// The kind and value of a token.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Word {
+pub enum TokenKind {
     /// An identifier or keyword.
     Name(String),
     /// The magnitude of an integer literal. The sign is a separate token.
@@ -39,13 +39,13 @@ const PUNCTUATION: &[&str] = &[
 /// # Errors
 /// The character offset and message of the first invalid token.
 pub fn tokens(text: &str) -> Result<Vec<Token>, (usize, String)> {
-    let mut reader = Reader { text: text.chars().collect(), at: 0 };
+    let mut reader = Lexer { text: text.chars().collect(), at: 0 };
     let mut found = Vec::new();
     loop {
         reader.skip();
         let at = reader.at;
         let word = reader.word().map_err(|why| (at, why))?;
-        let last = word == Word::End;
+        let last = word == TokenKind::End;
         found.push(Token { at, word });
         if last {
             return Ok(found);
@@ -53,12 +53,12 @@ pub fn tokens(text: &str) -> Result<Vec<Token>, (usize, String)> {
     }
 }
 
-struct Reader {
+struct Lexer {
     text: Vec<char>,
     at: usize,
 }
 
-impl Reader {
+impl Lexer {
     fn peek(&self, ahead: usize) -> Option<char> {
         self.text.get(self.at + ahead).copied()
     }
@@ -81,8 +81,8 @@ impl Reader {
         }
     }
 
-    fn word(&mut self) -> Result<Word, String> {
-        let Some(first) = self.peek(0) else { return Ok(Word::End) };
+    fn word(&mut self) -> Result<TokenKind, String> {
+        let Some(first) = self.peek(0) else { return Ok(TokenKind::End) };
         if let Some((raw, bytes, length)) = self.quote() {
             self.at += length;
             return self.quoted(raw, bytes);
@@ -91,12 +91,12 @@ impl Reader {
             return self.number();
         }
         if first.is_ascii_alphabetic() || first == '_' {
-            return Ok(Word::Name(self.take_while(|c| c.is_ascii_alphanumeric() || c == '_')));
+            return Ok(TokenKind::Name(self.take_while(|c| c.is_ascii_alphanumeric() || c == '_')));
         }
         let begins = |sign: &&&str| sign.chars().enumerate().all(|(ahead, c)| self.peek(ahead) == Some(c));
         let sign = PUNCTUATION.iter().find(begins).ok_or_else(|| format!("token recognition error at: '{first}'"))?;
         self.at += sign.len();
-        Ok(Word::Sign(sign))
+        Ok(TokenKind::Sign(sign))
     }
 
     /// Detects the start of a quoted literal. Returns whether it is raw, whether it is a bytes literal, and the length
@@ -115,7 +115,7 @@ impl Reader {
         None
     }
 
-    fn quoted(&mut self, raw: bool, bytes: bool) -> Result<Word, String> {
+    fn quoted(&mut self, raw: bool, bytes: bool) -> Result<TokenKind, String> {
         let quote = self.peek(0).unwrap_or_default();
         let length = if self.peek(1) == Some(quote) && self.peek(2) == Some(quote) { 3 } else { 1 };
         self.at += length;
@@ -136,9 +136,9 @@ impl Reader {
             }
         }
         if bytes {
-            return Ok(Word::Bytes(found));
+            return Ok(TokenKind::Bytes(found));
         }
-        String::from_utf8(found).map(Word::Text).map_err(|_| "string literal is not valid UTF-8".into())
+        String::from_utf8(found).map(TokenKind::Text).map_err(|_| "string literal is not valid UTF-8".into())
     }
 
     fn escape(&mut self, bytes: bool, found: &mut Vec<u8>) -> Result<(), String> {
@@ -183,7 +183,7 @@ impl Reader {
         Ok(())
     }
 
-    fn number(&mut self) -> Result<Word, String> {
+    fn number(&mut self) -> Result<TokenKind, String> {
         if self.peek(0) == Some('0') && matches!(self.peek(1), Some('x' | 'X')) {
             self.at += 2;
             let digits = self.take_while(|c| c.is_ascii_hexdigit());
@@ -205,16 +205,16 @@ impl Reader {
         if whole {
             return self.whole(text.parse().ok());
         }
-        text.parse().map(Word::Double).map_err(|_| format!("invalid double literal: {text}"))
+        text.parse().map(TokenKind::Double).map_err(|_| format!("invalid double literal: {text}"))
     }
 
-    fn whole(&mut self, number: Option<u64>) -> Result<Word, String> {
+    fn whole(&mut self, number: Option<u64>) -> Result<TokenKind, String> {
         let number = number.ok_or("invalid int literal")?;
         if matches!(self.peek(0), Some('u' | 'U')) {
             self.at += 1;
-            return Ok(Word::Uint(number));
+            return Ok(TokenKind::Uint(number));
         }
-        Ok(Word::Int(number))
+        Ok(TokenKind::Int(number))
     }
 }
 
@@ -226,26 +226,26 @@ fn push(c: char, found: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn words(text: &str) -> Vec<Word> {
+    fn words(text: &str) -> Vec<TokenKind> {
         let mut words: Vec<_> = tokens(text).unwrap().into_iter().map(|token| token.word).collect();
-        assert_eq!(words.pop(), Some(Word::End));
+        assert_eq!(words.pop(), Some(TokenKind::End));
         words
     }
 
     #[test]
     fn words_are_told_apart() {
-        let name = |text: &str| Word::Name(text.into());
-        assert_eq!(words("a.b<=1 // c"), [name("a"), Word::Sign("."), name("b"), Word::Sign("<="), Word::Int(1)]);
+        let name = |text: &str| TokenKind::Name(text.into());
+        assert_eq!(words("a.b<=1 // c"), [name("a"), TokenKind::Sign("."), name("b"), TokenKind::Sign("<="), TokenKind::Int(1)]);
         assert_eq!(
             words("0x1F 2u 1.5 .5 2e3"),
-            [Word::Int(31), Word::Uint(2), Word::Double(1.5), Word::Double(0.5), Word::Double(2000.0)]
+            [TokenKind::Int(31), TokenKind::Uint(2), TokenKind::Double(1.5), TokenKind::Double(0.5), TokenKind::Double(2000.0)]
         );
-        let text = |text: &str| Word::Text(text.into());
+        let text = |text: &str| TokenKind::Text(text.into());
         assert_eq!(
             words(r#"'a\'b' "\u00e9\x41\101" r'\d' """a"b""""#),
             [text("a'b"), text("\u{e9}AA"), text("\\d"), text("a\"b")]
         );
-        assert_eq!(words(r"b'\xff' rb'\x'"), [Word::Bytes(vec![255]), Word::Bytes(b"\\x".to_vec())]);
+        assert_eq!(words(r"b'\xff' rb'\x'"), [TokenKind::Bytes(vec![255]), TokenKind::Bytes(b"\\x".to_vec())]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub struct Catalog {
 
 /// A name that a CRD requests but another CRD already uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct NameConflict {
     /// The conflicting field: `Plural`, `Singular`, `ShortNames`, `Kind` or `ListKind`.
     pub what: &'static str,
     /// The conflicting name.
@@ -40,11 +40,11 @@ impl Catalog {
     }
 
     /// Returns the names requested by `definition` that other served CRDs already use.
-    pub fn taken(&self, definition: &Definition) -> Vec<Taken> {
+    pub fn taken(&self, definition: &Definition) -> Vec<NameConflict> {
         let others = || self.of_group(&definition.group).filter(|other| other.name != definition.name);
         let resources: BTreeSet<&str> = others().flat_map(|other| other.resource_names()).collect();
         let kinds: BTreeSet<&str> = others().flat_map(|other| [&*other.kind, &*other.list_kind]).collect();
-        let taken = |what, name: &str| Taken { what, name: name.to_owned() };
+        let taken = |what, name: &str| NameConflict { what, name: name.to_owned() };
         let mut found = Vec::new();
         for (what, name) in [("Plural", &definition.plural), ("Singular", &definition.singular)] {
             found.extend(resources.contains(&**name).then(|| taken(what, name)));
@@ -109,7 +109,7 @@ pub fn is_builtin(group: &str) -> bool {
 
 /// Returns the status of a CRD with this `spec`: its accepted names and conditions. `since` is the `lastTransitionTime`
 /// of each condition.
-pub fn status(spec: &Value, taken: &[Taken], since: &str) -> Value {
+pub fn status(spec: &Value, taken: &[NameConflict], since: &str) -> Value {
     let accepted = taken.is_empty();
     let condition = |kind: &str, holds: bool, reason: &str, message: &str| {
         let status = if holds { "True" } else { "False" };
@@ -120,7 +120,7 @@ pub fn status(spec: &Value, taken: &[Taken], since: &str) -> Value {
             condition("NamesAccepted", true, "NoConflicts", "no conflicts found"),
             condition("Established", true, "InitialNamesAccepted", "the initial names have been accepted"),
         ),
-        Some(Taken { what, name }) => (
+        Some(NameConflict { what, name }) => (
             condition("NamesAccepted", false, &format!("{what}Conflict"), &format!("{name:?} is already in use")),
             condition("Established", false, "NotAccepted", "not all names are accepted"),
         ),
@@ -153,7 +153,7 @@ mod tests {
         let catalog = Catalog::of([new.clone(), other, old, core]);
         let served: Vec<_> = catalog.definitions().map(|d| d.name.as_str()).collect();
         assert_eq!(served, ["widgets.catalog.example.com", "widgets.other.example.com"]);
-        assert_eq!(catalog.taken(&new), [Taken { what: "ShortNames", name: "w".into() }]);
+        assert_eq!(catalog.taken(&new), [NameConflict { what: "ShortNames", name: "w".into() }]);
         assert_eq!(catalog.groups()["other.example.com"], ["v1", "v1beta1"]);
         let v1 = catalog.find("catalog.example.com", "v1", "widgets").unwrap();
         assert_eq!((v1.kind.kind, v1.list_kind.as_str()), ("Widget", "WidgetList"));
@@ -175,7 +175,7 @@ mod tests {
                 .collect()
         };
         assert_eq!(all(&good), ["NamesAccepted=True", "Established=True"]);
-        let bad = status(&spec, &[Taken { what: "Kind", name: "A".into() }], "t");
+        let bad = status(&spec, &[NameConflict { what: "Kind", name: "A".into() }], "t");
         assert_eq!(all(&bad), ["NamesAccepted=False", "Established=False"]);
         assert_eq!(bad["conditions"][0]["reason"], "KindConflict");
         assert_eq!(bad["conditions"][0]["message"], "\"A\" is already in use");

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::kinds::{Kind, Subresource};
 
 use super::fill;
-use super::intern::{self, Names};
+use super::intern::{self, KindNames};
 use super::path::{self, JsonPath};
 use super::schema::Schema;
 
@@ -54,7 +54,7 @@ pub struct Version {
     /// Paths of the `selectableFields`, which field selectors may use.
     pub selectable: Vec<String>,
     /// Paths of the replica counts, if `/scale` is served.
-    pub scale: Option<Scale>,
+    pub scale: Option<ScalePaths>,
     /// Whether the CRD is being deleted, which blocks the creation of objects.
     pub terminating: bool,
     /// Deprecation warning for clients of this version.
@@ -82,7 +82,7 @@ pub struct Column {
 
 /// The field paths behind a CRD's `/scale` subresource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scale {
+pub struct ScalePaths {
     /// Path of the desired replica count (`specReplicasPath`).
     pub wanted: String,
     /// Path of the observed replica count (`statusReplicasPath`).
@@ -158,7 +158,7 @@ impl Version {
                 (true, true) => &[Subresource::Status, Subresource::Scale],
             };
         let name = version["name"].as_str()?;
-        let kind = intern::kind(Names {
+        let kind = intern::kind(KindNames {
             group: &definition.group,
             version: name,
             plural: &definition.plural,
@@ -169,7 +169,7 @@ impl Version {
         let schema = Schema::of(&version["schema"]["openAPIV3Schema"]);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let scale = &subresources["scale"];
-        let scale = scale.is_object().then(|| Scale {
+        let scale = scale.is_object().then(|| ScalePaths {
             wanted: text(&scale["specReplicasPath"]),
             there: text(&scale["statusReplicasPath"]),
             selector: scale["labelSelectorPath"].as_str().map(str::to_owned),

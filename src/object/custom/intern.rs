@@ -20,7 +20,7 @@ const MAX_NAME_BYTES: usize = 63;
 
 /// The attributes that identify a custom kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Names<'a> {
+pub struct KindNames<'a> {
     /// API group; never empty.
     pub group: &'a str,
     /// API version, without the group.
@@ -46,7 +46,7 @@ const CHAINS: usize = 64;
 static KINDS: [OnceLock<&'static Link>; CHAINS] = [const { OnceLock::new() }; CHAINS];
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 
-impl Names<'_> {
+impl KindNames<'_> {
     fn are_of(&self, kind: &Kind) -> bool {
         (self.plural, self.group, self.version, self.kind) == (kind.plural, kind.group, kind.version, kind.kind)
             && (self.namespaced, self.subresources) == (kind.namespaced, kind.subresources)
@@ -94,7 +94,7 @@ impl Names<'_> {
 
 /// Returns the interned kind for `names`. Returns `None` if the names are invalid or [`MAX_KINDS`] other kinds are
 /// already interned.
-pub fn kind(names: Names<'_>) -> Option<&'static Kind> {
+pub fn kind(names: KindNames<'_>) -> Option<&'static Kind> {
     if !names.are_names() {
         return None;
     }
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_kind_is_made_once_and_versions_are_one_kind() {
-        let v1 = Names {
+        let v1 = KindNames {
             group: "intern.example.com",
             version: "v1",
             plural: "widgets",
@@ -128,22 +128,22 @@ mod tests {
         let (a, b) = (kind(v1).unwrap(), kind(v1).unwrap());
         assert!(std::ptr::eq(a, b));
         assert_eq!((a.singular, a.api_version().as_str()), ("widget", "intern.example.com/v1"));
-        let v2 = kind(Names { version: "v2", ..v1 }).unwrap();
+        let v2 = kind(KindNames { version: "v2", ..v1 }).unwrap();
         assert!(!std::ptr::eq(a, v2));
         assert_eq!(a, v2, "keys in both versions refer to the same object");
-        assert_ne!(a, kind(Names { plural: "gadgets", ..v1 }).unwrap());
+        assert_ne!(a, kind(KindNames { plural: "gadgets", ..v1 }).unwrap());
     }
 
     #[test]
     fn what_is_no_name_makes_no_kind() {
-        let names = Names { group: "a.b", version: "v1", plural: "x", kind: "X", namespaced: false, subresources: &[] };
+        let names = KindNames { group: "a.b", version: "v1", plural: "x", kind: "X", namespaced: false, subresources: &[] };
         let long = "x".repeat(64);
         for bad in [
-            Names { group: "", ..names },
-            Names { version: "", ..names },
-            Names { plural: "a/b", ..names },
-            Names { plural: "a.b", ..names },
-            Names { kind: &long, ..names },
+            KindNames { group: "", ..names },
+            KindNames { version: "", ..names },
+            KindNames { plural: "a/b", ..names },
+            KindNames { plural: "a.b", ..names },
+            KindNames { kind: &long, ..names },
         ] {
             assert!(kind(bad).is_none(), "{bad:?}");
         }

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use serde_json::Value;
 
-use crate::cel::{Bad, Budget, Fault, Program, Shape, Val};
+use crate::cel::{CompileError, Budget, EvalError, Program, StaticType, Val};
 use crate::schema::ListType;
 use crate::validation::{Cause, CauseReason};
 
@@ -33,17 +33,17 @@ pub struct Rule {
     field: String,
     /// Whether a transition rule also runs when there is no old value (`optionalOldSelf`).
     pub optional_old: bool,
-    compiled: OnceLock<Option<Compiled>>,
+    compiled: OnceLock<Option<CompiledRule>>,
 }
 
 /// The compiled expressions of a [`Rule`].
 #[derive(Clone, Debug)]
-pub struct Compiled {
+pub struct CompiledRule {
     rule: Program,
     message: Option<Program>,
 }
 
-impl Compiled {
+impl CompiledRule {
     /// Returns whether this is a transition rule, that is, whether it reads `oldSelf`.
     pub fn is_of_change(&self) -> bool {
         self.rule.reads("oldSelf")
@@ -74,19 +74,19 @@ impl Rule {
     ///
     /// # Errors
     /// The name of the invalid field and its compile error.
-    pub fn compile(&self, of: Shape<'_>) -> Result<Compiled, (&'static str, Bad)> {
-        let names = [("self", of), ("oldSelf", if self.optional_old { Shape::Any } else { of })];
+    pub fn compile(&self, of: StaticType<'_>) -> Result<CompiledRule, (&'static str, CompileError)> {
+        let names = [("self", of), ("oldSelf", if self.optional_old { StaticType::Any } else { of })];
         let rule = Program::compile(&self.text, &names, Some(Type::Boolean)).map_err(|bad| ("rule", bad))?;
         let message = (!self.message_expression.is_empty())
             .then(|| Program::compile(&self.message_expression, &names, Some(Type::String)))
             .transpose()
             .map_err(|bad| ("messageExpression", bad))?;
-        Ok(Compiled { rule, message })
+        Ok(CompiledRule { rule, message })
     }
 
     /// Returns the lazily compiled rule. A rule that fails to compile, which validation prevents, is skipped.
-    fn compiled(&self) -> Option<&Compiled> {
-        self.compiled.get_or_init(|| self.compile(Shape::Any).ok()).as_ref()
+    fn compiled(&self) -> Option<&CompiledRule> {
+        self.compiled.get_or_init(|| self.compile(StaticType::Any).ok()).as_ref()
     }
 
     /// Returns the text by which upstream's errors refer to the rule.
@@ -116,7 +116,7 @@ pub fn judge(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cau
         let message = format!("Invalid value: \"null\": {why}");
         return vec![Cause { reason: CauseReason::FieldValueInvalid, field: "<nil>".into(), message }];
     }
-    let mut judge = Judge { budget: Budget::new(OBJECT_COST_BUDGET), causes: Vec::new() };
+    let mut judge = RuleValidator { budget: Budget::new(OBJECT_COST_BUDGET), causes: Vec::new() };
     // The reason for stopping early is already in `causes`.
     let _ = judge.place(schema, "", object, old);
     judge.causes
@@ -125,12 +125,12 @@ pub fn judge(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cau
 /// Signals that a cost limit was reached and no further rules run.
 struct Stopped;
 
-struct Judge {
+struct RuleValidator {
     budget: Budget,
     causes: Vec<Cause>,
 }
 
-impl Judge {
+impl RuleValidator {
     fn place(&mut self, schema: &Schema, path: &str, new: &Value, old: Option<&Value>) -> Result<(), Stopped> {
         // Nullability is checked with the enclosing value.
         if !schema.is_ruled || new.is_null() {
@@ -199,7 +199,7 @@ impl Judge {
                 self.fail(rule, path, kind, &message.unwrap_or_else(|| rule.message()));
                 Ok(())
             }
-            Err(Fault::Error(why)) => {
+            Err(EvalError::Error(why)) => {
                 let why = if why == "no such overload" {
                     format!(
                         "'{why}': call arguments did not match a supported operator, function or macro signature for rule: {}",
@@ -211,7 +211,7 @@ impl Judge {
                 self.invalid(field, kind, &why);
                 Ok(())
             }
-            Err(Fault::Cost) => {
+            Err(EvalError::Cost) => {
                 let why = if self.budget.left() == 0 {
                     "validation failed due to running out of cost budget, no further validation rules will be run"
                         .into()

@@ -19,11 +19,11 @@ mod path;
 mod schema;
 mod validate;
 
-pub use catalog::{Catalog, Taken, is_builtin, status};
-pub use definition::{Column, Definition, Scale, Version};
+pub use catalog::{Catalog, NameConflict, is_builtin, status};
+pub use definition::{Column, Definition, ScalePaths, Version};
 pub use fill::{defaults, prune, whole_numbers};
-pub use intern::{MAX_KINDS, Names, kind};
+pub use intern::{MAX_KINDS, KindNames, kind};
 pub use judge::{Rule, judge};
 pub use path::{JsonPath, at, put};
-pub use schema::{Pattern, Range, Rules, Schema, Type, pattern};
+pub use schema::{Pattern, Range, ValueValidations, Schema, Type, pattern};
 pub use validate::{validate, validate_value};

@@ -7,15 +7,15 @@ use serde_json::Value;
 
 /// A parsed JSONPath expression.
 #[derive(Clone, Debug, PartialEq)]
-pub struct JsonPath(Vec<Step>);
+pub struct JsonPath(Vec<PathSegment>);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Step {
+enum PathSegment {
     Field(String),
     /// An array index; a negative one counts from the end.
     Index(i64),
     All,
-    Where(Vec<Step>, Option<(Compare, Value)>),
+    Where(Vec<PathSegment>, Option<(Compare, Value)>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl JsonPath {
     /// A description of the syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         let inner = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')).unwrap_or(text);
-        let mut reader = Reader { rest: inner.strip_prefix('$').unwrap_or(inner), depth: 0 };
+        let mut reader = Parser { rest: inner.strip_prefix('$').unwrap_or(inner), depth: 0 };
         let steps = reader.steps()?;
         if reader.rest.is_empty() {
             Ok(Self(steps))
@@ -50,11 +50,11 @@ impl JsonPath {
     }
 }
 
-fn walk<'a>(value: &'a Value, steps: &[Step]) -> Option<&'a Value> {
+fn walk<'a>(value: &'a Value, steps: &[PathSegment]) -> Option<&'a Value> {
     let Some((step, rest)) = steps.split_first() else { return Some(value) };
     match step {
-        Step::Field(name) => walk(value.get(name)?, rest),
-        Step::Index(at) => {
+        PathSegment::Field(name) => walk(value.get(name)?, rest),
+        PathSegment::Index(at) => {
             let items = value.as_array()?;
             let at = if *at < 0 {
                 items.len().checked_sub(usize::try_from(at.unsigned_abs()).ok()?)?
@@ -63,8 +63,8 @@ fn walk<'a>(value: &'a Value, steps: &[Step]) -> Option<&'a Value> {
             };
             walk(items.get(at)?, rest)
         }
-        Step::All => children(value).find_map(|item| walk(item, rest)),
-        Step::Where(path, condition) => {
+        PathSegment::All => children(value).find_map(|item| walk(item, rest)),
+        PathSegment::Where(path, condition) => {
             children(value).filter(|item| holds(item, path, condition.as_ref())).find_map(|item| walk(item, rest))
         }
     }
@@ -75,7 +75,7 @@ fn children(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten().chain(members)
 }
 
-fn holds(item: &Value, path: &[Step], condition: Option<&(Compare, Value)>) -> bool {
+fn holds(item: &Value, path: &[PathSegment], condition: Option<&(Compare, Value)>) -> bool {
     let Some(found) = walk(item, path) else { return false };
     let Some((compare, wanted)) = condition else { return true };
     let order = match (found, wanted) {
@@ -97,19 +97,19 @@ fn holds(item: &Value, path: &[Step], condition: Option<&(Compare, Value)>) -> b
 /// Maximum nesting depth of filters.
 const MAX_DEPTH: usize = 8;
 
-struct Reader<'a> {
+struct Parser<'a> {
     rest: &'a str,
     depth: usize,
 }
 
-impl Reader<'_> {
+impl Parser<'_> {
     fn take(&mut self, token: &str) -> bool {
         let rest = self.rest.strip_prefix(token);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
 
-    fn steps(&mut self) -> Result<Vec<Step>, String> {
+    fn steps(&mut self) -> Result<Vec<PathSegment>, String> {
         let mut steps = Vec::new();
         loop {
             if self.rest.starts_with("..") {
@@ -121,7 +121,7 @@ impl Reader<'_> {
                 if self.rest.is_empty() || self.rest.starts_with('[') {
                     continue;
                 }
-                steps.push(if self.take("*") { Step::All } else { Step::Field(self.field()?) });
+                steps.push(if self.take("*") { PathSegment::All } else { PathSegment::Field(self.field()?) });
             } else {
                 return Ok(steps);
             }
@@ -147,9 +147,9 @@ impl Reader<'_> {
         if name.is_empty() { Err(format!("missing field name at {:?}", self.rest)) } else { Ok(name) }
     }
 
-    fn bracket(&mut self) -> Result<Step, String> {
+    fn bracket(&mut self) -> Result<PathSegment, String> {
         let step = if self.take("*") {
-            Step::All
+            PathSegment::All
         } else if self.take("?(") {
             if !self.take("@") {
                 return Err("a filter must start with @".into());
@@ -169,17 +169,17 @@ impl Reader<'_> {
             if !self.take(")") {
                 return Err("unterminated filter".into());
             }
-            Step::Where(path, condition)
+            PathSegment::Where(path, condition)
         } else if self.rest.starts_with(['\'', '"']) {
             match self.literal()? {
-                Value::String(name) => Step::Field(name),
+                Value::String(name) => PathSegment::Field(name),
                 _ => return Err("invalid array index".into()),
             }
         } else {
             let (number, _) = self.rest.split_once(']').ok_or("unterminated array")?;
             let index = number.trim().parse().map_err(|_| format!("invalid array index {number}"))?;
             self.rest = &self.rest[number.len()..];
-            Step::Index(index)
+            PathSegment::Index(index)
         };
         if self.take("]") { Ok(step) } else { Err("unterminated array".into()) }
     }

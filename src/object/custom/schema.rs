@@ -48,7 +48,7 @@ pub struct Schema {
     /// Whether an object is owned as a whole in server-side apply (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
     /// OpenAPI value validations.
-    pub rules: Rules,
+    pub rules: ValueValidations,
     /// CEL rules (`x-kubernetes-validations`).
     pub validations: Vec<Rule>,
     /// Whether this schema or a nested one has CEL rules.
@@ -101,7 +101,7 @@ impl Type {
 
 /// OpenAPI value validations: the constraints on a value other than its type.
 #[derive(Clone, Debug, Default)]
-pub struct Rules {
+pub struct ValueValidations {
     /// The allowed values (`enum`).
     pub one: Option<Vec<Value>>,
     /// A named format, such as `date-time`.
@@ -212,7 +212,7 @@ impl Schema {
                 _ => ListType::Atomic,
             },
             atomic: json["x-kubernetes-map-type"] == "atomic",
-            rules: Rules {
+            rules: ValueValidations {
                 one: json["enum"].as_array().cloned(),
                 format: json["format"].as_str().map(str::to_owned),
                 pattern: json["pattern"].as_str().map(Pattern::of),

@@ -6,14 +6,14 @@ use crate::schema::ListType;
 use crate::validation::{Cause, CauseReason, shown};
 
 use super::formats;
-use super::schema::{Range, Rules, Schema, Type};
+use super::schema::{Range, ValueValidations, Schema, Type};
 
 /// Maximum number of errors reported for one object.
 const MAX_ERRORS: usize = 100;
 
 /// Validates `object`, except for its `apiVersion`, `kind` and metadata other than `name` and `generateName`.
 pub fn validate(object: &Value, schema: &Schema) -> Vec<Cause> {
-    let mut found = Found::default();
+    let mut found = SchemaValidator::default();
     found.value(schema, "", object);
     found.lists(schema, "", object);
     found.embedded(schema, "", object);
@@ -23,13 +23,13 @@ pub fn validate(object: &Value, schema: &Schema) -> Vec<Cause> {
 
 /// Validates a standalone value, such as a default.
 pub fn validate_value(value: &Value, schema: &Schema) -> Vec<Cause> {
-    let mut found = Found::default();
+    let mut found = SchemaValidator::default();
     found.value(schema, "", value);
     found.0
 }
 
 #[derive(Default)]
-struct Found(Vec<Cause>);
+struct SchemaValidator(Vec<Cause>);
 
 fn child(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
@@ -55,7 +55,7 @@ fn is_of(value: &Value, kind: Type) -> bool {
     }
 }
 
-impl Found {
+impl SchemaValidator {
     fn add(&mut self, reason: CauseReason, path: &str, message: String) {
         // The list is truncated at the end; this only bounds memory until then.
         if self.0.len() < 10 * MAX_ERRORS {
@@ -107,7 +107,7 @@ impl Found {
         self.several(rules, path, value);
     }
 
-    fn text(&mut self, rules: &Rules, path: &str, text: &str) {
+    fn text(&mut self, rules: &ValueValidations, path: &str, text: &str) {
         let value = shown(&text.into());
         let length = text.chars().count() as u64;
         if rules.length.least.is_some_and(|least| length < least) {
@@ -126,7 +126,7 @@ impl Found {
         }
     }
 
-    fn number(&mut self, rules: &Rules, path: &str, number: &serde_json::Number) {
+    fn number(&mut self, rules: &ValueValidations, path: &str, number: &serde_json::Number) {
         let (value, float) = (number.to_string(), number.as_f64().unwrap_or_default());
         match rules.minimum {
             Some((least, true)) if float <= least => {
@@ -195,7 +195,7 @@ impl Found {
         }
     }
 
-    fn several(&mut self, rules: &Rules, path: &str, value: &Value) {
+    fn several(&mut self, rules: &ValueValidations, path: &str, value: &Value) {
         let tried = |schemas: &[Schema]| -> Vec<Vec<Cause>> {
             let judge = |schema: &Schema| {
                 let mut found = Self::default();

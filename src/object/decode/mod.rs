@@ -44,7 +44,7 @@ pub struct Decoded {
 
 /// An error from decoding a request body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadBody {
+pub enum DecodeError {
     /// The content is invalid.
     #[error("{0}")]
     Content(String),
@@ -92,7 +92,7 @@ pub fn decode(
     body: &[u8],
     content_type: &str,
     validation: FieldValidation,
-) -> Result<Decoded, BadBody> {
+) -> Result<Decoded, DecodeError> {
     decode_by(target, body, content_type, validation, |raw| typed(target, raw))
 }
 
@@ -106,10 +106,10 @@ pub fn decode_by(
     content_type: &str,
     validation: FieldValidation,
     typed: impl Fn(Raw) -> Result<(Value, Vec<String>), String>,
-) -> Result<Decoded, BadBody> {
+) -> Result<Decoded, DecodeError> {
     let raw = read(target, body, content_type)?;
-    check_kind(target, &raw).map_err(BadBody::Content)?;
-    let refuse = |why: String| BadBody::Content(target.refuse_as(target.kind, target.version, &why));
+    check_kind(target, &raw).map_err(DecodeError::Content)?;
+    let refuse = |why: String| DecodeError::Content(target.refuse_as(target.kind, target.version, &why));
     let (object, faults) = typed(raw).map_err(refuse)?;
     let warnings = judged(faults, validation).map_err(refuse)?;
     Ok(Decoded { object, warnings })
@@ -131,10 +131,10 @@ pub fn judged(faults: Vec<String>, validation: FieldValidation) -> Result<Vec<St
 ///
 /// # Errors
 /// See [`decode`].
-fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, BadBody> {
+fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeError> {
     let unrecognized = |why: String| {
         let summary = summary(body);
-        BadBody::Content(format!(
+        DecodeError::Content(format!(
             "the object provided is unrecognized (must be of type {}): {why} ({summary})",
             target.kind
         ))
@@ -147,7 +147,7 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, BadBody
             Raw::yaml(body).map_err(|e| unrecognized(format!("error converting YAML to JSON: yaml: {e}")))?
         }
         protobuf::MEDIA_TYPE if &*target.shape.name != kinds::CUSTOM => message(target, body).map_err(unrecognized)?,
-        _ => return Err(BadBody::MediaType(UNKNOWN_FORMAT.into())),
+        _ => return Err(DecodeError::MediaType(UNKNOWN_FORMAT.into())),
     };
     match raw {
         Raw::Object(_) => Ok(raw),
@@ -185,7 +185,7 @@ fn summary(body: &[u8]) -> String {
 /// # Errors
 /// Go's message, if a value has the wrong type.
 pub fn typed(target: &Target, raw: Raw) -> Result<(Value, Vec<String>), String> {
-    let mut walk = Walk::default();
+    let mut walk = Decoder::default();
     let mut object = walk.structure(raw, target.shape)?;
     object.insert("apiVersion".into(), target.api_version().into());
     object.insert("kind".into(), target.kind.into());
@@ -228,7 +228,7 @@ fn internal_package(group: &str) -> &str {
 
 /// The state of a schema-guided traversal of a document.
 #[derive(Default)]
-struct Walk {
+struct Decoder {
     /// Current path, such as `spec.containers[0].image`.
     path: String,
     /// Current path as Go's JSON decoder reports it, with field names only.
@@ -238,7 +238,7 @@ struct Walk {
     faults: Vec<String>,
 }
 
-impl Walk {
+impl Decoder {
     fn structure(&mut self, raw: Raw, shape: &'static Struct) -> Result<Map<String, Value>, String> {
         let members = match raw {
             Raw::Object(members) => members,
@@ -293,8 +293,8 @@ impl Walk {
             Shape::List(inner) => self.list(raw, shape, inner),
             Shape::Map(inner) => self.map(raw, shape, inner),
             _ => scalar::read(raw, shape).map_err(|bad| match bad {
-                scalar::Bad::Type(found) => self.mismatch(&found, &shape.go_type()),
-                scalar::Bad::Value(why) => why,
+                scalar::ScalarError::Type(found) => self.mismatch(&found, &shape.go_type()),
+                scalar::ScalarError::Value(why) => why,
             }),
         }
     }

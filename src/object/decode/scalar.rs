@@ -10,7 +10,7 @@ use crate::raw::Raw;
 use crate::schema::Shape;
 
 /// An error from decoding a scalar.
-pub enum Bad {
+pub enum ScalarError {
     /// The value has the wrong type. Holds the name that Go's JSON decoder uses for it.
     Type(String),
     /// The value is malformed. Holds the complete message.
@@ -18,7 +18,7 @@ pub enum Bad {
 }
 
 /// Decodes a scalar of `shape` into its canonical form.
-pub fn read(raw: Raw, shape: &Shape) -> Result<Value, Bad> {
+pub fn read(raw: Raw, shape: &Shape) -> Result<Value, ScalarError> {
     match (shape, raw) {
         (Shape::String, Raw::String(s)) => Ok(s.into()),
         (Shape::Bool, Raw::Bool(b)) => Ok(b.into()),
@@ -30,7 +30,7 @@ pub fn read(raw: Raw, shape: &Shape) -> Result<Value, Bad> {
         (Shape::IntOrString, raw) => int_or_string(raw),
         (Shape::Time, raw) => time(&raw, "2006-01-02T15:04:05Z07:00").map(|t| rfc3339(t, 0)),
         (Shape::MicroTime, raw) => time(&raw, "2006-01-02T15:04:05.000000Z07:00").map(|t| rfc3339(t, 6)),
-        (_, other) => Err(Bad::Type(go_value(&other))),
+        (_, other) => Err(ScalarError::Type(go_value(&other))),
     }
 }
 
@@ -60,19 +60,19 @@ pub fn go_value(raw: &Raw) -> String {
     name.into()
 }
 
-fn integer(n: &Number, min: i64, max: i64) -> Result<Value, Bad> {
+fn integer(n: &Number, min: i64, max: i64) -> Result<Value, ScalarError> {
     match n.as_i64() {
         Some(i) if (min..=max).contains(&i) => Ok(i.into()),
-        _ => Err(Bad::Type(format!("number {n}"))),
+        _ => Err(ScalarError::Type(format!("number {n}"))),
     }
 }
 
-fn bytes(text: &str) -> Result<Value, Bad> {
+fn bytes(text: &str) -> Result<Value, ScalarError> {
     // Go ignores line breaks, which `base64` emits without `-w0`.
     let packed: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
     match STANDARD.decode(&packed) {
         Ok(decoded) => Ok(STANDARD.encode(decoded).into()),
-        Err(e) => Err(Bad::Value(format!("illegal base64 data at input byte {}", offset(&e, &packed)))),
+        Err(e) => Err(ScalarError::Value(format!("illegal base64 data at input byte {}", offset(&e, &packed)))),
     }
 }
 
@@ -83,36 +83,36 @@ fn offset(e: &base64::DecodeError, text: &str) -> usize {
     }
 }
 
-fn quantity(raw: &Raw) -> Result<Value, Bad> {
+fn quantity(raw: &Raw) -> Result<Value, ScalarError> {
     let text = match raw {
         Raw::String(text) => text.trim().to_owned(),
         Raw::Number(n) => n.to_string(),
         // Upstream parses the raw JSON text, which for any other type is an invalid quantity.
         _ => String::from("-"),
     };
-    let quantity: Quantity = text.parse().map_err(|e: crate::quantity::BadQuantity| Bad::Value(e.to_string()))?;
+    let quantity: Quantity = text.parse().map_err(|e: crate::quantity::BadQuantity| ScalarError::Value(e.to_string()))?;
     Ok(quantity.to_string().into())
 }
 
-fn int_or_string(raw: Raw) -> Result<Value, Bad> {
-    let bad = |found: &str| Bad::Value(format!("json: cannot unmarshal {found} into Go value of type int32"));
+fn int_or_string(raw: Raw) -> Result<Value, ScalarError> {
+    let bad = |found: &str| ScalarError::Value(format!("json: cannot unmarshal {found} into Go value of type int32"));
     match raw {
         Raw::String(s) => Ok(s.into()),
         Raw::Number(n) => integer(&n, i32::MIN.into(), i32::MAX.into()).map_err(|e| match e {
-            Bad::Type(found) => bad(&found),
+            ScalarError::Type(found) => bad(&found),
             other => other,
         }),
         other => Err(bad(&go_value(&other))),
     }
 }
 
-fn time(raw: &Raw, layout: &str) -> Result<Timestamp, Bad> {
+fn time(raw: &Raw, layout: &str) -> Result<Timestamp, ScalarError> {
     let Some(text) = raw.as_str() else {
-        return Err(Bad::Value(format!("json: cannot unmarshal {} into Go value of type string", go_value(raw))));
+        return Err(ScalarError::Value(format!("json: cannot unmarshal {} into Go value of type string", go_value(raw))));
     };
     let parsed = if is_rfc3339(text) { text.parse().ok() } else { None };
     parsed.ok_or_else(|| {
-        Bad::Value(format!("parsing time {text:?} as {layout:?}: cannot parse {text:?} as {:?}", "2006"))
+        ScalarError::Value(format!("parsing time {text:?} as {layout:?}: cannot parse {text:?} as {:?}", "2006"))
     })
 }
 

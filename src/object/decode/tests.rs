@@ -7,7 +7,7 @@ use crate::raw::MAX_DEPTH;
 
 use super::*;
 
-fn json_as(kind: &'static Kind, body: &str, validation: FieldValidation) -> Result<Decoded, BadBody> {
+fn json_as(kind: &'static Kind, body: &str, validation: FieldValidation) -> Result<Decoded, DecodeError> {
     decode(&Target::of(kind), body.as_bytes(), "application/json", validation)
 }
 
@@ -233,7 +233,7 @@ fn yaml_is_read_as_json_is() {
         assert!(yaml(bad).is_err(), "{bad}");
     }
     let media = decode(&Target::of(&kinds::POD), b"{}", "text/plain", FieldValidation::Strict);
-    assert!(matches!(media, Err(BadBody::MediaType(_))));
+    assert!(matches!(media, Err(DecodeError::MediaType(_))));
 }
 
 #[test]

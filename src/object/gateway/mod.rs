@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::Kind;
-use super::custom::{self, Names};
+use super::custom::{self, KindNames};
 use super::kinds::Subresource;
 
 /// API group of the Gateway API.
@@ -30,7 +30,7 @@ const KINDS: [(&str, &str, Option<&str>); 9] = [
 pub fn kind(name: &str) -> &'static Kind {
     let (kind, plural, _) = KINDS.iter().find(|(kind, ..)| *kind == name).expect("the name is a Gateway API kind");
     let subresources: &[Subresource] = if name == "ReferenceGrant" { &[] } else { &[Subresource::Status] };
-    let names = Names { group: GROUP, version: "v1", plural, kind, namespaced: name != "GatewayClass", subresources };
+    let names = KindNames { group: GROUP, version: "v1", plural, kind, namespaced: name != "GatewayClass", subresources };
     custom::kind(names).expect("Gateway API kinds are interned at startup, before the kind table can fill up")
 }
 

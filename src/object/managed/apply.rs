@@ -8,10 +8,10 @@ use crate::custom::Schema;
 use super::element::{Element, show};
 use super::entries::{Manager, Managers, Operation};
 use super::merge::{merge, remove};
-use super::place::Place;
+use super::place::Topology;
 use super::set::FieldSet;
 use super::walk::{Comparison, fields};
-use super::{By, ownable};
+use super::{WriteInfo, ownable};
 
 /// Manager that owns the fields that existed before the first apply.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
@@ -60,10 +60,10 @@ pub fn apply(
     live: &Value,
     is_new: bool,
     config: &Value,
-    by: &By<'_>,
+    by: &WriteInfo<'_>,
     force: bool,
 ) -> Result<Applied, ApplyError> {
-    let root = Place::root(kind, schema);
+    let root = Topology::root(kind, schema);
     check(root, config, &mut Vec::new())?;
     let mut managers = Managers::of(live).unwrap_or_default();
     if managers.is_empty() && !is_new {
@@ -72,7 +72,7 @@ pub fn apply(
         let before = Manager::new(Operation::Update, BEFORE_FIRST_APPLY, &version, "");
         managers.set(&before, &version, ownable(kind, "", &all), true, by.now);
     }
-    let work = Work { kind, root, live, config, by, managers };
+    let work = ApplyContext { kind, root, live, config, by, managers };
     match work.clone().run(force) {
         Err(conflicts) if by.manager == KUBECTL => {
             let allowed = work.client_side(live);
@@ -91,16 +91,16 @@ pub fn apply(
 type Conflicts = Vec<(Manager, FieldSet)>;
 
 #[derive(Clone)]
-struct Work<'a> {
+struct ApplyContext<'a> {
     kind: &'static Kind,
-    root: Place<'a>,
+    root: Topology<'a>,
     live: &'a Value,
     config: &'a Value,
-    by: &'a By<'a>,
+    by: &'a WriteInfo<'a>,
     managers: Managers,
 }
 
-impl Work<'_> {
+impl ApplyContext<'_> {
     fn run(mut self, force: bool) -> Result<Applied, Conflicts> {
         let version = self.kind.api_version();
         let me = Manager::new(Operation::Apply, self.by.manager, &version, self.by.subresource);
@@ -156,12 +156,12 @@ impl Work<'_> {
 
 /// Adds the struct fields that are prefixes of paths in `set`, so that owning a struct's contents counts as owning the
 /// struct.
-fn named(root: Place<'_>, set: &FieldSet) -> FieldSet {
-    set.with_beginnings(root, Place::step, |place, element| place.names(element))
+fn named(root: Topology<'_>, set: &FieldSet) -> FieldSet {
+    set.with_beginnings(root, Topology::step, |place, element| place.names(element))
 }
 
 /// Checks that the elements of applied associative lists have complete and unique keys.
-fn check(place: Place<'_>, value: &Value, path: &mut Vec<Element>) -> Result<(), ApplyError> {
+fn check(place: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<(), ApplyError> {
     match value {
         Value::Object(members) if place.branches(value) => {
             for (name, item) in members {

@@ -32,7 +32,7 @@ pub struct Manager {
 
 /// The fields that a manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Owned {
+pub struct ManagedEntry {
     /// The fields.
     pub fields: FieldSet,
     /// Time of the manager's last write, if recorded.
@@ -43,7 +43,7 @@ pub struct Owned {
 
 /// All `managedFields` entries of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Managers(BTreeMap<Manager, Owned>);
+pub struct Managers(BTreeMap<Manager, ManagedEntry>);
 
 /// Maximum number of `Update` entries. The oldest ones beyond that are merged.
 const MAX_UPDATERS: usize = 10;
@@ -74,14 +74,14 @@ impl Managers {
                 fields => FieldSet::of_json(fields)?,
             };
             let manager = Manager::new(operation, &text("manager"), &text("apiVersion"), &text("subresource"));
-            let owned = Owned { fields, time: text("time").parse().ok(), api_version: text("apiVersion") };
+            let owned = ManagedEntry { fields, time: text("time").parse().ok(), api_version: text("apiVersion") };
             all.add(manager, owned);
         }
         Ok(all)
     }
 
     /// Adds an entry, merging it with any existing entry of `manager`.
-    fn add(&mut self, manager: Manager, owned: Owned) {
+    fn add(&mut self, manager: Manager, owned: ManagedEntry) {
         match self.0.get_mut(&manager) {
             Some(before) => {
                 before.fields = std::mem::take(&mut before.fields).union(&owned.fields);
@@ -97,12 +97,12 @@ impl Managers {
     }
 
     /// Returns the entry of `manager`.
-    pub fn get(&self, manager: &Manager) -> Option<&Owned> {
+    pub fn get(&self, manager: &Manager) -> Option<&ManagedEntry> {
         self.0.get(manager)
     }
 
     /// Iterates over the entries of all managers except `manager`.
-    pub fn others<'a>(&'a self, manager: &'a Manager) -> impl Iterator<Item = (&'a Manager, &'a Owned)> + 'a {
+    pub fn others<'a>(&'a self, manager: &'a Manager) -> impl Iterator<Item = (&'a Manager, &'a ManagedEntry)> + 'a {
         self.0.iter().filter(move |(other, _)| *other != manager)
     }
 
@@ -120,10 +120,10 @@ impl Managers {
         let before = self.0.remove(manager);
         let fresh = |t: &Timestamp| now.duration_since(*t).unsigned_abs() < TIMESTAMP_REFRESH_INTERVAL;
         let time = match before {
-            Some(Owned { fields: same, time: Some(time), .. }) if same == fields && (!wrote || fresh(&time)) => time,
+            Some(ManagedEntry { fields: same, time: Some(time), .. }) if same == fields && (!wrote || fresh(&time)) => time,
             _ => now,
         };
-        let owned = Owned { fields, time: Some(time), api_version: api_version.to_owned() };
+        let owned = ManagedEntry { fields, time: Some(time), api_version: api_version.to_owned() };
         self.0.insert(manager.clone(), owned);
     }
 
@@ -131,7 +131,7 @@ impl Managers {
     pub fn into_json(mut self) -> Option<Value> {
         self.0.retain(|_, owned| !owned.fields.is_empty());
         self.cap();
-        let mut all: Vec<(Manager, Owned)> = self.0.into_iter().collect();
+        let mut all: Vec<(Manager, ManagedEntry)> = self.0.into_iter().collect();
         all.sort_by(|(a, x), (b, y)| (a.operation, x.time, a).cmp(&(b.operation, y.time, b)));
         let entries: Vec<Value> = all.into_iter().map(|(manager, owned)| entry(&manager, &owned)).collect();
         (!entries.is_empty()).then(|| entries.into())
@@ -165,7 +165,7 @@ impl Manager {
     }
 }
 
-fn entry(manager: &Manager, owned: &Owned) -> Value {
+fn entry(manager: &Manager, owned: &ManagedEntry) -> Value {
     let mut entry = json!({
         "apiVersion": owned.api_version,
         "fieldsType": "FieldsV1",

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::element::Element;
-use super::place::Place;
+use super::place::Topology;
 use super::set::FieldSet;
 
 /// Returns `live` with `applied` merged into it.
-pub fn merge(place: Place<'_>, live: &Value, applied: &Value) -> Value {
+pub fn merge(place: Topology<'_>, live: &Value, applied: &Value) -> Value {
     if !(place.branches(live) && place.branches(applied)) {
         return applied.clone();
     }
@@ -29,7 +29,7 @@ pub fn merge(place: Place<'_>, live: &Value, applied: &Value) -> Value {
 }
 
 /// Merges two associative lists. Applied items keep their applied order, and other items stay after their predecessor.
-fn list(place: Place<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
+fn list(place: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
     let (live_elements, elements) = (place.elements(live), place.elements(applied));
     let at: BTreeMap<&Element, usize> = live_elements.iter().enumerate().rev().map(|(at, e)| (e, at)).collect();
     let wanted: BTreeSet<&Element> = elements.iter().collect();
@@ -57,7 +57,7 @@ fn list(place: Place<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
 
 /// Returns `value` without the paths in `gone` and their contents. Containers left empty are removed too, because the
 /// schema's types do not distinguish empty from absent.
-pub fn remove(place: Place<'_>, value: &Value, gone: &FieldSet) -> Value {
+pub fn remove(place: Topology<'_>, value: &Value, gone: &FieldSet) -> Value {
     match value {
         Value::Object(members) if place.branches(value) => {
             let mut out = Map::new();
@@ -80,7 +80,7 @@ pub fn remove(place: Place<'_>, value: &Value, gone: &FieldSet) -> Value {
     }
 }
 
-fn remove_from(place: Place<'_>, item: &Value, element: &Element, gone: &FieldSet) -> Option<Value> {
+fn remove_from(place: Topology<'_>, item: &Value, element: &Element, gone: &FieldSet) -> Option<Value> {
     if gone.has(element) {
         return None;
     }
@@ -93,7 +93,7 @@ fn remove_from(place: Place<'_>, item: &Value, element: &Element, gone: &FieldSe
     (!emptied).then_some(left)
 }
 
-fn inside(place: Place<'_>, item: &Value, element: &Element, gone: &FieldSet) -> Value {
+fn inside(place: Topology<'_>, item: &Value, element: &Element, gone: &FieldSet) -> Value {
     match gone.inside(element) {
         Some(gone) => remove(place.member(element), item, gone),
         None => item.clone(),

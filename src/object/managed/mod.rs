@@ -26,7 +26,7 @@ use super::kinds::{self, Subresource};
 use super::{Key, Kind};
 use element::Element;
 use entries::{Manager, Managers, Operation};
-use place::Place;
+use place::Topology;
 use set::FieldSet;
 use walk::Comparison;
 
@@ -34,7 +34,7 @@ pub use apply::{Applied, ApplyError, FieldConflict, KUBECTL, LAST_APPLIED, apply
 
 /// The field manager and time of a write.
 #[derive(Clone, Copy, Debug)]
-pub struct By<'a> {
+pub struct WriteInfo<'a> {
     /// Name of the field manager; may be empty.
     pub manager: &'a str,
     /// The subresource being written; empty for the object itself.
@@ -48,7 +48,7 @@ pub struct By<'a> {
 ///
 /// As upstream, an existing object without managed fields stays untracked until its first apply. Otherwise the first
 /// updater would appear to own the field it changed, and the other fields would have no owner.
-pub fn note(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, new: &mut Value, by: &By<'_>) {
+pub fn note(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, new: &mut Value, by: &WriteInfo<'_>) {
     // Events and pods are numerous, short-lived and rarely applied, and managed fields would grow a pod by half. A pod
     // is tracked from its first apply.
     if *kind == kinds::EVENT || (*kind == kinds::POD && live.is_none()) {
@@ -61,7 +61,7 @@ pub fn note(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, 
         return;
     }
     let nothing = json!({});
-    let changes = Comparison::of(Place::root(kind, schema), live.unwrap_or(&nothing), new);
+    let changes = Comparison::of(Topology::root(kind, schema), live.unwrap_or(&nothing), new);
     let written = changes.written();
     let api_version = kind.api_version();
     let me = Manager::new(Operation::Update, by.manager, &api_version, by.subresource);

@@ -11,7 +11,7 @@ use super::element::Element;
 
 /// The merge topology of a value in an object.
 #[derive(Clone, Copy, Debug)]
-pub enum Place<'a> {
+pub enum Topology<'a> {
     /// A value owned as a whole: a scalar, or an atomic list or map.
     Leaf,
     /// An object with known fields.
@@ -30,7 +30,7 @@ pub enum Place<'a> {
 
 static ATOMIC: ListType = ListType::Atomic;
 
-impl<'a> Place<'a> {
+impl<'a> Topology<'a> {
     /// Returns the topology of a whole object. `schema` is set for custom kinds.
     pub fn root(kind: &Kind, schema: Option<&'a Schema>) -> Self {
         schema.map_or_else(|| Self::Struct(schema::of(kind)), Self::Root)

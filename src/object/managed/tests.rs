@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use crate::kinds::{CONFIG_MAP, DEPLOYMENT, POD, SERVICE};
-use crate::write::{self, FieldValidation, How, Part, WriteError};
+use crate::write::{self, FieldValidation, ApplyOptions, Part, WriteError};
 
 use super::*;
 
@@ -11,19 +11,19 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(1_700_000_000 + second).unwrap()
 }
 
-fn by(manager: &str, second: i64) -> By<'_> {
-    By { manager, subresource: "", now: at(second) }
+fn by(manager: &str, second: i64) -> WriteInfo<'_> {
+    WriteInfo { manager, subresource: "", now: at(second) }
 }
 
 fn key(kind: &'static Kind) -> Key {
     Key::new(kind, "shop", "web")
 }
 
-fn how(manager: &str, force: bool, second: i64) -> How<'_> {
-    How { part: Part::Spec, validation: FieldValidation::Strict, by: by(manager, second), force }
+fn how(manager: &str, force: bool, second: i64) -> ApplyOptions<'_> {
+    ApplyOptions { part: Part::Spec, validation: FieldValidation::Strict, by: by(manager, second), force }
 }
 
-fn applied(kind: &'static Kind, live: Option<&Value>, config: &Value, how: How<'_>) -> Result<Value, WriteError> {
+fn applied(kind: &'static Kind, live: Option<&Value>, config: &Value, how: ApplyOptions<'_>) -> Result<Value, WriteError> {
     write::apply(kind, &key(kind), live, config.to_string().as_bytes(), how).map(|written| written.object)
 }
 
@@ -41,7 +41,7 @@ fn owned(object: &Value, manager: &str) -> Value {
     entries.filter(|e| e["manager"] == manager).map(|e| e["fieldsV1"].clone()).next().unwrap_or_default()
 }
 
-fn put(kind: &'static Kind, live: &Value, body: &Value, by: &By<'_>) -> Value {
+fn put(kind: &'static Kind, live: &Value, body: &Value, by: &WriteInfo<'_>) -> Value {
     let body = body.to_string();
     let validation = FieldValidation::Strict;
     let mut new = write::update(kind, live, body.as_bytes(), "", Part::Spec, validation).unwrap().object;
@@ -49,7 +49,7 @@ fn put(kind: &'static Kind, live: &Value, body: &Value, by: &By<'_>) -> Value {
     new
 }
 
-fn post(kind: &'static Kind, body: &Value, by: &By<'_>) -> Value {
+fn post(kind: &'static Kind, body: &Value, by: &WriteInfo<'_>) -> Value {
     let body = body.to_string();
     let mut new = write::create(kind, "shop", body.as_bytes(), "", FieldValidation::Strict, "").unwrap().object;
     note(kind, None, None, &mut new, by);
@@ -335,9 +335,9 @@ fn a_status_that_is_applied_with_the_object_is_dropped() {
 #[test]
 fn a_status_and_a_scale_are_applied_apart() {
     let made = applied(&DEPLOYMENT, None, &deployment(), how("me", false, 0)).unwrap();
-    let part = |part: Part, force| How {
+    let part = |part: Part, force| ApplyOptions {
         part,
-        by: By { subresource: part.subresource(), ..by("op", 0) },
+        by: WriteInfo { subresource: part.subresource(), ..by("op", 0) },
         ..how("", force, 0)
     };
     let status = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "labels": {"x": "y"}},

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::element::{Element, Path};
-use super::place::Place;
+use super::place::Topology;
 use super::set::FieldSet;
 
 /// Structs that are always present in upstream's Go types, so no manager is recorded as adding them.
@@ -13,7 +13,7 @@ const ALWAYS_PRESENT: [&str; 8] =
     ["metadata", "spec", "status", "template", "strategy", "updateStrategy", "jobTemplate", "resources"];
 
 /// Returns the paths that an applied configuration specifies: its leaves, list items, map entries and empty objects.
-pub fn fields(place: Place<'_>, value: &Value) -> FieldSet {
+pub fn fields(place: Topology<'_>, value: &Value) -> FieldSet {
     let mut out = FieldSet::default();
     let mut put = |element: Element, item: &Value, always: bool| {
         let inner = place.member(&element);
@@ -47,7 +47,7 @@ pub struct Comparison {
 
 impl Comparison {
     /// Compares two objects.
-    pub fn of(place: Place<'_>, old: &Value, new: &Value) -> Self {
+    pub fn of(place: Topology<'_>, old: &Value, new: &Value) -> Self {
         let mut found = Self::default();
         found.walk(place, &mut Vec::new(), Some(old), Some(new));
         found
@@ -63,7 +63,7 @@ impl Comparison {
         self.added.clone().union(&self.modified)
     }
 
-    fn walk(&mut self, place: Place<'_>, path: &mut Path, old: Option<&Value>, new: Option<&Value>) {
+    fn walk(&mut self, place: Topology<'_>, path: &mut Path, old: Option<&Value>, new: Option<&Value>) {
         let full = |v: Option<&Value>| v.is_some_and(|v| place.branches(v) && !is_empty(v));
         let fits = |v: Option<&Value>| v.is_none_or(|v| place.branches(v));
         if !(full(old) || full(new)) || !(fits(old) && fits(new)) {
@@ -90,12 +90,12 @@ impl Comparison {
     }
 }
 
-fn is_always_there(place: Place<'_>, path: &[Element]) -> bool {
+fn is_always_there(place: Topology<'_>, path: &[Element]) -> bool {
     let name = match path.last() {
         Some(Element::Field(name)) => name.as_str(),
         _ => return false,
     };
-    matches!(place, Place::Struct(_)) && ALWAYS_PRESENT.contains(&name)
+    matches!(place, Topology::Struct(_)) && ALWAYS_PRESENT.contains(&name)
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -103,7 +103,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Returns the children of `value` by path element. Of items with the same key, the first wins.
-pub fn children<'a>(place: Place<'_>, value: Option<&'a Value>) -> BTreeMap<Element, &'a Value> {
+pub fn children<'a>(place: Topology<'_>, value: Option<&'a Value>) -> BTreeMap<Element, &'a Value> {
     let mut found = BTreeMap::new();
     match value {
         Some(Value::Object(members)) => {

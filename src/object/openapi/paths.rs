@@ -19,10 +19,10 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
     let list = if kind.namespaced { format!("/{root}/namespaces/{{namespace}}/{}", kind.plural) } else { all.clone() };
     let one = format!("{list}/{{name}}");
     let scope = if kind.namespaced { "Namespaced" } else { "" };
-    let at = |part| Place { kind, scope, part, shape };
+    let at = |part| OperationTarget { kind, scope, part, shape };
     let mut paths = vec![(list.clone(), collection(&list, &at(""))), (one.clone(), object(&one, &at("")))];
     if kind.namespaced {
-        let everywhere = Place { scope: "", part: "ForAllNamespaces", ..at("") };
+        let everywhere = OperationTarget { scope: "", part: "ForAllNamespaces", ..at("") };
         paths.push((all.clone(), item(&all, vec![("get", list_operation(&everywhere))])));
     }
     for subresource in kind.subresources {
@@ -30,16 +30,16 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
             Subresource::Status => ("status", at("Status")),
             Subresource::Approval => ("approval", at("Approval")),
             Subresource::Finalize => ("finalize", at("Finalize")),
-            Subresource::Scale => ("scale", Place { shape: SCALE, ..at("Scale") }),
+            Subresource::Scale => ("scale", OperationTarget { shape: SCALE, ..at("Scale") }),
             Subresource::Log => ("log", at("Log")),
             Subresource::Exec => ("exec", at("Exec")),
             Subresource::Attach => ("attach", at("Attach")),
             Subresource::PortForward => ("portforward", at("Portforward")),
             Subresource::EphemeralContainers => ("ephemeralcontainers", at("Ephemeralcontainers")),
             Subresource::Resize => ("resize", at("Resize")),
-            Subresource::Eviction => ("eviction", Place { shape: EVICTION, ..at("Eviction") }),
+            Subresource::Eviction => ("eviction", OperationTarget { shape: EVICTION, ..at("Eviction") }),
             Subresource::Proxy => ("proxy", at("Proxy")),
-            Subresource::Token => ("token", Place { shape: TOKEN, ..at("Token") }),
+            Subresource::Token => ("token", OperationTarget { shape: TOKEN, ..at("Token") }),
         };
         let path = format!("{one}/{name}");
         let operations = match subresource {
@@ -70,7 +70,7 @@ const METHODS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "
 
 /// The resource or subresource that an operation acts on.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct OperationTarget<'a> {
     kind: &'static Kind,
     /// `Namespaced` or empty; part of the operation ID.
     scope: &'static str,
@@ -80,7 +80,7 @@ struct Place<'a> {
     shape: &'a str,
 }
 
-impl Place<'_> {
+impl OperationTarget<'_> {
     /// Builds an operation ID, such as `readAppsV1NamespacedDeploymentStatus`.
     fn id(&self, verb: &str, what: &str) -> String {
         let group: String = self.group_words().map(capital).collect();
@@ -137,19 +137,19 @@ fn item(path: &str, operations: Vec<(&str, Value)>) -> Value {
     item.into()
 }
 
-fn collection(path: &str, place: &Place<'_>) -> Value {
+fn collection(path: &str, place: &OperationTarget<'_>) -> Value {
     let operations =
         vec![("get", list_operation(place)), ("post", create(place)), ("delete", delete_collection(place))];
     item(path, operations)
 }
 
-fn object(path: &str, place: &Place<'_>) -> Value {
+fn object(path: &str, place: &OperationTarget<'_>) -> Value {
     let operations =
         vec![("get", read(place)), ("put", replace(place)), ("patch", patch(place)), ("delete", delete(place))];
     item(path, operations)
 }
 
-fn list_operation(place: &Place<'_>) -> Value {
+fn list_operation(place: &OperationTarget<'_>) -> Value {
     let id = place.id("list", "");
     let mut list = place.operation("list", &id, &place.text("list or watch objects of kind"));
     let shape = format!("{}List", place.shape);
@@ -158,7 +158,7 @@ fn list_operation(place: &Place<'_>) -> Value {
     list.into()
 }
 
-fn create(place: &Place<'_>) -> Value {
+fn create(place: &OperationTarget<'_>) -> Value {
     let mut post = place.operation("post", &place.id("create", ""), &place.text("create a"));
     post.insert("parameters".into(), parameters::query(parameters::WRITE));
     post.insert("requestBody".into(), body(&["*/*"], place.shape, true));
@@ -167,7 +167,7 @@ fn create(place: &Place<'_>) -> Value {
     post.into()
 }
 
-fn delete_collection(place: &Place<'_>) -> Value {
+fn delete_collection(place: &OperationTarget<'_>) -> Value {
     let id = place.id("delete", "Collection");
     let mut delete = place.operation("deletecollection", &id, &place.text("delete collection of"));
     delete.insert("parameters".into(), parameters::query(parameters::DELETE_COLLECTION));
@@ -176,13 +176,13 @@ fn delete_collection(place: &Place<'_>) -> Value {
     delete.into()
 }
 
-fn read(place: &Place<'_>) -> Value {
+fn read(place: &OperationTarget<'_>) -> Value {
     let mut get = place.operation("get", &place.id("read", ""), &place.text("read the specified"));
     get.insert("responses".into(), responses(&[("200", "OK")], place.shape, MEDIA_TYPES));
     get.into()
 }
 
-fn replace(place: &Place<'_>) -> Value {
+fn replace(place: &OperationTarget<'_>) -> Value {
     let mut put = place.operation("put", &place.id("replace", ""), &place.text("replace the specified"));
     put.insert("parameters".into(), parameters::query(parameters::WRITE));
     put.insert("requestBody".into(), body(&["*/*"], place.shape, true));
@@ -190,7 +190,7 @@ fn replace(place: &Place<'_>) -> Value {
     put.into()
 }
 
-fn patch(place: &Place<'_>) -> Value {
+fn patch(place: &OperationTarget<'_>) -> Value {
     const PATCHES: &[&str] = &[
         "application/apply-patch+yaml",
         "application/json-patch+json",
@@ -205,7 +205,7 @@ fn patch(place: &Place<'_>) -> Value {
     patch.into()
 }
 
-fn delete(place: &Place<'_>) -> Value {
+fn delete(place: &OperationTarget<'_>) -> Value {
     let status = format!("{META}.Status");
     let shape = if place.kind.is_shown_when_deleted { place.shape } else { &status };
     let mut delete = place.operation("delete", &place.id("delete", ""), &place.text("delete a"));
@@ -215,7 +215,7 @@ fn delete(place: &Place<'_>) -> Value {
     delete.into()
 }
 
-fn log(place: &Place<'_>) -> Value {
+fn log(place: &OperationTarget<'_>) -> Value {
     let mut get = place.operation("get", &place.id("read", ""), &place.text("read"));
     get.insert("parameters".into(), parameters::query(parameters::LOG));
     let text = json!({"text/plain": {"schema": {"type": "string"}}});
@@ -225,7 +225,7 @@ fn log(place: &Place<'_>) -> Value {
 }
 
 /// Builds a `connect` operation, for streaming and proxy subresources.
-fn connect(method: &str, place: &Place<'_>) -> Value {
+fn connect(method: &str, place: &OperationTarget<'_>) -> Value {
     let id = place.id(&format!("connect{method}"), "");
     let mut operation = place.operation("connect", &id, &format!("connect {method} requests to {}", place.text("")));
     operation.insert("parameters".into(), parameters::query(parameters::SESSION));

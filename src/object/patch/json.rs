@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::raw::{MAX_DEPTH, Raw, report};
 
-use super::{BadPatch, Patched};
+use super::{PatchError, Patched};
 
 /// Maximum number of operations in a patch, as upstream.
 const MAX_OPERATIONS: usize = 10_000;
@@ -17,15 +17,15 @@ const MAX_OPERATIONS: usize = 10_000;
 /// memory.
 const MAX_COPIED_BYTES: usize = 3 << 20;
 
-pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, BadPatch> {
-    let malformed = |why: &dyn std::fmt::Display| BadPatch::Malformed(format!("error decoding patch: {why}"));
+pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError> {
+    let malformed = |why: &dyn std::fmt::Display| PatchError::Malformed(format!("error decoding patch: {why}"));
     let raw = Raw::json(patch).map_err(|e| malformed(&e))?;
     let faults = faults(&raw);
     let Raw::List(operations) = raw else {
         return Err(malformed(&"json: cannot unmarshal into Go value of type []handlers.jsonPatchOp"));
     };
     if operations.len() > MAX_OPERATIONS {
-        return Err(BadPatch::TooLarge(format!(
+        return Err(PatchError::TooLarge(format!(
             "The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}",
             operations.len()
         )));
@@ -56,7 +56,7 @@ fn tests_for_nothing(value: &Value, operation: &PatchOperation) -> bool {
 }
 
 /// Rejects an operation that would make the object larger or deeper than a request body may be.
-fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Result<(), BadPatch> {
+fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Result<(), PatchError> {
     let (path, moved) = match operation {
         PatchOperation::Add(op) => (&op.path, Some(&op.value)),
         PatchOperation::Replace(op) => (&op.path, Some(&op.value)),
@@ -66,17 +66,17 @@ fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Resul
         PatchOperation::Move(_) | PatchOperation::Remove(_) | PatchOperation::Test(_) => return Ok(()),
     };
     if path.count() + moved.map_or(0, depth) > MAX_DEPTH {
-        return Err(BadPatch::TooLarge("exceeded max depth".into()));
+        return Err(PatchError::TooLarge("exceeded max depth".into()));
     }
     Ok(())
 }
 
 /// Returns the source value of a copy and adds its size to `copied`.
-fn charged<'a>(value: &'a Value, from: &Pointer, copied: &mut usize) -> Result<Option<&'a Value>, BadPatch> {
+fn charged<'a>(value: &'a Value, from: &Pointer, copied: &mut usize) -> Result<Option<&'a Value>, PatchError> {
     let source = value.pointer(from.as_str());
     *copied += source.map_or(0, |source| source.to_string().len());
     if *copied > MAX_COPIED_BYTES {
-        return Err(BadPatch::TooLarge(format!(
+        return Err(PatchError::TooLarge(format!(
             "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit \
              {MAX_COPIED_BYTES}"
         )));
@@ -92,9 +92,9 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-fn unfit(operation: &PatchOperation, kind: &json_patch::PatchErrorKind) -> BadPatch {
+fn unfit(operation: &PatchOperation, kind: &json_patch::PatchErrorKind) -> PatchError {
     let (name, path) = (name(operation), operation.path());
-    BadPatch::Unfit(match kind {
+    PatchError::Unfit(match kind {
         json_patch::PatchErrorKind::TestFailed => format!("testing value {path} failed: test failed"),
         _ => format!("{name} operation does not apply: doc is missing path: {:?}: {kind}", path.as_str()),
     })

@@ -54,7 +54,7 @@ pub struct Patched {
 
 /// An error from applying a patch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadPatch {
+pub enum PatchError {
     /// The patch is not valid for its format.
     #[error("{0}")]
     Malformed(String),
@@ -70,18 +70,18 @@ pub enum BadPatch {
 ///
 /// # Errors
 /// [`PatchError`], with upstream's messages.
-pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Struct) -> Result<Patched, BadPatch> {
+pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Struct) -> Result<Patched, PatchError> {
     match form {
         PatchType::Json => json::apply(current, patch),
         PatchType::Merge => {
-            let raw = object(patch).map_err(|why| BadPatch::Malformed(format!("error decoding patch: {why}")))?;
+            let raw = object(patch).map_err(|why| PatchError::Malformed(format!("error decoding patch: {why}")))?;
             let (faults, patch) = (raw.duplicates(), raw.into_value());
             let resource_version = set_version(&patch);
             let value = merge::merge(current.clone(), patch);
             Ok(Patched { shown: value.to_string(), value, faults, resource_version })
         }
         PatchType::Strategic => {
-            let raw = object(patch).map_err(BadPatch::Malformed)?;
+            let raw = object(patch).map_err(PatchError::Malformed)?;
             let (faults, patch) = (raw.duplicates(), raw.into_value());
             let (resource_version, shown) = (set_version(&patch), go_value(&patch));
             let value = strategic::apply(current.clone(), patch, shape)?;
@@ -94,7 +94,7 @@ pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Str
 ///
 /// # Errors
 /// See [`apply`].
-pub fn apply_json(current: &Value, patch: &[u8]) -> Result<Value, BadPatch> {
+pub fn apply_json(current: &Value, patch: &[u8]) -> Result<Value, PatchError> {
     json::apply(current, patch).map(|patched| patched.value)
 }
 

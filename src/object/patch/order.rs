@@ -20,12 +20,12 @@ pub(super) fn identity<'a>(item: &'a Value, key: Key<'_>) -> Option<&'a Value> {
 
 /// An index from element identity to the first position in a list. A patch may have 100,000 elements, which rules out
 /// linear searches.
-pub(super) struct Places<'a> {
+pub(super) struct ListIndex<'a> {
     key: Key<'a>,
     places: BTreeMap<String, usize>,
 }
 
-impl<'a> Places<'a> {
+impl<'a> ListIndex<'a> {
     pub(super) fn of(list: &[Value], key: Key<'a>) -> Self {
         let mut places = BTreeMap::new();
         for (at, item) in list.iter().enumerate() {
@@ -44,20 +44,20 @@ impl<'a> Places<'a> {
 
 /// Orders `merged`: elements in `wanted` follow that order, and the others are interleaved as in `live`.
 pub(super) fn arrange(merged: Vec<Value>, wanted: &[Value], live: &[Value], key: Key<'_>) -> Vec<Value> {
-    let (wanted, live) = (Places::of(wanted, key), Places::of(live, key));
+    let (wanted, live) = (ListIndex::of(wanted, key), ListIndex::of(live, key));
     let (mut named, mut others): (Vec<_>, Vec<_>) = merged.into_iter().partition(|item| wanted.find(item).is_some());
     sort(&mut named, &wanted);
     sort(&mut others, &live);
     interleave(others, named, &live)
 }
 
-fn sort(items: &mut [Value], order: &Places<'_>) {
+fn sort(items: &mut [Value], order: &ListIndex<'_>) {
     // New elements go last.
     items.sort_by_cached_key(|item| order.find(item).unwrap_or(usize::MAX));
 }
 
 /// Inserts each of `left` into `right` before the first element that comes after it in `order`.
-fn interleave(left: Vec<Value>, right: Vec<Value>, order: &Places<'_>) -> Vec<Value> {
+fn interleave(left: Vec<Value>, right: Vec<Value>, order: &ListIndex<'_>) -> Vec<Value> {
     let mut out = Vec::with_capacity(left.len() + right.len());
     let (mut left, mut right) = (left.into_iter().peekable(), right.into_iter().peekable());
     while let (Some(l), Some(r)) = (left.peek(), right.peek()) {

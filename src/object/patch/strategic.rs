@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 
 use crate::schema::{Field, Struct};
 
-use super::BadPatch;
-use super::order::{Key, Places, arrange, identity};
+use super::PatchError;
+use super::order::{Key, ListIndex, arrange, identity};
 
 const PATCH: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
@@ -18,14 +18,14 @@ const DELETE: &str = "$deleteFromPrimitiveList/";
 type Members = Map<String, Value>;
 
 /// Applies `patch` to `original`, both with the schema `shape`.
-pub(super) fn apply(original: Value, patch: Value, shape: &'static Struct) -> Result<Value, BadPatch> {
+pub(super) fn apply(original: Value, patch: Value, shape: &'static Struct) -> Result<Value, PatchError> {
     match (original, patch) {
         (Value::Object(original), Value::Object(patch)) => Ok(Value::Object(merge(original, patch, Some(shape))?)),
         _ => Err(bad("Invalid JSON document")),
     }
 }
 
-fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struct>) -> Result<Members, BadPatch> {
+fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struct>) -> Result<Members, PatchError> {
     match patch.remove(PATCH).as_ref().map(Value::as_str) {
         None | Some(Some("merge")) => {}
         Some(Some("replace")) => return Ok(patch.into_iter().filter_map(|(n, v)| Some((n, plain(v)?))).collect()),
@@ -63,7 +63,7 @@ fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struc
 }
 
 /// Applies `$retainKeys`: removes the unlisted fields, and rejects a patch that sets an unlisted field.
-fn retain(original: &mut Members, patch: &Members, keys: &Value) -> Result<(), BadPatch> {
+fn retain(original: &mut Members, patch: &Members, keys: &Value) -> Result<(), PatchError> {
     let invalid = || bad("invalid patch format of retainKeys");
     let keys = keys.as_array().ok_or_else(invalid)?;
     let named = |name: &str| keys.iter().any(|k| k == name);
@@ -76,7 +76,7 @@ fn retain(original: &mut Members, patch: &Members, keys: &Value) -> Result<(), B
 }
 
 /// Applies `$setElementOrder/x`: merges the list `x` and puts it in the given order.
-fn ordered_lists(original: &mut Members, patch: &mut Members, shape: Option<&'static Struct>) -> Result<(), BadPatch> {
+fn ordered_lists(original: &mut Members, patch: &mut Members, shape: Option<&'static Struct>) -> Result<(), PatchError> {
     let directives: Vec<String> = patch.keys().filter(|name| name.starts_with(SET_ORDER)).cloned().collect();
     for directive in directives {
         let name = &directive[SET_ORDER.len()..];
@@ -119,9 +119,9 @@ fn ordered_lists(original: &mut Members, patch: &mut Members, shape: Option<&'st
 /// which deletes and appends in place.
 fn live_order(before: &[Value], change: &[Value], key: Key<'_>) -> Vec<Value> {
     let (gone, new): (Vec<_>, Vec<_>) = change.iter().cloned().partition(|item| item.get(PATCH).is_some());
-    let gone = Places::of(&gone, key);
+    let gone = ListIndex::of(&gone, key);
     let mut live: Vec<Value> = before.iter().filter(|item| gone.find(item).is_none()).cloned().collect();
-    let kept = Places::of(&live, key);
+    let kept = ListIndex::of(&live, key);
     let freed = before.len() - live.len();
     live.extend(new.into_iter().filter(|item| kept.find(item).is_none()).take(freed));
     live
@@ -135,7 +135,7 @@ fn list(value: Option<Value>) -> Option<Vec<Value>> {
 }
 
 /// Checks that the elements in the patch list follow the `$setElementOrder` order.
-fn check_order(change: &[Value], wanted: &[Value], key: Key<'_>) -> Result<(), BadPatch> {
+fn check_order(change: &[Value], wanted: &[Value], key: Key<'_>) -> Result<(), PatchError> {
     if wanted.is_empty() {
         return Ok(());
     }
@@ -159,7 +159,7 @@ fn merge_list(
     patch: Vec<Value>,
     field: Option<&'static Field>,
     name: &str,
-) -> Result<Vec<Value>, BadPatch> {
+) -> Result<Vec<Value>, PatchError> {
     let Some(field) = field.filter(|f| f.merge) else { return Ok(plain_items(patch)) };
     let objects = patch.iter().chain(original).filter(|item| item.is_object()).count();
     if objects != 0 && objects != patch.len() + original.len() {
@@ -187,7 +187,7 @@ fn merge_objects(
     patch: Vec<Value>,
     field: &'static Field,
     key: &str,
-) -> Result<Vec<Value>, BadPatch> {
+) -> Result<Vec<Value>, PatchError> {
     let key = Some(key);
     let (mut changes, mut gone) = (Vec::new(), Vec::new());
     let mut replace = false;
@@ -205,10 +205,10 @@ fn merge_objects(
     if replace {
         return Ok(plain_items(changes));
     }
-    let gone = Places::of(&gone, key);
+    let gone = ListIndex::of(&gone, key);
     let mut merged: Vec<Value> = original.iter().filter(|item| gone.find(item).is_none()).cloned().collect();
     let live = merged.clone();
-    let places = Places::of(&live, key);
+    let places = ListIndex::of(&live, key);
     for change in &changes {
         require_key(change, key)?;
         let Some(at) = places.find(change) else {
@@ -225,16 +225,16 @@ fn merge_objects(
 }
 
 /// Applies `$deleteFromPrimitiveList/x`: removes scalars from the list `x`.
-fn delete_scalars(original: &mut Members, name: &str, gone: &Value) -> Result<(), BadPatch> {
+fn delete_scalars(original: &mut Members, name: &str, gone: &Value) -> Result<(), PatchError> {
     let gone = gone.as_array().ok_or_else(|| bad("invalid patch format of primitive list"))?;
-    let gone = Places::of(gone, None);
+    let gone = ListIndex::of(gone, None);
     if let Some(Value::Array(items)) = original.get_mut(name) {
         items.retain(|item| gone.find(item).is_none());
     }
     Ok(())
 }
 
-fn require_key<'a>(item: &'a Value, key: Key<'_>) -> Result<&'a Value, BadPatch> {
+fn require_key<'a>(item: &'a Value, key: Key<'_>) -> Result<&'a Value, PatchError> {
     identity(item, key).ok_or_else(|| {
         let key = key.unwrap_or_default();
         unfit(format!("map: {} does not contain declared merge key: {key}", super::go_value(item)))
@@ -275,10 +275,10 @@ fn unknown(map: &Value) -> String {
     format!("unknown patch type in map: {map}")
 }
 
-fn bad(why: impl Into<String>) -> BadPatch {
-    BadPatch::Malformed(why.into())
+fn bad(why: impl Into<String>) -> PatchError {
+    PatchError::Malformed(why.into())
 }
 
-fn unfit(why: impl Into<String>) -> BadPatch {
-    BadPatch::Unfit(why.into())
+fn unfit(why: impl Into<String>) -> PatchError {
+    PatchError::Unfit(why.into())
 }

@@ -9,7 +9,7 @@ use crate::schema::{self, Field};
 
 use super::*;
 
-fn patched(form: PatchType, current: &Value, patch: &Value) -> Result<Value, BadPatch> {
+fn patched(form: PatchType, current: &Value, patch: &Value) -> Result<Value, PatchError> {
     apply(current, patch.to_string().as_bytes(), form, schema::of(&kinds::POD)).map(|p| p.value)
 }
 
@@ -41,7 +41,7 @@ fn merge_patch_follows_the_rfc() {
         assert_eq!(patched(PatchType::Merge, &current, &patch), Ok(after), "{current} {patch}");
     }
     let list = patched(PatchType::Merge, &json!({}), &json!([1]));
-    assert!(matches!(list, Err(BadPatch::Malformed(_))), "{list:?}");
+    assert!(matches!(list, Err(PatchError::Malformed(_))), "{list:?}");
 }
 
 #[test]
@@ -75,12 +75,12 @@ fn json_patch_applies_its_operations_in_order_or_says_which_does_not_fit() {
     ];
     for (operation, why) in unfit {
         let result = patched(PatchType::Json, &current, &json!([operation]));
-        assert_eq!(result, Err(BadPatch::Unfit(why.to_owned())));
+        assert_eq!(result, Err(PatchError::Unfit(why.to_owned())));
     }
     for malformed in [json!({}), json!([{"op": "jump", "path": "/a"}]), json!([{"op": "add", "path": "a", "value": 1}])]
     {
         let result = patched(PatchType::Json, &current, &malformed);
-        assert!(matches!(result, Err(BadPatch::Malformed(_))), "{malformed} {result:?}");
+        assert!(matches!(result, Err(PatchError::Malformed(_))), "{malformed} {result:?}");
     }
 }
 
@@ -89,9 +89,9 @@ fn a_json_patch_cannot_fill_the_memory() {
     let current = json!({"a": {"x": "x".repeat(1_000)}});
     let double = json!([{"op": "copy", "from": "/a", "path": "/a/y"}, {"op": "copy", "from": "/a", "path": "/a/z"}]);
     let doubles: Vec<_> = (0..40).flat_map(|_| double.as_array().unwrap().clone()).collect();
-    assert!(matches!(patched(PatchType::Json, &current, &doubles.into()), Err(BadPatch::TooLarge(_))));
+    assert!(matches!(patched(PatchType::Json, &current, &doubles.into()), Err(PatchError::TooLarge(_))));
     let deeper: Vec<_> = (0..200).map(|i| json!({"op": "add", "path": "/a".repeat(i + 1), "value": {}})).collect();
-    assert!(matches!(patched(PatchType::Json, &json!({}), &deeper.into()), Err(BadPatch::TooLarge(_))));
+    assert!(matches!(patched(PatchType::Json, &json!({}), &deeper.into()), Err(PatchError::TooLarge(_))));
     let moves: Vec<_> = (0..150)
         .flat_map(|_| {
             [
@@ -101,12 +101,12 @@ fn a_json_patch_cannot_fill_the_memory() {
             ]
         })
         .collect();
-    assert!(matches!(patched(PatchType::Json, &current, &moves.into()), Err(BadPatch::TooLarge(_))));
+    assert!(matches!(patched(PatchType::Json, &current, &moves.into()), Err(PatchError::TooLarge(_))));
     let many = vec![json!({"op": "test", "path": "", "value": {}}); 10_001];
-    assert!(matches!(patched(PatchType::Json, &json!({}), &many.into()), Err(BadPatch::TooLarge(_))));
+    assert!(matches!(patched(PatchType::Json, &json!({}), &many.into()), Err(PatchError::TooLarge(_))));
     let deep = format!("[{{\"op\":\"add\",\"path\":\"/a\",\"value\":{}1{}}}]", "[".repeat(200), "]".repeat(200));
     let result = apply(&json!({}), deep.as_bytes(), PatchType::Json, schema::of(&kinds::POD));
-    assert!(matches!(result, Err(BadPatch::Malformed(_))), "{MAX_DEPTH} is the depth limit: {result:?}");
+    assert!(matches!(result, Err(PatchError::Malformed(_))), "{MAX_DEPTH} is the depth limit: {result:?}");
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn bad_strategic_patches_are_told_from_unfit_ones() {
     ];
     for (patch, why) in malformed {
         match patched(PatchType::Strategic, &current, &patch) {
-            Err(BadPatch::Malformed(message)) => assert!(message.starts_with(why), "{message}"),
+            Err(PatchError::Malformed(message)) => assert!(message.starts_with(why), "{message}"),
             other => panic!("{patch}: {other:?}"),
         }
     }
@@ -316,7 +316,7 @@ fn bad_strategic_patches_are_told_from_unfit_ones() {
         (pod(json!({"containers": [["x"]]})), "list element types are not identical: containers"),
     ];
     for (patch, why) in unfit {
-        assert_eq!(patched(PatchType::Strategic, &current, &patch), Err(BadPatch::Unfit(why.into())), "{patch}");
+        assert_eq!(patched(PatchType::Strategic, &current, &patch), Err(PatchError::Unfit(why.into())), "{patch}");
     }
     assert!(patched(PatchType::Strategic, &current, &json!([])).is_err());
 }

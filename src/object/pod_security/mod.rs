@@ -21,9 +21,9 @@ use super::Kind;
 pub use data::{meet, sees_data, shows_data};
 pub use policy::{BadLabel, ENFORCE, Policy};
 pub use standard::{Level, Standard, Version};
-pub use survey::{MAX_PODS, Survey};
+pub use survey::{MAX_PODS, ExistingPodsCheck};
 
-use checks::{Breach, Pod};
+use checks::{Violation, Pod};
 
 /// The namespace whose [`DEFAULT`] label applies to all other namespaces.
 pub const SYSTEM: &str = "kube-system";
@@ -201,8 +201,8 @@ fn list<'a>(pod: &'a Value, name: &str) -> &'a [Value] {
     pod["spec"][name].as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-fn details(found: &[Breach]) -> String {
-    let all: Vec<_> = found.iter().map(|Breach { reason, detail }| format!("{reason} ({detail})")).collect();
+fn details(found: &[Violation]) -> String {
+    let all: Vec<_> = found.iter().map(|Violation { reason, detail }| format!("{reason} ({detail})")).collect();
     all.join(", ")
 }
 

@@ -12,14 +12,14 @@ use super::{Level, Rules, Standard};
 pub const MAX_PODS: usize = 3_000;
 
 /// A check of the existing pods in a namespace whose labels change.
-pub struct Survey {
+pub struct ExistingPodsCheck {
     standard: Standard,
     /// For each set of reasons, the first pod by name and the number of other pods.
     found: BTreeMap<String, (String, usize)>,
     seen: usize,
 }
 
-impl Survey {
+impl ExistingPodsCheck {
     /// Starts a check. Returns `None` if the new rules are no stricter than the old.
     pub fn of(old: &Rules, new: &Rules) -> Option<Self> {
         let (old, standard) = (old.enforced(), new.enforced());

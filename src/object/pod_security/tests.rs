@@ -96,9 +96,9 @@ fn the_clusters_default_counts_where_nothing_is_enforced() {
 #[test]
 fn pods_that_are_there_are_told_of_by_their_faults() {
     let (none, baseline) = (rules(&[], None), rules(&[("enforce", "baseline")], None));
-    assert!(Survey::of(&baseline, &none).is_none() && Survey::of(&baseline, &baseline).is_none());
-    assert!(Survey::of(&rules(&[("enforce", "restricted")], None), &baseline).is_none());
-    let mut survey = Survey::of(&none, &baseline).unwrap();
+    assert!(ExistingPodsCheck::of(&baseline, &none).is_none() && ExistingPodsCheck::of(&baseline, &baseline).is_none());
+    assert!(ExistingPodsCheck::of(&rules(&[("enforce", "restricted")], None), &baseline).is_none());
+    let mut survey = ExistingPodsCheck::of(&none, &baseline).unwrap();
     for name in ["d", "b", "c"] {
         survey.check_pod(name, &with_host_network());
     }

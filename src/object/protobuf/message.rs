@@ -8,7 +8,7 @@ use serde_json::Number;
 
 use crate::raw::{MAX_DEPTH, Raw};
 
-use super::numbers::{self, Field, INLINE, Kind, Often, WRAPPED};
+use super::numbers::{self, Field, INLINE, Kind, Cardinality, WRAPPED};
 use super::values;
 use super::wire::{Fields, Wire};
 
@@ -67,11 +67,11 @@ impl Reader {
         let name = &*field.name;
         self.spend(1 + name.len())?;
         match (field.often, &field.kind) {
-            (Often::Once, Kind::Message(inner)) if name == INLINE => {
+            (Cardinality::Once, Kind::Message(inner)) if name == INLINE => {
                 let fields = numbers::fields(inner).ok_or_else(|| format!("proto: no message {inner} is known"))?;
                 return self.members(fields, wire.bytes()?, out);
             }
-            (Often::Once, kind) => {
+            (Cardinality::Once, kind) => {
                 let value = self.value(kind, wire)?;
                 if field.keep_zero || !is_zero(&value) {
                     out.insert(name, value);
@@ -79,13 +79,13 @@ impl Reader {
                     out.remove(name);
                 }
             }
-            (Often::List, kind) => {
+            (Cardinality::List, kind) => {
                 let items = self.items(kind, wire)?;
                 if let Raw::List(list) = out.entry(name).or_insert_with(|| Raw::List(Vec::new())) {
                     list.extend(items);
                 }
             }
-            (Often::Map, kind) => {
+            (Cardinality::Map, kind) => {
                 let (key, value) = self.entry(kind, wire.bytes()?)?;
                 if let Raw::Object(map) = out.entry(name).or_insert_with(|| Raw::Object(Vec::new())) {
                     map.push((key, value));

@@ -16,7 +16,7 @@ pub struct Field {
     /// The JSON name; see [`INLINE`] and [`WRAPPED`].
     pub name: Box<str>,
     /// Whether the field is singular, repeated or a map.
-    pub often: Often,
+    pub often: Cardinality,
     /// The type of the field's values.
     pub kind: Kind,
     /// Whether a zero value is kept in the JSON.
@@ -30,7 +30,7 @@ pub const WRAPPED: &str = "*";
 
 /// The cardinality of a protobuf field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Often {
+pub enum Cardinality {
     /// A singular field.
     Once,
     /// A repeated field.
@@ -93,9 +93,9 @@ fn load() -> Table {
 fn parse((number, name, kind): Row) -> Field {
     let (kind, keep_zero) = kind.strip_suffix('!').map_or((kind.as_str(), false), |kind| (kind, true));
     let (often, kind) = match (kind.strip_prefix("[]"), kind.strip_prefix("{}")) {
-        (Some(kind), _) => (Often::List, kind),
-        (_, Some(kind)) => (Often::Map, kind),
-        _ => (Often::Once, kind),
+        (Some(kind), _) => (Cardinality::List, kind),
+        (_, Some(kind)) => (Cardinality::Map, kind),
+        _ => (Cardinality::Once, kind),
     };
     let kind = match kind {
         "string" => Kind::Text,

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 
 use crate::schema::{self, Shape};
 
-use super::numbers::{self, Field, INLINE, Kind, Often, WRAPPED};
+use super::numbers::{self, Field, INLINE, Kind, Cardinality, WRAPPED};
 use super::*;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -197,8 +197,8 @@ fn every_number_leads_to_a_field_of_the_schema_that_holds_the_same() {
 
 fn fits(field: &Field, shape: &Shape) -> bool {
     match (field.often, shape) {
-        (Often::List, Shape::List(inner)) | (Often::Map, Shape::Map(inner)) => holds(&field.kind, inner),
-        (Often::Once, shape) => holds(&field.kind, shape),
+        (Cardinality::List, Shape::List(inner)) | (Cardinality::Map, Shape::Map(inner)) => holds(&field.kind, inner),
+        (Cardinality::Once, shape) => holds(&field.kind, shape),
         _ => false,
     }
 }

@@ -62,7 +62,7 @@ impl Charge {
 
 /// The serialized form of a group of charges that differ only in their uids.
 #[derive(Serialize, Deserialize)]
-struct Alike {
+struct ChargeGroup {
     at: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     class: Option<Class>,
@@ -88,7 +88,7 @@ impl Ledger {
     /// Parses the charges in `lease` that may still count.
     pub fn of(lease: &Value, now: Wall) -> Self {
         let text = lease["metadata"]["annotations"][CHARGES].as_str().unwrap_or_default();
-        let all: Vec<Alike> = serde_json::from_str(text).unwrap_or_default();
+        let all: Vec<ChargeGroup> = serde_json::from_str(text).unwrap_or_default();
         let counts = |at: i64| (seconds(now) - at).abs() <= MAX_CHARGE_AGE_SECS;
         let namespace = lease["metadata"]["namespace"].as_str().unwrap_or_default();
         Self(all.into_iter().filter(|alike| counts(alike.at)).flat_map(|alike| charges(&alike, namespace)).collect())
@@ -96,15 +96,15 @@ impl Ledger {
 
     /// Serializes the charges. Returns `None` if they exceed `MAX_LEDGER_BYTES`.
     fn text(&self) -> Option<String> {
-        let mut all: Vec<Alike> = Vec::new();
+        let mut all: Vec<ChargeGroup> = Vec::new();
         for charge in &self.0 {
             let at = seconds(charge.at);
             let takes = charge.cost.takes.iter().map(|(name, amount)| (name.clone(), (*amount).into())).collect();
             let name = |key: &Key| [key.kind.api_version(), key.kind.kind.into(), key.name.clone()];
             let named = charge.key.as_ref().map(name);
             let class = charge.cost.class.clone();
-            let new = Alike { at, class, takes, grows: charge.grows, named, of: String::new() };
-            let is_like = |old: &Alike| {
+            let new = ChargeGroup { at, class, takes, grows: charge.grows, named, of: String::new() };
+            let is_like = |old: &ChargeGroup| {
                 (old.at, &old.class, &old.takes, old.grows) == (new.at, &new.class, &new.takes, new.grows)
                     && old.named == new.named
             };
@@ -139,7 +139,7 @@ fn seconds(at: Wall) -> i64 {
     at.0.div_euclid(1_000_000)
 }
 
-fn charges(alike: &Alike, namespace: &str) -> Vec<Charge> {
+fn charges(alike: &ChargeGroup, namespace: &str) -> Vec<Charge> {
     let takes = amounts(Some(&alike.takes));
     let uid = |text: &[u8]| BASE64.decode(text).ok()?.try_into().ok().map(Uid);
     let uids = alike.of.as_bytes().chunks(ENCODED_UID_LEN).filter_map(uid);

@@ -10,14 +10,14 @@ pub struct FieldSelector(Vec<Requirement>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Requirement {
-    field: Selected,
+    field: FieldRef,
     value: String,
     equal: bool,
 }
 
 /// The field that a requirement tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Selected {
+enum FieldRef {
     /// A selectable field of a built-in kind.
     Known(&'static Field),
     /// A path from a CRD's `selectableFields`, without the leading dot.
@@ -142,8 +142,8 @@ impl FieldSelector {
                 .ok_or_else(|| BadFieldSelector::Form { selector: text.to_owned(), term: term.to_owned() })?;
             let value = unescape(value)?;
             let path = || paths.iter().find_map(|p| p.strip_prefix('.').filter(|p| *p == label));
-            let path = || path().map(|p| Selected::Path(p.to_owned()));
-            let field = field(kind, label).map(Selected::Known).or_else(path);
+            let path = || path().map(|p| FieldRef::Path(p.to_owned()));
+            let field = field(kind, label).map(FieldRef::Known).or_else(path);
             let field = field.ok_or_else(|| BadFieldSelector::Unsupported(label.to_owned()))?;
             all.push(Requirement { field, value, equal });
         }
@@ -167,7 +167,7 @@ impl FieldSelector {
     }
 }
 
-impl Selected {
+impl FieldRef {
     fn is(&self, label: &str) -> bool {
         matches!(self, Self::Known(field) if field.label == label)
     }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::admission::VARIABLES;
-use crate::cel::{Program, Shape};
+use crate::cel::{Program, StaticType};
 use crate::custom::Type;
 
 use super::field::{Causes, Field};
@@ -111,7 +111,7 @@ pub(super) fn selectors(parent: &Field<'_>, causes: &mut Causes) {
 
 /// Checks that the expressions of `matchConditions` compile.
 pub(super) fn condition_texts(conditions: &Field<'_>, causes: &mut Causes) {
-    let names = VARIABLES.map(|name| (name, Shape::Any));
+    let names = VARIABLES.map(|name| (name, StaticType::Any));
     for expression in conditions.items().map(|condition| condition.child("expression")) {
         if let Err(why) = Program::compile(expression.text(), &names, Some(Type::Boolean)) {
             causes.invalid(&expression, &format!("compilation failed: {why}"));

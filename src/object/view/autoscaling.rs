@@ -84,8 +84,8 @@ fn apart(mut metrics: Vec<Value>) -> (Option<Value>, Vec<Value>) {
 
 /// A metric type: its name, its field in both versions, and pairs of a v2 path and a v1 field name. `value_names`
 /// covers the values.
-type Sort = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
-const METRIC_TYPES: [Sort; 5] = [
+type MetricType = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
+const METRIC_TYPES: [MetricType; 5] = [
     (
         "Object",
         "object",

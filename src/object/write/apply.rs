@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use crate::decode::{self, FieldValidation};
-use crate::managed::{self, Applied, ApplyError, By};
+use crate::managed::{self, Applied, ApplyError, WriteInfo};
 use crate::raw::Raw;
 use crate::{Key, Kind, validation, view};
 
@@ -15,13 +15,13 @@ pub const APPLY: &str = "application/apply-patch+yaml";
 
 /// Options of an apply request.
 #[derive(Clone, Copy, Debug)]
-pub struct How<'a> {
+pub struct ApplyOptions<'a> {
     /// The part of the object to write.
     pub part: Part,
     /// The handling of duplicate fields.
     pub validation: FieldValidation,
     /// The field manager and time of the write.
-    pub by: By<'a>,
+    pub by: WriteInfo<'a>,
     /// Whether to take over fields that other managers own.
     pub force: bool,
 }
@@ -35,7 +35,7 @@ pub fn apply<'a>(
     key: &Key,
     current: Option<&Value>,
     body: &[u8],
-    how: How<'_>,
+    how: ApplyOptions<'_>,
 ) -> Result<Written, WriteError> {
     let rules = rules.into();
     let (config, mut warnings) = read(rules, key, body, how)?;
@@ -103,7 +103,7 @@ fn renew_last_applied(object: &mut Value, mut said: Value) {
     }
 }
 
-fn read(rules: Rules<'_>, key: &Key, body: &[u8], how: How<'_>) -> Result<(Value, Vec<String>), WriteError> {
+fn read(rules: Rules<'_>, key: &Key, body: &[u8], how: ApplyOptions<'_>) -> Result<(Value, Vec<String>), WriteError> {
     let malformed = |why: String| WriteError::BadRequest(format!("error decoding YAML: {why}"));
     let raw = if body.first() == Some(&b'{') { Raw::json(body).or_else(|_| Raw::yaml(body)) } else { Raw::yaml(body) };
     let raw = raw.map_err(malformed)?;

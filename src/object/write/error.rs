@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use crate::Kind;
-use crate::decode::BadBody;
+use crate::decode::DecodeError;
 use crate::managed::FieldConflict;
-use crate::patch::BadPatch;
+use crate::patch::PatchError;
 use crate::validation::{Cause, CauseReason};
 
 /// The reason a write is rejected. Messages are upstream's, and the API layer maps each variant to a status code.
@@ -71,21 +71,21 @@ pub(super) fn invalid_value(field: &str, value: &str, why: &str) -> Cause {
     Cause { reason: CauseReason::FieldValueInvalid, field: field.to_owned(), message }
 }
 
-impl From<BadBody> for WriteError {
-    fn from(bad: BadBody) -> Self {
+impl From<DecodeError> for WriteError {
+    fn from(bad: DecodeError) -> Self {
         match bad {
-            BadBody::Content(why) => Self::BadRequest(why),
-            BadBody::MediaType(why) => Self::UnsupportedMediaType(why),
+            DecodeError::Content(why) => Self::BadRequest(why),
+            DecodeError::MediaType(why) => Self::UnsupportedMediaType(why),
         }
     }
 }
 
-impl From<BadPatch> for WriteError {
-    fn from(bad: BadPatch) -> Self {
+impl From<PatchError> for WriteError {
+    fn from(bad: PatchError) -> Self {
         match bad {
-            BadPatch::Malformed(why) => Self::BadRequest(why),
-            BadPatch::Unfit(why) => Self::Unprocessable(why),
-            BadPatch::TooLarge(why) => Self::TooLarge(why),
+            PatchError::Malformed(why) => Self::BadRequest(why),
+            PatchError::Unfit(why) => Self::Unprocessable(why),
+            PatchError::TooLarge(why) => Self::TooLarge(why),
         }
     }
 }

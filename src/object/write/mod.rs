@@ -14,15 +14,15 @@ use serde_json::Value;
 
 use skein_base::ids::Revision;
 
-use super::decode::{self, BadBody, Decoded};
+use super::decode::{self, DecodeError, Decoded};
 use super::kinds::{self, Subresource};
 use super::patch::{self, PatchType};
 use super::raw::Raw;
 use super::{Kind, managed, validation, view};
 
 pub use super::decode::FieldValidation;
-pub use super::managed::{By, FieldConflict};
-pub use apply::{APPLY, How, apply};
+pub use super::managed::{WriteInfo, FieldConflict};
+pub use apply::{APPLY, ApplyOptions, apply};
 pub use error::WriteError;
 pub use meta::{SUFFIX_LENGTH, suffix};
 pub use rules::{Rules, to_store};
@@ -127,12 +127,12 @@ fn decoded(
     body: &[u8],
     content_type: &str,
     validation: FieldValidation,
-) -> Result<Decoded, BadBody> {
+) -> Result<Decoded, DecodeError> {
     decode::decode_by(&rules.target(part), body, content_type, validation, |raw| rules.typed(part, raw))
 }
 
 /// Updates the managed fields of `new` for a non-apply write; see [`managed::track_update`].
-pub fn note<'a>(rules: impl Into<Rules<'a>>, live: Option<&Value>, new: &mut Value, by: &By<'_>) {
+pub fn note<'a>(rules: impl Into<Rules<'a>>, live: Option<&Value>, new: &mut Value, by: &WriteInfo<'_>) {
     let rules = rules.into().stored();
     managed::note(rules.kind(), rules.schema(), live, new, by);
 }

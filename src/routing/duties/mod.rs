@@ -15,7 +15,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, Note, NoteType};
 use skein_state::store::{Change, Entry, Precondition};
 
-use super::addresses::{self, Granted};
+use super::addresses::{self, Allocation};
 use super::http::{self, Condition};
 use super::members::{self, Member};
 use super::reader::{Object, Reader, items};
@@ -47,7 +47,7 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
     let wishes: Vec<_> = balanced.iter().map(services::address_request).chain(web::wishes(&report)).collect();
     let mut answers = wishes.iter().zip(addresses::grant(&wishes, &members));
     for (service, (request, granted)) in balanced.iter().zip(&mut answers) {
-        if granted == Ok(Granted::Nodes) {
+        if granted == Ok(Allocation::Nodes) {
             web::give_way(&mut report, request);
         }
         services::write_status(reader, &mut plan, service, &members, (request, granted));
@@ -123,11 +123,11 @@ impl StatusPlan {
 
 /// Returns the client-facing addresses of an allocation, and a message listing nodes that cannot open one of `ports`.
 fn reached_at<'a>(
-    granted: Granted,
+    granted: Allocation,
     ports: &[Listen],
     members: impl Iterator<Item = &'a Member>,
 ) -> (Vec<Ipv4Addr>, Option<String>) {
-    if let Granted::Lan(address) = granted {
+    if let Allocation::Lan(address) = granted {
         return (vec![address], None);
     }
     let (mut open, mut closed) = (Vec::new(), Vec::new());

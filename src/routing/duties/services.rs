@@ -8,7 +8,7 @@ use skein_base::transport::Protocol;
 use skein_object::{Selector, kinds};
 use skein_state::store::class::BALANCED;
 
-use crate::addresses::{Granted, ON_NODES, AddressRequest};
+use crate::addresses::{Allocation, ON_NODES, AddressRequest};
 use crate::http::Condition;
 use crate::members::{CLOUD_PROVIDER, Member};
 use crate::reader::{Object, Reader, items, number, text};
@@ -53,8 +53,8 @@ pub fn address_request(service: &Object) -> AddressRequest {
         ports: items(&spec["ports"]).filter_map(port).collect(),
         asked: listed.or(spec["loadBalancerIP"].as_str()).map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned),
         has: match reason(service) {
-            Some(ON_NODES) => Some(Granted::Nodes),
-            _ => text(&points(service)[0]["ip"]).parse().ok().map(Granted::Lan),
+            Some(ON_NODES) => Some(Allocation::Nodes),
+            _ => text(&points(service)[0]["ip"]).parse().ok().map(Allocation::Lan),
         },
         sharing: annotation("allow-shared-ip").map(str::to_owned),
         needs_pods: (spec["externalTrafficPolicy"] == "Local")
@@ -68,16 +68,16 @@ pub fn write_status(
     plan: &mut StatusPlan,
     service: &Object,
     members: &[Member],
-    (request, granted): (&AddressRequest, Result<Granted, String>),
+    (request, granted): (&AddressRequest, Result<Allocation, String>),
 ) {
     let (reason, (addresses, problem)) = match granted {
         Err(why) => ("AllocationFailed", (Vec::new(), Some(why))),
-        Ok(Granted::Lan(address)) => ("LanAddress", (vec![address], None)),
-        Ok(Granted::Nodes) => {
+        Ok(Allocation::Lan(address)) => ("LanAddress", (vec![address], None)),
+        Ok(Allocation::Nodes) => {
             let with_pods = request.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
             let has_pods = |member: &Member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name));
             let members = members.iter().filter(|member| request.takes(member) && has_pods(member));
-            (ON_NODES, reached_at(Granted::Nodes, &request.ports, members))
+            (ON_NODES, reached_at(Allocation::Nodes, &request.ports, members))
         }
     };
     if let Some(why) = &problem {

@@ -144,7 +144,7 @@ fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
     // With a BOM and CRLF line endings, as a Windows editor saves it.
     let chain = format!("\u{feff}{}", params.self_signed(&key).unwrap().pem().replace('\n', "\r\n"));
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
-    order(&view).unwrap().fill(&mut secret, &http::Pair { chain, key: key.serialize_pem() }, None);
+    order(&view).unwrap().fill(&mut secret, &http::TlsPair { chain, key: key.serialize_pem() }, None);
     show(&mut view, secret.clone());
     assert_eq!(order(&view).unwrap().due.to_string(), "2030-01-21T00:00:00Z");
     secret["metadata"]["annotations"]["cert-manager.io/certificate-name"] = "s".into();
@@ -158,7 +158,7 @@ fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
 /// Adds the Secret referenced by `secured`, with a certificate that is far from expiry.
 fn issue(view: &mut Snapshot, gateway_ca: Option<&str>) {
     let issued = rcgen::generate_simple_self_signed(["a.lan".to_owned()]).unwrap();
-    let pair = http::Pair { chain: issued.cert.pem(), key: issued.signing_key.serialize_pem() };
+    let pair = http::TlsPair { chain: issued.cert.pem(), key: issued.signing_key.serialize_pem() };
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
     order(view).unwrap().fill(&mut secret, &pair, gateway_ca);
     show(view, secret);

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_base::transport::Protocol;
 use skein_object::{Key, gateway, kinds};
 
-use crate::addresses::{Granted, AddressRequest};
+use crate::addresses::{Allocation, AddressRequest};
 use crate::http::{self, CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report};
 use crate::members::Member;
 use crate::reader::{Object, Reader, items};
@@ -50,14 +50,14 @@ pub fn wishes(report: &Report) -> Vec<AddressRequest> {
         who: gateway.object.title(),
         ports: gateway.listeners.iter().map(|listener| listener.at(None)).collect(),
         asked: gateway.asked.clone(),
-        has: gateway.address.map(Granted::Lan),
+        has: gateway.address.map(Allocation::Lan),
         is_web: true,
         ..AddressRequest::default()
     });
     let ingresses = report.ingresses.first().map(|_| AddressRequest {
         who: "the Ingresses".into(),
         ports: INGRESS_PORTS.into(),
-        has: report.ingress_address.map(Granted::Lan),
+        has: report.ingress_address.map(Allocation::Lan),
         is_web: true,
         ..AddressRequest::default()
     });
@@ -86,7 +86,7 @@ pub fn write_statuses<'a>(
     plan: &mut StatusPlan,
     report: Report,
     members: &[Member],
-    mut answers: impl Iterator<Item = (&'a AddressRequest, Result<Granted, String>)>,
+    mut answers: impl Iterator<Item = (&'a AddressRequest, Result<Allocation, String>)>,
 ) {
     plan.notes.extend(report.notes);
     for (class, accepted) in report.classes {
@@ -98,7 +98,7 @@ pub fn write_statuses<'a>(
         write_gateway_status(plan, gateway, members, request, &granted);
     }
     if let Some((request, granted)) = answers.next() {
-        let (addresses, problem) = reached_at(granted.unwrap_or(Granted::Nodes), &request.ports, members.iter());
+        let (addresses, problem) = reached_at(granted.unwrap_or(Allocation::Nodes), &request.ports, members.iter());
         let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
         let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
         for ingress in &report.ingresses {
@@ -119,7 +119,7 @@ fn write_gateway_status(
     gateway: &Gateway,
     members: &[Member],
     request: &AddressRequest,
-    granted: &Result<Granted, String>,
+    granted: &Result<Allocation, String>,
 ) {
     let Gateway { object, accepted, listeners, .. } = gateway;
     let before = &object.value["status"];

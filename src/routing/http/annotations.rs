@@ -8,10 +8,10 @@ use ipnet::{IpNet, Ipv4Net};
 
 use crate::reader::{Object, text};
 
-use super::builder::Refusal;
+use super::builder::Rejection;
 use super::guards::{self, NGINX as PREFIX};
-use super::matching::Test;
-use super::rule::{Auth, Cors, Filter, NewPath, Place, Roots, Rule, Trust, Upstream, VARIABLES};
+use super::matching::Matcher;
+use super::rule::{Auth, Cors, Filter, PathRewrite, BackendAddress, Roots, Rule, BackendTls, Upstream, VARIABLES};
 
 /// The parsed annotations of an Ingress.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(super) struct Annotations {
     /// Whether to redirect clients to HTTPS. `None` redirects if the host has TLS.
     pub secure: Option<bool>,
     pub canary: Option<Canary>,
-    pub complaints: Vec<Refusal>,
+    pub complaints: Vec<Rejection>,
     /// Total size of the annotation values in bytes. Each path holds a copy.
     pub size: usize,
     h2: bool,
@@ -36,14 +36,14 @@ pub(super) struct Canary {
     pub weight: u32,
     pub total: u32,
     /// Header matches that force a request to the canary (`true`) or away from it (`false`).
-    pub headers: Vec<((String, Test), bool)>,
+    pub headers: Vec<((String, Matcher), bool)>,
 }
 
 impl Annotations {
     pub fn of(ingress: &Object) -> Self {
         let all = ingress.value["metadata"]["annotations"].as_object().into_iter().flatten();
         let left = all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, text(value).trim()))).collect();
-        let mut given = Given { left, wrong: Vec::new() };
+        let mut given = AnnotationParser { left, wrong: Vec::new() };
         let size = given.left.values().map(|value| value.len()).sum();
         let mut read = Annotations { size, ..given.all() };
         for (name, value) in &given.wrong {
@@ -95,19 +95,19 @@ impl Annotations {
 
     /// Applies `backend-protocol`. Like nginx, does not verify the backend's certificate.
     pub fn spoken(&self, upstream: Upstream) -> Upstream {
-        let name = if let Place::Named(host, _) = &upstream.place { host.clone() } else { String::new() };
-        let tls = self.tls.then(|| Box::new(Trust { name, others: Vec::new(), roots: Roots::Any }));
+        let name = if let BackendAddress::Named(host, _) = &upstream.place { host.clone() } else { String::new() };
+        let tls = self.tls.then(|| Box::new(BackendTls { name, others: Vec::new(), roots: Roots::Any }));
         Upstream { h2: upstream.h2 || self.h2, tls, ..upstream }
     }
 }
 
-struct Given<'a> {
+struct AnnotationParser<'a> {
     /// Annotations not yet consumed.
     left: BTreeMap<&'a str, &'a str>,
     wrong: Vec<(&'a str, &'a str)>,
 }
 
-impl<'a> Given<'a> {
+impl<'a> AnnotationParser<'a> {
     fn read<T>(&mut self, name: &str, read: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
         let (name, value) = self.left.remove_entry(name).filter(|(_, value)| !value.is_empty())?;
         let found = read(value);
@@ -144,7 +144,7 @@ impl<'a> Given<'a> {
             self.is_on("enable-cors").then(|| Filter::Cors(self.cors())),
             self.auth().map(Filter::Auth),
             self.text("upstream-vhost").map(Filter::Host),
-            target.clone().map(|target| Filter::Path(NewPath::Groups(target))),
+            target.clone().map(|target| Filter::Path(PathRewrite::Groups(target))),
         ];
         let rule = Rule {
             filters: filters.into_iter().flatten().collect(),
@@ -181,13 +181,13 @@ impl<'a> Given<'a> {
             self.read("auth-url", |value| value.parse().ok().filter(is_usable).filter(|_| has_known_variables(value)))?;
         let name = url.host_str()?.to_owned();
         let tls = (url.scheme() == "https")
-            .then(|| Box::new(Trust { name: name.clone(), others: Vec::new(), roots: Roots::System }));
+            .then(|| Box::new(BackendTls { name: name.clone(), others: Vec::new(), roots: Roots::System }));
         let with_way_back = |url: String| match url.split_once('?') {
             Some((_, query)) if query.split('&').any(|pair| pair.starts_with("rd=")) => url,
             query => format!("{url}{}rd=$scheme://$http_host$escaped_request_uri", query.map_or('?', |_| '&')),
         };
         Some(Auth {
-            to: Upstream { place: Place::Named(name, url.port_or_known_default()?), h2: false, tls },
+            to: Upstream { place: BackendAddress::Named(name, url.port_or_known_default()?), h2: false, tls },
             host: url.authority().to_owned(),
             path: url[url::Position::BeforePath..url::Position::AfterQuery].to_owned(),
             sign_in: self.text("auth-signin").map(with_way_back),
@@ -217,11 +217,11 @@ impl<'a> Given<'a> {
         let mut headers = Vec::new();
         if let Some(name) = self.parsed::<String>("canary-by-header") {
             let words = self.read("canary-by-header-value", Some).map_or(WORDS.to_vec(), |value| vec![(value, true)]);
-            headers.extend(words.into_iter().map(|(word, wanted)| ((name.clone(), Test::Exact(word.into())), wanted)));
+            headers.extend(words.into_iter().map(|(word, wanted)| ((name.clone(), Matcher::Exact(word.into())), wanted)));
         }
         if let Some(name) = self.text("canary-by-cookie") {
             let test =
-                |word| Some(Test::Pattern(format!("(^|; *){}={word}(;|$)", regex::escape(&name)).try_into().ok()?, 0));
+                |word| Some(Matcher::Pattern(format!("(^|; *){}={word}(;|$)", regex::escape(&name)).try_into().ok()?, 0));
             headers
                 .extend(WORDS.into_iter().filter_map(|(word, wanted)| Some((("cookie".into(), test(word)?), wanted))));
         }

@@ -12,9 +12,9 @@ use skein_object::{gateway, kinds};
 use crate::reader::{Object, Reader, items, number, text};
 use crate::routes::Listen;
 
-use super::builder::{Condition, Refusal, Relatives};
+use super::builder::{Condition, Rejection, ParentStatuses};
 use super::guards;
-use super::rule::{Place, Roots, Trust, Upstream};
+use super::rule::{BackendAddress, Roots, BackendTls, Upstream};
 
 /// Maximum number of ancestors in a policy status, as limited by the Gateway API.
 const MAX_ANCESTORS: usize = 16;
@@ -32,9 +32,9 @@ pub(super) struct Backends<'a> {
 struct Policy {
     object: Object,
     /// The Gateways whose routes use this policy.
-    ancestors: Relatives,
+    ancestors: ParentStatuses,
     /// The parsed policy, computed when the first route uses it.
-    trust: Option<Result<Trust, Refusal>>,
+    trust: Option<Result<BackendTls, Rejection>>,
 }
 
 impl<'a> Backends<'a> {
@@ -50,12 +50,12 @@ impl<'a> Backends<'a> {
         new
     }
 
-    pub fn report(self) -> Vec<(Object, Relatives)> {
+    pub fn report(self) -> Vec<(Object, ParentStatuses)> {
         self.policies.into_values().flatten().map(|policy| (policy.object, policy.ancestors)).collect()
     }
 
     /// Returns the namespace and name of the Service or Secret that `from` references, if the reference is permitted.
-    pub fn permitted<'b>(&self, from: &'b Object, to: &'b Value, kind: &str) -> Result<(&'b str, &'b str), Refusal> {
+    pub fn permitted<'b>(&self, from: &'b Object, to: &'b Value, kind: &str) -> Result<(&'b str, &'b str), Rejection> {
         let (namespace, name) = (to["namespace"].as_str().unwrap_or(from.namespace()), text(&to["name"]));
         if !text(&to["group"]).is_empty() || to["kind"].as_str().is_some_and(|given| given != kind) {
             return Err((
@@ -87,7 +87,7 @@ impl<'a> Backends<'a> {
         name: &str,
         wanted: &Value,
         protocol: Protocol,
-    ) -> Result<(Upstream, String), Refusal> {
+    ) -> Result<(Upstream, String), Rejection> {
         let entry = self.reader.get(&kinds::SERVICE, namespace, name);
         let entry = entry.ok_or_else(|| (NOT_FOUND, format!("Service {namespace}/{name} does not exist")))?;
         let service = entry.value();
@@ -109,24 +109,24 @@ impl<'a> Backends<'a> {
         })?;
         let place = match text(&spec["clusterIP"]).parse() {
             _ if is_alias => {
-                Place::Named(text(&spec["externalName"]).to_owned(), number(&found["targetPort"]).unwrap_or(port))
+                BackendAddress::Named(text(&spec["externalName"]).to_owned(), number(&found["targetPort"]).unwrap_or(port))
             }
             Ok(address) if spec["internalTrafficPolicy"] != "Local" => {
-                Place::Service(Listen::Virtual { protocol, address: std::net::SocketAddrV4::new(address, port) })
+                BackendAddress::Service(Listen::Virtual { protocol, address: std::net::SocketAddrV4::new(address, port) })
             }
-            _ => Place::Service(Listen::Nowhere { protocol, service: entry.uid, port }),
+            _ => BackendAddress::Service(Listen::Nowhere { protocol, service: entry.uid, port }),
         };
         let h2 = matches!(text(&found["appProtocol"]), "kubernetes.io/h2c" | "grpc");
         Ok((Upstream { place, h2, tls: None }, text(&found["name"]).to_owned()))
     }
 
     /// Resolves a `backendRef` of a route that is attached to `gateways`.
-    pub fn of_route(&mut self, route: &Object, to: &Value, gateways: &[&Object]) -> Result<Upstream, Refusal> {
+    pub fn of_route(&mut self, route: &Object, to: &Value, gateways: &[&Object]) -> Result<Upstream, Rejection> {
         let kind = route.entry.key.kind.kind;
         let (namespace, name) = self.permitted(route, to, "Service")?;
         let protocol = if kind == "UDPRoute" { Protocol::Udp } else { Protocol::Tcp };
         let (mut upstream, port) = self.service(namespace, name, &to["port"], protocol)?;
-        if let Place::Named(..) = upstream.place {
+        if let BackendAddress::Named(..) = upstream.place {
             // The external name could point to a Service for which there is no grant.
             return Err((
                 "InvalidKind",
@@ -146,7 +146,7 @@ impl<'a> Backends<'a> {
         &mut self,
         (namespace, name, section): (&str, &str, &str),
         gateways: &[&Object],
-    ) -> Option<Result<Trust, Refusal>> {
+    ) -> Option<Result<BackendTls, Rejection>> {
         let is_meant = |t: &Value| t["kind"] == "Service" && t["name"] == name && text(&t["sectionName"]) == section;
         let mut first = None;
         for Policy { object, ancestors, trust: known } in self.policies.get_mut(namespace)? {
@@ -174,7 +174,7 @@ impl<'a> Backends<'a> {
     }
 }
 
-fn trust(reader: &Reader, policy: &Object, authorities: &mut BTreeMap<String, String>) -> Result<Trust, Refusal> {
+fn trust(reader: &Reader, policy: &Object, authorities: &mut BTreeMap<String, String>) -> Result<BackendTls, Rejection> {
     let validation = &policy.spec()["validation"];
     let authority = |to: &Value| {
         if !text(&to["group"]).is_empty() || to["kind"] != "ConfigMap" {
@@ -203,5 +203,5 @@ fn trust(reader: &Reader, policy: &Object, authorities: &mut BTreeMap<String, St
         authorities.insert(hash.clone(), given);
         Roots::Given(hash)
     };
-    Ok(Trust { name: text(&validation["hostname"]).to_owned(), others: others.collect(), roots })
+    Ok(BackendTls { name: text(&validation["hostname"]).to_owned(), others: others.collect(), roots })
 }

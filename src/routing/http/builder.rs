@@ -8,7 +8,7 @@ use serde_json::Value;
 use skein_object::{Key, Note, kinds};
 
 use crate::addresses::Pool;
-use crate::certificates::{OrderState, Need};
+use crate::certificates::{OrderState, CertRequest};
 use crate::duties::warning;
 use crate::members::{self, Member};
 use crate::reader::{Object, Reader, text};
@@ -16,17 +16,17 @@ use crate::routes::Listen;
 
 use super::backends::Backends;
 use super::gateways::{self, Gateway};
-use super::matching::Choice;
-use super::pairs::Pair;
+use super::matching::RouteMatch;
+use super::pairs::TlsPair;
 use super::rule::{Filter, Rule};
-use super::web::{Entrance, Mode, Site, Web};
+use super::web::{GatewayPort, Mode, Site, GatewayConfig};
 use super::{ingresses, routes};
 
 /// The reason and message of a failed condition.
-pub type Refusal = (&'static str, String);
+pub type Rejection = (&'static str, String);
 
 /// The reference and conditions for each parent of a route or ancestor of a policy.
-pub type Relatives = Vec<(Value, Vec<Condition>)>;
+pub type ParentStatuses = Vec<(Value, Vec<Condition>)>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Condition {
@@ -37,7 +37,7 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    pub fn of(name: &'static str, verdict: Result<(), Refusal>) -> Self {
+    pub fn of(name: &'static str, verdict: Result<(), Rejection>) -> Self {
         let (holds, (reason, message)) = (verdict.is_ok(), verdict.err().unwrap_or((name, String::new())));
         Self { name, holds, reason, message }
     }
@@ -48,31 +48,31 @@ impl Condition {
 pub(crate) struct Report {
     pub classes: Vec<(Object, Condition)>,
     pub gateways: Vec<Gateway>,
-    pub routes: Vec<(Object, Relatives)>,
-    pub policies: Vec<(Object, Relatives)>,
+    pub routes: Vec<(Object, ParentStatuses)>,
+    pub policies: Vec<(Object, ParentStatuses)>,
     pub ingresses: Vec<Object>,
     /// The LAN address shared by all Ingresses.
     pub ingress_address: Option<Ipv4Addr>,
     pub notes: Vec<Note>,
     /// TLS Secrets that are referenced, with their hosts.
-    pub needs: Vec<Need>,
+    pub needs: Vec<CertRequest>,
 }
 
 pub(super) struct Builder<'a> {
     pub reader: &'a Reader<'a>,
     pub backends: Backends<'a>,
     pub report: Report,
-    pub web: Web,
-    entrances: BTreeMap<Listen, Entrance>,
+    pub web: GatewayConfig,
+    entrances: BTreeMap<Listen, GatewayPort>,
     order_state: OrderState,
     members: Option<Vec<Member>>,
     /// Cache of the Services found by ClusterIP.
     pub cluster_ips: BTreeMap<Ipv4Addr, Option<Key>>,
 }
 
-pub(crate) fn compile(reader: &Reader) -> (Web, Report) {
+pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
     let (backends, order_state) = (Backends::new(reader), OrderState::read(reader));
-    let web = Web { challenges: order_state.challenges.clone(), ..Web::default() };
+    let web = GatewayConfig { challenges: order_state.challenges.clone(), ..GatewayConfig::default() };
     let mut builder = Builder {
         reader,
         backends,
@@ -88,7 +88,7 @@ pub(crate) fn compile(reader: &Reader) -> (Web, Report) {
     ingresses::add(&mut builder);
     let Builder { mut backends, report, web, entrances, .. } = builder;
     (
-        Web {
+        GatewayConfig {
             entrances: entrances.into_iter().collect(),
             authorities: std::mem::take(&mut backends.authorities),
             ..web
@@ -124,8 +124,8 @@ impl Builder<'_> {
     }
 
     /// Creates a site, or returns an existing compatible one.
-    pub fn site(&mut self, listen: Listen, tls: bool, mode: Mode, host: &str) -> Result<&mut Site, Refusal> {
-        let entrance = self.entrances.entry(listen).or_insert_with(|| Entrance { tls, ..Entrance::default() });
+    pub fn site(&mut self, listen: Listen, tls: bool, mode: Mode, host: &str) -> Result<&mut Site, Rejection> {
+        let entrance = self.entrances.entry(listen).or_insert_with(|| GatewayPort { tls, ..GatewayPort::default() });
         // Without TLS there is no SNI to separate TCP streams from HTTP requests.
         let rival = if tls { entrance.sites.get(host) } else { entrance.sites.0.values().next() };
         if entrance.tls != tls || rival.is_some_and(|rival| rival.mode != mode) {
@@ -142,7 +142,7 @@ impl Builder<'_> {
     }
 
     /// Adds a match to an existing site. Returns the rule of another object that shadows it, if any.
-    pub fn choice(&mut self, listen: Listen, site: &str, host: &str, choice: Choice) -> Option<usize> {
+    pub fn choice(&mut self, listen: Listen, site: &str, host: &str, choice: RouteMatch) -> Option<usize> {
         let own = &self.web.rules[choice.rule].source;
         let rival = self.entrances.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(choice)?;
         (self.web.rules[rival].source != *own).then_some(rival)
@@ -175,7 +175,7 @@ impl Builder<'_> {
                 let why = self.order_state.refusals.get(&whole).map(|refusal| format!(": {refusal}")).unwrap_or_default();
                 return Err(format!("Secret {whole} does not exist{why}"));
             };
-            let pair = Pair::of(&secret.value());
+            let pair = TlsPair::of(&secret.value());
             pair.load().map_err(|why| format!("Secret {whole}: {why}"))?;
             self.web.certificates.insert(whole.clone(), pair);
         }

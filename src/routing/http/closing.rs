@@ -7,13 +7,13 @@ use crate::reader::Object;
 
 use super::annotations::Annotations;
 use super::expression::literal_prefix;
-use super::ingresses::{Adding, Way, fits, ways};
-use super::matching::{Choice, Test, intersection};
+use super::ingresses::{IngressCompiler, IngressPath, fits, ways};
+use super::matching::{RouteMatch, Matcher, intersection};
 use super::rule::{Filter, Rule};
 
-impl Adding<'_, '_> {
+impl IngressCompiler<'_, '_> {
     /// Responds with 503 to everything a rule might have matched, at the precedence that the rule would have had.
-    pub(super) fn close_way(&mut self, ingress: &Object, annotations: &Annotations, way: &Way, why: &str) {
+    pub(super) fn close_way(&mut self, ingress: &Object, annotations: &Annotations, way: &IngressPath, why: &str) {
         let test = way.test(annotations).unwrap_or_else(|_| way.widest_test());
         self.close(ingress, way.host, way.text_prefix(&test).into_iter().chain([test]), why);
     }
@@ -29,7 +29,7 @@ impl Adding<'_, '_> {
             *rank = (*rank).max(path.len() - 1);
         }
         for (host, (prefix, rank)) in hosts.into_iter().filter(|(host, _)| wanted(host)) {
-            self.close(ingress, host, [Test::Begins(prefix, rank)], why);
+            self.close(ingress, host, [Matcher::Begins(prefix, rank)], why);
         }
     }
 
@@ -50,12 +50,12 @@ impl Adding<'_, '_> {
         }
     }
 
-    pub(super) fn close(&mut self, ingress: &Object, host: &str, tests: impl IntoIterator<Item = Test>, why: &str) {
+    pub(super) fn close(&mut self, ingress: &Object, host: &str, tests: impl IntoIterator<Item = Matcher>, why: &str) {
         let rule =
             self.builder.rule(Rule { source: ingress.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
         // An existing rule with the identical match is older and stays.
         for test in tests {
-            self.everywhere(host, &Choice::of(rule, test), None).ok();
+            self.everywhere(host, &RouteMatch::of(rule, test), None).ok();
         }
         self.builder.warn(
             ingress,

@@ -1,6 +1,6 @@
 //! Structural analysis of PCRE path expressions that the `regex` crate rejects.
 
-use super::matching::{Pattern, Test};
+use super::matching::{Pattern, Matcher};
 use super::path::plain;
 use super::spelling::canonical_expression;
 
@@ -8,11 +8,11 @@ use super::spelling::canonical_expression;
 const MAX_LOOKAHEADS: usize = 16;
 
 /// Compiles the path of an Ingress with `use-regex`: anchored at the start and case-insensitive, as in ingress-nginx.
-pub(super) fn compile(path: &str) -> Result<Test, String> {
+pub(super) fn compile(path: &str) -> Result<Matcher, String> {
     let (rank, path) = (path.len() - 1, canonical_expression(path));
     match anchored(&path) {
-        Ok(pattern) => Ok(Test::Pattern(pattern, rank)),
-        Err(why) => split_lookaheads(&path).map(|(wanted, excluded)| Test::Except(wanted, excluded, rank)).ok_or(why),
+        Ok(pattern) => Ok(Matcher::Pattern(pattern, rank)),
+        Err(why) => split_lookaheads(&path).map(|(wanted, excluded)| Matcher::Except(wanted, excluded, rank)).ok_or(why),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::reader::{Object, Reader, items, number, text};
 use crate::routes::Listen;
 
 use super::CONTROLLER;
-use super::builder::{Builder, Condition, Refusal};
+use super::builder::{Builder, Condition, Rejection};
 use super::web::Mode;
 
 /// A Gateway whose class names this controller.
@@ -30,11 +30,11 @@ pub(crate) struct Listener {
     /// The route kinds that the listener accepts.
     pub kinds: Vec<&'static str>,
     pub attached: u32,
-    pub accepted: Result<(), Refusal>,
+    pub accepted: Result<(), Rejection>,
     /// Whether the required certificates are available.
-    pub secured: Result<(), Refusal>,
+    pub secured: Result<(), Rejection>,
     /// Whether all route kinds in `allowedRoutes` are supported.
-    pub resolved: Result<(), Refusal>,
+    pub resolved: Result<(), Rejection>,
     /// The address and port on which it listens, once opened.
     pub(super) open: Option<Listen>,
     /// The host names of the attached routes.
@@ -60,14 +60,14 @@ pub(super) fn open(builder: &mut Builder) -> Vec<Gateway> {
     gateways
 }
 
-fn without_parameters(holder: &Value) -> Result<(), Refusal> {
+fn without_parameters(holder: &Value) -> Result<(), Rejection> {
     let name = holder["parametersRef"]["name"].as_str();
     name.map_or(Ok(()), |name| {
         Err(("InvalidParameters", format!("parametersRef {name:?}: parameters are not supported")))
     })
 }
 
-fn understood(spec: &Value) -> Result<(), Refusal> {
+fn understood(spec: &Value) -> Result<(), Rejection> {
     if items(&spec["addresses"]).any(|address| address["type"].as_str().is_some_and(|kind| kind != "IPAddress")) {
         return Err(("UnsupportedAddress", "spec.addresses: only the type IPAddress is supported".into()));
     }
@@ -78,7 +78,7 @@ fn understood(spec: &Value) -> Result<(), Refusal> {
 }
 
 impl Gateway {
-    fn open(builder: &mut Builder, object: Object, understood: Result<(), Refusal>) -> Self {
+    fn open(builder: &mut Builder, object: Object, understood: Result<(), Rejection>) -> Self {
         let shown = &object.value["status"]["addresses"][0]["value"];
         let address = builder.lan_address(shown);
         let asked = items(&object.spec()["addresses"]).map(|address| text(&address["value"]));
@@ -115,7 +115,7 @@ fn is_tls(listener: &Value) -> bool {
 }
 
 /// Checks that no other listener of the same Gateway conflicts with this one.
-fn distinct(spec: &Value, gateway: &Object) -> Result<(), Refusal> {
+fn distinct(spec: &Value, gateway: &Object) -> Result<(), Rejection> {
     let is_beside = |o: &&Value| {
         o["name"] != spec["name"]
             && o["port"] == spec["port"]

@@ -19,7 +19,7 @@ const REGEX: (&str, &str) = ("use-regex", "true");
 
 struct Get;
 
-impl Asked for Get {
+impl RequestInfo for Get {
     fn method(&self) -> &str {
         "GET"
     }
@@ -34,14 +34,14 @@ impl Asked for Get {
 }
 
 /// The compiled routes, and the Events as `object reason`.
-struct Compiled(Web, Vec<String>);
+struct Compiled(GatewayConfig, Vec<String>);
 
 impl Compiled {
     fn of(objects: impl IntoIterator<Item = Value>) -> Self {
         let mut view = view([node(1, json!({})), web()].into_iter().chain(objects));
         settle(&mut view, 0);
         let notes = Reader::track(&view, |reader| duties::plan(reader, Wall(0))).0.notes;
-        let web = serde_json::from_value(json!(Reader::track(&view, Web::of).0)).unwrap();
+        let web = serde_json::from_value(json!(Reader::track(&view, GatewayConfig::of).0)).unwrap();
         Self(web, notes.iter().map(|note| format!("{} {}", note.regarding.name, note.reason)).collect())
     }
 
@@ -155,8 +155,8 @@ fn a_rewrite_keeps_the_escapes_of_what_it_captures() {
     ] {
         assert_eq!(Compiled::of([ingress("a", path, &[("rewrite-target", "/$1")])]).get(asked), expected, "{path}");
     }
-    let prefix = Choice::of(0, path::test("/café", false).unwrap());
-    assert_eq!(prefix.rewritten("/café/a%2Fb", &NewPath::Prefix("/x".into())), "/x/a%2Fb");
+    let prefix = RouteMatch::of(0, path::test("/café", false).unwrap());
+    assert_eq!(prefix.rewritten("/café/a%2Fb", &PathRewrite::Prefix("/x".into())), "/x/a%2Fb");
 }
 
 #[test]
@@ -371,7 +371,7 @@ fn a_lan_name_that_looks_like_a_service_stays_outside() {
         let site = through_alias(target, [within("lan", alias("nas", "nas.lan"))]);
         assert_eq!((&*site.get("/"), site.1.len()), ("/", 0), "{target}");
         let mut backends = site.0.rules.iter().flat_map(|rule| &rule.shares).flat_map(|share| &share.to);
-        assert!(backends.all(|to| to.place == Place::Named(target.into(), 80)), "{target}");
+        assert!(backends.all(|to| to.place == BackendAddress::Named(target.into(), 80)), "{target}");
     }
 }
 

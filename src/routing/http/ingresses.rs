@@ -8,15 +8,15 @@ use skein_base::transport::Protocol;
 use skein_object::{Kind, kinds};
 use skein_state::store::Snapshot;
 
-use crate::certificates::Need;
+use crate::certificates::CertRequest;
 use crate::reader::{Object, Reader, items, text, texts};
 use crate::routes::Listen;
 
 use super::annotations::{Annotations, Canary};
 use super::builder::Builder;
-use super::matching::{MATCH_OVERHEAD_BYTES, Choice, MAX_OBJECT_BYTES, MAX_PATTERN_BYTES, Test};
+use super::matching::{MATCH_OVERHEAD_BYTES, RouteMatch, MAX_OBJECT_BYTES, MAX_PATTERN_BYTES, Matcher};
 use super::names::Purpose;
-use super::rule::{Filter, Place, Rule, Share};
+use super::rule::{Filter, BackendAddress, Rule, WeightedBackend};
 use super::web::Mode;
 use super::{CLASS, CONTROLLER, DEFAULT_CLASS, expression, path};
 
@@ -52,7 +52,7 @@ pub(super) fn add(builder: &mut Builder) {
     let ports = |address| [80, 443].map(|port| (Listen::outside(Protocol::Tcp, address, port), port == 443));
     let places = [None, address].into_iter().flat_map(ports).collect();
     let (secured, mains, closed_hosts) = Default::default();
-    let mut adding = Adding { builder, places, secured, mains, closed_hosts };
+    let mut adding = IngressCompiler { builder, places, secured, mains, closed_hosts };
     let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, adding.annotations(ingress))).collect();
     all.retain(|(ingress, annotations)| {
         let fits = fits(ingress, annotations);
@@ -80,7 +80,7 @@ pub(super) fn add(builder: &mut Builder) {
     for (ingress, annotations) in all.iter().filter(|(_, annotations)| annotations.canary.is_none()) {
         if let Some(backend) = ingress.spec().get("defaultBackend").filter(|_| !ingress.spec()["rules"][0].is_null()) {
             // A conflict with another default backend is not this Ingress's error.
-            adding.way(ingress, annotations, &Way { host: "", path: None, backend }, false).ok();
+            adding.way(ingress, annotations, &IngressPath { host: "", path: None, backend }, false).ok();
         }
     }
     for ingress in classless.iter().filter(|ingress| Annotations::of(ingress).is_guarded()) {
@@ -117,7 +117,7 @@ fn ours(builder: &mut Builder) -> (Vec<Object>, Vec<Object>) {
 /// all paths.
 pub(super) fn fits(ingress: &Object, annotations: &Annotations) -> bool {
     let for_all = items(&ingress.spec()["tls"]).filter(|tls| tls["hosts"][0].is_null()).count();
-    let size = |way: &Way| {
+    let size = |way: &IngressPath| {
         let patterns = match way.written().filter(|path| annotations.is_pattern(path)) {
             Some(path) => 1 + usize::from(path.contains("(?!")),
             None => 0,
@@ -128,13 +128,13 @@ pub(super) fn fits(ingress: &Object, annotations: &Annotations) -> bool {
 }
 
 /// One path of one host in an Ingress. Without a path, it stands for the default backend.
-pub(super) struct Way<'a> {
+pub(super) struct IngressPath<'a> {
     pub host: &'a str,
     path: Option<&'a Value>,
     backend: &'a Value,
 }
 
-impl Way<'_> {
+impl IngressPath<'_> {
     /// Returns the path as written in the manifest, or `/` if that is empty.
     pub fn written(&self) -> Option<&str> {
         self.path.map(|path| path["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/"))
@@ -145,9 +145,9 @@ impl Way<'_> {
     }
 
     /// Compiles the path.
-    pub fn test(&self, annotations: &Annotations) -> Result<Test, String> {
+    pub fn test(&self, annotations: &Annotations) -> Result<Matcher, String> {
         match self.written() {
-            None => Ok(Test::Rest),
+            None => Ok(Matcher::Rest),
             Some(path) if annotations.is_pattern(path) && !self.is_exact() => expression::compile(path),
             Some(path) => path::test(path, self.is_exact()),
         }
@@ -155,54 +155,54 @@ impl Way<'_> {
 
     /// Returns the extra match that a guard covers besides `test`: in ingress-nginx, an `ImplementationSpecific`
     /// `/admin` also matches `/adminer`.
-    pub fn text_prefix(&self, test: &Test) -> Option<Test> {
+    pub fn text_prefix(&self, test: &Matcher) -> Option<Matcher> {
         let is_open_ended = self.path?["pathType"] != "Prefix" && !self.written()?.ends_with('/');
         match test {
-            Test::Prefix(text) if is_open_ended && !text.is_empty() => Some(Test::TextPrefix(text.clone())),
+            Matcher::Prefix(text) if is_open_ended && !text.is_empty() => Some(Matcher::TextPrefix(text.clone())),
             _ => None,
         }
     }
 
     /// Returns a matcher for everything that the path might match under any ingress controller.
-    pub fn widest_test(&self) -> Test {
-        self.written().map_or(Test::Rest, |path| Test::Begins(expression::literal_prefix(path), path.len() - 1))
+    pub fn widest_test(&self) -> Matcher {
+        self.written().map_or(Matcher::Rest, |path| Matcher::Begins(expression::literal_prefix(path), path.len() - 1))
     }
 }
 
-pub(super) fn ways(ingress: &Object) -> Vec<Way<'_>> {
+pub(super) fn ways(ingress: &Object) -> Vec<IngressPath<'_>> {
     let (rules, mut ways) = (items(&ingress.spec()["rules"]), Vec::new());
     let any = (rules.len() == 0).then_some(&Value::Null);
     for rule in rules.chain(any) {
         let host = text(&rule["host"]);
-        ways.extend(items(&rule["http"]["paths"]).map(|path| Way {
+        ways.extend(items(&rule["http"]["paths"]).map(|path| IngressPath {
             host,
             path: Some(path),
             backend: &path["backend"],
         }));
-        ways.extend(ingress.spec().get("defaultBackend").map(|backend| Way { host, path: None, backend }));
+        ways.extend(ingress.spec().get("defaultBackend").map(|backend| IngressPath { host, path: None, backend }));
     }
     ways
 }
 
-pub(super) struct Adding<'a, 'b> {
+pub(super) struct IngressCompiler<'a, 'b> {
     pub builder: &'a mut Builder<'b>,
     /// The addresses on which Ingresses are served, and whether each uses TLS.
     places: BTreeSet<(Listen, bool)>,
     /// Hosts with TLS, and whether a Secret provides their certificate.
     secured: BTreeMap<String, bool>,
     /// Matches that a canary can attach to, by namespace, host and path.
-    mains: BTreeMap<[String; 3], Choice>,
+    mains: BTreeMap<[String; 3], RouteMatch>,
     /// Host-wide guards that cannot be applied, by namespace and host.
     closed_hosts: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-impl Adding<'_, '_> {
+impl IngressCompiler<'_, '_> {
     /// Parses an Ingress's annotations and checks that its `auth-url` is permitted.
     fn annotations(&mut self, ingress: &Object) -> Annotations {
         let (mut annotations, mut refusal) = (Annotations::of(ingress), None);
         for filter in &mut annotations.rule.filters {
             if let Filter::Auth(auth) = filter
-                && let Place::Named(host, port) = &auth.to.place
+                && let BackendAddress::Named(host, port) = &auth.to.place
             {
                 match self.builder.resolve(ingress.namespace(), host, *port, Purpose::Auth) {
                     Ok(place) => auth.to.place = place,
@@ -228,7 +228,7 @@ impl Adding<'_, '_> {
             if hosts.is_empty() {
                 hosts = ways(ingress).iter().map(|way| way.host.to_owned()).collect();
             }
-            self.builder.report.needs.extend(Need::of(ingress, secret, hosts.iter().cloned()));
+            self.builder.report.needs.extend(CertRequest::of(ingress, secret, hosts.iter().cloned()));
             // Without a certificate, that of a less specific host is presented.
             let found = (!secret.is_empty()).then(|| self.builder.certificate(ingress.namespace(), secret)).transpose();
             let name = found.map_err(|why| self.builder.warn(ingress, "InvalidCertificate", why)).unwrap_or_default();
@@ -264,7 +264,7 @@ impl Adding<'_, '_> {
     }
 
     /// Adds one path. If `claims` is set, its guards are also enforced on an older rule with the same match.
-    fn way(&mut self, ingress: &Object, annotations: &Annotations, way: &Way, claims: bool) -> Result<(), String> {
+    fn way(&mut self, ingress: &Object, annotations: &Annotations, way: &IngressPath, claims: bool) -> Result<(), String> {
         let share = self.share(ingress, annotations, &way.backend["service"]);
         let name = [ingress.namespace(), way.host, way.written().unwrap_or_default()].map(str::to_owned);
         let dropped = |adding: &mut Self, why: String| {
@@ -282,11 +282,11 @@ impl Adding<'_, '_> {
             };
             let inherited = &self.builder.web.rules[main.rule].filters;
             let own = annotations.rule.filters.iter().filter(|filter| filter.is_guard() && !inherited.contains(filter));
-            let share = Share { filters: own.cloned().collect(), ..share };
+            let share = WeightedBackend { filters: own.cloned().collect(), ..share };
             return self.canary(way.host, &main, share, canary);
         }
         let test = way.test(annotations).map_err(|why| dropped(self, why))?;
-        if let (Test::Prefix(_), Some(path)) = (&test, way.written())
+        if let (Matcher::Prefix(_), Some(path)) = (&test, way.written())
             && annotations.is_guarded()
             && expression::looks_like_regex(path)
         {
@@ -305,11 +305,11 @@ impl Adding<'_, '_> {
         if annotations.secure.unwrap_or(is_secured) {
             rule.filters.insert(0, Filter::Secure);
         }
-        let choice = Choice::of(self.builder.rule(rule), test);
+        let choice = RouteMatch::of(self.builder.rule(rule), test);
         self.mains.entry(name).or_insert_with(|| choice.clone());
         if let Some(wider) = way.text_prefix(&choice.path).filter(|_| annotations.is_guarded()) {
             // A conflict is reported once, for the path itself.
-            self.everywhere(way.host, &Choice::of(choice.rule, wider), None).ok();
+            self.everywhere(way.host, &RouteMatch::of(choice.rule, wider), None).ok();
         }
         self.everywhere(way.host, &choice, Some(ingress).filter(|_| claims))
     }
@@ -319,7 +319,7 @@ impl Adding<'_, '_> {
         self.closed_hosts.get(ingress.namespace())?.get(host)
     }
 
-    fn share(&mut self, ingress: &Object, annotations: &Annotations, service: &Value) -> Share {
+    fn share(&mut self, ingress: &Object, annotations: &Annotations, service: &Value) -> WeightedBackend {
         let port = service["port"].get("name").filter(|name| *name != "").unwrap_or(&service["port"]["number"]);
         let found = match service["name"].as_str() {
             Some(name) => self.builder.backends.service(ingress.namespace(), name, port, Protocol::Tcp),
@@ -327,7 +327,7 @@ impl Adding<'_, '_> {
         };
         let found = found.and_then(|(upstream, _)| {
             let mut upstream = annotations.spoken(upstream);
-            if let Place::Named(host, port) = &upstream.place {
+            if let BackendAddress::Named(host, port) = &upstream.place {
                 let place = self.builder.resolve(ingress.namespace(), host, *port, Purpose::Backend);
                 let refused =
                     |why| format!("the ExternalName of Service {} is not permitted: {why}", text(&service["name"]));
@@ -336,21 +336,21 @@ impl Adding<'_, '_> {
             Ok(upstream)
         });
         let found = found.map_err(|(reason, why)| self.builder.warn(ingress, reason, why));
-        Share { weight: 1, to: found.or(Err(503)), filters: Vec::new() }
+        WeightedBackend { weight: 1, to: found.or(Err(503)), filters: Vec::new() }
     }
 
     /// Adds a canary, which inherits all guards and rewrites of its main Ingress.
-    fn canary(&mut self, host: &str, main: &Choice, share: Share, canary: &Canary) -> Result<(), String> {
+    fn canary(&mut self, host: &str, main: &RouteMatch, share: WeightedBackend, canary: &Canary) -> Result<(), String> {
         let never = self.builder.web.rules[main.rule].clone();
         let always = Rule { shares: vec![share.clone()], ..never.clone() };
         let (never, always) = (self.builder.rule(never), self.builder.rule(always));
         let shares = &mut self.builder.web.rules[main.rule].shares;
         shares[0].weight = canary.total.saturating_sub(canary.weight);
-        shares.push(Share { weight: canary.weight, ..share });
+        shares.push(WeightedBackend { weight: canary.weight, ..share });
         canary.headers.iter().try_for_each(|(header, wanted)| {
             self.everywhere(
                 host,
-                &Choice { rule: if *wanted { always } else { never }, headers: vec![header.clone()], ..main.clone() },
+                &RouteMatch { rule: if *wanted { always } else { never }, headers: vec![header.clone()], ..main.clone() },
                 None,
             )
         })
@@ -358,7 +358,7 @@ impl Adding<'_, '_> {
 
     /// Adds a match on all ports. With a `claimant`, an older rule with the same match fails closed unless it has the
     /// same guards.
-    pub fn everywhere(&mut self, host: &str, choice: &Choice, claimant: Option<&Object>) -> Result<(), String> {
+    pub fn everywhere(&mut self, host: &str, choice: &RouteMatch, claimant: Option<&Object>) -> Result<(), String> {
         let (mut conflict, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
         for (listen, tls) in &self.places {
             match self.builder.site(*listen, *tls, Mode::Http, host) {

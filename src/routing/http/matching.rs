@@ -18,7 +18,7 @@ pub(super) const MATCH_OVERHEAD_BYTES: usize = 1 << 10;
 pub(super) const MAX_OBJECT_BYTES: usize = 64 << 20;
 
 /// The parts of a request that matching needs besides host and path.
-pub trait Asked {
+pub trait RequestInfo {
     /// Returns the HTTP method.
     fn method(&self) -> &str;
     /// Returns the query string, without the `?`.
@@ -103,7 +103,7 @@ impl Eq for Pattern {}
 
 /// A condition on a path, header value or query parameter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Test {
+pub(super) enum Matcher {
     Exact(String),
     /// A prefix of whole path segments, without a trailing slash.
     Prefix(String),
@@ -119,7 +119,7 @@ pub(super) enum Test {
     Rest,
 }
 
-impl Test {
+impl Matcher {
     /// Returns whether `value` matches. Expressions are also tried on `alternatives`, the other encodings of `value`.
     fn passes(&self, value: &str, alternatives: &[Vec<u8>]) -> bool {
         let matches = |pattern: &Pattern| {
@@ -149,28 +149,28 @@ impl Test {
 
 /// The conditions under which a request is handled by a rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Choice {
+pub struct RouteMatch {
     /// Index into [`GatewayConfig::rules`](super::GatewayConfig).
     pub rule: usize,
-    pub(super) path: Test,
+    pub(super) path: Matcher,
     pub(super) method: Option<String>,
-    pub(super) headers: Vec<(String, Test)>,
-    pub(super) query: Vec<(String, Test)>,
+    pub(super) headers: Vec<(String, Matcher)>,
+    pub(super) query: Vec<(String, Matcher)>,
 }
 
-impl Choice {
-    pub(super) fn of(rule: usize, path: Test) -> Self {
+impl RouteMatch {
+    pub(super) fn of(rule: usize, path: Matcher) -> Self {
         Self { rule, path, method: None, headers: Vec::new(), query: Vec::new() }
     }
 
     /// Returns the estimated memory use in bytes.
     pub(super) fn size(&self) -> usize {
-        let size = |test: &Test| if let Test::Pattern(..) = test { MAX_PATTERN_BYTES } else { test.length() };
+        let size = |test: &Matcher| if let Matcher::Pattern(..) = test { MAX_PATTERN_BYTES } else { test.length() };
         let others = self.headers.iter().chain(&self.query).map(|(name, test)| name.len() + size(test));
         MATCH_OVERHEAD_BYTES + size(&self.path) + others.sum::<usize>()
     }
 
-    fn takes(&self, path: &str, alternatives: &[Vec<u8>], asked: &impl Asked) -> bool {
+    fn takes(&self, path: &str, alternatives: &[Vec<u8>], asked: &impl RequestInfo) -> bool {
         let parameter =
             |name: &str| url::form_urlencoded::parse(asked.query().as_bytes()).find(|(found, _)| found == name);
         self.path.passes(path, alternatives)
@@ -192,29 +192,29 @@ impl Choice {
 /// The routes of one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Paths {
-    exact: BTreeMap<String, Vec<Choice>>,
-    prefixes: BTreeMap<String, Vec<Choice>>,
+    exact: BTreeMap<String, Vec<RouteMatch>>,
+    prefixes: BTreeMap<String, Vec<RouteMatch>>,
     #[serde(default)]
-    text_prefixes: BTreeMap<String, Vec<Choice>>,
-    patterns: Vec<Choice>,
-    rest: Vec<Choice>,
+    text_prefixes: BTreeMap<String, Vec<RouteMatch>>,
+    patterns: Vec<RouteMatch>,
+    rest: Vec<RouteMatch>,
 }
 
 impl Paths {
     /// Iterates over all matches.
-    pub(super) fn choices(&self) -> impl Iterator<Item = &Choice> {
+    pub(super) fn choices(&self) -> impl Iterator<Item = &RouteMatch> {
         let literals = [&self.exact, &self.prefixes, &self.text_prefixes].into_iter().flat_map(BTreeMap::values);
         literals.chain([&self.patterns, &self.rest]).flatten()
     }
 
     /// Inserts a match after those of equal rank. If an identical one exists, returns its rule instead.
-    pub(super) fn add(&mut self, choice: Choice) -> Option<usize> {
+    pub(super) fn add(&mut self, choice: RouteMatch) -> Option<usize> {
         let list = match &choice.path {
-            Test::Exact(path) => self.exact.entry(path.clone()).or_default(),
-            Test::Prefix(path) => self.prefixes.entry(path.clone()).or_default(),
-            Test::TextPrefix(path) => self.text_prefixes.entry(path.clone()).or_default(),
-            Test::Pattern(..) | Test::Except(..) | Test::Begins(..) => &mut self.patterns,
-            Test::Rest => &mut self.rest,
+            Matcher::Exact(path) => self.exact.entry(path.clone()).or_default(),
+            Matcher::Prefix(path) => self.prefixes.entry(path.clone()).or_default(),
+            Matcher::TextPrefix(path) => self.text_prefixes.entry(path.clone()).or_default(),
+            Matcher::Pattern(..) | Matcher::Except(..) | Matcher::Begins(..) => &mut self.patterns,
+            Matcher::Rest => &mut self.rest,
         };
         let rival = list.iter().find(|other| other.is_like(&choice)).map(|other| other.rule);
         if rival.is_none() {
@@ -223,14 +223,14 @@ impl Paths {
         rival
     }
 
-    pub(super) fn root(&self) -> Option<&Choice> {
+    pub(super) fn root(&self) -> Option<&RouteMatch> {
         self.rest.first()
     }
 
-    pub(super) fn find<'a>(&'a self, path: &str, asked: &impl Asked) -> Option<&'a Choice> {
+    pub(super) fn find<'a>(&'a self, path: &str, asked: &impl RequestInfo) -> Option<&'a RouteMatch> {
         let (canonical, alternatives) = (spelling::canonical(path), spelling::alternatives(path));
         let path = &*canonical;
-        let first = |list: &'a Vec<Choice>| list.iter().find(|choice| choice.takes(path, &alternatives, asked));
+        let first = |list: &'a Vec<RouteMatch>| list.iter().find(|choice| choice.takes(path, &alternatives, asked));
         self.exact.get(path).and_then(first).or_else(|| {
             let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
             let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));

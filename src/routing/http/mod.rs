@@ -36,13 +36,13 @@ mod guard_tests;
 mod tests;
 
 pub use ingresses::admit;
-pub use matching::{Asked, Choice, Hosts, Paths, Pattern};
-pub use pairs::{Pair, data};
+pub use matching::{RequestInfo, RouteMatch, Hosts, Paths, Pattern};
+pub use pairs::{TlsPair, data};
 pub use path::plain;
 pub use rule::{
-    Auth, Cors, Edit, Filter, NewPath, Place, Redirect, Roots, Rule, Share, Trust, Upstream, VARIABLES, draw,
+    Auth, Cors, HeaderEdit, Filter, PathRewrite, BackendAddress, Redirect, Roots, Rule, WeightedBackend, BackendTls, Upstream, VARIABLES, draw,
 };
-pub use web::{Entrance, Mode, Site, Web};
+pub use web::{GatewayPort, Mode, Site, GatewayConfig};
 
 pub(super) use builder::{Condition, Report, compile};
 pub(super) use gateways::Gateway;

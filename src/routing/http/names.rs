@@ -13,7 +13,7 @@ use skein_object::{Key, Selector, kinds};
 use crate::reader::{Object, items, text};
 
 use super::builder::Builder;
-use super::rule::Place;
+use super::rule::BackendAddress;
 
 /// Maximum length of a chain of ExternalName Services.
 const MAX_ALIASES: usize = 8;
@@ -39,7 +39,7 @@ impl Builder<'_> {
         host: &str,
         port: u16,
         purpose: Purpose,
-    ) -> Result<Place, String> {
+    ) -> Result<BackendAddress, String> {
         let mut host = host.to_owned();
         for _ in 0..MAX_ALIASES {
             host = host.trim_end_matches('.').to_ascii_lowercase();
@@ -50,7 +50,7 @@ impl Builder<'_> {
                 self.check_foreign(namespace, &key, &spec, purpose)?;
             }
             if spec["type"] != "ExternalName" {
-                return Ok(Place::Cluster(name, port));
+                return Ok(BackendAddress::Cluster(name, port));
             }
             host = text(&spec["externalName"]).to_owned();
         }
@@ -132,7 +132,7 @@ impl Builder<'_> {
     }
 
     /// Rejects IP literals early that the data path would reject on the first request.
-    fn outside(&mut self, host: String, port: u16, purpose: Purpose) -> Result<Place, String> {
+    fn outside(&mut self, host: String, port: u16, purpose: Purpose) -> Result<BackendAddress, String> {
         if let Ok(address) = host.parse::<Ipv4Addr>() {
             let is_node = self.members().iter().any(|member| member.address == address);
             let is_pod = self.members().iter().any(|member| member.pods.is_some_and(|pods| pods.contains(&address)));
@@ -143,6 +143,6 @@ impl Builder<'_> {
                 return Err(format!("{host} is the address of a pod; name its Service instead"));
             }
         }
-        Ok(if purpose == Purpose::Auth { Place::Published(host, port) } else { Place::Named(host, port) })
+        Ok(if purpose == Purpose::Auth { BackendAddress::Published(host, port) } else { BackendAddress::Named(host, port) })
     }
 }

@@ -10,20 +10,20 @@ use serde_json::Value;
 
 /// A certificate chain and its private key, both in PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pair {
+pub struct TlsPair {
     /// The server certificate followed by its issuers.
     pub chain: String,
     /// The private key.
     pub key: String,
 }
 
-impl std::fmt::Debug for Pair {
+impl std::fmt::Debug for TlsPair {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Pair").finish_non_exhaustive()
     }
 }
 
-impl Pair {
+impl TlsPair {
     /// Reads a Secret of type `kubernetes.io/tls`.
     pub fn of(secret: &Value) -> Self {
         Self { chain: data(secret, "tls.crt"), key: data(secret, "tls.key") }

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use super::matching::{Choice, Pattern, Test};
-use super::rule::NewPath;
+use super::matching::{RouteMatch, Pattern, Matcher};
+use super::rule::PathRewrite;
 use super::spelling::{canonical, decode, encode, is_unescaped};
 
 /// Normalizes a path the way a backend might: decodes unnecessary escapes and collapses repeated slashes, which could
@@ -34,36 +34,36 @@ fn normalized_chars(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
 }
 
 /// Builds the matcher for a path from a manifest.
-pub(super) fn test(path: &str, exact: bool) -> Result<Test, String> {
+pub(super) fn test(path: &str, exact: bool) -> Result<Matcher, String> {
     let plain = plain(path).filter(|path| path.starts_with('/'));
     let plain = plain.ok_or_else(|| format!("the path {path:?} must start with / and contain no . or .. segments"))?;
     let path = canonical(&plain);
-    Ok(if exact { Test::Exact(path.into()) } else { Test::Prefix(path.trim_end_matches('/').into()) })
+    Ok(if exact { Matcher::Exact(path.into()) } else { Matcher::Prefix(path.trim_end_matches('/').into()) })
 }
 
-impl Choice {
+impl RouteMatch {
     /// Rewrites a matched `path`, given as the client sent it.
-    pub fn rewritten(&self, path: &str, new: &NewPath) -> String {
+    pub fn rewritten(&self, path: &str, new: &PathRewrite) -> String {
         let is_url = new.is_url();
         let new = match (new, &self.path) {
             // The suffix keeps its escapes: many servers treat `a%2Fb` as one segment and `a/b` as two.
-            (NewPath::Prefix(new), Test::Prefix(old)) => {
+            (PathRewrite::Prefix(new), Matcher::Prefix(old)) => {
                 match normalized_chars(path).filter(|(letter, _)| *letter == '/').nth(old.matches('/').count()) {
                     Some((_, rest)) => [new.trim_end_matches('/'), "/", rest].concat(),
                     None => new.trim_end_matches('/').to_owned(),
                 }
             }
-            (NewPath::Groups(template), Test::Pattern(pattern, _) | Test::Except(pattern, ..)) => {
+            (PathRewrite::Groups(template), Matcher::Pattern(pattern, _) | Matcher::Except(pattern, ..)) => {
                 filled(template, &groups(pattern, &plain(path).unwrap_or_default()))
             }
-            (NewPath::Groups(template), _) => filled(template, &[]),
-            (NewPath::Whole(new) | NewPath::Prefix(new), _) => new.clone(),
+            (PathRewrite::Groups(template), _) => filled(template, &[]),
+            (PathRewrite::Whole(new) | PathRewrite::Prefix(new), _) => new.clone(),
         };
         if new.starts_with('/') || is_url { new } else { format!("/{new}") }
     }
 }
 
-impl NewPath {
+impl PathRewrite {
     /// Returns whether this is a `rewrite-target` with a scheme, which nginx turns into a redirect.
     pub fn is_url(&self) -> bool {
         matches!(self, Self::Groups(target) if target.starts_with("http://") || target.starts_with("https://"))

@@ -6,20 +6,20 @@ use serde_json::Value;
 
 use skein_object::{Key, gateway};
 
-use crate::certificates::Need;
+use crate::certificates::CertRequest;
 use crate::reader::{Object, Reader, items, text};
 
-use super::builder::{Builder, Condition, Refusal, Relatives};
+use super::builder::{Builder, Condition, Rejection, ParentStatuses};
 use super::gateways::{Gateway, Listener};
 use super::matching::intersection;
 use super::rules;
 
 /// Index of each Gateway in the list of Gateways.
-type Names = BTreeMap<Key, usize>;
+type GatewayIndex = BTreeMap<Key, usize>;
 
 pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
     let kinds = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
-    let names: Names = gateways.iter().enumerate().map(|(n, gateway)| (gateway.object.entry.key.clone(), n)).collect();
+    let names: GatewayIndex = gateways.iter().enumerate().map(|(n, gateway)| (gateway.object.entry.key.clone(), n)).collect();
     for route in kinds.map(|kind| builder.reader.by_age(gateway::kind(kind))).into_iter().flatten() {
         let parents = attach_one(builder, gateways, &names, &route);
         builder.report.routes.push((route, parents));
@@ -30,13 +30,13 @@ pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
             // A grant lets a Gateway read another namespace's Secret, not write it.
             if secret["namespace"].as_str().is_none_or(|namespace| namespace == object.namespace()) {
                 let hosts = listener.hosts.iter().cloned().chain([listener.host().to_owned()]);
-                builder.report.needs.extend(Need::of(object, text(&secret["name"]), hosts));
+                builder.report.needs.extend(CertRequest::of(object, text(&secret["name"]), hosts));
             }
         }
     }
 }
 
-fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &Names, route: &Object) -> Relatives {
+fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIndex, route: &Object) -> ParentStatuses {
     let ours = |to| {
         let found = *names.get(&parent(route, to)?)?;
         Some((to, found, listeners(builder.reader, &gateways[found], route, to)))
@@ -87,7 +87,7 @@ fn parent(route: &Object, to: &Value) -> Option<Key> {
 }
 
 /// Lists the listeners that a `parentRef` attaches a route to.
-fn listeners(reader: &Reader, gateway: &Gateway, route: &Object, to: &Value) -> Result<Vec<usize>, Refusal> {
+fn listeners(reader: &Reader, gateway: &Gateway, route: &Object, to: &Value) -> Result<Vec<usize>, Rejection> {
     let mut left: Vec<_> = (0..gateway.listeners.len()).collect();
     let mut keep = |reason, lack: &str, test: &dyn Fn(&Listener) -> bool| {
         left.retain(|index| test(&gateway.listeners[*index]));

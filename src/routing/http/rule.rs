@@ -19,7 +19,7 @@ pub struct Rule {
     /// Filters, applied in order.
     pub filters: Vec<Filter>,
     /// The backends among which requests are split.
-    pub shares: Vec<Share>,
+    pub shares: Vec<WeightedBackend>,
     /// Timeout for the whole request, until the response is complete.
     pub whole: Option<Duration>,
     /// Timeout for a single attempt.
@@ -38,7 +38,7 @@ pub struct Rule {
 
 /// A backend of a rule, with its share of the requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
+pub struct WeightedBackend {
     /// Weight relative to the sum of all weights in the rule.
     pub weight: u32,
     /// The upstream, or the status code to respond with instead.
@@ -48,7 +48,7 @@ pub struct Share {
 }
 
 /// Picks a backend by weight, using the random number `random`.
-pub fn draw(shares: &[Share], lot: u64) -> Option<&Share> {
+pub fn draw(shares: &[WeightedBackend], lot: u64) -> Option<&WeightedBackend> {
     let mut left = lot.checked_rem(shares.iter().map(|share| u64::from(share.weight)).sum())?;
     shares.iter().find(|share| left.checked_sub(share.weight.into()).map(|rest| left = rest).is_none())
 }
@@ -57,16 +57,16 @@ pub fn draw(shares: &[Share], lot: u64) -> Option<&Share> {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Upstream {
     /// The backend's address.
-    pub place: Place,
+    pub place: BackendAddress,
     /// Whether to use HTTP/2.
     pub h2: bool,
     /// TLS settings, or `None` for plaintext.
-    pub tls: Option<Box<Trust>>,
+    pub tls: Option<Box<BackendTls>>,
 }
 
 /// The address of a backend.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Place {
+pub enum BackendAddress {
     /// The endpoints that the routes list for this Service port.
     Service(Listen),
     /// A host and port outside the cluster. The data path rejects addresses of pods, Services and nodes.
@@ -79,7 +79,7 @@ pub enum Place {
 
 /// Requirements for a backend's TLS certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Trust {
+pub struct BackendTls {
     /// The server name sent with SNI.
     pub name: String,
     /// Subject alternative names (hosts or URIs) of which the certificate must have one. If empty, `name` is required.
@@ -103,9 +103,9 @@ pub enum Roots {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Filter {
     /// Modifies request headers.
-    Request(Edit),
+    Request(HeaderEdit),
     /// Modifies response headers.
-    Response(Edit),
+    Response(HeaderEdit),
     /// Redirects to a modified request URL.
     Redirect(Redirect),
     /// Redirects to a fixed URL with this status code.
@@ -115,7 +115,7 @@ pub enum Filter {
     /// Rewrites the host.
     Host(String),
     /// Rewrites the path.
-    Path(NewPath),
+    Path(PathRewrite),
     /// Mirrors a fraction (numerator, denominator) of the requests to an upstream.
     Mirror(Upstream, u32, u32),
     /// Handles CORS requests.
@@ -141,7 +141,7 @@ impl Filter {
 
 /// Header modifications.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Edit {
+pub struct HeaderEdit {
     /// Headers that replace any existing values.
     pub set: Vec<(String, String)>,
     /// Headers appended to existing values.
@@ -160,14 +160,14 @@ pub struct Redirect {
     /// The new port.
     pub port: Option<u16>,
     /// The path rewrite.
-    pub path: Option<NewPath>,
+    pub path: Option<PathRewrite>,
     /// The response status code.
     pub status: u16,
 }
 
 /// A path rewrite.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NewPath {
+pub enum PathRewrite {
     /// Replaces the whole path.
     Whole(String),
     /// Replaces the matched prefix.

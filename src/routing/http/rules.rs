@@ -5,10 +5,10 @@ use serde_json::Value;
 use crate::reader::{Object, duration, items, number, text, texts};
 
 use super::backends::Backends;
-use super::builder::{Builder, Refusal};
+use super::builder::{Builder, Rejection};
 use super::expression::literal_prefix;
-use super::matching::{Choice, MAX_OBJECT_BYTES, Pattern, Test};
-use super::rule::{Cors, Edit, Filter, NewPath, Redirect, Rule, Share, Upstream};
+use super::matching::{RouteMatch, MAX_OBJECT_BYTES, Pattern, Matcher};
+use super::rule::{Cors, HeaderEdit, Filter, PathRewrite, Redirect, Rule, WeightedBackend, Upstream};
 use super::spelling::canonical_expression;
 use super::{guards, path};
 
@@ -25,8 +25,8 @@ pub(super) fn compile(
     route: &Object,
     gateways: &[&Object],
     copies: usize,
-) -> (Result<Vec<Choice>, String>, Result<(), Refusal>) {
-    let mut reading = Reading { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
+) -> (Result<Vec<RouteMatch>, String>, Result<(), Rejection>) {
+    let mut reading = RuleParser { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
     let (mut choices, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies.max(1));
     let read = items(&route.spec()["rules"]).try_for_each(|spec| {
         let rule = builder.web.rules.len();
@@ -41,7 +41,7 @@ pub(super) fn compile(
         }
         Ok::<_, String>(())
     });
-    let Reading { resolved, unguarded, .. } = reading;
+    let RuleParser { resolved, unguarded, .. } = reading;
     if let Some(why) = unguarded {
         builder.warn(route, "Unguarded", why);
     }
@@ -50,7 +50,7 @@ pub(super) fn compile(
 
 /// Returns matches that respond with 503 to everything that the guarded rules of a rejected route might have matched. A
 /// rule without backends or filters counts as guarded, because that is how a route blocks a path.
-pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize, why: &str) -> Vec<Choice> {
+pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize, why: &str) -> Vec<RouteMatch> {
     let is_unknown = |holder: &Value| items(&holder["filters"]).any(|filter| !FILTERS.contains(&text(&filter["type"])));
     let is_annotated = guards::of(&route.value).next().is_some();
     let guarded = items(&route.spec()["rules"]).filter(|spec| {
@@ -63,7 +63,7 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
     let widest = |wanted: &Value| {
         let value = wanted["path"]["value"].as_str().unwrap_or_default();
         let rank = if value.is_empty() { usize::MAX } else { value.len() };
-        Choice::of(rule, Test::Begins(literal_prefix(value), rank))
+        RouteMatch::of(rule, Matcher::Begins(literal_prefix(value), rank))
     };
     let (mut choices, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies);
     for wanted in matches {
@@ -82,27 +82,27 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
     choices
 }
 
-fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<Choice, String> {
+fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<RouteMatch, String> {
     let value = wanted["path"]["value"].as_str().unwrap_or("/");
     let path = match (kind, text(&wanted["path"]["type"])) {
-        ("HTTPRoute", "RegularExpression") => Test::Pattern(Pattern::whole(&canonical_expression(value))?, value.len()),
+        ("HTTPRoute", "RegularExpression") => Matcher::Pattern(Pattern::whole(&canonical_expression(value))?, value.len()),
         ("HTTPRoute", how) => path::test(value, how == "Exact")?,
         ("GRPCRoute", _) => procedure(&wanted["method"])?,
-        _ => Test::Rest,
+        _ => Matcher::Rest,
     };
-    Ok(Choice {
+    Ok(RouteMatch {
         method: wanted["method"].as_str().map(str::to_owned),
         headers: tests(&wanted["headers"], str::to_ascii_lowercase)?,
         query: tests(&wanted["queryParams"], str::to_owned)?,
-        ..Choice::of(rule, path)
+        ..RouteMatch::of(rule, path)
     })
 }
 
 /// Builds the path matcher for a gRPC method. gRPC calls use the path `/service/method`.
-fn procedure(wanted: &Value) -> Result<Test, String> {
+fn procedure(wanted: &Value) -> Result<Matcher, String> {
     let pattern = |service: Option<&str>, method: Option<&str>| {
         let whole = format!("/(?:{})/(?:{})", service.unwrap_or("[^/]+"), method.unwrap_or("[^/]+"));
-        Ok(Test::Pattern(Pattern::whole(&whole)?, service.map_or(0, str::len)))
+        Ok(Matcher::Pattern(Pattern::whole(&whole)?, service.map_or(0, str::len)))
     };
     match (wanted["service"].as_str(), wanted["method"].as_str()) {
         (service, method) if wanted["type"] == "RegularExpression" => pattern(service, method),
@@ -113,34 +113,34 @@ fn procedure(wanted: &Value) -> Result<Test, String> {
 }
 
 /// Builds header or query matchers. If a name occurs twice, the first entry wins.
-fn tests(list: &Value, spelt: fn(&str) -> String) -> Result<Vec<(String, Test)>, String> {
-    let mut tests: Vec<(String, Test)> = Vec::new();
+fn tests(list: &Value, spelt: fn(&str) -> String) -> Result<Vec<(String, Matcher)>, String> {
+    let mut tests: Vec<(String, Matcher)> = Vec::new();
     for item in items(list) {
         let (name, value) = (spelt(text(&item["name"])), text(&item["value"]));
         if tests.iter().all(|(other, _)| *other != name) {
             let is_pattern = item["type"] == "RegularExpression";
             tests.push((
                 name,
-                if is_pattern { Test::Pattern(Pattern::whole(value)?, 0) } else { Test::Exact(value.into()) },
+                if is_pattern { Matcher::Pattern(Pattern::whole(value)?, 0) } else { Matcher::Exact(value.into()) },
             ));
         }
     }
     Ok(tests)
 }
 
-struct Reading<'a, 'b> {
+struct RuleParser<'a, 'b> {
     backends: &'a mut Backends<'b>,
     route: &'a Object,
     gateways: &'a [&'a Object],
-    resolved: Result<(), Refusal>,
+    resolved: Result<(), Rejection>,
     /// Message about the last guard that could not be applied.
     unguarded: Option<String>,
 }
 
-impl Reading<'_, '_> {
+impl RuleParser<'_, '_> {
     fn rule(&mut self, spec: &Value) -> Result<Rule, String> {
         let share = |to: &Value| {
-            Ok(Share { weight: number(&to["weight"]).unwrap_or(1), to: self.backend(to), filters: self.filters(to)? })
+            Ok(WeightedBackend { weight: number(&to["weight"]).unwrap_or(1), to: self.backend(to), filters: self.filters(to)? })
         };
         let retry = &spec["retry"];
         let mut rule = Rule {
@@ -212,7 +212,7 @@ impl Reading<'_, '_> {
     }
 }
 
-fn edit(body: &Value) -> Result<Edit, String> {
+fn edit(body: &Value) -> Result<HeaderEdit, String> {
     let pair = |item: &Value| {
         let (name, value) = (text(&item["name"]).to_ascii_lowercase(), text(&item["value"]));
         // These would allow request smuggling.
@@ -222,13 +222,13 @@ fn edit(body: &Value) -> Result<Edit, String> {
         Ok((name, value.to_owned()))
     };
     let pairs = |name: &str| items(&body[name]).map(pair).collect::<Result<_, _>>();
-    Ok(Edit { set: pairs("set")?, add: pairs("add")?, remove: texts(&body["remove"]) })
+    Ok(HeaderEdit { set: pairs("set")?, add: pairs("add")?, remove: texts(&body["remove"]) })
 }
 
-fn new_path(spec: &Value) -> Option<NewPath> {
+fn new_path(spec: &Value) -> Option<PathRewrite> {
     match spec["type"].as_str()? {
-        "ReplaceFullPath" => Some(NewPath::Whole(text(&spec["replaceFullPath"]).to_owned())),
-        _ => Some(NewPath::Prefix(text(&spec["replacePrefixMatch"]).to_owned())),
+        "ReplaceFullPath" => Some(PathRewrite::Whole(text(&spec["replaceFullPath"]).to_owned())),
+        _ => Some(PathRewrite::Prefix(text(&spec["replacePrefixMatch"]).to_owned())),
     }
 }
 

@@ -10,13 +10,13 @@ use crate::members::LAN_ADDRESSES;
 use crate::reader::{Reader, items, text};
 use crate::routes::Listen;
 
-use super::matching::Test;
+use super::matching::Matcher;
 use super::*;
 
 /// A GET with the header `a: 1` and this query.
 struct Get<'a>(&'a str);
 
-impl Asked for Get<'_> {
+impl RequestInfo for Get<'_> {
     fn method(&self) -> &str {
         "GET"
     }
@@ -48,7 +48,7 @@ fn route(name: &str, spec: &str) -> Value {
 
 /// Returns the name of the object that serves a request on port 80, or the error status.
 fn taker(view: &Snapshot, greeted: Option<&str>, host: &str, target: &str) -> String {
-    let web: Web = serde_json::from_value(json!(Reader::track(view, Web::of).0)).unwrap();
+    let web: GatewayConfig = serde_json::from_value(json!(Reader::track(view, GatewayConfig::of).0)).unwrap();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let found = web.entrance(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap().choose(
         greeted,
@@ -176,7 +176,7 @@ fn a_listener_is_told_too() {
 fn with_a_range_a_gateway_is_at_its_own_address_only() {
     let view = cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9"})), gateway(HTTP)]);
     let places: Vec<_> =
-        Reader::track(&view, Web::of).0.entrances.iter().map(|(listen, _)| listen.to_string()).collect();
+        Reader::track(&view, GatewayConfig::of).0.entrances.iter().map(|(listen, _)| listen.to_string()).collect();
     assert_eq!(places, ["192.0.2.9:80/TCP"]);
 }
 
@@ -292,7 +292,7 @@ fn of_two_policies_for_a_backend_the_older_counts_and_a_bundle_is_kept_once() {
             ["older", "younger"].map(|name| faults(&named(&view, name)["status"]["ancestors"][0])),
             [expected, "Conflicted"]
         );
-        let web = Reader::track(&view, Web::of).0;
+        let web = Reader::track(&view, GatewayConfig::of).0;
         let served = web.rules.iter().filter_map(|rule| rule.shares[0].to.as_ref().ok());
         assert_eq!(
             served.map(|to| &*to.tls.as_ref().unwrap().name).collect::<Vec<_>>(),
@@ -326,13 +326,13 @@ fn a_prefix_is_replaced_by_whole_segments() {
         ("/a/b%2Fc//d", "/x", "/x/b%2Fc//d"),
         ("//%61%2F%2F/b", "/x", "/x/%2F/b"),
     ] {
-        assert_eq!(Choice::of(0, Test::Prefix("/a".into())).rewritten(path, &NewPath::Prefix(new.into())), expected);
+        assert_eq!(RouteMatch::of(0, Matcher::Prefix("/a".into())).rewritten(path, &PathRewrite::Prefix(new.into())), expected);
     }
 }
 
 #[test]
 fn shares_are_drawn_by_weight() {
-    let shares = [0, 3, 0, 1].map(|weight| Share { weight, to: Err(500), filters: Vec::new() });
+    let shares = [0, 3, 0, 1].map(|weight| WeightedBackend { weight, to: Err(500), filters: Vec::new() });
     assert_eq!([0, 1, 2, 3, 4].map(|lot| draw(&shares, lot).unwrap().weight), [3, 3, 3, 1, 3]);
     assert_eq!(draw(&shares[..1], 0), None);
 }

@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 use crate::reader::Reader;
 use crate::routes::Listen;
 
-use super::matching::{Asked, Choice, Hosts, Paths};
-use super::pairs::Pair;
-use super::rule::{Place, Rule};
+use super::matching::{RequestInfo, RouteMatch, Hosts, Paths};
+use super::pairs::TlsPair;
+use super::rule::{BackendAddress, Rule};
 
 /// The complete configuration of the gateway.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Web {
+pub struct GatewayConfig {
     /// The ports on which the gateway listens, sorted by address.
-    pub entrances: Vec<(Listen, Entrance)>,
+    pub entrances: Vec<(Listen, GatewayPort)>,
     /// All rules, indexed by [`RouteMatch::rule`].
     pub rules: Vec<Rule>,
     /// Certificates, by the `namespace/name` of their Secret.
-    pub certificates: BTreeMap<String, Pair>,
+    pub certificates: BTreeMap<String, TlsPair>,
     /// PEM CA bundles for verifying backends, by hash. Deduplicated, because a bundle is large and many rules may use
     /// it.
     pub authorities: BTreeMap<String, String>,
@@ -29,7 +29,7 @@ pub struct Web {
 
 /// The configuration of one listening port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entrance {
+pub struct GatewayPort {
     /// Whether connections start with a TLS handshake.
     pub tls: bool,
     /// Sites by host name.
@@ -64,22 +64,22 @@ pub enum Mode {
     Terminate,
 }
 
-impl Web {
+impl GatewayConfig {
     /// Compiles the configuration from the cluster state.
     pub fn of(reader: &Reader) -> Self {
         super::compile(reader).0
     }
 
     /// Returns the configuration of the port at `listen`.
-    pub fn entrance(&self, listen: Listen) -> Option<&Entrance> {
+    pub fn entrance(&self, listen: Listen) -> Option<&GatewayPort> {
         self.entrances.binary_search_by_key(&listen, |(at, _)| *at).ok().map(|found| &self.entrances[found].1)
     }
 
     /// Iterates over the Services that a port's rules lead to, possibly with duplicates.
-    pub fn services<'a>(&'a self, entrance: &'a Entrance) -> impl Iterator<Item = Listen> {
+    pub fn services<'a>(&'a self, entrance: &'a GatewayPort) -> impl Iterator<Item = Listen> {
         let choices = entrance.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::choices);
         choices.flat_map(|choice| &self.rules[choice.rule].shares).filter_map(|share| {
-            if let Place::Service(listen) = share.to.as_ref().ok()?.place { Some(listen) } else { None }
+            if let BackendAddress::Service(listen) = share.to.as_ref().ok()?.place { Some(listen) } else { None }
         })
     }
 
@@ -90,7 +90,7 @@ impl Web {
     }
 }
 
-impl Entrance {
+impl GatewayPort {
     /// Iterates over the sites for `name`, most specific first. An Ingress wildcard matches one label, a listener
     /// wildcard many.
     pub fn sites<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Site> {
@@ -106,7 +106,7 @@ impl Entrance {
     ///
     /// # Errors
     /// Returns the status code to respond with.
-    pub fn choose(&self, greeted: Option<&str>, host: &str, path: &str, asked: &impl Asked) -> Result<&Choice, u16> {
+    pub fn choose(&self, greeted: Option<&str>, host: &str, path: &str, asked: &impl RequestInfo) -> Result<&RouteMatch, u16> {
         // Browsers reuse a connection for all names in its certificate, and open a new one on a 421.
         if let Some((name, site)) =
             greeted.filter(|name| *name != host).and_then(|name| Some((name, self.sites(host).next()?)))

@@ -19,7 +19,7 @@ use crate::pod_address::PodRanges;
 use crate::reader::{Object, Reader, items, number, text};
 use crate::slices::named_port;
 
-use super::{Far, GATEWAY, Gap, Policy, Span, Walls, contains};
+use super::{RemoteIngress, GATEWAY, AllowRule, Policy, Span, PodRules, contains};
 
 const SCTP: u8 = 132;
 
@@ -33,7 +33,7 @@ impl Policy {
         let here = reader.pods_on(node);
         let here: Vec<_> =
             here.iter().filter_map(|pod| Peer::of(pod)).filter(|pod| own.contains(&pod.address)).collect();
-        let mut pods: BTreeMap<_, _> = here.iter().map(|pod| (pod.address, Walls::default())).collect();
+        let mut pods: BTreeMap<_, _> = here.iter().map(|pod| (pod.address, PodRules::default())).collect();
         let mut builder = Builder::new(reader, dns);
         for policy in &policies {
             let selector = selector(&policy.spec()["podSelector"]);
@@ -48,7 +48,7 @@ impl Policy {
             }
         }
         let peers = std::mem::take(&mut builder.peers);
-        let far = if here.is_empty() { Far::default() } else { builder.far(&policies, own) };
+        let far = if here.is_empty() { RemoteIngress::default() } else { builder.far(&policies, own) };
         Self { guarded: Some(own), pods, peers, far }
     }
 }
@@ -112,7 +112,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Computes which pods in `own` the pods of other nodes admit.
-    fn far(mut self, policies: &[Object], own: Ipv4Net) -> Far {
+    fn far(mut self, policies: &[Object], own: Ipv4Net) -> RemoteIngress {
         (self.within, self.known) = (own, BTreeMap::new());
         let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for policy in policies.iter().filter(|policy| items(&policy.spec()["policyTypes"]).any(|way| way == "Ingress"))
@@ -126,22 +126,22 @@ impl<'a> Builder<'a> {
                 }
             }
         }
-        Far { pods, peers: self.peers }
+        RemoteIngress { pods, peers: self.peers }
     }
 
     /// Returns a policy's rules for each selected pod: egress rules if `out` is set, otherwise ingress rules.
-    fn gaps(&mut self, policy: &Object, out: bool, meant: &[&Peer]) -> Vec<Vec<Gap>> {
+    fn gaps(&mut self, policy: &Object, out: bool, meant: &[&Peer]) -> Vec<Vec<AllowRule>> {
         let (rules, ends) = if out { ("egress", "to") } else { ("ingress", "from") };
         let (mut each, mut all) = (vec![Vec::new(); meant.len()], Vec::new());
         for rule in items(&policy.spec()[rules]) {
             let peers = self.peers_of(policy.namespace(), &rule[ends]);
             if items(&rule["ports"]).len() == 0 {
-                all.push(Gap { peers, ports: None });
+                all.push(AllowRule { peers, ports: None });
             }
             for port in items(&rule["ports"]) {
                 let protocol = port["protocol"].as_str().unwrap_or("TCP");
                 let code = Protocol::of(Some(protocol)).map_or(SCTP, Protocol::number);
-                let gap = |peers, first, last| Gap { peers, ports: Some((code, first, last)) };
+                let gap = |peers, first, last| AllowRule { peers, ports: Some((code, first, last)) };
                 match (number::<u16>(&port["port"]), port["port"].as_str()) {
                     (Some(first), _) => {
                         all.push(gap(peers, first, number(&port["endPort"]).unwrap_or(first).max(first)));

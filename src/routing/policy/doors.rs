@@ -11,10 +11,10 @@ use skein_base::transport::Protocol;
 
 use crate::routes::{Backends, Listen, Routes};
 
-use super::{Gap, Policy};
+use super::{AllowRule, Policy};
 
 /// Maps a set of pods to the virtual TCP addresses that are blocked for exactly those pods.
-pub type Shut = BTreeMap<Arc<[Ipv4Addr]>, Vec<SocketAddrV4>>;
+pub type BlockedServices = BTreeMap<Arc<[Ipv4Addr]>, Vec<SocketAddrV4>>;
 
 /// Caches the blocked pods of each Service, so that a change to one Service recomputes only that one.
 #[derive(Default)]
@@ -25,8 +25,8 @@ pub struct ServiceBlocker {
 
 impl ServiceBlocker {
     /// Returns the blocked Services for `routes`.
-    pub fn follow(&mut self, routes: &Routes) -> Shut {
-        let (mut before, mut shut) = (std::mem::take(&mut self.known), Shut::new());
+    pub fn follow(&mut self, routes: &Routes) -> BlockedServices {
+        let (mut before, mut shut) = (std::mem::take(&mut self.known), BlockedServices::new());
         if self.policy != routes.policy {
             before.clear();
         }
@@ -50,7 +50,7 @@ impl ServiceBlocker {
 /// up.
 fn kept_out(policy: &Policy, Backends { endpoints, .. }: &Backends) -> Arc<[Ipv4Addr]> {
     let reaches = |pod: Ipv4Addr, to: SocketAddrV4| {
-        let fits = |gap: &Gap| gap.fits(&policy.far.peers, Protocol::Tcp, pod, to.port());
+        let fits = |gap: &AllowRule| gap.fits(&policy.far.peers, Protocol::Tcp, pod, to.port());
         policy.far.pods.get(to.ip()).is_none_or(|gaps| gaps.iter().any(fits)) && policy.allows(Protocol::Tcp, pod, to)
     };
     let is_out = |pod: &Ipv4Addr| !endpoints.is_empty() && endpoints.iter().all(|to| !reaches(*pod, to.address));

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::transport::Protocol;
 
-pub use doors::{ServiceBlocker, Shut};
+pub use doors::{ServiceBlocker, BlockedServices};
 
 /// Pseudo address that represents any node's gateway. No packet has it as its source.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);
@@ -32,42 +32,42 @@ pub struct Policy {
     /// The node's pod CIDR, or `None` while the cluster has no policy.
     pub guarded: Option<Ipv4Net>,
     /// The rules of each local pod.
-    pub pods: BTreeMap<Ipv4Addr, Walls>,
+    pub pods: BTreeMap<Ipv4Addr, PodRules>,
     /// Address sets, each sorted and non-overlapping.
     pub peers: Vec<Vec<Span>>,
     /// The ingress rules of other nodes' pods, as they apply to local pods.
-    pub far: Far,
+    pub far: RemoteIngress,
 }
 
 /// Other nodes' ingress rules as they apply to local pods. Those nodes enforce them; this copy only lets
 /// [`ServiceBlocker`] reject earlier.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Far {
+pub struct RemoteIngress {
     /// The ingress rules of each remote pod that a policy selects.
-    pods: BTreeMap<Ipv4Addr, Vec<Gap>>,
+    pods: BTreeMap<Ipv4Addr, Vec<AllowRule>>,
     /// Address sets for those rules, like [`Policy::peers`] but accurate only for local pods.
     peers: Vec<Vec<Span>>,
 }
 
 /// A pod's allowed traffic. `None` allows everything, because no policy selects the pod in that direction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Walls {
+pub struct PodRules {
     /// Allowed incoming traffic.
-    pub ingress: Option<Vec<Gap>>,
+    pub ingress: Option<Vec<AllowRule>>,
     /// Allowed outgoing traffic.
-    pub egress: Option<Vec<Gap>>,
+    pub egress: Option<Vec<AllowRule>>,
 }
 
 /// A rule that allows traffic with a set of peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gap {
+pub struct AllowRule {
     /// Index into [`Policy::peers`].
     pub peers: usize,
     /// Protocol number, first port and last port. `None` allows all.
     pub ports: Option<(u8, u16, u16)>,
 }
 
-impl Gap {
+impl AllowRule {
     /// Returns whether the rule allows a connection to `port` whose peer is `other`.
     fn fits(&self, peers: &[Vec<Span>], protocol: Protocol, other: Ipv4Addr, port: u16) -> bool {
         self.ports.is_none_or(|(number, first, last)| number == protocol.number() && (first..=last).contains(&port))
@@ -78,14 +78,14 @@ impl Gap {
 impl Policy {
     /// Returns a copy without the rules of remote pods.
     pub fn near(&self) -> Self {
-        Self { guarded: self.guarded, pods: self.pods.clone(), peers: self.peers.clone(), far: Far::default() }
+        Self { guarded: self.guarded, pods: self.pods.clone(), peers: self.peers.clone(), far: RemoteIngress::default() }
     }
 
     /// Returns whether `from` may connect to `to`. Only ends that are local pods are checked.
     pub fn allows(&self, protocol: Protocol, from: Ipv4Addr, to: SocketAddrV4) -> bool {
         let Some(own) = self.guarded.filter(|_| from != *to.ip()) else { return true };
-        let passes = |pod: Ipv4Addr, other: Ipv4Addr, wall: fn(&Walls) -> &Option<Vec<Gap>>| {
-            let fits = |gap: &Gap| gap.fits(&self.peers, protocol, other, to.port());
+        let passes = |pod: Ipv4Addr, other: Ipv4Addr, wall: fn(&PodRules) -> &Option<Vec<AllowRule>>| {
+            let fits = |gap: &AllowRule| gap.fits(&self.peers, protocol, other, to.port());
             let is_open = |walls| wall(walls).as_ref().is_none_or(|gaps| gaps.iter().any(fits));
             !own.contains(&pod) || self.pods.get(&pod).is_some_and(is_open)
         };

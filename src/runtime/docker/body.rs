@@ -9,7 +9,7 @@ use bollard::models::{
 };
 
 use skein_kubelet::action::{ContainerSpec, PodRef, ResourceSpec, SandboxSpec, labels};
-use skein_kubelet::devices::{Device, Part};
+use skein_kubelet::devices::{Device, DevicePart};
 
 use crate::cgroup_parents;
 
@@ -144,8 +144,8 @@ fn with_devices(devices: &[Device], mut host: HostConfig) -> HostConfig {
     let mut gpus = Vec::new();
     for part in devices.iter().flat_map(|device| &device.parts).collect::<BTreeSet<_>>() {
         match part {
-            Part::Gpu(id) => gpus.push(id.clone()),
-            Part::Path(path) => host.devices.get_or_insert_default().push(DeviceMapping {
+            DevicePart::Gpu(id) => gpus.push(id.clone()),
+            DevicePart::Path(path) => host.devices.get_or_insert_default().push(DeviceMapping {
                 path_on_host: Some(path.clone()),
                 path_in_container: Some(path.clone()),
                 cgroup_permissions: Some("rw".into()),

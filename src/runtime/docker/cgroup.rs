@@ -11,9 +11,9 @@ const V1_STATE_FILE: &str = "freezer.state";
 
 /// The control file that freezes a container's cgroup.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Switch(pub PathBuf);
+pub struct FreezerFile(pub PathBuf);
 
-impl Switch {
+impl FreezerFile {
     /// Finds the file from /proc/PID/cgroup of the container's main process, which may have moved to a child cgroup.
     pub fn of(table: &str, container: &str) -> Option<Self> {
         let place = |controller| super::counts::place(table, controller, container);
@@ -39,10 +39,10 @@ impl Switch {
 
 /// A shell that thaws containers as soon as the agent dies, when the kernel closes the pipe that it reads. Killed on
 /// drop.
-pub struct Safeguard(Child);
+pub struct ThawGuard(Child);
 
-impl Safeguard {
-    pub fn start(switches: &[Switch]) -> io::Result<Self> {
+impl ThawGuard {
+    pub fn start(switches: &[FreezerFile]) -> io::Result<Self> {
         // systemd and terminals send these signals to all of the agent's child processes.
         const SCRIPT: &str = r#"trap '' HUP INT TERM; read _; while [ $# -gt 0 ]; do echo "$1" >"$2"; shift 2; done"#;
         let mut shell = Command::new("/bin/sh");
@@ -54,7 +54,7 @@ impl Safeguard {
     }
 }
 
-impl Drop for Safeguard {
+impl Drop for ThawGuard {
     fn drop(&mut self) {
         self.0.kill().and_then(|()| self.0.wait()).ok();
     }
@@ -90,8 +90,8 @@ mod tests {
             let mut writer =
                 writer.args(["-c", "while :; do echo; done"]).stdout(log.reopen().unwrap()).spawn().unwrap();
             let moved = fs::write(group.join("below/cgroup.procs"), writer.id().to_string()).is_ok();
-            let (switches, size) = ([Switch(group.join(file))], || log.as_file().metadata().unwrap().len());
-            let (mut safeguard, switch) = (Safeguard::start(&switches).unwrap(), &switches[0]);
+            let (switches, size) = ([FreezerFile(group.join(file))], || log.as_file().metadata().unwrap().len());
+            let (mut safeguard, switch) = (ThawGuard::start(&switches).unwrap(), &switches[0]);
             let freezes =
                 soon(|| size() > 0) && soon(|| switch.set(true).and_then(|()| switch.is_frozen()).unwrap_or(false));
             let then = size();
@@ -116,7 +116,7 @@ mod tests {
             ),
             ("0::/system.slice/ssh.service\n", None),
         ] {
-            assert_eq!(Switch::of(table, "c0ffee"), file.map(|file| Switch(Path::new(ROOT).join(file))));
+            assert_eq!(FreezerFile::of(table, "c0ffee"), file.map(|file| FreezerFile(Path::new(ROOT).join(file))));
         }
     }
 }

@@ -18,7 +18,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, Stream, StreamExt};
 
 use skein_io::Streams;
-use skein_kubelet::action::Login;
+use skein_kubelet::action::RegistryAuth;
 
 use super::dialect::{DETACH_KEYS, mended, url_safe_login, versioned};
 use super::error::Error;
@@ -168,9 +168,9 @@ impl Client {
     }
 
     /// Pulls an image; `reference` has a tag or a digest.
-    pub async fn pull(&self, reference: &str, login: Option<&Login>) -> Result<(), Error> {
+    pub async fn pull(&self, reference: &str, login: Option<&RegistryAuth>) -> Result<(), Error> {
         let options = CreateImageOptionsBuilder::default().from_image(reference).build();
-        let credentials = login.cloned().map(|Login { user, password }| DockerCredentials {
+        let credentials = login.cloned().map(|RegistryAuth { user, password }| DockerCredentials {
             username: Some(user),
             password: Some(password),
             ..DockerCredentials::default()

@@ -12,7 +12,7 @@ use super::error::Error;
 use super::{Engine, blocking, body, host_paths, logs, mounts, now, wall, worker};
 
 /// A failed start: the error, and whether the container was created.
-struct Failed {
+struct StartFailure {
     created: bool,
     error: Error,
 }
@@ -21,7 +21,7 @@ struct Failed {
 pub(super) const NAME_CONFLICT_RETRIES: u32 = 40;
 pub(super) const NAME_CONFLICT_DELAY: std::time::Duration = std::time::Duration::from_millis(250);
 
-impl From<Error> for Failed {
+impl From<Error> for StartFailure {
     fn from(error: Error) -> Self {
         Self { created: false, error }
     }
@@ -36,7 +36,7 @@ impl Engine {
         self.let_go_of_parts(pod, &name).await;
         let (id, found) = match started {
             Ok(started) => started,
-            Err(Failed { created, error }) => {
+            Err(StartFailure { created, error }) => {
                 self.settle(pod);
                 self.doubt(&error);
                 let message = error.to_string();
@@ -60,7 +60,7 @@ impl Engine {
         })
     }
 
-    async fn launch(&self, pod: &PodRef, spec: ContainerSpec) -> Result<(String, ContainerInspectResponse), Failed> {
+    async fn launch(&self, pod: &PodRef, spec: ContainerSpec) -> Result<(String, ContainerInspectResponse), StartFailure> {
         let client = self.client()?;
         let sandbox = self.with_pod(pod.uid, |known| known.sandbox.clone());
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
@@ -88,7 +88,7 @@ impl Engine {
             }
         };
         let started = self.start(&client, pod, &name, made, body).await;
-        let id = started.map_err(|error| Failed { created: true, error })?;
+        let id = started.map_err(|error| StartFailure { created: true, error })?;
         let found = client.inspect(&id).await?;
         Ok((id, found))
     }

@@ -9,19 +9,19 @@ const ROOT: &str = "/sys/fs/cgroup";
 
 /// Cumulative CPU time in nanoseconds and current memory usage in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct Counters {
     pub cpu: u64,
     pub memory: u64,
 }
 
 /// Reads the counters of the container whose main process is `pid`; `None` if it has exited or accounting is disabled.
-pub fn of(container: &str, pid: i64) -> Option<Counts> {
+pub fn of(container: &str, pid: i64) -> Option<Counters> {
     read(Path::new(ROOT), &fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?, container)
 }
 
 /// Reads the counters given `table`, the contents of /proc/PID/cgroup. A controller without a v1 hierarchy belongs to
 /// v2.
-fn read(root: &Path, table: &str, container: &str) -> Option<Counts> {
+fn read(root: &Path, table: &str, container: &str) -> Option<Counters> {
     let dir = |controller: &str| Some(root.join(controller).join(place(table, controller, container)?));
     let cpu = match dir("cpuacct") {
         Some(first) => number(&first.join("cpuacct.usage"))?,
@@ -33,7 +33,7 @@ fn read(root: &Path, table: &str, container: &str) -> Option<Counts> {
     };
     // Inactive page cache is reclaimable, so Kubernetes excludes it from the working set.
     let idle = field(&dir.join("memory.stat"), idle).unwrap_or_default();
-    Some(Counts { cpu, memory: number(&dir.join(used))?.saturating_sub(idle) })
+    Some(Counters { cpu, memory: number(&dir.join(used))?.saturating_sub(idle) })
 }
 
 /// Returns a container's own cgroup in the hierarchy of `controller`, or in the v2 hierarchy for `""`. The main process

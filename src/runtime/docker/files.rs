@@ -178,16 +178,16 @@ mod tests {
     }
 
     /// A volume in a temporary directory.
-    struct Place(tempfile::TempDir, PathBuf);
+    struct TestVolume(tempfile::TempDir, PathBuf);
 
-    fn place() -> Place {
+    fn place() -> TestVolume {
         let keep = tempfile::tempdir().unwrap();
         let volume = keep.path().join("volume");
         fs::create_dir(&volume).unwrap();
-        Place(keep, volume)
+        TestVolume(keep, volume)
     }
 
-    impl Place {
+    impl TestVolume {
         fn write(&self, files: &[FileSpec]) {
             write(&self.1, files, None).unwrap();
             let beside = fs::read_dir(self.0.path()).unwrap().flatten().map(|e| e.file_name());
@@ -283,12 +283,12 @@ mod tests {
     }
 
     /// Tampers with a volume, given its path and a host directory.
-    type Harm = fn(&Path, &Path);
+    type Tamper = fn(&Path, &Path);
 
     #[test]
     fn links_that_a_pod_made_lead_nowhere() {
         // Changes that a container with write access can make. Each targets one step of the writer.
-        let hostile: [(&str, Harm); 6] = [
+        let hostile: [(&str, Tamper); 6] = [
             ("the data's link", |volume, host| {
                 fs::remove_file(volume.join(DATA)).unwrap();
                 symlink(host, volume.join(DATA)).unwrap();

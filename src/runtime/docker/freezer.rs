@@ -19,7 +19,7 @@ use skein_kubelet::action::labels;
 
 use crate::{Frozen, Writers};
 
-use super::cgroup::{Safeguard, Switch};
+use super::cgroup::{ThawGuard, FreezerFile};
 use super::container::state_of;
 use super::error::Error;
 use super::sandbox::{is_sandbox, seems_to_run};
@@ -59,7 +59,7 @@ async fn hold(
     let (list, lines) =
         (engine.frozen_list(), String::from_iter(switches.iter().map(|one| format!("{}\n", one.0.display()))));
     fs::write(&list, lines).map_err(failed("write", &list))?;
-    let _safeguard = Safeguard::start(&switches).inspect_err(
+    let _safeguard = ThawGuard::start(&switches).inspect_err(
         |error| tracing::warn!(%error, "failed to start the thaw guard; an agent crash now leaves the pod frozen"),
     );
     engine.freezes.fetch_add(1, Ordering::Relaxed);
@@ -77,7 +77,7 @@ async fn hold(
 }
 
 async fn keep_frozen(
-    switches: &[Switch],
+    switches: &[FreezerFile],
     frozen: oneshot::Sender<()>,
     released: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
@@ -92,7 +92,7 @@ async fn keep_frozen(
     if are_frozen() { Ok(()) } else { Err(Error::Files("a container was thawed or exited during the sync".into())) }
 }
 
-fn thaw(switches: &[Switch], list: &Path) {
+fn thaw(switches: &[FreezerFile], list: &Path) {
     // A container that has exited has no freezer file any more.
     switches.iter().for_each(|switch| drop(switch.set(false)));
     fs::remove_file(list).ok();
@@ -105,14 +105,14 @@ impl Engine {
         format!("/run/skein-frozen-{}", self.config.node).into()
     }
 
-    async fn switches(&self, dir: PathBuf) -> Result<Vec<Switch>, Error> {
+    async fn switches(&self, dir: PathBuf) -> Result<Vec<FreezerFile>, Error> {
         let mut switches = Vec::new();
         for id in self.running_on(dir).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
             let state = state_of(&self.client()?.inspect(&id).await?);
             // Leave externally paused containers paused.
             let Some(pid) = state.pid.filter(|pid| *pid > 0 && state.paused != Some(true)) else { continue };
             let found =
-                fs::read_to_string(format!("/proc/{pid}/cgroup")).ok().and_then(|table| Switch::of(&table, &id));
+                fs::read_to_string(format!("/proc/{pid}/cgroup")).ok().and_then(|table| FreezerFile::of(&table, &id));
             switches.push(found.ok_or_else(|| Error::Files(format!("failed to find the cgroup of container {id}")))?);
         }
         Ok(switches)
@@ -139,7 +139,7 @@ impl Engine {
     pub(super) async fn thaw_leftovers(&self) {
         let (_gate, list) = (self.thawed.read().await, self.frozen_list());
         let lines = fs::read_to_string(&list).unwrap_or_default();
-        thaw(&Vec::from_iter(lines.lines().map(|path| Switch(path.into()))), &list);
+        thaw(&Vec::from_iter(lines.lines().map(|path| FreezerFile(path.into()))), &list);
     }
 
     /// Waits until nothing is frozen and briefly blocks new freezes. Docker cannot start an exec in a frozen container.

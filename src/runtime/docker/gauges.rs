@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_kubelet::action::Observation;
-use skein_kubelet::gauges::{HostAction, Gauges, Image, Space};
+use skein_kubelet::gauges::{HostAction, Gauges, Image, FsStats};
 
 use super::error::Error;
 use super::{Engine, blocking, lock, usage, weigh};
@@ -38,12 +38,12 @@ pub async fn run(engine: &Engine) {
 }
 
 #[allow(clippy::useless_conversion, reason = "the fields are 32 bits wide on some targets")]
-fn space(path: &Path) -> Option<Space> {
+fn space(path: &Path) -> Option<FsStats> {
     let found = nix::sys::statvfs::statvfs(path).ok()?;
     let bytes = |blocks| u64::from(blocks).saturating_mul(found.fragment_size().into());
     // A file system without a fixed inode count reports zero inodes.
     let out_of_inodes = found.files_available() < (found.files() / 20).min(10_000);
-    Some(Space {
+    Some(FsStats {
         capacity: bytes(found.blocks()),
         available: if out_of_inodes { 0 } else { bytes(found.blocks_available()) },
     })

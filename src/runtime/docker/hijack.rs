@@ -75,14 +75,14 @@ pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Er
 
 /// Decodes process output as it arrives. Terminal output is raw. Otherwise it is framed with an 8-byte header: the
 /// stream number, three zero bytes and the length.
-pub struct Output {
+pub struct OutputDecoder {
     /// Whether the process has a terminal.
     pub tty: bool,
     /// The stream number and remaining length of the current frame.
     pub left: (u8, usize),
 }
 
-impl Decoder for Output {
+impl Decoder for OutputDecoder {
     type Item = Frame;
     type Error = std::io::Error;
 
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     fn read(tty: bool, pieces: &[&[u8]]) -> Vec<Frame> {
-        let (mut output, mut bytes, mut frames) = (Output { tty, left: (0, 0) }, BytesMut::new(), Vec::new());
+        let (mut output, mut bytes, mut frames) = (OutputDecoder { tty, left: (0, 0) }, BytesMut::new(), Vec::new());
         for piece in pieces {
             bytes.extend_from_slice(piece);
             while let Some(frame) = output.decode(&mut bytes).unwrap() {

@@ -35,7 +35,7 @@ struct Mount {
 }
 
 /// The mount ID and path of an open file.
-struct Spot {
+struct Location {
     mount: u64,
     path: PathBuf,
 }
@@ -113,12 +113,12 @@ fn is_within(opened: &File, own: &Path) -> Result<bool, Error> {
     Ok(places(&table, &self::spot(&open(own)?)?).iter().any(|place| spot.path.starts_with(place)))
 }
 
-fn spot(opened: &File) -> Result<Spot, Error> {
+fn spot(opened: &File) -> Result<Location, Error> {
     let (link, about) = (itself(opened), PathBuf::from(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())));
     let text = fs::read_to_string(&about).map_err(failed("read", &about))?;
     let mount = text.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     let mount = mount.ok_or_else(|| Error::Files("the kernel does not report the mount ID of an open file".into()))?;
-    Ok(Spot { mount, path: fs::read_link(&link).map_err(failed("read", &link))? })
+    Ok(Location { mount, path: fs::read_link(&link).map_err(failed("read", &link))? })
 }
 
 fn table() -> Result<Vec<Mount>, Error> {
@@ -140,7 +140,7 @@ fn read(text: &str) -> Vec<Mount> {
 }
 
 /// Lists all paths at which a directory, or a part of it, is visible.
-fn places(table: &[Mount], dir: &Spot) -> Vec<PathBuf> {
+fn places(table: &[Mount], dir: &Location) -> Vec<PathBuf> {
     let mut places = vec![dir.path.clone()];
     let Some(of) = table.iter().find(|mount| mount.id == dir.mount) else { return places };
     let Ok(rest) = dir.path.strip_prefix(&of.point) else { return places };
@@ -170,7 +170,7 @@ mod tests {
              24 21 8:2 / /mnt/all rw - ext4 /dev/sdb1 rw\n\
              25 21 8:2 /other /mnt/other rw - ext4 /dev/sdb1 rw\n",
         );
-        let dir = Spot { mount: 22, path: "/data/skein".into() };
+        let dir = Location { mount: 22, path: "/data/skein".into() };
         let expected = ["/data/skein", "/data/skein", "/srv/part two", "/mnt/all/skein"];
         assert_eq!(places(&table, &dir), expected.map(PathBuf::from));
     }

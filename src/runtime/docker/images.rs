@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
-use skein_kubelet::action::{ImageError, Login, PodEvent};
+use skein_kubelet::action::{ImageError, RegistryAuth, PodEvent};
 
 use super::Engine;
 use super::client::Client;
@@ -36,7 +36,7 @@ fn pause_archive() -> Result<Vec<u8>, Error> {
 }
 
 /// Ensures that `image` is present. Returns `ImageReady` or `ImageFailed`.
-pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, logins: &[Login]) -> PodEvent {
+pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, logins: &[RegistryAuth]) -> PodEvent {
     let failed = |kind, message| PodEvent::ImageFailed { image: image.into(), kind, message };
     let Some(reference) = normal(image) else {
         let message = format!(
@@ -45,7 +45,7 @@ pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, log
         return failed(ImageError::InvalidName, message);
     };
     match find_or_pull(engine, &reference, always, never, logins).await {
-        Ok(Some((Found { id, size, user }, pulled_in))) => {
+        Ok(Some((ImageInfo { id, size, user }, pulled_in))) => {
             engine.pulled().wanted(&id);
             PodEvent::ImageReady { image: image.into(), id, pulled_in, size, user }
         }
@@ -59,7 +59,7 @@ pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, log
 
 /// Image metadata from the daemon.
 #[derive(Debug, PartialEq, Eq)]
-struct Found {
+struct ImageInfo {
     id: String,
     size: u64,
     user: Option<String>,
@@ -71,8 +71,8 @@ async fn find_or_pull(
     reference: &str,
     always: bool,
     never: bool,
-    logins: &[Login],
-) -> Result<Option<(Found, Option<Duration>)>, Error> {
+    logins: &[RegistryAuth],
+) -> Result<Option<(ImageInfo, Option<Duration>)>, Error> {
     let client = engine.client()?;
     let before = match inspect(&client, reference).await {
         Err(error) if error.is_missing() => None,
@@ -94,7 +94,7 @@ async fn find_or_pull(
 
 /// Tries each set of credentials in order. On failure returns the first error, since the first credentials are the best
 /// match.
-async fn pull(client: &Client, reference: &str, logins: &[Login]) -> Result<(), Error> {
+async fn pull(client: &Client, reference: &str, logins: &[RegistryAuth]) -> Result<(), Error> {
     let Err(first) = client.pull(reference, logins.first()).await else { return Ok(()) };
     for login in logins.iter().skip(1) {
         if client.pull(reference, Some(login)).await.is_ok() {
@@ -104,15 +104,15 @@ async fn pull(client: &Client, reference: &str, logins: &[Login]) -> Result<(), 
     Err(first)
 }
 
-async fn inspect(client: &Client, reference: &str) -> Result<Found, Error> {
+async fn inspect(client: &Client, reference: &str) -> Result<ImageInfo, Error> {
     found(client.image(reference).await?)
 }
 
-fn found(image: ImageInspect) -> Result<Found, Error> {
+fn found(image: ImageInspect) -> Result<ImageInfo, Error> {
     let id = image.id.ok_or_else(|| Error::Nonsense("an image without an id".into()))?;
     let size = image.size.and_then(|s| u64::try_from(s).ok()).unwrap_or_default();
     let user = image.config.and_then(|c| c.user).filter(|u| !u.is_empty());
-    Ok(Found { id, size, user })
+    Ok(ImageInfo { id, size, user })
 }
 
 /// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull
@@ -216,7 +216,7 @@ mod tests {
             ("", None),
         ] {
             let inspected = serde_json::from_str(&format!(r#"{{"Id": "sha256:a", "Size": 7{config}}}"#)).unwrap();
-            let expected = Found { id: "sha256:a".into(), size: 7, user: expected.map(str::to_owned) };
+            let expected = ImageInfo { id: "sha256:a".into(), size: 7, user: expected.map(str::to_owned) };
             assert_eq!(found(inspected).unwrap(), expected, "{config}");
         }
     }

@@ -2,7 +2,7 @@
 
 use skein_io::safe_fs;
 use skein_kubelet::action::{PodRef, VolumeSource, VolumeSpec};
-use skein_kubelet::lasting::Lasting;
+use skein_kubelet::lasting::PersistentSource;
 
 use super::error::Error;
 use super::volumes::failed;
@@ -23,7 +23,7 @@ impl Engine {
         let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
         let dir = self.dir(pod.uid);
         mounts.mount(pod.uid, &data, &dir.lasting_place(&volume.name)?).await.map_err(Error::Files)?;
-        if matches!(data, Lasting::Local { .. }) {
+        if matches!(data, PersistentSource::Local { .. }) {
             dir.note_own(&volume.name)?;
         }
         let Some(group) = volume.group else { return Ok(()) };

@@ -61,7 +61,7 @@ use tokio_util::task::TaskTracker;
 
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk, Usage};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel, Usage};
 use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
 use skein_kubelet::gauges::HostAction;
 
@@ -71,7 +71,7 @@ use client::Client;
 use error::Error;
 use network::Network;
 use volumes::PodDir;
-use worker::Pod;
+use worker::PodState;
 
 /// Maximum concurrent container starts. Starts are CPU-bound, so more would only slow each other down.
 const MAX_CONCURRENT_STARTS: usize = 4;
@@ -184,7 +184,7 @@ impl Logs for Docker {
 }
 
 impl Sessions for Docker {
-    fn begin(&self, _node: &str, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
+    fn begin(&self, _node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         sessions::begin(self.engine.clone(), session)
     }
 }
@@ -205,7 +205,7 @@ struct Engine {
     executor: tokio::runtime::Handle,
     /// The daemon connection, or the reason that there is none.
     client: Mutex<Result<Client, String>>,
-    pods: Mutex<BTreeMap<Uid, Pod>>,
+    pods: Mutex<BTreeMap<Uid, PodState>>,
     starts: Semaphore,
     removals: Semaphore,
     /// Set when the daemon's state is uncertain, e.g. after an unanswered call. Triggers a new listing.
@@ -249,7 +249,7 @@ impl Engine {
     }
 
     /// Runs a closure on a pod's state, creating the state if needed.
-    fn with_pod<T>(&self, uid: Uid, what: impl FnOnce(&mut Pod) -> T) -> T {
+    fn with_pod<T>(&self, uid: Uid, what: impl FnOnce(&mut PodState) -> T) -> T {
         what(lock(&self.pods).entry(uid).or_default())
     }
 

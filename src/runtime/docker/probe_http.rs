@@ -93,7 +93,7 @@ pub async fn call_hook(url: Url, headers: &[(String, String)], limit: Duration) 
     ask(url, headers, limit).await.map(|_| String::new())
 }
 
-async fn ask(url: Url, headers: &[(String, String)], limit: Duration) -> Result<Answer, String> {
+async fn ask(url: Url, headers: &[(String, String)], limit: Duration) -> Result<ProbeResponse, String> {
     let asked = url.clone();
     match tokio::time::timeout(limit, get_following(url, headers)).await {
         Ok(result) => result,
@@ -103,7 +103,7 @@ async fn ask(url: Url, headers: &[(String, String)], limit: Duration) -> Result<
     }
 }
 
-async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Answer, String> {
+async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<ProbeResponse, String> {
     let mut headers = headers.to_vec();
     for _ in 0..MAX_REDIRECTS {
         let failed = |e: String| format!("Get \"{url}\": {e}");
@@ -120,7 +120,7 @@ async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Ans
 }
 
 /// Evaluates a response. A success carries a warning message, which is usually empty.
-fn judge(answer: &Answer) -> Result<String, String> {
+fn judge(answer: &ProbeResponse) -> Result<String, String> {
     match answer.status.as_u16() {
         200..300 => Ok(String::new()),
         300..400 => Ok(format!("Probe terminated redirects, Response body: {}", answer.body)),
@@ -129,7 +129,7 @@ fn judge(answer: &Answer) -> Result<String, String> {
 }
 
 /// The relevant parts of an HTTP response.
-struct Answer {
+struct ProbeResponse {
     status: StatusCode,
     /// The redirect target, if any.
     location: Option<String>,
@@ -137,7 +137,7 @@ struct Answer {
     body: String,
 }
 
-async fn get_once(url: &Url, headers: &[(String, String)]) -> Result<Answer, String> {
+async fn get_once(url: &Url, headers: &[(String, String)]) -> Result<ProbeResponse, String> {
     let request = request(url, headers)?;
     let stream = dial(&url.host, url.port).await?;
     if !url.https {
@@ -148,7 +148,7 @@ async fn get_once(url: &Url, headers: &[(String, String)]) -> Result<Answer, Str
     send(connector.connect(name, stream).await.map_err(|e| e.to_string())?, request).await
 }
 
-async fn send<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<Answer, String>
+async fn send<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<ProbeResponse, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -168,7 +168,7 @@ where
             Err(error) if location.is_none() => return Err(error),
             read => read.unwrap_or_default(),
         };
-        Ok(Answer { status, location, body })
+        Ok(ProbeResponse { status, location, body })
     };
     tokio::pin!(answer, connection);
     tokio::select! {
@@ -228,16 +228,16 @@ fn tls() -> Result<ClientConfig, String> {
         .with_safe_default_protocol_versions()
         .map_err(|e| e.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Unchecked(provider)))
+        .with_custom_certificate_verifier(Arc::new(NoVerifier(provider)))
         .with_no_client_auth();
     Ok(config)
 }
 
 /// A verifier that accepts any certificate. As in Kubernetes, a probe checks that a server responds, not its identity.
 #[derive(Debug)]
-struct Unchecked(Arc<CryptoProvider>);
+struct NoVerifier(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Unchecked {
+impl ServerCertVerifier for NoVerifier {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

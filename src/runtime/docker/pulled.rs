@@ -13,15 +13,15 @@ use skein_base::time::Wall;
 use super::Engine;
 
 /// The directory of marker files.
-pub struct Pulled(PathBuf);
+pub struct PulledImages(PathBuf);
 
 impl Engine {
-    pub(super) fn pulled(&self) -> Pulled {
-        Pulled(self.config.dir.join("pulled"))
+    pub(super) fn pulled(&self) -> PulledImages {
+        PulledImages(self.config.dir.join("pulled"))
     }
 }
 
-impl Pulled {
+impl PulledImages {
     /// Records a newly pulled image.
     pub fn add(&self, id: &str) {
         let _ = fs::create_dir_all(&self.0).and_then(|()| File::create(self.file(id)));

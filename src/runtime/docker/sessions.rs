@@ -14,13 +14,13 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 use tokio_util::codec::FramedRead;
 
-use skein_io::{Ended, Frame, MAX_CHUNK_BYTES, Session, Streams, Talk, talk};
+use skein_io::{SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Streams, SessionChannel, talk};
 use skein_kubelet::action::labels;
 
 use super::client::Client;
 use super::container::{is_running, label_of};
 use super::error::{Error, reason};
-use super::hijack::{Hijacked, Output};
+use super::hijack::{Hijacked, OutputDecoder};
 use super::{Engine, network};
 
 /// Time to wait for a command's exit code after its output has ended.
@@ -30,7 +30,7 @@ const EXIT_CODE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a session with a container managed by this node.
-pub fn begin(engine: Arc<Engine>, session: Session) -> BoxFuture<'static, Result<Talk, String>> {
+pub fn begin(engine: Arc<Engine>, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
     Box::pin(async move {
         match session {
             Session::Exec { container, command, streams } => exec(&engine, &container, command, streams).await,
@@ -63,7 +63,7 @@ impl Engine {
     }
 }
 
-async fn exec(engine: &Arc<Engine>, container: &str, command: Vec<String>, streams: Streams) -> Result<Talk, Error> {
+async fn exec(engine: &Arc<Engine>, container: &str, command: Vec<String>, streams: Streams) -> Result<SessionChannel, Error> {
     let (client, _) = running(engine, container).await?;
     engine.make_way_for_command().await;
     let id = client.prepare(container, command, streams).await?;
@@ -95,22 +95,22 @@ impl Process {
 
     /// Returns the exit status once the output has ended. An attached client gets the main process's exit code from the
     /// pod status instead.
-    async fn ended(&self) -> Ended {
-        let Self::Command(client, id) = self else { return Ended::Exit(0) };
+    async fn ended(&self) -> SessionEnd {
+        let Self::Command(client, id) = self else { return SessionEnd::Exit(0) };
         let asked = tokio::time::timeout(EXIT_CODE_TIMEOUT, async {
             loop {
                 match client.exit_code(id).await {
-                    Ok(Some(code)) => return Ended::Exit(code),
+                    Ok(Some(code)) => return SessionEnd::Exit(code),
                     Ok(None) => tokio::time::sleep(EXIT_CODE_POLL_INTERVAL).await,
-                    Err(error) => return Ended::Failed(error.to_string()),
+                    Err(error) => return SessionEnd::Failed(error.to_string()),
                 }
             }
         });
-        asked.await.unwrap_or_else(|_| Ended::Failed("the output ended but the command is still running".into()))
+        asked.await.unwrap_or_else(|_| SessionEnd::Failed("the output ended but the command is still running".into()))
     }
 }
 
-async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -> Result<Talk, Error> {
+async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -> Result<SessionChannel, Error> {
     let (client, _) = running(engine, &container).await?;
     // The TTY and stdin settings were fixed when the container was created.
     let made = client.inspect(&container).await?.config.unwrap_or_default();
@@ -124,15 +124,15 @@ async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -
 }
 
 /// Relays data between a process and the client until the process's output ends or the client disconnects.
-async fn converse(stream: Hijacked, streams: Streams, talk: Talk, process: Process) {
-    let Talk { say, hear } = talk;
+async fn converse(stream: Hijacked, streams: Streams, talk: SessionChannel, process: Process) {
+    let SessionChannel { say, hear } = talk;
     let (reader, writer) = stream.into_split();
     let telling = async {
-        let mut output = FramedRead::with_capacity(reader, Output { tty: streams.tty, left: (0, 0) }, MAX_CHUNK_BYTES);
+        let mut output = FramedRead::with_capacity(reader, OutputDecoder { tty: streams.tty, left: (0, 0) }, MAX_CHUNK_BYTES);
         while let Some(frame) = output.next().await {
             match frame {
                 Ok(frame) => say.send(frame).await.map_err(|_| ())?,
-                Err(error) => return say.send(Frame::Ended(Ended::Failed(reason(&error)))).await.map_err(|_| ()),
+                Err(error) => return say.send(Frame::Ended(SessionEnd::Failed(reason(&error)))).await.map_err(|_| ()),
             }
         }
         say.send(Frame::Ended(process.ended().await)).await.map_err(|_| ())
@@ -169,7 +169,7 @@ async fn feed(mut input: Option<OwnedWriteHalf>, mut hear: mpsc::Receiver<Frame>
     }
 }
 
-async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Talk, Error> {
+async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<SessionChannel, Error> {
     let (client, pid) = running(engine, container).await?;
     let at = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
     let namespace = network::namespace_to_dial(pid)?;
@@ -192,16 +192,16 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Tal
     engine.spawn(async move {
         let say = there.say.clone();
         let done = relay(stream, there).await;
-        let ended = done.map_or_else(|error| Ended::Failed(reason(&error)), |()| Ended::Exit(0));
+        let ended = done.map_or_else(|error| SessionEnd::Failed(reason(&error)), |()| SessionEnd::Exit(0));
         let _ = say.send(Frame::Ended(ended)).await;
     });
     Ok(here)
 }
 
 /// Relays a TCP connection until the server closes it or the client disconnects.
-async fn relay(stream: TcpStream, talk: Talk) -> io::Result<()> {
+async fn relay(stream: TcpStream, talk: SessionChannel) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let Talk { say, mut hear } = talk;
+    let SessionChannel { say, mut hear } = talk;
     let (mut reader, mut writer) = stream.into_split();
     let up = async {
         while let Some(frame) = hear.recv().await {

@@ -12,12 +12,12 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
 use skein_base::time::Wall;
-use skein_io::{Amounts, ContainerUsage, Usage};
+use skein_io::{ResourceUsage, ContainerUsage, Usage};
 use skein_kubelet::action::labels;
 
 use super::Engine;
 use super::body::{CONTAINER, node_label};
-use super::counts::{self, Counts};
+use super::counts::{self, Counters};
 
 /// Bounds on the length of a window between two requests.
 const MIN_WINDOW: Duration = Duration::from_secs(5);
@@ -29,17 +29,17 @@ const MAX_CONCURRENT_INSPECTS: usize = 8;
 
 /// The counters at one point in time.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct Sample {
     taken: Instant,
     at: Wall,
-    machine: Counts,
-    containers: BTreeMap<String, (ContainerUsage, Counts)>,
+    machine: Counters,
+    containers: BTreeMap<String, (ContainerUsage, Counters)>,
 }
 
 /// The last sample and the cached response.
 #[derive(Debug, Default)]
 pub struct Meter {
-    start: Option<Seen>,
+    start: Option<Sample>,
     answer: Option<(Instant, Usage)>,
 }
 
@@ -54,7 +54,7 @@ pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
             return Ok(answer.clone());
         }
         let mut now = sample(&engine).await?;
-        let usable = |seen: &Seen| (MIN_WINDOW..=MAX_WINDOW).contains(&now.taken.duration_since(seen.taken));
+        let usable = |seen: &Sample| (MIN_WINDOW..=MAX_WINDOW).contains(&now.taken.duration_since(seen.taken));
         let start = match meter.start.take().filter(usable) {
             Some(start) => start,
             None => {
@@ -77,7 +77,7 @@ pub async fn memory_by_pod(engine: &Engine) -> BTreeMap<(String, String), u64> {
     pods
 }
 
-async fn sample(engine: &Engine) -> Result<Seen, String> {
+async fn sample(engine: &Engine) -> Result<Sample, String> {
     let client = engine.client().map_err(|e| e.to_string())?;
     let wanted = [node_label(&engine.config.node), format!("{}={CONTAINER}", labels::TYPE)];
     let listed = client.list(&wanted).await.map_err(|e| e.to_string())?;
@@ -92,13 +92,13 @@ async fn sample(engine: &Engine) -> Result<Seen, String> {
                 namespace: text(labels::POD_NAMESPACE),
                 pod: text(labels::POD_NAME),
                 name: text(labels::CONTAINER_NAME),
-                amounts: Amounts::default(),
+                amounts: ResourceUsage::default(),
             };
             Some((id, (whose, counts)))
         }
     });
     let containers = stream::iter(asked).buffer_unordered(MAX_CONCURRENT_INSPECTS).filter_map(|found| async move { found }).collect();
-    Ok(Seen {
+    Ok(Sample {
         taken,
         at,
         machine: machine().map_err(|e| format!("failed to read /proc: {e}"))?,
@@ -106,9 +106,9 @@ async fn sample(engine: &Engine) -> Result<Seen, String> {
     })
 }
 
-fn machine() -> std::io::Result<Counts> {
+fn machine() -> std::io::Result<Counters> {
     let (stat, meminfo) = (std::fs::read_to_string("/proc/stat")?, std::fs::read_to_string("/proc/meminfo")?);
-    Ok(Counts { cpu: busy(&stat), memory: unavailable(&meminfo) })
+    Ok(Counters { cpu: busy(&stat), memory: unavailable(&meminfo) })
 }
 
 /// Reads from `/proc/stat` how long all processors together have been busy, in nanoseconds.
@@ -137,11 +137,11 @@ fn bytes_of(meminfo: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-fn between(start: &Seen, end: &Seen) -> Usage {
+fn between(start: &Sample, end: &Sample) -> Usage {
     let window = end.taken.duration_since(start.taken);
-    let amounts = |before: u64, now: Counts| {
+    let amounts = |before: u64, now: Counters| {
         let used = u128::from(now.cpu.saturating_sub(before)) * 1_000_000_000 / window.as_nanos().max(1);
-        Amounts { nano_cores: u64::try_from(used).unwrap_or(u64::MAX), bytes: now.memory }
+        ResourceUsage { nano_cores: u64::try_from(used).unwrap_or(u64::MAX), bytes: now.memory }
     };
     let containers = end.containers.iter().map(|(id, (whose, now))| {
         // A new container used all of its CPU time within the window.
@@ -167,17 +167,17 @@ mod tests {
     #[test]
     fn use_is_what_lies_between_two_looks() {
         let began = Instant::now();
-        let seen = |after: u64, cpu: u64, containers: &[(&str, u64)]| Seen {
+        let seen = |after: u64, cpu: u64, containers: &[(&str, u64)]| Sample {
             taken: began + Duration::from_secs(after),
             at: Wall(0),
-            machine: Counts { cpu, memory: 7 },
+            machine: Counters { cpu, memory: 7 },
             containers: containers
                 .iter()
-                .map(|(id, cpu)| ((*id).to_owned(), (ContainerUsage::default(), Counts { cpu: *cpu, memory: 3 })))
+                .map(|(id, cpu)| ((*id).to_owned(), (ContainerUsage::default(), Counters { cpu: *cpu, memory: 3 })))
                 .collect(),
         };
         let usage = between(&seen(0, 0, &[("a", 1_000)]), &seen(10, 5_000_000_000, &[("a", 2_000_001_000), ("b", 10)]));
-        assert_eq!(usage.node, Amounts { nano_cores: 500_000_000, bytes: 7 });
+        assert_eq!(usage.node, ResourceUsage { nano_cores: 500_000_000, bytes: 7 });
         let cores: Vec<u64> = usage.containers.iter().map(|c| c.amounts.nano_cores).collect();
         assert_eq!(cores, [200_000_000, 1]);
     }

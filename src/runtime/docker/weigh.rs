@@ -9,29 +9,29 @@ use walkdir::WalkDir;
 use walkdir::os::unix::MetadataExt;
 
 use skein_kubelet::action::{PodRef, labels};
-use skein_kubelet::gauges::{Files, Weights};
+use skein_kubelet::gauges::{DiskUsage, PodUsage};
 
 use super::container::{is_running, label_of};
 use super::error::Error;
 use super::{Engine, blocking, usage};
 
 /// Measures the memory usage of pods.
-pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> Weights {
+pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
     let used = usage::memory_by_pod(engine).await;
-    Weights::Memory(
+    PodUsage::Memory(
         pods.into_iter().filter_map(|pod| Some((pod.uid, *used.get(&(pod.namespace, pod.name))?))).collect(),
     )
 }
 
 /// Measures the disk usage of pods, one at a time.
-pub async fn files(engine: &Engine, pods: Vec<PodRef>) -> Weights {
+pub async fn files(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
     let mut all = BTreeMap::new();
     for pod in pods {
         let dir = engine.dir(pod.uid).volumes();
         let volumes = blocking(move || Ok(of_volumes(&dir))).await.unwrap_or_default();
-        all.insert(pod.uid, Files { volumes, containers: of_containers(engine, &pod).await.unwrap_or_default() });
+        all.insert(pod.uid, DiskUsage { volumes, containers: of_containers(engine, &pod).await.unwrap_or_default() });
     }
-    Weights::Files(all)
+    PodUsage::Files(all)
 }
 
 async fn of_containers(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<String, u64>, Error> {

@@ -7,14 +7,14 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::Uid;
-use skein_kubelet::action::{Action, ImageError, Login, PodEvent, PodRef, Step};
+use skein_kubelet::action::{Action, ImageError, RegistryAuth, PodEvent, PodRef, PodStep};
 
 use super::error::Error;
 use super::{Engine, blocking, body, images, lock, probe};
 
 /// The runtime's state for one pod.
 #[derive(Debug, Default)]
-pub struct Pod {
+pub struct PodState {
     /// Queued steps. The kubelet keeps at most one in flight, so the queue stays short.
     queue: VecDeque<Action>,
     /// Whether a worker task is running.
@@ -39,7 +39,7 @@ pub struct Pod {
     pulling: Option<CancellationToken>,
 }
 
-impl Pod {
+impl PodState {
     /// Resets the state after removal, keeping any queued steps.
     fn forget(&mut self) {
         let queue = std::mem::take(&mut self.queue);
@@ -53,14 +53,14 @@ pub fn act(engine: &Arc<Engine>, action: Action) {
         return;
     }
     let Action { pod, step } = action;
-    if let Step::Probe(spec) = step {
+    if let PodStep::Probe(spec) = step {
         let task = probe::run(engine.clone(), pod, spec);
         spawn(engine, task);
         return;
     }
     let uid = pod.uid;
     let start = engine.with_pod(uid, |known| {
-        if let (Step::RemovePod { .. }, Some(pull)) = (&step, &known.pulling) {
+        if let (PodStep::RemovePod { .. }, Some(pull)) = (&step, &known.pulling) {
             pull.cancel();
         }
         known.queue.push_back(Action { pod, step });
@@ -100,48 +100,48 @@ fn next(engine: &Engine, uid: Uid) -> Option<Action> {
     action
 }
 
-async fn perform(engine: &Engine, pod: &PodRef, step: Step) {
+async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
     engine.with_pod(pod.uid, |known| known.gone = false);
     let waits = match &step {
-        Step::StopContainer { grace, .. } | Step::RemovePod { grace } => !grace.is_zero(),
-        step => matches!(step, Step::StartContainer(_)),
+        PodStep::StopContainer { grace, .. } | PodStep::RemovePod { grace } => !grace.is_zero(),
+        step => matches!(step, PodStep::StartContainer(_)),
     };
     if let Some(traffic) = engine.traffic.get().filter(|_| waits) {
         traffic.settled().await;
     }
     let event = match step {
-        Step::CreateSandbox(spec) => engine.create_sandbox(pod, spec).await,
-        Step::PullImage { image, always, never, logins } => pull(engine, pod.uid, image, always, never, &logins).await,
-        Step::StartContainer(spec) => return engine.start_container(pod, spec).await,
-        Step::StopContainer { id, name, grace } => engine.stop_container(pod, id, name, grace).await,
-        Step::ResizeContainer { id, resources } => {
+        PodStep::CreateSandbox(spec) => engine.create_sandbox(pod, spec).await,
+        PodStep::PullImage { image, always, never, logins } => pull(engine, pod.uid, image, always, never, &logins).await,
+        PodStep::StartContainer(spec) => return engine.start_container(pod, spec).await,
+        PodStep::StopContainer { id, name, grace } => engine.stop_container(pod, id, name, grace).await,
+        PodStep::ResizeContainer { id, resources } => {
             let resized = async { engine.client()?.update(&id, body::limits(&resources)).await };
             PodEvent::ContainerResized(resized.await.map_err(|error| error.to_string()))
         }
-        Step::RemoveContainer { id } => engine.remove_container(pod, id).await,
-        Step::WriteVolumes(volumes) => {
+        PodStep::RemoveContainer { id } => engine.remove_container(pod, id).await,
+        PodStep::WriteVolumes(volumes) => {
             let dir = engine.dir(pod.uid);
             match blocking(move || dir.write_volumes(&volumes)).await {
                 Ok(()) => PodEvent::VolumesWritten,
                 Err(error) => PodEvent::SandboxFailed { message: error.to_string() },
             }
         }
-        Step::EndSandbox => {
+        PodStep::EndSandbox => {
             engine.end_sandbox(pod).await;
             PodEvent::SandboxEnded
         }
-        Step::RemovePod { grace } => {
+        PodStep::RemovePod { grace } => {
             engine.remove_pod(pod, grace).await;
-            engine.with_pod(pod.uid, Pod::forget);
+            engine.with_pod(pod.uid, PodState::forget);
             PodEvent::PodRemoved
         }
         // Probes run concurrently; `act` never queues one.
-        Step::Probe(_) => return,
+        PodStep::Probe(_) => return,
     };
     engine.report(pod, event).await;
 }
 
-async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: bool, logins: &[Login]) -> PodEvent {
+async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: bool, logins: &[RegistryAuth]) -> PodEvent {
     let cut = CancellationToken::new();
     engine.with_pod(uid, |known| known.pulling = Some(cut.clone()));
     let event = cut.run_until_cancelled(images::ensure(engine, &image, always, never, logins)).await;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::store::Range;
 
-use super::Holdings;
+use super::RecordSet;
 use super::fingerprint::{Difference, Probe, bucket};
 use super::message::{MAX_FRAME_IDS, MAX_FRAME_RANGES, MAX_PROBES};
 use super::transfer::MAX_SESSION_IDS;
@@ -30,12 +30,12 @@ pub(super) struct RangeSearch {
     asked: BTreeSet<Range>,
     /// Whether some differences were left out because of a limit.
     rest: bool,
-    watch: Watch,
+    watch: RemovalWatch,
 }
 
 /// The ids listed in one message.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Frame {
+pub(super) struct IdFrame {
     /// The listed ranges.
     pub ranges: Vec<super::Range>,
     /// All ids in those ranges.
@@ -44,8 +44,8 @@ pub(super) struct Frame {
 
 impl RangeSearch {
     /// Starts a search within the differing ranges in `found`.
-    pub fn new(found: &[Difference], holdings: &dyn Holdings) -> Self {
-        let mut watch = Watch::new(holdings);
+    pub fn new(found: &[Difference], holdings: &dyn RecordSet) -> Self {
+        let mut watch = RemovalWatch::new(holdings);
         watch.add(found.iter().map(|found| found.range));
         let mut search = Self { listed: Vec::new(), asked: BTreeSet::new(), rest: false, watch };
         search.sort_out(found);
@@ -53,7 +53,7 @@ impl RangeSearch {
     }
 
     /// Continues the search with the peer's answer to the last probes.
-    pub fn go_on(&mut self, probes: &[Probe], rest: bool, holdings: &dyn Holdings) {
+    pub fn go_on(&mut self, probes: &[Probe], rest: bool, holdings: &dyn RecordSet) {
         let mut asked = std::mem::take(&mut self.asked);
         self.rest |= rest;
         let mut found = Vec::new();
@@ -86,15 +86,15 @@ impl RangeSearch {
     }
 
     /// Returns the next probes to send. An empty result means that the search is complete.
-    pub fn probes(&self, holdings: &dyn Holdings) -> Vec<Probe> {
+    pub fn probes(&self, holdings: &dyn RecordSet) -> Vec<Probe> {
         self.asked.iter().map(|range| Probe::of(*range, holdings)).collect()
     }
 
     /// Lists the ids in the differing ranges. Also returns whether further differences may remain.
-    pub fn list(mut self, holdings: &dyn Holdings) -> (Vec<Frame>, bool) {
+    pub fn list(mut self, holdings: &dyn RecordSet) -> (Vec<IdFrame>, bool) {
         self.listed.sort_unstable();
         self.listed.reverse();
-        let (mut frames, mut frame, mut count) = (Vec::new(), Frame::default(), 0);
+        let (mut frames, mut frame, mut count) = (Vec::new(), IdFrame::default(), 0);
         while let Some(range) = self.listed.pop() {
             let ids = holdings.ids(range);
             if ids.len() > MAX_FRAME_IDS {
@@ -121,15 +121,15 @@ impl RangeSearch {
 /// Detects records that are removed from the set during a comparison. Their replacements may be in a range that is no
 /// longer examined, so the peer would get neither.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct RemovalWatch {
     removed: Box<[u64; 256]>,
     /// The watched buckets.
     parts: BTreeSet<usize>,
 }
 
-impl Watch {
+impl RemovalWatch {
     /// Starts watching from the set's current removal counters.
-    pub fn new(holdings: &dyn Holdings) -> Self {
+    pub fn new(holdings: &dyn RecordSet) -> Self {
         Self { removed: Box::new(*holdings.removed()), parts: BTreeSet::new() }
     }
 
@@ -139,7 +139,7 @@ impl Watch {
     }
 
     /// Returns whether a record was removed from a watched bucket since the start.
-    pub fn has_seen(&self, holdings: &dyn Holdings) -> bool {
+    pub fn has_seen(&self, holdings: &dyn RecordSet) -> bool {
         self.parts.iter().any(|part| self.removed.get(*part) != holdings.removed().get(*part))
     }
 }

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use skein_base::ids::NodeId;
 use skein_base::time::{Backoff, Mono};
 
-use super::message::{Message, SessionId, Step};
+use super::message::{Message, SessionId, SessionStep};
 use super::session::{Context, Outcome, Session};
 use super::{Origin, Output, first_bytes};
 
@@ -205,8 +205,8 @@ impl AntiEntropy {
     }
 
     /// Handles a session message from a connected peer.
-    pub fn received(&mut self, from: NodeId, id: SessionId, step: Step, cx: &mut Context<'_>) {
-        if let Step::Begin { fingerprint, numbers } = step {
+    pub fn received(&mut self, from: NodeId, id: SessionId, step: SessionStep, cx: &mut Context<'_>) {
+        if let SessionStep::Begin { fingerprint, numbers } = step {
             if self.admits(from, id, cx)
                 && let Some(state) = self.peers.get_mut(&from)
             {
@@ -218,14 +218,14 @@ impl AntiEntropy {
         }
         let Some(state) = self.peers.get_mut(&from) else { return };
         let Some(session) = state.session.as_mut().filter(|session| session.id == id) else {
-            if matches!(step, Step::Reply { .. }) {
+            if matches!(step, SessionStep::Reply { .. }) {
                 // This node abandoned the session for one that the peer initiated, which has finished. Without an
                 // answer the peer would keep waiting and start no other session.
-                cx.out.push(Output::Send { to: from, message: Message::Exchange { session: id, step: Step::Busy {} } });
+                cx.out.push(Output::Send { to: from, message: Message::Exchange { session: id, step: SessionStep::Busy {} } });
             }
             return;
         };
-        if matches!(step, Step::Busy {}) {
+        if matches!(step, SessionStep::Busy {}) {
             if !session.mine && session.is_fresh() {
                 state.session = None;
             } else if session.is_fresh() {
@@ -271,7 +271,7 @@ impl AntiEntropy {
             None => running >= MAX_SESSIONS,
         };
         if busy {
-            let message = Message::Exchange { session: id, step: Step::Busy {} };
+            let message = Message::Exchange { session: id, step: SessionStep::Busy {} };
             cx.out.push(Output::Send { to: from, message });
         }
         !busy

@@ -5,7 +5,7 @@ use minicbor::{Decode, Encode};
 
 use crate::store::{PARTS, Range, Sum};
 
-use super::Holdings;
+use super::RecordSet;
 
 /// The number of buckets in the first comparison.
 pub(super) const BUCKETS: usize = 256;
@@ -54,7 +54,7 @@ pub(super) struct Difference {
 
 impl Fingerprint {
     /// Computes the fingerprint of a record set.
-    pub fn of(holdings: &dyn Holdings) -> Self {
+    pub fn of(holdings: &dyn RecordSet) -> Self {
         let sum = holdings.sum();
         Self { count: sum.count, high: low(sum.total >> 64), low: low(sum.total) }
     }
@@ -62,12 +62,12 @@ impl Fingerprint {
 
 impl Buckets {
     /// Computes the bucket sums of a record set.
-    pub fn of(holdings: &dyn Holdings) -> Self {
+    pub fn of(holdings: &dyn RecordSet) -> Self {
         Self(sums(holdings).flat_map(|(_, sum)| low(sum.total).to_be_bytes()).collect())
     }
 
     /// Returns the buckets that differ from the local set. If the list has the wrong length, all of them differ.
-    pub(super) fn differing(&self, holdings: &dyn Holdings) -> Vec<Difference> {
+    pub(super) fn differing(&self, holdings: &dyn RecordSet) -> Vec<Difference> {
         let (theirs, _) = self.0.as_chunks::<8>();
         let whole = self.0.len() == BUCKETS * 8;
         let differing = sums(holdings).enumerate().filter_map(|(part, (range, sum))| {
@@ -80,12 +80,12 @@ impl Buckets {
 
 impl Probe {
     /// Computes the sums of the subranges of `range`.
-    pub fn of(range: Range, holdings: &dyn Holdings) -> Self {
+    pub fn of(range: Range, holdings: &dyn RecordSet) -> Self {
         Self { range, sums: holdings.sums(range).map(|sum| low(sum.total)) }
     }
 
     /// Returns the subranges that differ from the local set.
-    pub(super) fn differing(&self, holdings: &dyn Holdings) -> impl Iterator<Item = Difference> {
+    pub(super) fn differing(&self, holdings: &dyn RecordSet) -> impl Iterator<Item = Difference> {
         let sums = holdings.sums(self.range).into_iter().zip(self.sums);
         let parts = self.range.parts().into_iter().flatten().zip(sums);
         parts.filter_map(|(part, (ours, theirs))| difference(part, ours, Some(theirs)))
@@ -99,7 +99,7 @@ fn difference(range: Range, ours: Sum, theirs: Option<u64>) -> Option<Difference
 }
 
 /// Returns each bucket's range and sum.
-fn sums(holdings: &dyn Holdings) -> impl Iterator<Item = (Range, Sum)> {
+fn sums(holdings: &dyn RecordSet) -> impl Iterator<Item = (Range, Sum)> {
     let halves = Range::ALL.parts().into_iter().flatten();
     halves.flat_map(|half| half.parts().into_iter().flatten().zip(holdings.sums(half)))
 }
@@ -136,12 +136,12 @@ pub(super) fn bucket(range: Range) -> usize {
 mod tests {
     use crate::store::RecordId;
 
-    use super::super::tests::world::Held;
+    use super::super::tests::world::TestRecords;
     use super::*;
 
     /// Returns a set of records whose ids start with these bytes.
-    fn held(firsts: &[u8]) -> Held {
-        let mut held = Held::default();
+    fn held(firsts: &[u8]) -> TestRecords {
+        let mut held = TestRecords::default();
         for first in firsts {
             let record =
                 |n: u32| -> std::sync::Arc<[u8]> { [[*first; 76].as_slice(), &n.to_be_bytes()].concat().into() };

@@ -19,11 +19,11 @@ const PULL_DELAY: Duration = Duration::from_millis(200);
 const PULL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The encoded records of a batch.
-pub(super) type Raws = Arc<[Arc<[u8]>]>;
+pub(super) type RawRecords = Arc<[Arc<[u8]>]>;
 
 /// The batches of one run of a node.
 #[derive(Debug)]
-pub(super) struct Log {
+pub(super) struct BatchLog {
     /// The run.
     pub incarnation: u64,
     /// The last time that this origin was mentioned.
@@ -32,7 +32,7 @@ pub(super) struct Log {
     upto: u64,
     /// The numbers above `upto` that have arrived.
     held: BTreeSet<u64>,
-    kept: BTreeMap<u64, Raws>,
+    kept: BTreeMap<u64, RawRecords>,
     kept_bytes: usize,
     /// The number up to which each connected peer has all batches, for peers that are ahead of this node.
     peer_upto: BTreeMap<NodeId, u64>,
@@ -46,14 +46,14 @@ pub(super) struct Log {
 
 /// The action needed to fill a gap.
 #[derive(Debug, PartialEq)]
-pub(super) enum Remedy {
+pub(super) enum GapRepair {
     /// Pulls these batch numbers from the peer.
     Pull(NodeId, Vec<u64>),
     /// Runs an anti-entropy session with the peer, because too much is missing.
     Exchange(NodeId),
 }
 
-impl Log {
+impl BatchLog {
     /// Creates an empty log for a run.
     pub fn new(incarnation: u64, now: Mono) -> Self {
         Self {
@@ -90,7 +90,7 @@ impl Log {
     }
 
     /// Retains a batch for pulls, and drops the oldest ones beyond `MAX_RETAINED_BATCHES` or `max_bytes`.
-    pub fn keep(&mut self, number: u64, raws: &Raws, most: usize) {
+    pub fn keep(&mut self, number: u64, raws: &RawRecords, most: usize) {
         self.kept_bytes += bytes(raws);
         if let Some(former) = self.kept.insert(number, Arc::clone(raws)) {
             self.kept_bytes -= bytes(&former);
@@ -125,7 +125,7 @@ impl Log {
     }
 
     /// Returns a retained batch.
-    pub fn kept(&self, number: u64) -> Option<&Raws> {
+    pub fn kept(&self, number: u64) -> Option<&RawRecords> {
         self.kept.get(&number)
     }
 
@@ -163,7 +163,7 @@ impl Log {
 
     /// Returns the action for the missing batches, if one is due. `first` is the peer to ask first. `busy` returns
     /// whether a session with a peer is running.
-    pub fn remedy(&mut self, now: Mono, first: Option<NodeId>, busy: impl Fn(NodeId) -> bool) -> Option<Remedy> {
+    pub fn remedy(&mut self, now: Mono, first: Option<NodeId>, busy: impl Fn(NodeId) -> bool) -> Option<GapRepair> {
         let ahead = self.held.last().copied().unwrap_or(0);
         let mut holders: BTreeMap<NodeId, u64> = self.peer_upto.clone();
         // The origin has its own batches, whatever it has reported.
@@ -188,17 +188,17 @@ impl Log {
         self.pull_count = self.pull_count.wrapping_add(1);
         if number - self.upto > WINDOW {
             self.pulled = Some((now, 0));
-            return Some(Remedy::Exchange(peer));
+            return Some(GapRepair::Exchange(peer));
         }
         let missing = (self.upto + 1..=number).filter(|number| !self.held.contains(number));
         let missing: Vec<u64> = missing.take(MAX_PULL_BATCHES).collect();
         self.pulled = Some((now, missing.last().copied().unwrap_or(0)));
-        Some(Remedy::Pull(peer, missing))
+        Some(GapRepair::Pull(peer, missing))
     }
 }
 
 /// Returns the size of a batch in bytes.
-pub(super) fn bytes(raws: &Raws) -> usize {
+pub(super) fn bytes(raws: &RawRecords) -> usize {
     raws.iter().map(|raw| raw.len()).sum()
 }
 
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn batches_count_in_any_order_and_once() {
-        let mut log = Log::new(1, at(0));
+        let mut log = BatchLog::new(1, at(0));
         let new: Vec<bool> = [2, 2, 4, 1, 1, 3, 4].into_iter().map(|n| log.take(n)).collect();
         assert_eq!(new, [true, false, true, true, false, true, false]);
         assert_eq!(log.upto(), 4);
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_number_far_ahead_is_not_remembered() {
-        let mut log = Log::new(1, at(0));
+        let mut log = BatchLog::new(1, at(0));
         assert!(log.take(u64::MAX));
         assert!(log.held.is_empty());
         log.cover(u64::MAX - 1);
@@ -234,16 +234,16 @@ mod tests {
 
     #[test]
     fn a_gap_is_pulled_after_its_grace_from_one_after_the_other() {
-        let mut log = Log::new(1, at(0));
+        let mut log = BatchLog::new(1, at(0));
         log.take(1);
         log.take(3);
         log.peer_has(B, 4);
         let idle = |_| false;
         assert_eq!(log.remedy(at(0), Some(A), idle), None);
         assert_eq!(log.remedy(at(100), Some(A), idle), None);
-        assert_eq!(log.remedy(at(200), Some(A), idle), Some(Remedy::Pull(A, vec![2])));
+        assert_eq!(log.remedy(at(200), Some(A), idle), Some(GapRepair::Pull(A, vec![2])));
         assert_eq!(log.remedy(at(300), Some(A), idle), None, "the answer may be on its way");
-        assert_eq!(log.remedy(at(500), Some(A), idle), Some(Remedy::Pull(B, vec![2, 4])));
+        assert_eq!(log.remedy(at(500), Some(A), idle), Some(GapRepair::Pull(B, vec![2, 4])));
         log.take(2);
         log.take(4);
         assert_eq!(log.remedy(at(900), Some(A), idle), None);
@@ -252,26 +252,26 @@ mod tests {
 
     #[test]
     fn what_is_too_much_to_pull_is_exchanged() {
-        let mut log = Log::new(1, at(0));
+        let mut log = BatchLog::new(1, at(0));
         log.peer_has(B, u64::MAX);
         assert_eq!(log.remedy(at(0), None, |_| false), None);
         assert_eq!(log.remedy(at(300), None, |_| true), None, "an exchange is going on");
-        assert_eq!(log.remedy(at(300), None, |_| false), Some(Remedy::Exchange(B)));
+        assert_eq!(log.remedy(at(300), None, |_| false), Some(GapRepair::Exchange(B)));
     }
 
     #[test]
     fn only_the_newest_batches_are_kept() {
-        let mut log = Log::new(1, at(0));
-        let small: Raws = [Arc::from([0; 10].as_slice())].into();
+        let mut log = BatchLog::new(1, at(0));
+        let small: RawRecords = [Arc::from([0; 10].as_slice())].into();
         (1..=300).for_each(|n| log.keep(n, &small, 1 << 20));
         assert!(log.kept(44).is_none() && log.kept(45).is_some());
         assert_eq!(log.kept_bytes, 2_560);
-        let large: Raws = [Arc::from([0; 600 << 10].as_slice())].into();
+        let large: RawRecords = [Arc::from([0; 600 << 10].as_slice())].into();
         log.keep(301, &large, 1 << 20);
         log.keep(302, &large, 1 << 20);
         assert!(log.kept(301).is_none() && log.kept(302).is_some());
         assert_eq!(log.kept.len(), 1);
-        let huge: Raws = [Arc::from(vec![0; 2 << 20])].into();
+        let huge: RawRecords = [Arc::from(vec![0; 2 << 20])].into();
         log.keep(303, &huge, 1 << 20);
         assert_eq!((log.kept.len(), log.kept_bytes), (0, 0));
     }

@@ -8,9 +8,9 @@ use skein_base::time::Mono;
 
 use crate::store::Verified;
 
-use super::log::{self, MAX_RETAINED_BATCHES, Log, Raws, Remedy};
+use super::log::{self, MAX_RETAINED_BATCHES, BatchLog, RawRecords, GapRepair};
 use super::message::{Batch, MAX_FRAME_BYTES, MAX_FRAME_RECORDS, Message, MAX_PULL_BATCHES, Records};
-use super::{Numbers, Origin};
+use super::{VersionVector, Origin};
 
 /// Bounds on the number of other origins that are tracked, which is otherwise twice the number of connected peers.
 /// Records from untracked origins are still delivered.
@@ -40,10 +40,10 @@ pub(super) enum RepairRequest {
 
 /// The batch logs of all origins, including this node. Only the latest run of each node is tracked.
 #[derive(Debug)]
-pub(super) struct Logs {
+pub(super) struct BatchLogs {
     me: Origin,
-    logs: BTreeMap<NodeId, Log>,
-    numbers: Numbers,
+    logs: BTreeMap<NodeId, BatchLog>,
+    numbers: VersionVector,
     /// The origins in the version vector, most recently active last.
     recent: VecDeque<NodeId>,
     /// The batches in the order in which they were retained. Some may have been dropped since.
@@ -54,28 +54,28 @@ pub(super) struct Logs {
 
 /// The result of receiving a batch.
 #[derive(Debug, Default)]
-pub(super) struct Taken {
+pub(super) struct ReceivedBatch {
     /// The records to deliver. Empty for a duplicate that did not come from its origin.
     pub records: Vec<Verified>,
     /// The encoded records for forwarding, if the batch is new and no record was dropped.
-    pub whole: Option<Raws>,
+    pub whole: Option<RawRecords>,
 }
 
-impl Logs {
+impl BatchLogs {
     /// Creates empty logs for the run `me`.
     pub fn new(me: Origin) -> Self {
-        let logs = [(me.node, Log::new(me.incarnation, Mono::default()))].into();
+        let logs = [(me.node, BatchLog::new(me.incarnation, Mono::default()))].into();
         let numbers = [(me.node, (me.incarnation, 0))].into();
         Self { me, logs, numbers, recent: [me.node].into(), kept: VecDeque::new(), kept_bytes: 0 }
     }
 
     /// Returns this node's version vector.
-    pub fn numbers(&self) -> &Numbers {
+    pub fn numbers(&self) -> &VersionVector {
         &self.numbers
     }
 
     /// Assigns the next number to a local batch and retains it.
-    pub fn publish(&mut self, raws: &Raws) -> (Origin, u64) {
+    pub fn publish(&mut self, raws: &RawRecords) -> (Origin, u64) {
         let own = self.logs.get_mut(&self.me.node).expect("a node's own log is never dropped");
         let number = own.upto() + 1;
         own.take(number);
@@ -85,7 +85,7 @@ impl Logs {
     }
 
     /// Retains a batch, and drops the oldest ones while the total limits are exceeded.
-    fn keep(&mut self, node: NodeId, number: u64, raws: &Raws) {
+    fn keep(&mut self, node: NodeId, number: u64, raws: &RawRecords) {
         let Some(log) = self.logs.get_mut(&node) else { return };
         let before = log.kept_bytes();
         log.keep(number, raws, MAX_ORIGIN_BYTES);
@@ -108,27 +108,27 @@ impl Logs {
         origin: Origin,
         batch: Batch,
         connected: &BTreeSet<NodeId>,
-    ) -> Taken {
+    ) -> ReceivedBatch {
         let number = batch.number;
         let (records, whole) = batch.records.into_verified();
         // A batch from an untracked origin may be new. Delivering it twice is better than never.
-        let Some(log) = self.log(now, origin, connected) else { return Taken { records, whole: None } };
+        let Some(log) = self.log(now, origin, connected) else { return ReceivedBatch { records, whole: None } };
         if !log.take(number) {
             // Batch numbers are not signed, so another member may have used this one for other records.
-            return if from == origin.node { Taken { records, whole: None } } else { Taken::default() };
+            return if from == origin.node { ReceivedBatch { records, whole: None } } else { ReceivedBatch::default() };
         }
         // Forward a batch only if it is complete.
-        let whole = whole.then(|| records.iter().map(|record| Arc::clone(&record.record().raw)).collect::<Raws>());
+        let whole = whole.then(|| records.iter().map(|record| Arc::clone(&record.record().raw)).collect::<RawRecords>());
         if from == origin.node && connected.contains(&from) {
             log.peer_has(from, number.max(log.upto()));
         }
         self.note(origin.node);
-        Taken { records, whole }
+        ReceivedBatch { records, whole }
     }
 
     /// Retains a batch whose records were all accepted. Returns whether it may be forwarded, which requires that a
     /// second copy would be recognized. Otherwise it could circulate forever.
-    pub fn accept(&mut self, origin: Origin, number: u64, raws: &Raws) -> bool {
+    pub fn accept(&mut self, origin: Origin, number: u64, raws: &RawRecords) -> bool {
         let log = self.logs.get(&origin.node).filter(|log| log.incarnation == origin.incarnation);
         let Some(is_remembered) = log.map(|log| log.has(number)) else { return false };
         self.keep(origin.node, number, raws);
@@ -136,7 +136,7 @@ impl Logs {
     }
 
     /// Records the version vector of a connected peer.
-    pub fn heard(&mut self, now: Mono, from: NodeId, numbers: &Numbers, connected: &BTreeSet<NodeId>) {
+    pub fn heard(&mut self, now: Mono, from: NodeId, numbers: &VersionVector, connected: &BTreeSet<NodeId>) {
         for (node, (incarnation, number)) in numbers {
             let origin = Origin { node: *node, incarnation: *incarnation };
             if let Some(log) = self.log(now, origin, connected) {
@@ -146,7 +146,7 @@ impl Logs {
     }
 
     /// Marks the batches that a completed session vouches for as arrived.
-    pub fn cover(&mut self, now: Mono, numbers: &Numbers, connected: &BTreeSet<NodeId>) {
+    pub fn cover(&mut self, now: Mono, numbers: &VersionVector, connected: &BTreeSet<NodeId>) {
         for (node, (incarnation, number)) in numbers {
             let origin = Origin { node: *node, incarnation: *incarnation };
             if let Some(log) = self.log(now, origin, connected) {
@@ -158,7 +158,7 @@ impl Logs {
 
     /// Drops the batches retained for pulls.
     pub fn forget_kept(&mut self) {
-        self.logs.values_mut().for_each(Log::forget_kept);
+        self.logs.values_mut().for_each(BatchLog::forget_kept);
     }
 
     /// Forgets what a disconnected peer has reported.
@@ -197,8 +197,8 @@ impl Logs {
         let wishes = others.filter_map(|(node, log)| {
             let origin = Origin { node: *node, incarnation: log.incarnation };
             Some(match log.remedy(now, connected.get(node).copied(), &busy)? {
-                Remedy::Pull(from, numbers) => RepairRequest::Pull { from, origin, numbers },
-                Remedy::Exchange(peer) => RepairRequest::Exchange(peer),
+                GapRepair::Pull(from, numbers) => RepairRequest::Pull { from, origin, numbers },
+                GapRepair::Exchange(peer) => RepairRequest::Exchange(peer),
             })
         });
         wishes.collect()
@@ -206,7 +206,7 @@ impl Logs {
 
     /// Returns the log of another node's run, creating it if necessary. Returns `None` for a run older than the known
     /// one.
-    fn log(&mut self, now: Mono, origin: Origin, connected: &BTreeSet<NodeId>) -> Option<&mut Log> {
+    fn log(&mut self, now: Mono, origin: Origin, connected: &BTreeSet<NodeId>) -> Option<&mut BatchLog> {
         if origin.node == self.me.node {
             return None;
         }
@@ -218,7 +218,7 @@ impl Logs {
             self.evict_idle(connected)?;
         }
         if known != Some(origin.incarnation) {
-            let former = self.logs.insert(origin.node, Log::new(origin.incarnation, now));
+            let former = self.logs.insert(origin.node, BatchLog::new(origin.incarnation, now));
             self.kept_bytes -= former.map_or(0, |log| log.kept_bytes());
             self.untell(origin.node);
         }
@@ -269,16 +269,16 @@ mod tests {
         NodeId(id)
     }
 
-    fn kept(logs: &Logs, origin: Origin, number: u64) -> bool {
+    fn kept(logs: &BatchLogs, origin: Origin, number: u64) -> bool {
         matches!(logs.answer(origin, &[number]), Message::Batches { .. })
     }
 
     #[test]
     fn a_burst_of_one_of_a_thousand_can_be_pulled_and_all_together_stay_within_bounds() {
         let me = Origin { node: node(1), incarnation: 1 };
-        let mut logs = Logs::new(me);
+        let mut logs = BatchLogs::new(me);
         let connected: BTreeSet<NodeId> = (2..1_000).map(node).collect();
-        let raws = |bytes: usize| -> Raws { [Arc::from(vec![0; bytes])].into() };
+        let raws = |bytes: usize| -> RawRecords { [Arc::from(vec![0; bytes])].into() };
         for number in 1..=8 {
             assert_eq!(logs.publish(&raws(32 << 10)), (me, number));
         }
@@ -287,7 +287,7 @@ mod tests {
             logs.log(Mono::default(), Origin { node: *n, incarnation: 1 }, &connected).unwrap();
             (1..=30).for_each(|number| logs.keep(*n, number, &raws(1 << 10)));
         }
-        let all = |logs: &Logs| logs.logs.values().map(Log::kept_bytes).sum::<usize>();
+        let all = |logs: &BatchLogs| logs.logs.values().map(BatchLog::kept_bytes).sum::<usize>();
         assert!(logs.kept_bytes == all(&logs) && all(&logs) <= MAX_TOTAL_BYTES, "{}", all(&logs));
         assert!(all(&logs) > MAX_TOTAL_BYTES - (64 << 10), "{}", all(&logs));
         assert!(!kept(&logs, me, 8), "the oldest went first");

@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use crate::store::{MAX_RECORD_BYTES, Range, RecordId, Verified};
 
 use super::fingerprint::{Buckets, Fingerprint, Mask, Probe};
-use super::{Numbers, Origin, wire};
+use super::{VersionVector, Origin, wire};
 
 /// Maximum size of the records or ids in one message, in bytes. A larger record is sent alone.
 pub(super) const MAX_FRAME_BYTES: usize = 256 << 10;
@@ -62,7 +62,7 @@ pub enum Message {
         session: SessionId,
         /// The protocol step.
         #[n(1)]
-        step: Step,
+        step: SessionStep,
     },
 }
 
@@ -128,7 +128,7 @@ pub struct Part {
 ///
 /// Each `Records` part is acknowledged, and only a few are in flight at a time.
 #[derive(Clone, Debug, Encode, Decode)]
-pub enum Step {
+pub enum SessionStep {
     /// Starts a session.
     #[n(0)]
     Begin {
@@ -137,7 +137,7 @@ pub enum Step {
         fingerprint: Fingerprint,
         /// The sender's version vector.
         #[cbor(n(1), with = "wire::numbers")]
-        numbers: Numbers,
+        numbers: VersionVector,
     },
     /// Accepts a session.
     #[n(1)]
@@ -147,7 +147,7 @@ pub enum Step {
         buckets: Option<Buckets>,
         /// The sender's version vector.
         #[cbor(n(1), with = "wire::numbers")]
-        numbers: Numbers,
+        numbers: VersionVector,
     },
     /// Declines a session because too many are running. The initiator retries shortly.
     #[n(2)]
@@ -236,7 +236,7 @@ impl Message {
     pub fn has_records(&self) -> bool {
         match self {
             Self::Batches { batches, .. } => batches.iter().any(|batch| batch.records.count() > 0),
-            Self::Exchange { step: Step::Records { records, .. }, .. } => records.count() > 0,
+            Self::Exchange { step: SessionStep::Records { records, .. }, .. } => records.count() > 0,
             Self::Exchange { .. } | Self::Pull { .. } | Self::Lacking { .. } => false,
         }
     }
@@ -267,7 +267,7 @@ impl Message {
     fn records_mut(&mut self) -> impl Iterator<Item = &mut Records> {
         let (batches, one) = match self {
             Self::Batches { batches, .. } => (batches.as_mut_slice(), None),
-            Self::Exchange { step: Step::Records { records, .. }, .. } => (Default::default(), Some(records)),
+            Self::Exchange { step: SessionStep::Records { records, .. }, .. } => (Default::default(), Some(records)),
             _ => (Default::default(), None),
         };
         batches.iter_mut().map(|batch| &mut batch.records).chain(one)

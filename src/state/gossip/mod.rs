@@ -76,11 +76,11 @@ use skein_base::time::Mono;
 use crate::store::{PARTS, Range, RecordId, Sum, Verified};
 
 use exchanges::AntiEntropy;
-use logs::{Logs, Taken};
-use refused::{Known, Refused};
+use logs::{BatchLogs, ReceivedBatch};
+use refused::{KnownRecords, RefusedIds};
 use session::Context;
 
-pub use message::{Batch, Malformed, Message, Part, Records, SessionId, Step};
+pub use message::{Batch, Malformed, Message, Part, Records, SessionId, SessionStep};
 pub use wire::{numbers_of_bytes, numbers_to_bytes};
 
 /// One run of a node: the source of a numbered sequence of batches.
@@ -94,7 +94,7 @@ pub struct Origin {
 
 /// A version vector of batches. Maps each origin node to its incarnation and the number up to which all batches were
 /// received.
-pub type Numbers = BTreeMap<NodeId, (u64, u64)>;
+pub type VersionVector = BTreeMap<NodeId, (u64, u64)>;
 
 /// An input to the gossip state machine.
 #[derive(Clone, Debug)]
@@ -115,7 +115,7 @@ pub enum Input {
         /// The sender.
         from: NodeId,
         /// The batches that the sender has.
-        numbers: Numbers,
+        numbers: VersionVector,
     },
     /// Local records to broadcast. Those that must be durable first already are.
     Publish(Vec<Verified>),
@@ -173,11 +173,11 @@ pub struct Relay {
     from: NodeId,
     origin: Origin,
     number: u64,
-    records: log::Raws,
+    records: log::RawRecords,
 }
 
 /// The set of local records that anti-entropy compares. No method may scan the whole set.
-pub trait Holdings {
+pub trait RecordSet {
     /// Returns the sum of all ids.
     fn sum(&self) -> Sum;
     /// Returns the sum of each subrange of `range`.
@@ -210,12 +210,12 @@ const FANOUT: usize = 8;
 pub struct Gossip {
     connected: BTreeSet<NodeId>,
     random: StdRng,
-    logs: Logs,
+    logs: BatchLogs,
     exchanges: AntiEntropy,
-    refused: Refused,
+    refused: RefusedIds,
     /// The value of [`BatchLogs::numbers`] at least [`SETTLE_DELAY`] ago.
-    settled: Numbers,
-    settling: VecDeque<(Mono, Numbers)>,
+    settled: VersionVector,
+    settling: VecDeque<(Mono, VersionVector)>,
 }
 
 impl Gossip {
@@ -224,16 +224,16 @@ impl Gossip {
         Self {
             connected: BTreeSet::new(),
             random: StdRng::seed_from_u64(seed.rotate_left(1) ^ first_bytes(me.node)),
-            logs: Logs::new(me),
+            logs: BatchLogs::new(me),
             exchanges: AntiEntropy::new(me, seed),
-            refused: Refused::default(),
-            settled: Numbers::new(),
+            refused: RefusedIds::default(),
+            settled: VersionVector::new(),
             settling: VecDeque::new(),
         }
     }
 
     /// Handles an input and returns the resulting actions, in order.
-    pub fn handle(&mut self, now: Mono, input: Input, holdings: &dyn Holdings) -> Vec<Output> {
+    pub fn handle(&mut self, now: Mono, input: Input, holdings: &dyn RecordSet) -> Vec<Output> {
         let mut out = Vec::new();
         match input {
             Input::Connected(peer) => {
@@ -269,7 +269,7 @@ impl Gossip {
     }
 
     /// Returns this node's version vector, to be sent with every probe.
-    pub fn numbers(&self) -> &Numbers {
+    pub fn numbers(&self) -> &VersionVector {
         self.logs.numbers()
     }
 
@@ -296,18 +296,18 @@ impl Gossip {
         others.sample(&mut self.random, FANOUT)
     }
 
-    fn received(&mut self, now: Mono, from: NodeId, message: Message, holdings: &dyn Holdings, out: &mut Vec<Output>) {
+    fn received(&mut self, now: Mono, from: NodeId, message: Message, holdings: &dyn RecordSet, out: &mut Vec<Output>) {
         match message {
             Message::Batches { origin, batches } => {
                 for batch in batches {
                     let number = batch.number;
-                    let Taken { records, whole } = self.logs.take(now, from, origin, batch, &self.connected);
+                    let ReceivedBatch { records, whole } = self.logs.take(now, from, origin, batch, &self.connected);
                     let source = Source::Batch(whole.map(|records| Relay { from, origin, number, records }));
                     out.extend((!records.is_empty()).then_some(Output::Deliver { from, records, source }));
                 }
             }
             // The message overtook the connection event. Start a session from this side once that arrives.
-            Message::Exchange { step: Step::Begin { .. }, .. } if !self.connected.contains(&from) => {
+            Message::Exchange { step: SessionStep::Begin { .. }, .. } if !self.connected.contains(&from) => {
                 self.exchange(now, holdings, out, |exchanges, cx| exchanges.ask(from, cx));
             }
             // A reply to a disconnected peer could not be delivered.
@@ -326,7 +326,7 @@ impl Gossip {
         }
     }
 
-    fn tick(&mut self, now: Mono, holdings: &dyn Holdings, out: &mut Vec<Output>) {
+    fn tick(&mut self, now: Mono, holdings: &dyn RecordSet, out: &mut Vec<Output>) {
         self.settle(now);
         self.exchange(now, holdings, out, AntiEntropy::tick);
         for repair in self.logs.wishes(now, &self.connected, |peer| self.exchanges.is_busy(peer)) {
@@ -343,11 +343,11 @@ impl Gossip {
     fn exchange(
         &mut self,
         now: Mono,
-        holdings: &dyn Holdings,
+        holdings: &dyn RecordSet,
         out: &mut Vec<Output>,
         go: impl FnOnce(&mut AntiEntropy, &mut Context<'_>),
     ) {
-        let holdings = &Known { holdings, refused: &self.refused };
+        let holdings = &KnownRecords { holdings, refused: &self.refused };
         let (learnt, unheard) = (Vec::new(), BTreeSet::new());
         let mut cx = Context { now, holdings, numbers: &self.settled, out, learnt, unheard };
         go(&mut self.exchanges, &mut cx);

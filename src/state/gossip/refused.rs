@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use crate::store::{PARTS, Range, RecordId, Sum};
 
-use super::Holdings;
+use super::RecordSet;
 
 /// Maximum number of remembered ids. Beyond that, the oldest are forgotten and requested again.
 const MAX_REFUSED: usize = 1_024;
 
 /// The ids of rejected records.
 #[derive(Debug, Default)]
-pub(super) struct Refused {
+pub(super) struct RefusedIds {
     ids: BTreeSet<RecordId>,
     /// The same ids, oldest first.
     order: VecDeque<RecordId>,
 }
 
-impl Refused {
+impl RefusedIds {
     /// Adds an id.
     pub fn add(&mut self, id: RecordId) {
         if !self.ids.insert(id) {
@@ -43,12 +43,12 @@ impl Refused {
 }
 
 /// The union of the held and the rejected records.
-pub(super) struct Known<'a> {
-    pub holdings: &'a dyn Holdings,
-    pub refused: &'a Refused,
+pub(super) struct KnownRecords<'a> {
+    pub holdings: &'a dyn RecordSet,
+    pub refused: &'a RefusedIds,
 }
 
-impl Known<'_> {
+impl KnownRecords<'_> {
     /// Lists the rejected ids in a range.
     pub fn refused(&self, range: Range) -> impl Iterator<Item = &RecordId> {
         // A record that was rejected once may have been accepted since.
@@ -61,7 +61,7 @@ impl Known<'_> {
     }
 }
 
-impl Holdings for Known<'_> {
+impl RecordSet for KnownRecords<'_> {
     fn sum(&self) -> Sum {
         let mut sum = self.holdings.sum();
         self.refused(Range::ALL).for_each(|id| sum.add(id));
@@ -106,7 +106,7 @@ mod tests {
             bytes[8..].copy_from_slice(&n.to_be_bytes());
             RecordId(bytes)
         };
-        let mut refused = Refused::default();
+        let mut refused = RefusedIds::default();
         (0..2 * MAX_REFUSED).chain(0..2 * MAX_REFUSED).for_each(|n| refused.add(id(n)));
         assert!(refused.ids.len() == MAX_REFUSED && refused.order.len() == MAX_REFUSED);
         assert!(refused.ids.iter().eq((MAX_REFUSED..2 * MAX_REFUSED).map(id).collect::<Vec<_>>().iter()));

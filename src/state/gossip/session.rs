@@ -8,12 +8,12 @@ use skein_base::time::Mono;
 
 use crate::store::{Range, RecordId};
 
-use super::descent::{RangeSearch, Watch};
+use super::descent::{RangeSearch, RemovalWatch};
 use super::fingerprint::{Buckets, Difference, Fingerprint, Mask, Probe};
-use super::message::{MAX_FRAME_IDS, MAX_PROBES, Message, Part, Records, SessionId, Step};
-use super::refused::Known;
-use super::transfer::{List, Outgoing, Parts};
-use super::{Holdings, Numbers, Output, Source};
+use super::message::{MAX_FRAME_IDS, MAX_PROBES, Message, Part, Records, SessionId, SessionStep};
+use super::refused::KnownRecords;
+use super::transfer::{IdList, Outgoing, ReceivedParts};
+use super::{RecordSet, VersionVector, Output, Source};
 
 /// Maximum number of `Records` parts accepted in one session.
 const MAX_PARTS: u32 = 1 << 16;
@@ -25,12 +25,12 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The inputs and outputs of a session step.
 pub(super) struct Context<'a> {
     pub now: Mono,
-    pub holdings: &'a Known<'a>,
+    pub holdings: &'a KnownRecords<'a>,
     /// The version vector that this node vouches for.
-    pub numbers: &'a Numbers,
+    pub numbers: &'a VersionVector,
     pub out: &'a mut Vec<Output>,
     /// The version vectors of peers whose session has completed.
-    pub learnt: Vec<Numbers>,
+    pub learnt: Vec<VersionVector>,
     /// Rejected ids that the peer does not hold, which can be forgotten.
     pub unheard: BTreeSet<RecordId>,
 }
@@ -70,14 +70,14 @@ pub(super) struct Session {
     /// The time of the peer's last message.
     heard: Mono,
     /// The version vector that the peer vouches for.
-    pub peer_numbers: Numbers,
+    pub peer_numbers: VersionVector,
     stage: Stage,
-    list: List,
+    list: IdList,
     /// Whether more differs than is listed.
     rest: bool,
     /// Responder only: detects records that are removed during the comparison.
-    watch: Option<Watch>,
-    incoming: Parts,
+    watch: Option<RemovalWatch>,
+    incoming: ReceivedParts,
     outgoing: Option<Outgoing>,
     /// Set once this side has received everything.
     outcome: Option<Outcome>,
@@ -87,21 +87,21 @@ impl Session {
     /// Starts a session as the initiator.
     pub fn begin(id: SessionId, peer: NodeId, cx: &mut Context<'_>) -> Self {
         let (fingerprint, buckets) = (Fingerprint::of(cx.holdings), Buckets::of(cx.holdings));
-        let session = Self::new(id, true, Stage::Reply(fingerprint, buckets), Numbers::new(), cx.now);
+        let session = Self::new(id, true, Stage::Reply(fingerprint, buckets), VersionVector::new(), cx.now);
         session.say_again(peer, cx);
         session
     }
 
     /// Accepts a session as the responder.
-    pub fn answer(id: SessionId, peer: NodeId, fingerprint: Fingerprint, peer_numbers: Numbers, cx: &mut Context<'_>) -> Self {
+    pub fn answer(id: SessionId, peer: NodeId, fingerprint: Fingerprint, peer_numbers: VersionVector, cx: &mut Context<'_>) -> Self {
         let mut session = Self::new(id, false, Stage::Ids, peer_numbers, cx.now);
-        session.watch = Some(Watch::new(cx.holdings));
+        session.watch = Some(RemovalWatch::new(cx.holdings));
         let buckets = (Fingerprint::of(cx.holdings) != fingerprint).then(|| Buckets::of(cx.holdings));
-        session.say(peer, Step::Reply { buckets, numbers: cx.numbers.clone() }, cx);
+        session.say(peer, SessionStep::Reply { buckets, numbers: cx.numbers.clone() }, cx);
         session
     }
 
-    fn new(id: SessionId, mine: bool, stage: Stage, peer_numbers: Numbers, now: Mono) -> Self {
+    fn new(id: SessionId, mine: bool, stage: Stage, peer_numbers: VersionVector, now: Mono) -> Self {
         Self {
             id,
             mine,
@@ -109,10 +109,10 @@ impl Session {
             heard: now,
             peer_numbers,
             stage,
-            list: List::default(),
+            list: IdList::default(),
             rest: false,
             watch: None,
-            incoming: Parts::default(),
+            incoming: ReceivedParts::default(),
             outgoing: None,
             outcome: None,
         }
@@ -121,7 +121,7 @@ impl Session {
     /// Sends `Begin`, or resends it in case it was lost.
     pub fn say_again(&self, peer: NodeId, cx: &mut Context<'_>) {
         if let Stage::Reply(fingerprint, _) = &self.stage {
-            self.say(peer, Step::Begin { fingerprint: *fingerprint, numbers: cx.numbers.clone() }, cx);
+            self.say(peer, SessionStep::Begin { fingerprint: *fingerprint, numbers: cx.numbers.clone() }, cx);
         }
     }
 
@@ -146,18 +146,18 @@ impl Session {
     }
 
     /// Handles a step from the peer. A step that does not fit the current stage is ignored.
-    pub fn step(&mut self, peer: NodeId, step: Step, cx: &mut Context<'_>) {
+    pub fn step(&mut self, peer: NodeId, step: SessionStep, cx: &mut Context<'_>) {
         self.heard = cx.now;
         match step {
-            Step::Reply { buckets, numbers } if self.mine => self.compare(peer, buckets.as_ref(), numbers, cx),
-            Step::Probes { rest, probes } if matches!(self.stage, Stage::Search(_)) => {
+            SessionStep::Reply { buckets, numbers } if self.mine => self.compare(peer, buckets.as_ref(), numbers, cx),
+            SessionStep::Probes { rest, probes } if matches!(self.stage, Stage::Search(_)) => {
                 self.descend(peer, &probes, rest, cx);
             }
-            Step::Probes { probes, .. } if self.takes_ids() => self.probed(peer, &probes, cx),
-            Step::Ids { part, mask, rest, ids } if self.takes_ids() && self.list.take(part, &[], &ids) => {
+            SessionStep::Probes { probes, .. } if self.takes_ids() => self.probed(peer, &probes, cx),
+            SessionStep::Ids { part, mask, rest, ids } if self.takes_ids() && self.list.take(part, &[], &ids) => {
                 self.listed(peer, &mask.ranges(), rest, cx);
             }
-            Step::Listed { part, rest, ranges, ids } if self.takes_ids() && self.list.take(part, &ranges, &ids) => {
+            SessionStep::Listed { part, rest, ranges, ids } if self.takes_ids() && self.list.take(part, &ranges, &ids) => {
                 let mut ranges = std::mem::take(&mut self.list.ranges);
                 ranges.sort_unstable();
                 // Reject overlapping ranges, or a short list could make this node enumerate the same ids many times.
@@ -165,14 +165,14 @@ impl Session {
                     self.listed(peer, &ranges, rest, cx);
                 }
             }
-            Step::Want { part, ids } if self.takes_wants() && self.list.take(part, &[], &ids) => {
+            SessionStep::Want { part, ids } if self.takes_wants() && self.list.take(part, &[], &ids) => {
                 let wanted = std::mem::take(&mut self.list.ids);
                 self.send_records(peer, &wanted, false, cx);
             }
-            Step::Records { part, gone, records } if matches!(self.stage, Stage::Records) => {
+            SessionStep::Records { part, gone, records } if matches!(self.stage, Stage::Records) => {
                 self.take_records(peer, part, gone, records, cx);
             }
-            Step::Ack { number } => {
+            SessionStep::Ack { number } => {
                 if let Some(mut outgoing) = self.outgoing.take() {
                     outgoing.acked(number);
                     self.pump(peer, outgoing, cx);
@@ -191,7 +191,7 @@ impl Session {
     }
 
     /// Initiator: compares the buckets and starts searching those that differ.
-    fn compare(&mut self, peer: NodeId, theirs: Option<&Buckets>, peer_numbers: Numbers, cx: &mut Context<'_>) {
+    fn compare(&mut self, peer: NodeId, theirs: Option<&Buckets>, peer_numbers: VersionVector, cx: &mut Context<'_>) {
         let Stage::Reply(_, at_beginning) = &self.stage else { return };
         let theirs = theirs.unwrap_or(at_beginning);
         // Compare with the current set, so that records received since the start count too.
@@ -217,7 +217,7 @@ impl Session {
         let probes = search.probes(cx.holdings);
         if !probes.is_empty() {
             self.stage = Stage::Search(Box::new(search));
-            self.say(peer, Step::Probes { rest: false, probes }, cx);
+            self.say(peer, SessionStep::Probes { rest: false, probes }, cx);
             return;
         }
         self.stage = Stage::Records;
@@ -228,11 +228,11 @@ impl Session {
         if let Some(mask) = Mask::of(&ranges) {
             let ids: Vec<RecordId> = frames.into_iter().flat_map(|frame| frame.ids).collect();
             for (part, ids) in parts(ids.chunks(MAX_FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
-                self.say(peer, Step::Ids { part, mask, rest, ids }, cx);
+                self.say(peer, SessionStep::Ids { part, mask, rest, ids }, cx);
             }
         } else {
             for (part, frame) in parts(frames) {
-                self.say(peer, Step::Listed { part, rest, ranges: frame.ranges, ids: frame.ids }, cx);
+                self.say(peer, SessionStep::Listed { part, rest, ranges: frame.ranges, ids: frame.ids }, cx);
             }
         }
     }
@@ -247,7 +247,7 @@ impl Session {
         let answer = |found: Difference| Probe::of(found.range, cx.holdings);
         let probes = differing.by_ref().take(MAX_PROBES).map(answer).collect();
         let rest = differing.next().is_some();
-        self.say(peer, Step::Probes { rest, probes }, cx);
+        self.say(peer, SessionStep::Probes { rest, probes }, cx);
     }
 
     /// Responder: given the complete id list, requests the records that it lacks and sends those that the initiator
@@ -267,7 +267,7 @@ impl Session {
         cx.unheard.extend(refused.filter(|id| !theirs.contains(id)));
         let want: Vec<RecordId> = theirs.difference(&ours).copied().collect();
         for (part, ids) in parts(want.chunks(MAX_FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
-            self.say(peer, Step::Want { part, ids }, cx);
+            self.say(peer, SessionStep::Want { part, ids }, cx);
         }
         let surplus = ours.difference(&theirs).copied().collect();
         let seen = self.watch.take().is_some_and(|mut watch| {
@@ -308,7 +308,7 @@ impl Session {
         if !records.is_empty() {
             cx.out.push(Output::Deliver { from: peer, records, source: Source::Exchange });
         }
-        self.say(peer, Step::Ack { number: part.number }, cx);
+        self.say(peer, SessionStep::Ack { number: part.number }, cx);
         if complete {
             self.received(self.rest);
         }
@@ -319,7 +319,7 @@ impl Session {
         self.outcome.get_or_insert(if partial { Outcome::Partial } else { Outcome::Complete });
     }
 
-    fn say(&self, to: NodeId, step: Step, cx: &mut Context<'_>) {
+    fn say(&self, to: NodeId, step: SessionStep, cx: &mut Context<'_>) {
         cx.out.push(Output::Send { to, message: Message::Exchange { session: self.id, step } });
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::store::{Range, RecordId};
 
-use super::message::{MAX_FRAME_BYTES, MAX_FRAME_RECORDS, Part, Records, Step};
+use super::message::{MAX_FRAME_BYTES, MAX_FRAME_RECORDS, Part, Records, SessionStep};
 
 /// Maximum number of ids listed in one session. If more differ, another session follows.
 pub(super) const MAX_SESSION_IDS: usize = 128 << 10;
@@ -16,12 +16,12 @@ const MAX_IN_FLIGHT: usize = 4;
 
 /// Tracks which parts of a transfer have arrived.
 #[derive(Debug, Default)]
-pub(super) struct Parts {
+pub(super) struct ReceivedParts {
     come: BTreeSet<u32>,
     last: Option<u32>,
 }
 
-impl Parts {
+impl ReceivedParts {
     /// Records a part. Returns whether the transfer is complete, or `None` if the part is a duplicate or invalid.
     pub fn take(&mut self, part: Part, most: u32) -> Option<bool> {
         let beyond = self.last.is_some_and(|last| part.number > last || part.last && part.number != last);
@@ -38,13 +38,13 @@ impl Parts {
 
 /// An id list that arrives in parts.
 #[derive(Debug, Default)]
-pub(super) struct List {
-    parts: Parts,
+pub(super) struct IdList {
+    parts: ReceivedParts,
     pub ids: BTreeSet<RecordId>,
     pub ranges: Vec<Range>,
 }
 
-impl List {
+impl IdList {
     /// Adds a part: either all ids of `ranges`, or some ids of ranges that are given elsewhere. Returns whether the
     /// list is now complete.
     pub fn take(&mut self, part: Part, ranges: &[Range], ids: &[RecordId]) -> bool {
@@ -89,7 +89,7 @@ impl Outgoing {
     }
 
     /// Returns the next part, unless the transfer is finished or too many parts are in flight.
-    pub fn next(&mut self) -> Option<Step> {
+    pub fn next(&mut self) -> Option<SessionStep> {
         if !self.unfinished || self.in_flight.len() == MAX_IN_FLIGHT {
             return None;
         }
@@ -105,6 +105,6 @@ impl Outgoing {
         self.in_flight.insert(part.number);
         self.next += 1;
         self.unfinished = !part.last;
-        Some(Step::Records { part, gone: self.gone, records: Records::Raw(records) })
+        Some(SessionStep::Records { part, gone: self.gone, records: Records::Raw(records) })
     }
 }

@@ -5,14 +5,14 @@ use minicbor::{Decoder, Encoder};
 
 use skein_base::ids::NodeId;
 
-use super::Numbers;
+use super::VersionVector;
 use super::message::Malformed;
 
 /// Maximum number of origins in a version vector.
 const MAX_ORIGINS: u64 = 64;
 
 /// Encodes a version vector.
-pub fn numbers_to_bytes(vector: &Numbers) -> Vec<u8> {
+pub fn numbers_to_bytes(vector: &VersionVector) -> Vec<u8> {
     let mut encoder = Encoder::new(Vec::new());
     numbers::encode(vector, &mut encoder, &mut ()).expect("writing to a Vec cannot fail");
     encoder.into_writer()
@@ -22,7 +22,7 @@ pub fn numbers_to_bytes(vector: &Numbers) -> Vec<u8> {
 ///
 /// # Errors
 /// [`Malformed`] if the bytes are invalid or list too many origins.
-pub fn numbers_of_bytes(bytes: &[u8]) -> Result<Numbers, Malformed> {
+pub fn numbers_of_bytes(bytes: &[u8]) -> Result<VersionVector, Malformed> {
     numbers::decode(&mut Decoder::new(bytes), &mut ()).map_err(|e| Malformed(e.to_string()))
 }
 
@@ -45,9 +45,9 @@ pub(super) mod numbers {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    use super::{MAX_ORIGINS, Numbers, length, node};
+    use super::{MAX_ORIGINS, VersionVector, length, node};
 
-    pub fn encode<C, W: Write>(numbers: &Numbers, e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
+    pub fn encode<C, W: Write>(numbers: &VersionVector, e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.array(numbers.len() as u64)?;
         for (node, (incarnation, number)) in numbers {
             e.array(3)?.bytes(&node.0)?.u64(*incarnation)?.u64(*number)?;
@@ -55,8 +55,8 @@ pub(super) mod numbers {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Numbers, Bad> {
-        let mut numbers = Numbers::new();
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<VersionVector, Bad> {
+        let mut numbers = VersionVector::new();
         for _ in 0..length(d, MAX_ORIGINS)? {
             if length(d, 3)? != 3 {
                 return Err(Bad::message("a number has three fields"));

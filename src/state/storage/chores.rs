@@ -6,11 +6,11 @@ use skein_base::ids::{Revision, Uid};
 
 use crate::store::{Change, Snapshot};
 
-use super::{Claim, VolumeBinding, Sort, VOLUME_PROTECTION, Volume, delete, items, snapshots, update};
+use super::{Claim, VolumeBinding, VolumeKind, VOLUME_PROTECTION, Volume, delete, items, snapshots, update};
 
 /// The on-disk state of a volume on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct LocalState {
     /// The generations for which the node has a primary data directory.
     pub generations: BTreeSet<u32>,
     /// The node's replica, if any.
@@ -61,7 +61,7 @@ pub enum VolumeAction {
 }
 
 /// Returns the next action of node `me` for a volume, if any.
-pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<VolumeAction> {
+pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<VolumeAction> {
     if is_garbage(view, name, held) {
         return Some(VolumeAction::Discard);
     }
@@ -93,7 +93,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
     if binding.claim.is_none() && volume.is_doomed(view) {
         return Some(VolumeAction::Erase(binding, volume));
     }
-    if binding.sort != Sort::Local {
+    if binding.sort != VolumeKind::Local {
         return None;
     }
     if !held.generations.contains(&binding.generation) {
@@ -107,7 +107,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<Volume
 }
 
 /// Returns whether the disk holds the replica of a deleted volume, or the draft of a volume whose claim was deleted.
-fn is_garbage(view: &Snapshot, name: &str, held: &Held) -> bool {
+fn is_garbage(view: &Snapshot, name: &str, held: &LocalState) -> bool {
     let is_deleted = |uid: Uid| view.is_gone(uid) && !view.is_displaced(uid);
     let claim = name.strip_prefix("pvc-").and_then(|uid| uid.parse().ok());
     held.replica.and_then(|replica| replica.of).is_some_and(is_deleted)
@@ -116,11 +116,11 @@ fn is_garbage(view: &Snapshot, name: &str, held: &Held) -> bool {
 
 /// Finds data to delete in a snapshot with unsaved changes, on a node whose WAL needs the space. Such a node may never
 /// learn that the binding was released, so the volume's phase is used instead.
-fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &Held) -> Option<VolumeAction> {
+fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<VolumeAction> {
     if is_garbage(view, name, held) {
         return Some(VolumeAction::Discard);
     }
-    let binding = VolumeBinding::of(view, name).filter(|binding| binding.primary == me && binding.sort == Sort::Local)?;
+    let binding = VolumeBinding::of(view, name).filter(|binding| binding.primary == me && binding.sort == VolumeKind::Local)?;
     let volume = Volume::named(view, name).filter(|volume| volume.entry.phase.as_deref() == Some("Released"))?;
     volume.is_doomed(view).then_some(VolumeAction::Erase(binding, volume))
 }
@@ -148,7 +148,7 @@ pub fn erased(volume: &Volume) -> Option<Change> {
 ///
 /// # Errors
 /// Returns the reason for refusing.
-pub fn accepts(view: &Snapshot, name: &str, held: &Held, from: &str, generation: u32) -> Result<(), &'static str> {
+pub fn accepts(view: &Snapshot, name: &str, held: &LocalState, from: &str, generation: u32) -> Result<(), &'static str> {
     if VolumeBinding::of(view, name).is_none_or(|binding| binding.primary != from || binding.generation != generation || binding.forced) {
         return Err("it knows of a different primary for the volume");
     }

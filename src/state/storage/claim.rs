@@ -11,7 +11,7 @@ use skein_object::{Key, Quantity, Selector, kinds};
 use crate::store::{Entry, Snapshot};
 
 use super::class::{self, Class};
-use super::{VolumeBinding, Sort, Volume, bytes, items, snapshots, text};
+use super::{VolumeBinding, VolumeKind, Volume, bytes, items, snapshots, text};
 
 /// The finalizer that keeps a claim while a pod uses it.
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
@@ -29,7 +29,7 @@ pub struct Claim {
 
 /// The data that a new volume is populated from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
+pub struct DataSource {
     /// The name of a volume or of a VolumeSnapshotContent.
     pub name: String,
     /// The volume generation; `None` for a snapshot.
@@ -176,7 +176,7 @@ impl Claim {
     ///
     /// # Errors
     /// Returns the reason that a volume of this kind cannot be provisioned, or not yet.
-    pub fn source(&self, view: &Snapshot, sort: Sort) -> Result<Option<Source>, String> {
+    pub fn source(&self, view: &Snapshot, sort: VolumeKind) -> Result<Option<DataSource>, String> {
         let (spec, namespace) = (&self.object["spec"], &self.entry.key.namespace);
         if spec["volumeMode"] == "Block" {
             return Err("volumes of this class are directories: volumeMode Block is not supported".into());
@@ -188,11 +188,11 @@ impl Claim {
         let (kind, name) = (text(&from["kind"]), text(&from["name"]));
         let is_near = from.get("namespace").is_none_or(|other| other == namespace);
         let source = match (sort, kind) {
-            (Sort::Local, "VolumeSnapshot") if is_near => snapshots::source(view, namespace, name),
-            (Sort::Local, "PersistentVolumeClaim") if is_near => Self::named(view, namespace, name).and_then(|other| {
+            (VolumeKind::Local, "VolumeSnapshot") if is_near => snapshots::source(view, namespace, name),
+            (VolumeKind::Local, "PersistentVolumeClaim") if is_near => Self::named(view, namespace, name).and_then(|other| {
                 let volume = other.volume(view)?;
-                let binding = VolumeBinding::of(view, volume.name()).filter(|binding| binding.sort == Sort::Local)?;
-                Some(Source { name: binding.volume, generation: Some(binding.generation), primary: binding.primary, size: volume.size() })
+                let binding = VolumeBinding::of(view, volume.name()).filter(|binding| binding.sort == VolumeKind::Local)?;
+                Some(DataSource { name: binding.volume, generation: Some(binding.generation), primary: binding.primary, size: volume.size() })
             }),
             _ => return Err(format!("volumes of this class cannot be populated from {kind} {name:?}")),
         };

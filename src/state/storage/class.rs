@@ -9,7 +9,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::Snapshot;
 
-use super::{Sort, items, text};
+use super::{VolumeKind, items, text};
 
 /// The class that every cluster has.
 pub const BUILT_IN: &str = "local";
@@ -26,7 +26,7 @@ impl Class {
     }
 
     /// Returns the kind of volume that the class provisions; `None` for `kubernetes.io/no-provisioner`.
-    pub fn makes(&self) -> Option<Sort> {
+    pub fn makes(&self) -> Option<VolumeKind> {
         Some(text(&self.0["provisioner"])).filter(|name| *name != "kubernetes.io/no-provisioner").map(sort_of)
     }
 
@@ -44,11 +44,11 @@ impl Class {
     }
 }
 
-pub(super) fn sort_of(provisioner: &str) -> Sort {
+pub(super) fn sort_of(provisioner: &str) -> VolumeKind {
     match provisioner {
-        LOCAL => Sort::Local,
-        NFS => Sort::Nfs,
-        _ => Sort::Foreign,
+        LOCAL => VolumeKind::Local,
+        NFS => VolumeKind::Nfs,
+        _ => VolumeKind::Foreign,
     }
 }
 

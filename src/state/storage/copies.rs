@@ -13,7 +13,7 @@ use skein_object::time::KubeTime;
 
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
 
-use super::disk::{self, Disk};
+use super::disk::{self, StorageNode};
 use super::{Claim, VolumeBinding, items, report, text};
 
 /// The start of the message of a sync that failed because the pod could not be frozen, which is no fault of the replica.
@@ -63,17 +63,17 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
 /// and primary prefer the same nodes, so that a pod with several finds them together.
 pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
     let (policy, primary) = (claim.replica_policy(view), binding.primary.as_str());
-    let suits = |disk: &Disk| disk.name() != primary && policy.on.matches(&disk.entry.labels);
+    let suits = |disk: &StorageNode| disk.name() != primary && policy.on.matches(&disk.entry.labels);
     let mut have = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
     // The previous primary has a replica too, even if it has not reported it yet.
     have.extend(binding.given_by.clone().filter(|former| !have.contains(former)));
-    let have = have.iter().filter_map(|node| Disk::of(view, node));
+    let have = have.iter().filter_map(|node| StorageNode::of(view, node));
     let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
-    let mut have: Vec<Disk> = have.collect();
+    let mut have: Vec<StorageNode> = have.collect();
     have.sort_by_key(|disk| !disk.answers());
     if have.len() < policy.replicas {
-        let is_new = |disk: &Disk| have.iter().all(|has| has.name() != disk.name());
-        let mut others: Vec<Disk> = Disk::open(view).filter(|disk| suits(disk) && is_new(disk)).collect();
+        let is_new = |disk: &StorageNode| have.iter().all(|has| has.name() != disk.name());
+        let mut others: Vec<StorageNode> = StorageNode::open(view).filter(|disk| suits(disk) && is_new(disk)).collect();
         others.sort_by_cached_key(|disk| {
             Uid::derived(&[&claim.entry.key.namespace, primary, disk.name()].map(str::as_bytes))
         });

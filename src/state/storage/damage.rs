@@ -11,7 +11,7 @@ use skein_object::time::KubeTime;
 use crate::store::Change;
 
 use super::copies::set;
-use super::disk::Disk;
+use super::disk::StorageNode;
 use super::{Claim, items, text};
 
 /// The condition's type.
@@ -50,7 +50,7 @@ pub struct Damage {
 /// Returns the damage of a volume on its `primary` node.
 ///
 /// A node that cannot write cannot clear the condition either, so in that case its Node status must confirm the damage.
-pub fn of(claim: &Claim, primary: &Disk, volume: &str) -> Option<Damage> {
+pub fn of(claim: &Claim, primary: &StorageNode, volume: &str) -> Option<Damage> {
     reported(claim, primary.name()).filter(|_| primary.log_failure().is_none() || primary.lists_as_damaged(volume))
 }
 
@@ -73,7 +73,7 @@ pub fn report(claim: &Claim, node: &str, fault: Option<(Cause, &str)>, now: Wall
 }
 
 /// Returns the change with which the leader reports damage for a primary that cannot write, or withdraws such a report.
-pub fn relay(claim: &Claim, primary: &Disk, volume: &str, now: Wall) -> Option<Change> {
+pub fn relay(claim: &Claim, primary: &StorageNode, volume: &str, now: Wall) -> Option<Change> {
     if primary.lists_as_damaged(volume) {
         let failure = primary.log_failure().filter(|_| reported(claim, primary.name()).is_none())?;
         report(claim, primary.name(), Some((Cause::Node, &format!("the volume cannot be used, and {failure}"))), now)

@@ -27,7 +27,7 @@ const GIVEN_BY: &str = "given-by";
 
 /// The kind of a volume, which determines who creates and deletes its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sort {
+pub enum VolumeKind {
     /// Managed by the primary node, on its own disk.
     Local,
     /// Managed by the primary node, on an NFS server. Pods may run anywhere.
@@ -36,7 +36,7 @@ pub enum Sort {
     Foreign,
 }
 
-impl Sort {
+impl VolumeKind {
     fn word(self) -> &'static str {
         match self {
             Self::Local => "local",
@@ -52,7 +52,7 @@ pub struct VolumeBinding {
     /// The volume's name. The PersistentVolume may not exist yet.
     pub volume: String,
     /// The kind of volume.
-    pub sort: Sort,
+    pub sort: VolumeKind,
     /// The UID of the bound claim.
     pub claim: Option<Uid>,
     /// The primary node.
@@ -72,7 +72,7 @@ pub struct VolumeBinding {
 
 impl VolumeBinding {
     /// Creates a binding in generation 0.
-    pub fn new(volume: &str, sort: Sort, claim: Option<Uid>, primary: &str) -> Self {
+    pub fn new(volume: &str, sort: VolumeKind, claim: Option<Uid>, primary: &str) -> Self {
         let (volume, primary) = (volume.to_owned(), primary.to_owned());
         Self { volume, sort, claim, primary, generation: 0, to: None, forced: false, given_by: None, entry: None }
     }
@@ -131,7 +131,7 @@ impl VolumeBinding {
         let spec = entry.value()["spec"].take();
         Some(Self {
             volume: spec["holderIdentity"].as_str()?.to_owned(),
-            sort: [Sort::Local, Sort::Nfs, Sort::Foreign].into_iter().find(|sort| sort.word() == word)?,
+            sort: [VolumeKind::Local, VolumeKind::Nfs, VolumeKind::Foreign].into_iter().find(|sort| sort.word() == word)?,
             claim: label(CLAIM).and_then(|uid| uid.parse().ok()),
             primary: label(PRIMARY).unwrap_or_default(),
             generation: spec["leaseTransitions"].as_u64().unwrap_or_default().try_into().ok()?,

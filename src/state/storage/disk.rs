@@ -13,7 +13,7 @@ use skein_object::{Key, Quantity, kinds};
 use crate::store::class::NODE_LEASES;
 use crate::store::{Change, Entry, RETURNING, Snapshot, UNREACHABLE};
 
-use super::{Claim, VolumeBinding, Sort, Volume, update};
+use super::{Claim, VolumeBinding, VolumeKind, Volume, update};
 
 /// The Node annotation that holds the size of its volume disk. A node without it hosts no volumes.
 pub const CAPACITY: &str = "skein.dev/volume-capacity";
@@ -26,14 +26,14 @@ pub const VOLUMES_DAMAGED: &str = "VolumesDamaged";
 
 /// A parsed Node, seen as a volume host.
 #[derive(Clone, Debug)]
-pub struct Disk {
+pub struct StorageNode {
     /// The snapshot entry.
     pub entry: Arc<Entry>,
     /// The typed object.
     pub node: Node,
 }
 
-impl Disk {
+impl StorageNode {
     /// Looks up a node by name.
     pub fn of(view: &Snapshot, node: &str) -> Option<Self> {
         Self::read(view.get(&Key::cluster(&kinds::NODE, node))?)
@@ -126,7 +126,7 @@ impl Disk {
 
 /// Returns whether the node exists and is reachable.
 pub fn answers(view: &Snapshot, node: &str) -> bool {
-    Disk::of(view, node).is_some_and(|disk| disk.answers())
+    StorageNode::of(view, node).is_some_and(|disk| disk.answers())
 }
 
 /// Returns when the heartbeat Lease of a node expires. A machine whose Node was deleted counts as alive until then.
@@ -150,7 +150,7 @@ pub fn capacity(node: &Node) -> i64 {
 /// Returns the bytes of a node's capacity that are not allocated to volumes.
 pub fn free(view: &Snapshot, node: &Node) -> i64 {
     let bindings = VolumeBinding::of_node(view, node.metadata.name.as_deref().unwrap_or_default());
-    let sizes = bindings.filter(|binding| binding.sort == Sort::Local).filter_map(|binding| {
+    let sizes = bindings.filter(|binding| binding.sort == VolumeKind::Local).filter_map(|binding| {
         Volume::named(view, &binding.volume)
             .map(|volume| volume.size())
             .or_else(|| Some(Claim::with(view, binding.claim?)?.size()))

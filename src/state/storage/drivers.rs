@@ -10,7 +10,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::{Change, Snapshot};
 
-use super::{Claim, Sort, Volume, copies, create, items, report, text, update};
+use super::{Claim, VolumeKind, Volume, copies, create, items, report, text, update};
 
 /// The claim condition with which a driver's resizer leaves the file system expansion to the node.
 const RESIZE_PENDING: &str = "FileSystemResizePending";
@@ -35,7 +35,7 @@ pub fn spec(view: &Snapshot, name: &str) -> Value {
 
 /// Returns the key of the VolumeAttachment for a volume and node, named as upstream does; `None` if none is required.
 pub fn attachment(view: &Snapshot, volume: &Volume, node: &str) -> Option<Key> {
-    let csi = volume.object["spec"].get("csi").filter(|_| volume.sort() == Sort::Foreign)?;
+    let csi = volume.object["spec"].get("csi").filter(|_| volume.sort() == VolumeKind::Foreign)?;
     let hash = hex::encode(Sha256::digest([text(&csi["volumeHandle"]), text(&csi["driver"]), node].concat()));
     let is_needed = spec(view, text(&csi["driver"]))["attachRequired"] != false;
     is_needed.then(|| Key::cluster(&kinds::VOLUME_ATTACHMENT, format!("csi-{hash}")))

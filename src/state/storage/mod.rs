@@ -34,8 +34,8 @@ use skein_object::{Key, Kind, Quantity, Selector, kinds};
 
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
-pub use claim::{CLAIM_PROTECTION, Claim, PROMOTE, Source};
-pub use deed::{VolumeBinding, PRIMARY, Sort};
+pub use claim::{CLAIM_PROTECTION, Claim, PROMOTE, DataSource};
+pub use deed::{VolumeBinding, PRIMARY, VolumeKind};
 pub use volume::{VOLUME_PROTECTION, Volume};
 
 /// Adds the protection finalizer to a claim or volume, and the default class to a claim without one.

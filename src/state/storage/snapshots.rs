@@ -15,7 +15,7 @@ use skein_object::{Key, Kind, Quantity, kinds};
 
 use crate::store::{Change, Entry, Snapshot};
 
-use super::{Claim, PRIMARY, Source, Volume, is_deleted, labelled, report, text};
+use super::{Claim, PRIMARY, DataSource, Volume, is_deleted, labelled, report, text};
 
 /// The snapshot API group.
 pub const GROUP: &str = "snapshot.storage.k8s.io";
@@ -112,10 +112,10 @@ pub fn failed(snapshot: &Entry, why: &str) -> Change {
 }
 
 /// Looks up a ready snapshot as the data source for a new volume.
-pub(super) fn source(view: &Snapshot, namespace: &str, name: &str) -> Option<Source> {
+pub(super) fn source(view: &Snapshot, namespace: &str, name: &str) -> Option<DataSource> {
     let content = content(view, find(view, "VolumeSnapshot", namespace, name)?)?;
     let size = content.value()["status"]["restoreSize"].as_i64()?;
-    Some(Source { name: content.key.name.clone(), generation: None, primary: content.labels.get(PRIMARY)?.clone(), size })
+    Some(DataSource { name: content.key.name.clone(), generation: None, primary: content.labels.get(PRIMARY)?.clone(), size })
 }
 
 /// Lists the contents of a node that are to be deleted.

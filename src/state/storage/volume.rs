@@ -13,7 +13,7 @@ use skein_object::{Key, fit, kinds};
 use crate::store::{Change, Entry, Snapshot};
 
 use super::class::{self, Class};
-use super::{Claim, VolumeBinding, PRIMARY, Sort, bytes, create, is_deleted, text};
+use super::{Claim, VolumeBinding, PRIMARY, VolumeKind, bytes, create, is_deleted, text};
 
 /// The finalizer that keeps a volume while it is bound and, if its data is to be deleted, until that is done.
 pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
@@ -51,13 +51,13 @@ impl Volume {
     }
 
     /// Returns the kind of provisioner that created the volume; `None` if it was created manually.
-    pub fn made_as(&self) -> Option<Sort> {
+    pub fn made_as(&self) -> Option<VolumeKind> {
         self.object["metadata"]["annotations"][PROVISIONED_BY].as_str().map(class::sort_of)
     }
 
     /// Returns the kind of volume.
-    pub fn sort(&self) -> Sort {
-        self.made_as().unwrap_or(Sort::Foreign)
+    pub fn sort(&self) -> VolumeKind {
+        self.made_as().unwrap_or(VolumeKind::Foreign)
     }
 
     /// Returns the UID of the claim that the volume is or was bound to.
@@ -93,7 +93,7 @@ impl Volume {
 
     /// Returns whether the primary should delete the volume's data.
     pub fn is_doomed(&self, view: &Snapshot) -> bool {
-        self.sort() != Sort::Foreign && self.policy() == "Delete" && self.is_released(view)
+        self.sort() != VolumeKind::Foreign && self.policy() == "Delete" && self.is_released(view)
     }
 
     /// Returns whether the volume's node affinity allows a node.
@@ -105,7 +105,7 @@ impl Volume {
     /// Reconstructs the binding from the volume's metadata. Backups contain no Leases, and users can delete them.
     pub fn recorded_binding(&self) -> Option<VolumeBinding> {
         let generation = text(&self.object["metadata"]["annotations"][GENERATION]).parse().ok()?;
-        Some(VolumeBinding { generation, ..VolumeBinding::new(self.name(), Sort::Local, None, self.entry.labels.get(PRIMARY)?) })
+        Some(VolumeBinding { generation, ..VolumeBinding::new(self.name(), VolumeKind::Local, None, self.entry.labels.get(PRIMARY)?) })
     }
 
     /// Records a binding's primary and generation in a local volume's metadata and node affinity.
@@ -127,7 +127,7 @@ impl Volume {
                 "storageClassName": claim.class_name(), "volumeMode": "Filesystem",
             },
         });
-        if binding.sort == Sort::Local {
+        if binding.sort == VolumeKind::Local {
             object["spec"]["csi"] = json!({"driver": LOCAL, "volumeHandle": binding.volume});
             if let Some(parameters) = class.get("parameters") {
                 object["spec"]["csi"]["volumeAttributes"] = parameters.clone();

@@ -12,7 +12,7 @@ use skein_base::ids::NodeId;
 use skein_object::Key;
 
 use super::document::{Chunk, Delta, Hash, Leaf, Leaves, ListKeys, Segment, Shape, flatten, inflate, leaves, path};
-use super::record::{Credit, Record};
+use super::record::{Attribution, Record};
 use super::state::Store;
 
 /// The number of hexadecimal digits in a change's short name.
@@ -26,7 +26,7 @@ pub struct Edit {
     /// The node that signed the change.
     pub node: NodeId,
     /// The change's attribution.
-    pub credit: Credit,
+    pub credit: Attribution,
     /// Whether the change created the object.
     pub birth: bool,
     /// The modified fields, sorted by path.
@@ -43,7 +43,7 @@ pub struct FieldEdit {
 
 /// The reason a change cannot be undone.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CannotUndo {
+pub enum UndoError {
     /// No change has this name.
     #[error("the object has no change {0}: see its history")]
     Unknown(String),
@@ -153,11 +153,11 @@ pub fn undo(
     edits: &[Edit],
     name: &str,
     force: bool,
-) -> Result<Value, CannotUndo> {
+) -> Result<Value, UndoError> {
     let at = find(edits, name)?;
     let edit = &edits[at];
     if edit.birth {
-        return Err(CannotUndo::Birth(edit.name()));
+        return Err(UndoError::Birth(edit.name()));
     }
     let shape = Shape { kind: key.kind, list_keys };
     let mut now = flatten(shape, shown);
@@ -170,25 +170,25 @@ pub fn undo(
             continue;
         }
         if current != field.after.as_ref() && !force {
-            return Err(CannotUndo::Touched { field: field.field(), later: later(&edits[at + 1..], &field.path) });
+            return Err(UndoError::Touched { field: field.field(), later: later(&edits[at + 1..], &field.path) });
         }
         delta.push((field.path.clone(), field.before.clone()));
     }
     if delta.is_empty() {
-        return Err(CannotUndo::Nothing(edit.name()));
+        return Err(UndoError::Nothing(edit.name()));
     }
     leaves::apply(&mut now, delta);
     Ok(inflate(shape, &now))
 }
 
-fn find(edits: &[Edit], name: &str) -> Result<usize, CannotUndo> {
+fn find(edits: &[Edit], name: &str) -> Result<usize, UndoError> {
     let wanted = name.to_ascii_lowercase();
     let mut found =
         (0..edits.len()).filter(|at| !wanted.is_empty() && hex::encode(edits[*at].hash).starts_with(&wanted));
     match (found.next(), found.next()) {
         (Some(at), None) => Ok(at),
-        (Some(_), Some(_)) => Err(CannotUndo::Ambiguous(name.to_owned())),
-        (None, _) => Err(CannotUndo::Unknown(name.to_owned())),
+        (Some(_), Some(_)) => Err(UndoError::Ambiguous(name.to_owned())),
+        (None, _) => Err(UndoError::Unknown(name.to_owned())),
     }
 }
 

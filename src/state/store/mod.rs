@@ -97,22 +97,22 @@ mod view;
 mod tests;
 
 pub use change::{
-    After, Author, Change, Committed, Decision, DeleteOptions, MAX_OBJECT_BYTES, Precondition, Propagation, Rejected,
+    QuorumEffect, Author, Change, Committed, QuorumWrite, DeleteOptions, MAX_OBJECT_BYTES, Precondition, Propagation, Rejected,
     has_random_uid,
 };
-pub use conflicts::{Orders, displaced};
+pub use conflicts::{Resolution, displaced};
 pub use document::{DocumentError, ListKeys};
-pub use epoch::Overgrown;
-pub use history::{CannotUndo, Edit, FieldEdit, undo};
+pub use epoch::CompactionCandidate;
+pub use history::{UndoError, Edit, FieldEdit, undo};
 pub use intake::{MergeError, Merged, Quarantined};
 pub use open::{OpenReport, Refusal};
-pub use parts::{Birth, Mark, Slot};
+pub use parts::{Birth, DeletionMark, Slot};
 pub use peers::{Index, PARTS, Range, Sum};
-pub use record::{Credit, MAX_RECORD_BYTES, RecordError, RecordId, Verified};
+pub use record::{Attribution, MAX_RECORD_BYTES, RecordError, RecordId, Verified};
 pub use restore::{Restored, restore};
-pub use secrets::{Keys, Want};
+pub use secrets::{SecretKeys, SecretTask};
 pub use state::{Batch, Config, News, Receipt, Store, Ticket};
-pub use tombstones::{Displaced, Watermark, WatermarkProgress, How, RETAINED_WATERMARKS};
+pub use tombstones::{Displaced, Watermark, WatermarkProgress, DisplacedKind, RETAINED_WATERMARKS};
 pub use view::{
     Entry, NODE_UNREACHABLE, RETURNING, Reach, Snapshot, TooOld, UNREACHABLE, WatchEvent, snapshot, visits,
 };

@@ -14,13 +14,13 @@ use skein_object::Key;
 
 use super::conflicts::settle;
 use super::document::{DocumentError, Shape, inflate};
-use super::epoch::{Epoch, Found, NoImage, assemble};
+use super::epoch::{Epoch, ChangeRecord, ImageError, assemble};
 use super::intake::{merge_mark, merge_client_status};
 use super::parts::{Object, Parts, Register, Slot, Stamp, to_json};
 use super::record::{Body, Record, RecordError, bounds};
-use super::secrets::Keys;
+use super::secrets::SecretKeys;
 use super::state::{Config, Store, entry_of};
-use super::tombstones::{Batches, Manifests, Tombstone, Tombstones};
+use super::tombstones::{GcState, Manifests, Tombstone, Tombstones};
 use super::view::Revisions;
 
 /// A summary of the records loaded from disk.
@@ -47,14 +47,14 @@ pub struct Refusal {
 
 /// The records of one object.
 #[derive(Default)]
-struct Pile {
+struct ObjectRecords {
     epochs: Vec<Epoch>,
     indexes: Vec<usize>,
-    changes: Vec<Found>,
+    changes: Vec<ChangeRecord>,
     others: Vec<(usize, Record)>,
 }
 
-impl Pile {
+impl ObjectRecords {
     /// Returns the object's key according to the first record that has one.
     fn key(&self) -> Option<&Key> {
         let changes = self.changes.iter().filter_map(|found| found.birth.as_ref());
@@ -68,22 +68,22 @@ impl Store {
     ///
     /// The first batch carries a new revision ceiling. Changes made before that batch is durable are published with it.
     pub fn open(config: Config, records: impl IntoIterator<Item = Vec<u8>>, now: Now) -> (Self, OpenReport) {
-        Self::open_with(config, Keys::default(), false, records, now)
+        Self::open_with(config, SecretKeys::default(), false, records, now)
     }
 
     /// Like [`Store::open`], but with the keys for Secrets. A worker's store never completes a deletion itself; it
     /// waits for a trusted member's tombstone.
     pub fn open_with(
         mut config: Config,
-        keys: Keys,
+        keys: SecretKeys,
         is_worker: bool,
         records: impl IntoIterator<Item = Vec<u8>>,
         now: Now,
     ) -> (Self, OpenReport) {
         let mut report = OpenReport::default();
-        let (mut piles, mut unknown_records) = (BTreeMap::<Uid, Pile>::new(), Vec::new());
+        let (mut piles, mut unknown_records) = (BTreeMap::<Uid, ObjectRecords>::new(), Vec::new());
         let (mut ceiling, mut ceiling_record) = (0, None);
-        let (mut tombstones, mut sealed) = (Tombstones::default(), Batches::default());
+        let (mut tombstones, mut sealed) = (Tombstones::default(), GcState::default());
         let mut manifests = Manifests::default();
         for (index, raw) in records.into_iter().enumerate() {
             report.records += 1;
@@ -189,7 +189,7 @@ impl Store {
         self.snapshot.set_lost(false);
     }
 
-    fn open_object(&mut self, uid: Uid, pile: Pile, report: &mut OpenReport) {
+    fn open_object(&mut self, uid: Uid, pile: ObjectRecords, report: &mut OpenReport) {
         let name = pile.key().map(ToString::to_string);
         let mut refuse = |index: usize, reason: &str| {
             let reason = format!("object {}: {reason}", name.as_ref().unwrap_or(&uid.to_string()));
@@ -205,16 +205,16 @@ impl Store {
             let found = &pile.changes[*at];
             match why {
                 // The change is obsolete, but the WAL has not been rewritten since.
-                NoImage::TooLate => {}
-                NoImage::Missing if found.base < made.epoch.as_ref().map(|epoch| epoch.name) => {
+                ImageError::TooLate => {}
+                ImageError::Missing if found.base < made.epoch.as_ref().map(|epoch| epoch.name) => {
                     // A late change that was already waiting before the restart.
                     made.former.push(Arc::clone(&found.record));
                     if let Ok(record) = Record::read(Arc::clone(&found.record)) {
                         self.waiting.push(uid, record);
                     }
                 }
-                NoImage::Missing => refuse(pile.indexes[*at], "a change that it depends on is missing or invalid"),
-                NoImage::Unreadable => refuse(pile.indexes[*at], "it has an unreadable operation"),
+                ImageError::Missing => refuse(pile.indexes[*at], "a change that it depends on is missing or invalid"),
+                ImageError::Unreadable => refuse(pile.indexes[*at], "it has an unreadable operation"),
             }
         }
         let shape = Shape { kind: birth.key.kind, list_keys: self.list_keys };
@@ -290,13 +290,13 @@ impl Store {
     }
 }
 
-fn sort(piles: &mut BTreeMap<Uid, Pile>, index: usize, record: Record) -> Result<(), String> {
+fn sort(piles: &mut BTreeMap<Uid, ObjectRecords>, index: usize, record: Record) -> Result<(), String> {
     let Some(uid) = record.body.uid() else { return Ok(()) };
     let named = |e: DocumentError| format!("object {uid}: {e}");
     let pile = piles.entry(uid).or_default();
     if let Some((_, epoch)) = Epoch::of(&record) {
         pile.epochs.push(epoch.map_err(named)?);
-    } else if let Some(found) = Found::of(&record) {
+    } else if let Some(found) = ChangeRecord::of(&record) {
         pile.changes.push(found.map_err(named)?);
         pile.indexes.push(index);
     } else {

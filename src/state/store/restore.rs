@@ -16,7 +16,7 @@ use skein_base::time::Now;
 use skein_object::{Key, kinds};
 
 use super::document::{Actor, Document, flatten};
-use super::epoch::{Clock, Decision, Epoch, Serial};
+use super::epoch::{VectorClock, EpochDecision, Epoch, Serial};
 use super::parts::{Object, Parts, observation, phase};
 use super::record::{Draft, Record, RecordWriter};
 use super::state::{Config, Store};
@@ -91,10 +91,10 @@ fn afresh(record_writer: &mut RecordWriter, store: &Store, uid: Uid, object: &Ob
     let this = Serial { author: record_writer.node, incarnation: record_writer.incarnation, seq: record_writer.peek_seq() };
     let delta = leaves.into_iter().map(|(path, leaf)| (path, Some(leaf))).collect();
     let written = Document::default().write_once(&Actor::of_birth(uid, number, &[this]), delta);
-    let mut clock = Clock::default();
+    let mut clock = VectorClock::default();
     clock.raise(this, 0);
     let decision =
-        Decision { number, former: None, heads: vec![this], clock, generation: parts.spec_changes, chunk: 0..0 };
+        EpochDecision { number, former: None, heads: vec![this], clock, generation: parts.spec_changes, chunk: 0..0 };
     record_writer.write(Draft::Epoch(uid, &parts.birth, &decision, &written.chunk)).to_vec()
 }
 

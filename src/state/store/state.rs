@@ -16,17 +16,17 @@ use skein_base::ids::{NodeId, PersistId, Revision, Uid};
 use skein_base::time::Now;
 use skein_object::{Key, kinds};
 
-use super::change::{Allocations, Committed, Decided, Precondition, Rejected};
-use super::conflicts::{Disorder, Notices};
+use super::change::{Allocations, Committed, QuorumObjects, Precondition, Rejected};
+use super::conflicts::{Unresolved, Notices};
 use super::document::{Actor, Cache, ListKeys, Shape};
-use super::epoch::Pending;
-use super::intake::{Quarantine, Waiting};
-use super::parts::{HybridClock, Names, Object, Register, observation, render};
-use super::peers::{Index, Untold};
+use super::epoch::EpochState;
+use super::intake::{Quarantine, WaitQueue};
+use super::parts::{HybridClock, NameIndex, Object, Register, observation, render};
+use super::peers::{Index, PendingNews};
 use super::record::{Draft, Outbox, RecordWriter};
-use super::secrets::Keys;
-use super::tombstones::{Batches, Manifests, Tombstones};
-use super::view::{Entry, Ephemerals, Projections, Revisions, Sights, Snapshot, Steps};
+use super::secrets::SecretKeys;
+use super::tombstones::{GcState, Manifests, Tombstones};
+use super::view::{Entry, Ephemerals, Projections, Revisions, Reachability, Snapshot, PublishQueue};
 
 /// The node-specific settings of a store.
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ pub struct Store {
 
     // Owned by `parts` and `document`.
     pub(super) objects: BTreeMap<Uid, Object>,
-    pub(super) names: Names,
+    pub(super) names: NameIndex,
     pub(super) clock: HybridClock,
     pub(super) documents: Cache,
 
@@ -111,44 +111,44 @@ pub struct Store {
 
     // Owned by `change`.
     pub(super) allocations: Allocations,
-    pub(super) decided: Decided,
+    pub(super) decided: QuorumObjects,
 
     // Owned by `intake`.
-    pub(super) waiting: Waiting,
+    pub(super) waiting: WaitQueue,
     /// Records that are validly signed but invalid.
     pub(super) quarantine: Quarantine,
 
     // Owned by `epoch`.
-    pub(super) epochs: Pending,
+    pub(super) epochs: EpochState,
 
     // Owned by `conflicts`.
-    pub(super) disorder: Disorder,
+    pub(super) disorder: Unresolved,
     pub(super) notices: Notices,
 
     // Owned by `tombstones`.
     pub(super) tombstones: Tombstones,
     /// The state of tombstone garbage collection.
-    pub(super) batches: Batches,
+    pub(super) batches: GcState,
     pub(super) manifests: Manifests,
 
     // Owned by `peers`.
     /// Records waiting to be broadcast.
-    pub(super) news: Untold,
+    pub(super) news: PendingNews,
     /// The records that peers should have.
     pub(super) held: Index,
 
     // Owned by `secrets`.
-    pub(super) keys: Keys,
+    pub(super) keys: SecretKeys,
     /// Whether this node is a worker, from which peers accept only observations and Events.
     pub(super) is_worker: bool,
     // Owned by `view`.
     pub(super) snapshot: Snapshot,
     pub(super) revisions: Revisions,
-    pub(super) steps: Steps,
+    pub(super) steps: PublishQueue,
     pub(super) ephemerals: Ephemerals,
     pub(super) projections: Projections,
     /// The reachability of nodes.
-    pub(super) sights: Sights,
+    pub(super) sights: Reachability,
 }
 
 impl Store {
@@ -162,27 +162,27 @@ impl Store {
             now,
             clock: HybridClock::default(),
             objects: BTreeMap::new(),
-            names: Names::default(),
+            names: NameIndex::default(),
             tombstones: Tombstones::default(),
-            batches: Batches::default(),
+            batches: GcState::default(),
             manifests: Manifests::default(),
             allocations: Allocations::new(config.service_range, config.node_ports, config.reserved_addresses),
             documents: Cache::default(),
             ephemerals: Ephemerals::default(),
             projections: Projections::default(),
-            decided: Decided::default(),
-            sights: Sights::default(),
-            waiting: Waiting::default(),
+            decided: QuorumObjects::default(),
+            sights: Reachability::default(),
+            waiting: WaitQueue::default(),
             quarantine: Quarantine::default(),
-            epochs: Pending::default(),
+            epochs: EpochState::default(),
             unknown_records: Vec::new(),
             outbox: Outbox::default(),
-            news: Untold::default(),
+            news: PendingNews::default(),
             notices: Notices::default(),
             held: Index::default(),
-            disorder: Disorder::new(now.mono),
-            steps: Steps::default(),
-            keys: Keys::default(),
+            disorder: Unresolved::new(now.mono),
+            steps: PublishQueue::default(),
+            keys: SecretKeys::default(),
             is_worker: false,
         }
     }

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use skein_base::ids::Uid;
 use skein_io::safe_fs::unless_gone;
-use skein_kubelet::lasting::Csi;
+use skein_kubelet::lasting::CsiVolume;
 
 use super::locks::Locks;
 
@@ -82,7 +82,7 @@ impl Drivers {
     }
 
     /// Stages and publishes a volume for a pod whose symlink will be at `link`. Returns the target path.
-    pub async fn publish(&self, pod: Uid, csi: &Csi, place: &Path) -> io::Result<PathBuf> {
+    pub async fn publish(&self, pod: Uid, csi: &CsiVolume, place: &Path) -> io::Result<PathBuf> {
         let (socket, _lock) = (self.socket(&csi.driver)?, self.locks.lock(&csi.handle).await);
         let Capabilities { all } = call(&socket, "/csi.v1.Node/NodeGetCapabilities", ()).await?;
         let can = |value| all.iter().any(|one| one.rpc == Some(Number { value }));
@@ -97,7 +97,7 @@ impl Drivers {
         let draft = place.with_extension("csi-new");
         fs::write(&draft, serde_json::to_vec(&record)?)?;
         fs::rename(draft, place.with_extension("csi"))?;
-        let Csi { handle: volume, attached, context, read_only, publish_secret: secrets, .. } = csi.clone();
+        let CsiVolume { handle: volume, attached, context, read_only, publish_secret: secrets, .. } = csi.clone();
         let (access, staging) =
             (Some(access(csi, can(SINGLE_NODE_MULTI_WRITER))), record.staging.as_deref().map(text).unwrap_or_default());
         let publish =
@@ -144,7 +144,7 @@ impl Drivers {
 }
 
 /// Builds the volume capability. `counts_writers` is whether the driver supports `SINGLE_NODE_MULTI_WRITER`.
-fn access(csi: &Csi, counts_writers: bool) -> Access {
+fn access(csi: &CsiVolume, counts_writers: bool) -> Access {
     let value = match &*csi.mode {
         "ReadOnlyMany" => 3,
         "ReadWriteMany" => 5,

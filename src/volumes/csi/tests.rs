@@ -43,8 +43,8 @@ fn drivers(dir: &Path) -> Drivers {
     drivers
 }
 
-fn volume(driver: &str) -> Csi {
-    Csi { driver: driver.into(), handle: "media".into(), ..Csi::default() }
+fn volume(driver: &str) -> CsiVolume {
+    CsiVolume { driver: driver.into(), handle: "media".into(), ..CsiVolume::default() }
 }
 
 fn pod() -> Uid {

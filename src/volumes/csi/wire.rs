@@ -10,7 +10,7 @@ use tokio::net::UnixStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use skein_io::safe_fs;
-use skein_kubelet::lasting::Texts;
+use skein_kubelet::lasting::StringMap;
 
 /// Timeout for a driver call, the same as the kubelet's.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -83,7 +83,7 @@ pub struct NodeInfo {
 #[derive(Clone, PartialEq, Message)]
 pub struct Topology {
     #[prost(btree_map = "string, string", tag = "1")]
-    pub segments: Texts,
+    pub segments: StringMap,
 }
 
 /// `NodeGetCapabilitiesResponse`.
@@ -131,15 +131,15 @@ pub struct Stage {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(btree_map = "string, string", tag = "2")]
-    pub attached: Texts,
+    pub attached: StringMap,
     #[prost(string, tag = "3")]
     pub staging: String,
     #[prost(message, tag = "4")]
     pub access: Option<Access>,
     #[prost(btree_map = "string, string", tag = "5")]
-    pub secrets: Texts,
+    pub secrets: StringMap,
     #[prost(btree_map = "string, string", tag = "6")]
-    pub context: Texts,
+    pub context: StringMap,
 }
 
 /// `NodePublishVolumeRequest`.
@@ -148,7 +148,7 @@ pub struct Publish {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(btree_map = "string, string", tag = "2")]
-    pub attached: Texts,
+    pub attached: StringMap,
     #[prost(string, tag = "3")]
     pub staging: String,
     #[prost(string, tag = "4")]
@@ -158,9 +158,9 @@ pub struct Publish {
     #[prost(bool, tag = "6")]
     pub read_only: bool,
     #[prost(btree_map = "string, string", tag = "7")]
-    pub secrets: Texts,
+    pub secrets: StringMap,
     #[prost(btree_map = "string, string", tag = "8")]
-    pub context: Texts,
+    pub context: StringMap,
 }
 
 /// `NodeUnpublishVolumeRequest` and `NodeUnstageVolumeRequest`.

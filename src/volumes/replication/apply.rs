@@ -14,8 +14,8 @@ use rustix::io::Errno;
 
 use skein_io::safe_fs::{self, unless_gone};
 
-use super::item::Shape;
-use super::wire::{Step, at, nonsense};
+use super::item::EntryKind;
+use super::wire::{FileOp, at, nonsense};
 
 /// Maximum number of files and directories that are fsynced individually.
 const MAX_INDIVIDUAL_FSYNCS: usize = 64;
@@ -37,7 +37,7 @@ impl Tree {
         Ok(Self { root, heap, open: None, touched: BTreeSet::new() })
     }
 
-    pub fn apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {
+    pub fn apply(&mut self, path: &[u8], step: &FileOp) -> io::Result<()> {
         if self.touched.len() <= MAX_INDIVIDUAL_FSYNCS {
             let dir = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or_default()];
             self.touched.extend([path.to_vec(), [dir, b"/."].concat()]);
@@ -67,14 +67,14 @@ impl Tree {
         Ok(rustix::fs::syncfs(File::open(safe_fs::itself(&self.root))?)?)
     }
 
-    fn try_apply(&mut self, path: &[u8], step: &Step) -> io::Result<()> {
+    fn try_apply(&mut self, path: &[u8], step: &FileOp) -> io::Result<()> {
         match step {
-            Step::Resize(size) => self.file(path)?.set_len(*size),
-            Step::Write(offset, bytes) => self.file(path)?.write_all_at(bytes, *offset),
-            Step::Clear(offset, length) => clear(self.file(path)?, *offset, *length),
-            Step::Finish(attributes) => attributes.write(&self.find(path)?.1),
-            Step::Remove => self.remove(&self.find(path)?.1),
-            Step::Make(shape) => self.make(&self.find(path)?.1, shape),
+            FileOp::Resize(size) => self.file(path)?.set_len(*size),
+            FileOp::Write(offset, bytes) => self.file(path)?.write_all_at(bytes, *offset),
+            FileOp::Clear(offset, length) => clear(self.file(path)?, *offset, *length),
+            FileOp::Finish(attributes) => attributes.write(&self.find(path)?.1),
+            FileOp::Remove => self.remove(&self.find(path)?.1),
+            FileOp::Make(shape) => self.make(&self.find(path)?.1, shape),
         }
     }
 
@@ -113,14 +113,14 @@ impl Tree {
         }
     }
 
-    fn make(&mut self, place: &Path, shape: &Shape) -> io::Result<()> {
+    fn make(&mut self, place: &Path, shape: &EntryKind) -> io::Result<()> {
         self.remove(place)?;
         match shape {
-            Shape::Dir => fs::create_dir(place),
-            Shape::File(size) => File::create_new(place)?.set_len(*size),
-            Shape::Symlink(target) => symlink(OsStr::from_bytes(target), place),
-            Shape::Link(first) => fs::hard_link(&self.find(first)?.1, place),
-            Shape::Special(kind, device) => {
+            EntryKind::Dir => fs::create_dir(place),
+            EntryKind::File(size) => File::create_new(place)?.set_len(*size),
+            EntryKind::Symlink(target) => symlink(OsStr::from_bytes(target), place),
+            EntryKind::Link(first) => fs::hard_link(&self.find(first)?.1, place),
+            EntryKind::Special(kind, device) => {
                 Ok(mknodat(CWD, place, FileType::from_raw_mode(*kind), Mode::empty(), *device)?)
             }
         }

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 
 use super::cores;
 use super::index::{Rows, key};
-use super::wire::Step;
+use super::wire::FileOp;
 
 /// The unit of comparison and transfer: one PostgreSQL page. Its hash takes about 1/500 of that.
 const BLOCK_BYTES: usize = 8 << 10;
@@ -31,7 +31,7 @@ struct Segment {
 
 /// The operations and new hashes for one segment.
 struct Difference {
-    steps: Vec<Step>,
+    steps: Vec<FileOp>,
     hashes: Vec<u8>,
 }
 
@@ -42,7 +42,7 @@ pub fn compare(
     path: &[u8],
     (file, size): (&File, u64),
     threads: usize,
-    mut send: impl FnMut(Step) -> io::Result<()>,
+    mut send: impl FnMut(FileOp) -> io::Result<()>,
 ) -> io::Result<()> {
     let (mut buffers, mut from) = (vec![Vec::new(); threads], 0);
     let (most, key) = (if threads > 1 { BATCH_SEGMENTS } else { 1 }, |number: u64| key(path, &number.to_be_bytes()));
@@ -81,8 +81,8 @@ impl Segment {
         for run in news.chunk_by(PartialEq::eq) {
             let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK_BYTES)], start + at as u64);
             match run[0] {
-                Some(true) => steps.push(Step::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment"))),
-                Some(false) => steps.push(Step::Write(offset, piece.to_vec().into())),
+                Some(true) => steps.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment"))),
+                Some(false) => steps.push(FileOp::Write(offset, piece.to_vec().into())),
                 None => {}
             }
             at += piece.len();

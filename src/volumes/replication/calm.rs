@@ -28,14 +28,14 @@ pub type Unchanged = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
 
 /// The directory digests recorded by one pass.
 #[derive(Default)]
-pub struct Calm {
+pub struct DirDigests {
     /// A random key per pass, so that collisions cannot be crafted.
     key: RandomState,
     sums: Vec<(Vec<u8>, u64)>,
     bytes: usize,
 }
 
-impl Calm {
+impl DirDigests {
     /// Adds an entry to a directory's digest, with `.` for the directory itself. The order does not matter.
     pub fn add(&self, sum: u64, name: &[u8], found: &Metadata) -> u64 {
         // A subdirectory has its own digest.

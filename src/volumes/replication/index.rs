@@ -9,7 +9,7 @@ use std::path::Path;
 
 use redb::{Database, ReadableTable as _, Table, TableDefinition};
 
-use super::item::Item;
+use super::item::IndexEntry;
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows-1");
 /// Size of the in-process cache. The kernel caches the rest.
@@ -81,12 +81,12 @@ impl Rows<'_> {
             .map_err(Error::other)
     }
 
-    pub fn item(&self, key: &[u8]) -> io::Result<Option<Item>> {
+    pub fn item(&self, key: &[u8]) -> io::Result<Option<IndexEntry>> {
         let row = self.table.get(key).map_err(Error::other)?;
         row.map(|row| minicbor::decode(row.value()).map_err(Error::other)).transpose()
     }
 
-    pub fn set_item(&mut self, key: &[u8], item: &Item) -> io::Result<()> {
+    pub fn set_item(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
         self.set(key, &minicbor::to_vec(item).map_err(Error::other)?)
     }
 

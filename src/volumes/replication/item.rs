@@ -21,7 +21,7 @@ const CTIME_GRANULARITY_NANOS: i128 = 1_100_000_000;
 
 /// The type of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Shape {
+pub enum EntryKind {
     #[n(0)]
     Dir,
     /// A regular file of the given size.
@@ -37,7 +37,7 @@ pub enum Shape {
     Special(#[n(0)] u32, #[n(1)] u64),
 }
 
-impl Shape {
+impl EntryKind {
     pub fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
         Ok(match found.file_type() {
             kind if kind.is_dir() => Self::Dir,
@@ -128,9 +128,9 @@ impl Stamp {
 
 /// The index entry for one name.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Item {
+pub struct IndexEntry {
     #[n(0)]
-    pub shape: Shape,
+    pub shape: EntryKind,
     /// `None` for a directory's entry in its parent, and for additional hard links.
     #[n(1)]
     pub attributes: Option<Attributes>,
@@ -139,10 +139,10 @@ pub struct Item {
     pub stamp: Option<Stamp>,
 }
 
-impl Item {
+impl IndexEntry {
     /// Returns whether the entry is unchanged. The stamp alone is not enough: a write sets the ctime when it starts,
     /// and a long one keeps growing the file for seconds.
     pub fn is_as(&self, found: &Metadata) -> bool {
-        self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.shape == Shape::File(found.len()))
+        self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.shape == EntryKind::File(found.len()))
     }
 }

@@ -39,6 +39,6 @@ mod wire;
 mod tests;
 
 pub use index::Index;
-pub use replica::{Replica, State};
-pub use round::{Freeze, Report, SyncJob, Thaw, nobody_writes};
+pub use replica::{Replica, ReplicaState};
+pub use round::{Freeze, SyncReport, SyncJob, Thaw, nobody_writes};
 pub use wire::{fuzz, refusal};

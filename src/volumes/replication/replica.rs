@@ -23,9 +23,9 @@ use skein_io::safe_fs::{self, unless_gone};
 
 use super::apply::Tree;
 use super::index::{Index, nameless};
-use super::item::Shape;
-use super::scan::{Mode, Scan};
-use super::wire::{Message, Step, VERSION, at, check_version, nonsense, refusal};
+use super::item::EntryKind;
+use super::scan::{ScanMode, Scan};
+use super::wire::{Message, FileOp, VERSION, at, check_version, nonsense, refusal};
 
 /// Number of bytes between free space checks.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
@@ -41,7 +41,7 @@ const HUGE_FILE_BYTES: u64 = 1 << 40;
 
 /// The state file of a complete replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
+pub struct ReplicaState {
     /// The ID of the last sync; `None` for a demoted primary.
     #[serde(rename = "round")]
 pub sync_id: Option<u64>,
@@ -55,7 +55,7 @@ pub struct Replica(pub PathBuf);
 
 /// State of an incoming sync.
 #[derive(Default)]
-struct Coming {
+struct IncomingSync {
     pass: Option<BufWriter<File>>,
     passes: usize,
     /// Bytes that the operations may need, and that value at the last free space check.
@@ -70,7 +70,7 @@ impl Replica {
     }
 
     /// Reads the state; `None` unless the replica is complete.
-    pub fn state(&self) -> Option<State> {
+    pub fn state(&self) -> Option<ReplicaState> {
         read_state(&self.0).filter(|_| self.data().is_dir())
     }
 
@@ -157,7 +157,7 @@ impl Replica {
     fn converse(&self, input: &mut impl BufRead, mut out: &UnixStream) -> io::Result<()> {
         self.prepare()?;
         self.settle()?;
-        let (state, mut coming, mut tree) = (self.state(), Coming::default(), Tree::open(&self.data())?);
+        let (state, mut coming, mut tree) = (self.state(), IncomingSync::default(), Tree::open(&self.data())?);
         let had = state.and_then(|state| state.sync_id);
         out.write_all(&Message::Has(had, Some(VERSION)).frame())?;
         let sync_id = loop {
@@ -190,7 +190,7 @@ impl Replica {
         out.write_all(&Message::Done.frame())
     }
 
-    fn journal<'a>(&self, coming: &'a mut Coming) -> io::Result<&'a mut BufWriter<File>> {
+    fn journal<'a>(&self, coming: &'a mut IncomingSync) -> io::Result<&'a mut BufWriter<File>> {
         let pass = coming.pass.take().map(Ok).unwrap_or_else(|| {
             coming.passes += 1;
             fs::create_dir_all(self.0.join("journal"))?;
@@ -200,10 +200,10 @@ impl Replica {
     }
 
     /// Rejects a sync early if space is short. Running out while the journal is applied would leave no usable replica.
-    fn check_space(&self, coming: &mut Coming, step: &Step, is_deferred: bool) -> io::Result<()> {
+    fn check_space(&self, coming: &mut IncomingSync, step: &FileOp, is_deferred: bool) -> io::Result<()> {
         coming.bytes += match step {
-            Step::Write(_, bytes) => bytes.len() as u64,
-            Step::Make(_) => PAGE,
+            FileOp::Write(_, bytes) => bytes.len() as u64,
+            FileOp::Make(_) => PAGE,
             _ => 0,
         };
         if coming.bytes == coming.looked || coming.looked > 0 && coming.bytes < coming.looked + SPACE_CHECK_BYTES {
@@ -226,10 +226,10 @@ impl Replica {
 
     /// Rejects an operation that this disk does not support although the source's does, such as a large xattr, before
     /// any file is touched.
-    fn rehearse(&self, step: &Step) -> io::Result<()> {
+    fn rehearse(&self, step: &FileOp) -> io::Result<()> {
         let tried = match step {
-            Step::Resize(size) | Step::Make(Shape::File(size)) if *size >= HUGE_FILE_BYTES => nameless(&self.0)?.set_len(*size),
-            Step::Finish(attributes) if !attributes.extended.is_empty() => {
+            FileOp::Resize(size) | FileOp::Make(EntryKind::File(size)) if *size >= HUGE_FILE_BYTES => nameless(&self.0)?.set_len(*size),
+            FileOp::Finish(attributes) if !attributes.extended.is_empty() => {
                 let stage = self.0.join("stage");
                 fs::create_dir_all(&stage)?;
                 attributes.write(&stage).and(fs::remove_dir(&stage))
@@ -243,7 +243,7 @@ impl Replica {
 
     fn describe(&self, mut out: impl Write) -> io::Result<()> {
         Index::passing(&self.0)?.with(|rows| {
-            Scan::new(rows, &mut io::sink(), Mode::Describe).run(&safe_fs::enter(&self.data())?)?;
+            Scan::new(rows, &mut io::sink(), ScanMode::Describe).run(&safe_fs::enter(&self.data())?)?;
             rows.each(|key, value| out.write_all(&Message::Row(key.to_vec().into(), value.to_vec().into()).frame()))
         })?;
         out.write_all(&Message::Done.frame())?;
@@ -270,13 +270,13 @@ fn is_for_good(error: &io::Error) -> bool {
     is_tampered_with || is_damaged || is_beyond_the_disk
 }
 
-fn read_state(dir: &Path) -> Option<State> {
+fn read_state(dir: &Path) -> Option<ReplicaState> {
     serde_json::from_slice(&fs::read(dir.join("state")).ok()?).ok()
 }
 
 fn write_state(dir: &Path, sync_id: Option<u64>) -> io::Result<()> {
     let mut file = File::create(dir.join("state"))?;
-    file.write_all(&serde_json::to_vec(&State { sync_id, version: Some(VERSION) })?)?;
+    file.write_all(&serde_json::to_vec(&ReplicaState { sync_id, version: Some(VERSION) })?)?;
     file.sync_all()?;
     File::open(dir)?.sync_all()
 }

@@ -12,10 +12,10 @@ use nix::sys::socket::{MsgFlags, recv};
 
 use skein_io::safe_fs;
 
-use super::calm::Calm;
+use super::calm::DirDigests;
 use super::index::{Index, Rows, nameless};
 use super::replica::Replica;
-use super::scan::{Mode, Scan};
+use super::scan::{ScanMode, Scan};
 use super::wire::{Message, check_version, nonsense, refusal};
 
 /// Maximum number of live passes before the writers are frozen.
@@ -35,7 +35,7 @@ pub fn nobody_writes() -> io::Result<Thaw> {
 
 /// The result of a sync.
 #[derive(Clone, Copy, Debug)]
-pub struct Report {
+pub struct SyncReport {
     /// The point in time that the replica reflects.
     pub of: Instant,
     /// Whether the replica had to be changed.
@@ -63,7 +63,7 @@ impl SyncJob<'_> {
     ///
     /// # Errors
     /// Fails if either end fails.
-    pub fn send(&self, mut stream: &UnixStream) -> io::Result<Report> {
+    pub fn send(&self, mut stream: &UnixStream) -> io::Result<SyncReport> {
         let done = self.index.with(|rows| self.converse(rows, stream));
         if let Err(error) = &done {
             // Do not block: the receiver may itself be blocked in a write.
@@ -74,7 +74,7 @@ impl SyncJob<'_> {
     }
 
     /// Runs the sync to a replica on this machine.
-    pub fn copy(&self, to: &Replica) -> io::Result<Report> {
+    pub fn copy(&self, to: &Replica) -> io::Result<SyncReport> {
         let (here, there) = UnixStream::pair()?;
         std::thread::scope(|scope| {
             scope.spawn(move || to.receive(&there));
@@ -82,14 +82,14 @@ impl SyncJob<'_> {
         })
     }
 
-    fn converse(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<Report> {
+    fn converse(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<SyncReport> {
         let root = safe_fs::enter(self.dir)?;
         let had = learn(rows, stream)?;
-        let mut out = BufWriter::with_capacity(64 << 10, Counted { stream, bytes: 0 });
-        let mut report = Report { of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
+        let mut out = BufWriter::with_capacity(64 << 10, CountingWriter { stream, bytes: 0 });
+        let mut report = SyncReport { of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
         for pass in 1.. {
             report.of = Instant::now();
-            let found = Scan::new(rows, &mut out, Mode::Live).run(&root)?;
+            let found = Scan::new(rows, &mut out, ScanMode::Live).run(&root)?;
             report.changed |= found.steps > 0;
             out.write_all(&Message::Pass.frame())?;
             if !found.touched {
@@ -109,26 +109,26 @@ impl SyncJob<'_> {
         if rows.get(&[])? != sync_id.to_be_bytes() {
             rows.set(&[], &sync_id.to_be_bytes())?;
         }
-        Ok(Report { sent: out.get_ref().bytes, ..report })
+        Ok(SyncReport { sent: out.get_ref().bytes, ..report })
     }
 
     /// Runs the frozen pass. Its output is spooled to a file, so that the writers do not wait for the network.
     fn last_pass(
         &self,
         rows: &mut Rows<'_>,
-        (root, calm): (&Dir, &Calm),
+        (root, calm): (&Dir, &DirDigests),
         out: &mut impl Write,
-        report: &mut Report,
+        report: &mut SyncReport,
     ) -> io::Result<()> {
         let mut spool = BufWriter::new(nameless(self.spool)?);
         let thaw = (self.freeze)()?;
         report.of = Instant::now();
-        let found = Scan::new(rows, &mut spool, Mode::Frozen(self.spool)).run_past(root, calm.unchanged(root));
+        let found = Scan::new(rows, &mut spool, ScanMode::Frozen(self.spool)).run_past(root, calm.unchanged(root));
         report.frozen = thaw()?;
         let (found, mut spool) = (found?, spool.into_inner()?);
         spool.rewind()?;
         io::copy(&mut spool, out)?;
-        report.changed |= Scan::new(rows, out, Mode::Live).finish(found)? > 0;
+        report.changed |= Scan::new(rows, out, ScanMode::Live).finish(found)? > 0;
         out.write_all(&Message::Pass.frame())
     }
 }
@@ -153,12 +153,12 @@ fn learn(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>
 }
 
 /// A writer that counts bytes and fails as soon as the receiver sends anything, which can only be an error.
-struct Counted<'a> {
+struct CountingWriter<'a> {
     stream: &'a UnixStream,
     bytes: u64,
 }
 
-impl Write for Counted<'_> {
+impl Write for CountingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if recv(self.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT).is_ok() {
             return Message::read(&mut BufReader::new(self.stream)).and(Err(nonsense()));

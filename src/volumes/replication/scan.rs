@@ -12,10 +12,10 @@ use cap_std::fs::Dir;
 
 use skein_io::safe_fs::{self, unless_gone};
 
-use super::calm::{Calm, Unchanged};
+use super::calm::{DirDigests, Unchanged};
 use super::index::{Rows, key, nameless};
-use super::item::{Attributes, Item, Shape, Stamp};
-use super::wire::{Message, Step, at};
+use super::item::{Attributes, IndexEntry, EntryKind, Stamp};
+use super::wire::{Message, FileOp, at};
 use super::{blocks, cores};
 
 /// File size from which a reflink clone is faster than reading.
@@ -25,7 +25,7 @@ const MAX_CLONES: usize = 64;
 
 /// The conditions under which a directory is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Mode<'a> {
+pub enum ScanMode<'a> {
     /// Writers are active.
     Live,
     /// Writers are frozen. Where the file system supports it, large files are only cloned, into the given directory.
@@ -36,13 +36,13 @@ pub enum Mode<'a> {
 
 /// The result of a pass.
 #[derive(Default)]
-pub struct Found {
+pub struct ScanResult {
     /// Whether anything had to be reread. If not, the replica matches the directory as of the start of the pass.
     pub touched: bool,
     /// Number of operations sent.
     pub steps: u64,
     /// Directory digests that speed up a following frozen pass.
-    pub calm: Calm,
+    pub calm: DirDigests,
     /// Cloned files that still have to be compared.
     clones: Vec<(Vec<u8>, File, Attributes)>,
 }
@@ -51,8 +51,8 @@ pub struct Found {
 pub struct Scan<'a, 'r> {
     rows: &'a mut Rows<'r>,
     out: &'a mut dyn Write,
-    mode: Mode<'a>,
-    found: Found,
+    mode: ScanMode<'a>,
+    found: ScanResult,
     /// The first path of each hard-linked file, by device and inode number.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     dirs: Vec<Vec<u8>>,
@@ -61,13 +61,13 @@ pub struct Scan<'a, 'r> {
 }
 
 impl<'a, 'r> Scan<'a, 'r> {
-    pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Write, mode: Mode<'a>) -> Self {
-        let threads = if matches!(mode, Mode::Frozen(_)) { cores::count() } else { 1 };
+    pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Write, mode: ScanMode<'a>) -> Self {
+        let threads = if matches!(mode, ScanMode::Frozen(_)) { cores::count() } else { 1 };
         Self {
             rows,
             out,
             mode,
-            found: Found::default(),
+            found: ScanResult::default(),
             linked: BTreeMap::new(),
             dirs: vec![b".".to_vec()],
             threads,
@@ -75,12 +75,12 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     /// Scans the whole tree, in an order that depends only on the names.
-    pub fn run(self, root: &Dir) -> io::Result<Found> {
+    pub fn run(self, root: &Dir) -> io::Result<ScanResult> {
         self.run_past(root, Unchanged::new())
     }
 
     /// Scans the tree, skipping the `unchanged` directories.
-    pub fn run_past(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<Found> {
+    pub fn run_past(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<ScanResult> {
         while let Some(path) = self.dirs.pop() {
             match unchanged.remove(&path) {
                 Some(within) => self.dirs.extend(within),
@@ -91,10 +91,10 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     /// Compares the files that the frozen pass only cloned. Returns the number of operations of both passes.
-    pub fn finish(mut self, before: Found) -> io::Result<u64> {
+    pub fn finish(mut self, before: ScanResult) -> io::Result<u64> {
         for (path, file, attributes) in before.clones {
             self.content(&path, &file, file.metadata()?.len())?;
-            self.send(&path, Step::Finish(attributes))?;
+            self.send(&path, FileOp::Finish(attributes))?;
         }
         Ok(before.steps + self.found.steps)
     }
@@ -149,9 +149,9 @@ impl<'a, 'r> Scan<'a, 'r> {
         }
         let (stamp, attributes) = (self.stamp(&found), Attributes::read(&place, &found)?);
         if is_changed || known.and_then(|known| known.attributes).as_ref() != Some(&attributes) {
-            self.send(&[path, b"/."].concat(), Step::Finish(attributes.clone()))?;
+            self.send(&[path, b"/."].concat(), FileOp::Finish(attributes.clone()))?;
         }
-        self.note(&key, &Item { shape: Shape::Dir, attributes: Some(attributes), stamp })?;
+        self.note(&key, &IndexEntry { shape: EntryKind::Dir, attributes: Some(attributes), stamp })?;
         Ok(stamp.map(|_| found))
     }
 
@@ -163,9 +163,9 @@ impl<'a, 'r> Scan<'a, 'r> {
         let number = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
         let shape = if found.is_dir() {
             self.dirs.push(path.clone());
-            Shape::Dir
+            EntryKind::Dir
         } else if let Some(first) = number.and_then(|number| self.linked.get(&number)) {
-            Shape::Link(first.clone().into())
+            EntryKind::Link(first.clone().into())
         } else {
             let mut is_settled = true;
             if known.as_ref().is_none_or(|known| !known.is_as(found)) {
@@ -178,7 +178,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         };
         if known.as_ref().is_none_or(|known| known.shape != shape) {
             self.reshape(&path, known.as_ref(), &shape)?;
-            self.note(&key, &Item { shape, attributes: None, stamp: None })?;
+            self.note(&key, &IndexEntry { shape, attributes: None, stamp: None })?;
         }
         Ok(found.is_dir())
     }
@@ -190,11 +190,11 @@ impl<'a, 'r> Scan<'a, 'r> {
         name: &Path,
         path: &[u8],
         found: &Metadata,
-        known: Option<&Item>,
-    ) -> io::Result<Item> {
+        known: Option<&IndexEntry>,
+    ) -> io::Result<IndexEntry> {
         let (place, before) = (safe_fs::itself(dir).join(name), self.found.steps);
         let (stamp, shape, attributes) =
-            (self.stamp(found), Shape::read(&place, found)?, Attributes::read(&place, found)?);
+            (self.stamp(found), EntryKind::read(&place, found)?, Attributes::read(&place, found)?);
         // Open the file before sending any operation. If it has vanished it gets removed, and a pass that modifies and
         // then removes a file cannot be replayed after a crash.
         let file = found.is_file().then(|| open(dir, name)).transpose()?;
@@ -211,23 +211,23 @@ impl<'a, 'r> Scan<'a, 'r> {
             }
         }
         if self.found.steps > before || known.and_then(|known| known.attributes.as_ref()) != Some(&attributes) {
-            self.send(path, Step::Finish(attributes.clone()))?;
+            self.send(path, FileOp::Finish(attributes.clone()))?;
         }
-        Ok(Item { shape, attributes: Some(attributes), stamp })
+        Ok(IndexEntry { shape, attributes: Some(attributes), stamp })
     }
 
-    fn reshape(&mut self, path: &[u8], known: Option<&Item>, shape: &Shape) -> io::Result<()> {
+    fn reshape(&mut self, path: &[u8], known: Option<&IndexEntry>, shape: &EntryKind) -> io::Result<()> {
         match (known.map(|known| &known.shape), shape) {
             (Some(was), _) if was == shape => return Ok(()),
-            (Some(Shape::File(_)), Shape::File(size)) => return self.send(path, Step::Resize(*size)),
+            (Some(EntryKind::File(_)), EntryKind::File(size)) => return self.send(path, FileOp::Resize(*size)),
             (Some(_), _) => self.rows.empty(path)?,
             (None, _) => {}
         }
-        self.send(path, Step::Make(shape.clone()))
+        self.send(path, FileOp::Make(shape.clone()))
     }
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
-        let Mode::Frozen(spool) = self.mode else { return None };
+        let ScanMode::Frozen(spool) = self.mode else { return None };
         let clone = (size >= MIN_CLONE_BYTES && self.found.clones.len() < MAX_CLONES).then(|| nameless(spool).ok())??;
         rustix::fs::ioctl_ficlone(&clone, file).ok().map(|()| clone)
     }
@@ -241,26 +241,26 @@ impl<'a, 'r> Scan<'a, 'r> {
         let path = [parent, b"/", name].concat();
         self.rows.set(&key(parent, name), &[])?;
         self.rows.empty(&path)?;
-        self.send(&path, Step::Remove)
+        self.send(&path, FileOp::Remove)
     }
 
     fn stamp(&self, found: &Metadata) -> Option<Stamp> {
-        Some(Stamp::of(found)).filter(|stamp| self.mode == Mode::Live && stamp.is_settled())
+        Some(Stamp::of(found)).filter(|stamp| self.mode == ScanMode::Live && stamp.is_settled())
     }
 
-    fn note(&mut self, key: &[u8], item: &Item) -> io::Result<()> {
+    fn note(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
         self.found.touched = true;
         self.rows.set_item(key, item)
     }
 
-    fn send(&mut self, path: &[u8], step: Step) -> io::Result<()> {
+    fn send(&mut self, path: &[u8], step: FileOp) -> io::Result<()> {
         send(self.out, self.mode, &mut self.found, path, step)
     }
 }
 
-fn send(out: &mut dyn Write, mode: Mode<'_>, found: &mut Found, path: &[u8], step: Step) -> io::Result<()> {
+fn send(out: &mut dyn Write, mode: ScanMode<'_>, found: &mut ScanResult, path: &[u8], step: FileOp) -> io::Result<()> {
     (found.touched, found.steps) = (true, found.steps + 1);
-    if mode == Mode::Describe { Ok(()) } else { out.write_all(&Message::Step(path.to_vec().into(), step).frame()) }
+    if mode == ScanMode::Describe { Ok(()) } else { out.write_all(&Message::Step(path.to_vec().into(), step).frame()) }
 }
 
 /// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.

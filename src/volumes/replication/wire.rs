@@ -10,7 +10,7 @@ use std::io::{self, BufRead, ErrorKind};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use super::item::{Attributes, Item, Shape};
+use super::item::{Attributes, IndexEntry, EntryKind};
 
 /// Maximum message size: one file segment plus headroom.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
@@ -30,7 +30,7 @@ pub enum Message {
     Row(#[n(0)] ByteVec, #[n(1)] ByteVec),
     /// An operation at a path, which starts with `./`.
     #[n(3)]
-    Step(#[n(0)] ByteVec, #[n(1)] Step),
+    Step(#[n(0)] ByteVec, #[n(1)] FileOp),
     /// Ends a pass. The operations of one pass can be replayed from its start; those of several passes together cannot.
     #[n(4)]
     Pass,
@@ -46,12 +46,12 @@ pub enum Message {
 
 /// An operation on one path of the replica.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
-pub enum Step {
+pub enum FileOp {
     #[n(0)]
     Remove,
     /// Creates the entry, replacing whatever is there. A file starts as all zeros.
     #[n(1)]
-    Make(#[n(0)] Shape),
+    Make(#[n(0)] EntryKind),
     #[n(2)]
     Resize(#[n(0)] u64),
     #[n(3)]
@@ -99,7 +99,7 @@ pub fn fuzz(bytes: &[u8]) {
         let mut rest = stream;
         while let Ok((message, _)) = Message::read(&mut rest) {
             if let Message::Row(_, value) = &message {
-                drop(minicbor::decode::<Item>(value));
+                drop(minicbor::decode::<IndexEntry>(value));
             }
             drop(message.frame());
         }

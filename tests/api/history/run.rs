@@ -21,7 +21,7 @@ use skein_state::store::snapshot::HISTORY_PER_KIND;
 
 use crate::harness::Machine;
 use crate::watchers::watcher::get;
-use crate::watchers::{Broken, NoLogs, Scope, Truth, Watcher, Way, admin, version};
+use crate::watchers::{Violation, NoLogs, Scope, Oracle, Watcher, Delivery, admin, version};
 
 /// Number of steps in a run.
 const STEPS: u32 = 220;
@@ -65,7 +65,7 @@ pub struct Run {
     door: Inbox,
     waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
     next: RequestId,
-    truth: Truth,
+    truth: Oracle,
     watchers: Vec<Watcher>,
     outcomes: Arc<Mutex<Vec<Outcome>>>,
     /// Number of occurrences of each event.
@@ -74,7 +74,7 @@ pub struct Run {
 
 impl Run {
     /// Starts a node and lets it create its namespaces.
-    pub async fn new(seed: u64, bug: Option<Bug>) -> Result<Self, Broken> {
+    pub async fn new(seed: u64, bug: Option<Bug>) -> Result<Self, Violation> {
         let mut machine = Machine::new();
         machine.forgets_ceilings = bug == Some(Bug::ForgottenCeiling);
         machine.run(Duration::from_secs(1));
@@ -87,7 +87,7 @@ impl Run {
             door,
             waiting: BTreeMap::new(),
             next: RequestId::default(),
-            truth: Truth::default(),
+            truth: Oracle::default(),
             watchers: SCOPES.map(Watcher::new).into(),
             outcomes: Arc::default(),
             counts: BTreeMap::new(),
@@ -98,7 +98,7 @@ impl Run {
     }
 
     /// Runs all steps. With `burst`, also writes more events at once than a watch may lag.
-    pub async fn run(&mut self, burst: bool) -> Result<(), Broken> {
+    pub async fn run(&mut self, burst: bool) -> Result<(), Violation> {
         for step in 0..STEPS {
             match self.random.random_range(0..100) {
                 0..42 => self.write(),
@@ -132,7 +132,7 @@ impl Run {
     }
 
     /// Runs all tasks until they wait for the disk or the clock.
-    async fn settle(&mut self) -> Result<(), Broken> {
+    async fn settle(&mut self) -> Result<(), Violation> {
         for _ in 0..YIELDS_PER_STEP {
             tokio::task::yield_now().await;
             while let Ok((request, answer)) = self.door.requests.try_recv() {
@@ -145,7 +145,7 @@ impl Run {
         self.hear()
     }
 
-    fn execute(&mut self) -> Result<(), Broken> {
+    fn execute(&mut self) -> Result<(), Violation> {
         for (_, effect) in self.machine.take_effects() {
             match effect {
                 Effect::Publish(view) => {
@@ -162,7 +162,7 @@ impl Run {
     }
 
     /// Checks the responses to writes.
-    fn hear(&mut self) -> Result<(), Broken> {
+    fn hear(&mut self) -> Result<(), Violation> {
         let outcomes = std::mem::take(&mut *self.outcomes.lock().expect("the lock is not poisoned"));
         for (method, foreign, code, answer) in outcomes {
             match code {
@@ -224,13 +224,13 @@ impl Run {
     }
 
     /// Reads one object.
-    async fn read(&mut self) -> Result<(), Broken> {
+    async fn read(&mut self) -> Result<(), Violation> {
         let which = self.random.random_range(0..4);
         let object = get(&self.api, &format!("/api/v1/namespaces/default/configmaps/c{which}")).await?;
         if object["kind"] == "ConfigMap" { self.truth.observe(&object) } else { Ok(()) }
     }
 
-    async fn wake_a_watcher(&mut self) -> Result<(), Broken> {
+    async fn wake_a_watcher(&mut self) -> Result<(), Violation> {
         let which = self.random.random_range(0..self.watchers.len());
         let (choice, limit) = (self.random.random_range(0..10), self.random.random_range(0..4));
         if self.watchers[which].is_watching() {
@@ -268,7 +268,7 @@ impl Run {
         self.watchers[which].watch(&self.api, &self.truth, from).await
     }
 
-    async fn read_watchers(&mut self) -> Result<(), Broken> {
+    async fn read_watchers(&mut self) -> Result<(), Violation> {
         for at in 0..self.watchers.len() {
             if self.watchers[at].asleep > 0 {
                 self.watchers[at].asleep -= 1;
@@ -276,10 +276,10 @@ impl Run {
             }
             let (random, bug) = (&mut self.random, self.bug);
             let lines = self.watchers[at].read(&mut self.truth, || match bug {
-                Some(Bug::LostEvents) if random.random_ratio(1, 50) => Way::Lost,
-                Some(Bug::RepeatedEvents) if random.random_ratio(1, 50) => Way::Twice,
-                Some(Bug::SwappedEvents) if random.random_ratio(1, 50) => Way::Late,
-                _ => Way::Whole,
+                Some(Bug::LostEvents) if random.random_ratio(1, 50) => Delivery::Lost,
+                Some(Bug::RepeatedEvents) if random.random_ratio(1, 50) => Delivery::Twice,
+                Some(Bug::SwappedEvents) if random.random_ratio(1, 50) => Delivery::Late,
+                _ => Delivery::Whole,
             });
             *self.counts.entry("lines").or_default() += lines.await?;
         }
@@ -287,7 +287,7 @@ impl Run {
     }
 
     /// Writes more events than the watch history of a kind holds.
-    async fn burst(&mut self) -> Result<(), Broken> {
+    async fn burst(&mut self) -> Result<(), Violation> {
         let path = "/api/v1/namespaces/default/configmaps";
         let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "burst"}});
         self.send(Method::POST, path, &body, false);
@@ -312,7 +312,7 @@ impl Run {
     }
 
     /// Kills the agent, losing unsynced data, and restarts it.
-    fn crash(&mut self) -> Result<(), Broken> {
+    fn crash(&mut self) -> Result<(), Violation> {
         self.count("crashes");
         let times = if self.random.random_bool(0.2) { 2 } else { 1 };
         for _ in 0..times {

@@ -8,10 +8,10 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 
 use skein_auth::trust::{ADMINS, User};
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, Talk};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel};
 
-pub use truth::{Broken, Truth};
-pub use watcher::{Scope, Watcher, Way};
+pub use truth::{Violation, Oracle};
+pub use watcher::{Scope, Watcher, Delivery};
 
 /// A stub for containers without logs, metrics or sessions.
 pub struct NoLogs;
@@ -25,7 +25,7 @@ impl Logs for NoLogs {
 impl Meters for NoLogs {}
 
 impl Sessions for NoLogs {
-    fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<Talk, String>> {
+    fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         Box::pin(async { Err("no sessions here".to_owned()) })
     }
 }

@@ -14,11 +14,11 @@ use super::version;
 pub type Objects = BTreeMap<String, Value>;
 
 /// A description of a violated guarantee.
-pub type Broken = String;
+pub type Violation = String;
 
 /// Everything that the node has published, across restarts.
 #[derive(Default)]
-pub struct Truth {
+pub struct Oracle {
     /// The object at each resource version.
     versions: BTreeMap<u64, Value>,
     /// The newest version of each UID that any client has seen.
@@ -31,15 +31,15 @@ pub struct Truth {
     pub newest: u64,
 }
 
-impl Truth {
+impl Oracle {
     /// Records the first snapshot of a restarted process.
-    pub fn restarted(&mut self, view: &Snapshot) -> Result<(), Broken> {
+    pub fn restarted(&mut self, view: &Snapshot) -> Result<(), Violation> {
         self.shown.clear();
         self.published(view)
     }
 
     /// Records a published snapshot.
-    pub fn published(&mut self, view: &Snapshot) -> Result<(), Broken> {
+    pub fn published(&mut self, view: &Snapshot) -> Result<(), Violation> {
         let now = view.revision().0;
         if now < self.newest {
             return Err(format!("versions go back: {now} is shown after {}", self.newest));
@@ -59,7 +59,7 @@ impl Truth {
         Ok(())
     }
 
-    fn read(&mut self, entries: &[Arc<Entry>]) -> Result<Objects, Broken> {
+    fn read(&mut self, entries: &[Arc<Entry>]) -> Result<Objects, Violation> {
         let mut objects = Objects::new();
         for entry in entries {
             let object = entry.value();
@@ -70,7 +70,7 @@ impl Truth {
     }
 
     /// Checks that a resource version always denotes the same object in the same state.
-    pub fn is_version(&mut self, object: &Value) -> Result<(), Broken> {
+    pub fn is_version(&mut self, object: &Value) -> Result<(), Violation> {
         let known = self.versions.entry(version(object)).or_insert_with(|| object.clone());
         if known == object {
             return Ok(());
@@ -79,7 +79,7 @@ impl Truth {
     }
 
     /// Records that a client has seen `object` as current, and checks that its version has not gone back.
-    pub fn observe(&mut self, object: &Value) -> Result<(), Broken> {
+    pub fn observe(&mut self, object: &Value) -> Result<(), Violation> {
         self.is_version(object)?;
         let (uid, now) = (object["metadata"]["uid"].to_string(), version(object));
         let before = self.observed.entry(uid).or_default();

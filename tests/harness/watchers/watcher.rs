@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use skein_api::Api;
 
-use super::truth::{Broken, Objects, Truth, name};
+use super::truth::{Violation, Objects, Oracle, name};
 use super::{admin, version};
 
 /// The ConfigMaps that a watcher selects.
@@ -49,7 +49,7 @@ impl Scope {
 
 /// The fault injected into a watch event on its way to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Delivery {
     Whole,
     Lost,
     Twice,
@@ -125,7 +125,7 @@ impl Watcher {
     }
 
     /// Lists in pages of `limit`, and checks the result against the snapshot at its version.
-    pub async fn list(&mut self, api: &Api, truth: &mut Truth, limit: usize) -> Result<(), Broken> {
+    pub async fn list(&mut self, api: &Api, truth: &mut Oracle, limit: usize) -> Result<(), Violation> {
         let (mut held, mut at, mut token) = (Objects::new(), None, String::new());
         loop {
             let list = get(api, &format!("{}limit={limit}&continue={token}", self.scope.path())).await?;
@@ -152,7 +152,7 @@ impl Watcher {
     }
 
     /// Starts a watch from version `from`.
-    pub async fn watch(&mut self, api: &Api, truth: &Truth, from: u64) -> Result<(), Broken> {
+    pub async fn watch(&mut self, api: &Api, truth: &Oracle, from: u64) -> Result<(), Violation> {
         let path = format!("{}watch=true&allowWatchBookmarks=true&resourceVersion={from}", self.scope.path());
         let must_expire = !truth.is_of_this_process(from) || from & 0xffff != truth.newest & 0xffff;
         let session = Session { must_expire, ..Session::new(open(api, &path).await?) };
@@ -161,7 +161,7 @@ impl Watcher {
     }
 
     /// Starts a watch with `sendInitialEvents`, instead of a list.
-    pub async fn watch_list(&mut self, api: &Api) -> Result<(), Broken> {
+    pub async fn watch_list(&mut self, api: &Api) -> Result<(), Violation> {
         let initial = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
         let path = format!("{}watch=true&allowWatchBookmarks=true&{initial}", self.scope.path());
         self.held.clear();
@@ -176,7 +176,7 @@ impl Watcher {
     }
 
     /// Reads all available events, then compares the cache with the oracle. Returns the number of lines read.
-    pub async fn read(&mut self, truth: &mut Truth, mut way: impl FnMut() -> Way) -> Result<u64, Broken> {
+    pub async fn read(&mut self, truth: &mut Oracle, mut way: impl FnMut() -> Delivery) -> Result<u64, Violation> {
         let (mut count, mut late) = (0, None);
         while let Some(session) = &mut self.session {
             if let Some(end) = session.rest.iter().position(|b| *b == b'\n') {
@@ -184,14 +184,14 @@ impl Watcher {
                 let line: Value = serde_json::from_slice(&line).map_err(|e| format!("a line is no JSON: {e}"))?;
                 count += 1;
                 let is_event = line["type"] != "ERROR" && line["type"] != "BOOKMARK";
-                match if is_event { way() } else { Way::Whole } {
-                    Way::Lost => continue,
-                    Way::Twice => self.take(truth, &line)?,
-                    Way::Late if late.is_none() => {
+                match if is_event { way() } else { Delivery::Whole } {
+                    Delivery::Lost => continue,
+                    Delivery::Twice => self.take(truth, &line)?,
+                    Delivery::Late if late.is_none() => {
                         late = Some(line);
                         continue;
                     }
-                    Way::Late | Way::Whole => {}
+                    Delivery::Late | Delivery::Whole => {}
                 }
                 self.take(truth, &line)?;
                 late.take().map_or(Ok(()), |late| self.take(truth, &late))?;
@@ -213,7 +213,7 @@ impl Watcher {
     }
 
     /// Checks that a watcher with no pending events has seen everything published.
-    fn caught_up(&mut self, truth: &Truth) -> Result<(), Broken> {
+    fn caught_up(&mut self, truth: &Oracle) -> Result<(), Violation> {
         let Some(session) = &self.session else { return Ok(()) };
         if session.must_expire {
             return Err(format!("the unknown version {} is accepted", self.at));
@@ -232,7 +232,7 @@ impl Watcher {
         Ok(())
     }
 
-    fn must_be(&self, truth: &Truth, what: &str) -> Result<(), Broken> {
+    fn must_be(&self, truth: &Oracle, what: &str) -> Result<(), Violation> {
         match truth.at(self.at) {
             Some(shown) if self.scope.of(shown) == self.held => Ok(()),
             Some(shown) => {
@@ -243,7 +243,7 @@ impl Watcher {
         }
     }
 
-    fn take(&mut self, truth: &mut Truth, line: &Value) -> Result<(), Broken> {
+    fn take(&mut self, truth: &mut Oracle, line: &Value) -> Result<(), Violation> {
         let Some(session) = &mut self.session else { return Ok(()) };
         let object = &line["object"];
         if line["type"] == "ERROR" {
@@ -286,7 +286,7 @@ impl Watcher {
 }
 
 /// Sends a GET request and returns the JSON response.
-pub async fn get(api: &Api, path: &str) -> Result<Value, Broken> {
+pub async fn get(api: &Api, path: &str) -> Result<Value, Violation> {
     let request = Request::get(path).body(Body::empty()).expect("a request");
     let response = api.answer(request, Some(&admin())).await;
     let code = response.status();
@@ -295,7 +295,7 @@ pub async fn get(api: &Api, path: &str) -> Result<Value, Broken> {
     if code == 200 || code == 404 { Ok(value) } else { Err(format!("{path} answers {value}")) }
 }
 
-async fn open(api: &Api, path: &str) -> Result<BodyDataStream, Broken> {
+async fn open(api: &Api, path: &str) -> Result<BodyDataStream, Violation> {
     let request = Request::get(path).body(Body::empty()).expect("a request");
     let response = api.answer(request, Some(&admin())).await;
     if response.status() == 200 {

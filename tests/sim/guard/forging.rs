@@ -1,11 +1,11 @@
 //! Records, Events and rumours forged with the key of a worker or a removed member.
 
-use skein_auth::trust::ring::Private;
+use skein_auth::trust::ring::PrivateKeyPem;
 use skein_base::ids::{Term, Uid};
 use skein_consensus::membership::{self, Rumour};
 use skein_kubelet::fake::Knobs;
 use skein_node::message::Message;
-use skein_node::{Succession, keys_in};
+use skein_node::{CaRotation, keys_in};
 use skein_object::write;
 use skein_state::gossip::{self, Batch, Origin, Records};
 use skein_state::store::record::{Body, Draft, Record, RecordWriter};
@@ -20,7 +20,7 @@ pub(super) const ACCOMPLICE: usize = 4;
 
 /// Starts `count` hosts, of which `workers` are workers. The pod `mine` runs on n4 and the pod `other` on n1.
 pub(super) fn cluster(seed: u64, count: usize, workers: &[usize], level: u32) -> World {
-    let mut world = World::of(seed, Plan::default(), count);
+    let mut world = World::of(seed, SimConfig::default(), count);
     world.storm = false;
     for (index, host) in world.hosts.iter_mut().enumerate() {
         host.docker.tune(Knobs::default());
@@ -120,8 +120,8 @@ pub(super) fn remove(world: &mut World, host: usize, lost: bool) {
         world.keep_down(host);
         pass(world, 10);
     }
-    let key = Private("key".into());
-    let next = Succession { after: "first".into(), certificate: "next".into(), key, bridge: String::new() };
+    let key = PrivateKeyPem("key".into());
+    let next = CaRotation { after: "first".into(), certificate: "next".into(), key, bridge: String::new() };
     let removal = Order::Remove { node: format!("n{}", host + 1), lost: lost.then_some(next) };
     order(world, 0, &removal).expect("it is removed");
 }
@@ -352,7 +352,7 @@ fn a_workers_rumour_makes_no_member_of_twenty_lost() {
     let accusers: Vec<_> = world.hosts[5..8].iter().map(|host| host.id()).collect();
     let rumours = [0, 1, ACCOMPLICE].map(|victim| world.hosts[victim].id());
     let rumours = rumours.map(|about| Rumour { about, incarnation: u64::MAX, accusers: accusers.clone() });
-    let message = Message::Membership(membership::Message::News(rumours.to_vec()), gossip::Numbers::new());
+    let message = Message::Membership(membership::Message::News(rumours.to_vec()), gossip::VersionVector::new());
     for host in [0, 2, 9] {
         send(&mut world, WORKER, host, vec![message.clone(), Message::Level(skein_base::features::LEVEL)]);
     }
@@ -362,7 +362,7 @@ fn a_workers_rumour_makes_no_member_of_twenty_lost() {
 
 #[test]
 fn a_worker_cannot_bring_back_a_binding_whose_tombstone_is_collected() {
-    let plan = Plan { watermark: Some(std::time::Duration::from_secs(1)), ..Plan::default() };
+    let plan = SimConfig { watermark: Some(std::time::Duration::from_secs(1)), ..SimConfig::default() };
     let mut world = World::of(6, plan, 4);
     world.storm = false;
     world.hosts[WORKER].role = Role::Worker;

@@ -18,7 +18,7 @@ const NEW_SECRET_VALUE: &str = "bmV3";
 
 /// Creates three voters and a worker at a feature level, without pods.
 fn empty_world(seed: u64, level: u32) -> World {
-    let mut world = World::of(seed, Plan::default(), 4);
+    let mut world = World::of(seed, SimConfig::default(), 4);
     world.storm = false;
     world.hosts[WORKER].role = Role::Worker;
     world.hosts.iter_mut().for_each(|host| host.level = level);
@@ -197,7 +197,7 @@ fn the_secrets_of_a_worker_that_left_by_itself_are_listed() {
 #[test]
 fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_voter_is_off() {
     for level in [7, LEVEL] {
-        let mut world = World::of(6, Plan::default(), 5);
+        let mut world = World::of(6, SimConfig::default(), 5);
         world.storm = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
         pass(&mut world, 30);

@@ -88,7 +88,7 @@ fn a_machine_that_was_off_for_sixty_days_reads_what_was_sealed_meanwhile() {
 
 #[test]
 fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
-    let mut world = World::of(3, Plan::default(), 3);
+    let mut world = World::of(3, SimConfig::default(), 3);
     world.storm = false;
     world.hosts[2].level = 6;
     world.hosts[0].level = 6;

@@ -5,7 +5,7 @@ use serde_json::Value;
 use skein_auth::trust::{JoinRequest, Member, Removal};
 use skein_base::ids::Term;
 use skein_consensus::election::{self, Register, Stamp};
-use skein_node::message::{Ask, LeaseWrite, Message};
+use skein_node::message::{LeaderRequest, LeaseWrite, Message};
 use skein_node::{ForwardedWrite, keys_in};
 use skein_object::write;
 use skein_state::gossip::{self, Batch, Origin, Records};
@@ -111,7 +111,7 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
         (forwarded_write(ForwardedWrite::Report(uid(&another), String::new(), json!({}))), "may not report on"),
         (ordered(Order::Remove { node: "n2".into(), lost: None }), "may not change members"),
         (ordered(Order::Bar("skein-admin".into())), "may not change members"),
-        (Message::Ask { id: 1, ask: Ask::Join(request) }, "may not forward join requests"),
+        (Message::Ask { id: 1, ask: LeaderRequest::Join(request) }, "may not forward join requests"),
         (Message::Election(election::Message::Vote { term, voters }), "may not vote or lead"),
         (Message::Election(election::Message::Write { term, after: 0, upto: 1, registers }), "may not vote or lead"),
         (Message::LeaseAsk { id: 1, write: lease }, "may write no Lease"),

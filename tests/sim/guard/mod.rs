@@ -15,7 +15,7 @@ use skein_node::{Input, Node, Order};
 use skein_object::{Key, kinds};
 
 use crate::stories::{make, pass};
-use crate::world::{Plan, World};
+use crate::world::{SimConfig, World};
 
 const WORKER: usize = 3;
 const SECRET_VALUE: &str = "Y2FuYXJ5LWNhbmFyeQ==";
@@ -23,7 +23,7 @@ const SECRET_VALUE: &str = "Y2FuYXJ5LWNhbmFyeQ==";
 /// Creates a cluster in which the worker runs the pod `mine` and n1 the pod `other`, each with a Secret of the same
 /// name.
 fn world(seed: u64) -> World {
-    let mut world = World::of(seed, Plan::default(), 4);
+    let mut world = World::of(seed, SimConfig::default(), 4);
     world.storm = false;
     world.hosts[WORKER].role = Role::Worker;
     pass(&mut world, 30);

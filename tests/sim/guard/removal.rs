@@ -1,14 +1,14 @@
 //! Removal of members that are drained, dead or compromised.
 
-use skein_auth::trust::ring::Private;
-use skein_node::Succession;
+use skein_auth::trust::ring::PrivateKeyPem;
+use skein_node::CaRotation;
 
 use crate::guard::*;
 
 pub(super) fn remove(host: usize, is_lost: bool) -> Order {
     let text = |text: &str| text.to_owned();
     let next =
-        Succession { after: text("first"), certificate: text("next"), key: Private(text("key")), bridge: text("") };
+        CaRotation { after: text("first"), certificate: text("next"), key: PrivateKeyPem(text("key")), bridge: text("") };
     Order::Remove { node: format!("n{}", host + 1), lost: is_lost.then_some(next) }
 }
 

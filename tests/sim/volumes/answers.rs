@@ -14,7 +14,7 @@ use skein_base::time::{Mono, Now, Wall};
 use skein_control::controllers::{Controller, reconcile};
 use skein_kubelet::lasting;
 use skein_object::{Key, kinds};
-use skein_state::storage::chores::Held;
+use skein_state::storage::chores::LocalState;
 use skein_state::storage::damage::Cause;
 use skein_state::storage::{self, VolumeBinding, PROMOTE, class, disk};
 use skein_state::store::{Change, Entry, Precondition, Snapshot, UNREACHABLE};
@@ -29,15 +29,15 @@ pub const VOLUME: usize = 6;
 pub const BINDING: usize = 7;
 
 /// The id of an interned object text.
-pub type Text = u32;
+pub type TextId = u32;
 /// The objects that a node sees.
-pub type Sight = [Option<Text>; 8];
+pub type ViewKey = [Option<TextId>; 8];
 /// A disk's contents: one bit per volume generation, and whether it has a replica.
-type Holding = (u128, bool);
+type DiskKey = (u128, bool);
 
 /// The precondition of a write.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Needs {
+pub enum WriteCondition {
     Absent,
     Unchanged,
     Same,
@@ -49,15 +49,15 @@ pub enum Needs {
 pub struct Write {
     pub place: usize,
     /// The new text, or `None` for a deletion.
-    pub text: Option<Text>,
-    pub needs: Needs,
+    pub text: Option<TextId>,
+    pub needs: WriteCondition,
 }
 
 /// The interned texts of all object versions.
 struct Texts {
     keys: [Key; 8],
     entries: Vec<Arc<Entry>>,
-    numbers: BTreeMap<Arc<[u8]>, Text>,
+    numbers: BTreeMap<Arc<[u8]>, TextId>,
 }
 
 impl Texts {
@@ -65,20 +65,20 @@ impl Texts {
         Uid::derived(&[&place.to_be_bytes()])
     }
 
-    fn number(&mut self, place: usize, mut object: Value) -> Text {
+    fn number(&mut self, place: usize, mut object: Value) -> TextId {
         object["metadata"]["uid"] = json!(Self::uid(place));
         let entry = Entry::of(self.keys[place].clone(), Revision(1), &object);
         *self.numbers.entry(entry.json.clone()).or_insert_with(|| {
             self.entries.push(Arc::new(entry));
-            (self.entries.len() - 1) as Text
+            (self.entries.len() - 1) as TextId
         })
     }
 
-    fn made(&mut self, place: usize, object: Value) -> Text {
+    fn made(&mut self, place: usize, object: Value) -> TextId {
         self.write(&[None; 8], storage::create(self.keys[place].clone(), object)).text.expect("create succeeds")
     }
 
-    fn view(&self, sight: &Sight) -> Snapshot {
+    fn view(&self, sight: &ViewKey) -> Snapshot {
         let mut view = Snapshot::default();
         // Mark the snapshot as incomplete, like that of a new leader.
         view.set_complete(false);
@@ -88,20 +88,20 @@ impl Texts {
         view
     }
 
-    fn write(&mut self, sight: &Sight, change: Change) -> Write {
+    fn write(&mut self, sight: &ViewKey, change: Change) -> Write {
         let place = self.keys.iter().position(|key| key == change.key()).expect("nothing else is written");
         let needs = |when: Precondition| match (when.revision, when.uid) {
-            (Some(_), _) => Needs::Unchanged,
-            (None, Some(_)) => Needs::Same,
-            (None, None) => Needs::Nothing,
+            (Some(_), _) => WriteCondition::Unchanged,
+            (None, Some(_)) => WriteCondition::Same,
+            (None, None) => WriteCondition::Nothing,
         };
         let (object, needs) = match change {
-            Change::Create { object, .. } => (Some(object), Needs::Absent),
+            Change::Create { object, .. } => (Some(object), WriteCondition::Absent),
             Change::Update { object, when, .. } => (Some(object), needs(when)),
             Change::Status { status, when, .. } if when.revision.is_some() => {
                 let mut object = self.entries[sight[place].expect("it was seen") as usize].value();
                 object["status"] = status;
-                (Some(object), Needs::Unchanged)
+                (Some(object), WriteCondition::Unchanged)
             }
             Change::Delete { options, .. } => (None, needs(options.when)),
             other => panic!("schedules do not support {other:?}"),
@@ -111,24 +111,24 @@ impl Texts {
 }
 
 /// The cache of results.
-pub struct Answers {
+pub struct Memo {
     texts: Texts,
     /// Whether each function sees only the objects that it reads, which makes many snapshots identical.
     is_narrow: bool,
     /// The initial cluster state.
-    pub first: Sight,
+    pub first: ViewKey,
     /// Each node in its reachable and unreachable form, and the pod as bound to each node.
-    pub nodes: [[Text; 2]; 3],
-    pub pods: [Text; 3],
-    plans: [BTreeMap<Sight, Vec<Write>>; 2],
-    tasks: BTreeMap<(Sight, usize, Holding, bool), Task<Write>>,
-    starts: BTreeMap<(Sight, usize), Option<u32>>,
-    syncs: BTreeMap<(Sight, Holding, usize, u32), bool>,
-    words: BTreeMap<Text, Text>,
-    bindings: BTreeMap<Text, VolumeBinding>,
+    pub nodes: [[TextId; 2]; 3],
+    pub pods: [TextId; 3],
+    plans: [BTreeMap<ViewKey, Vec<Write>>; 2],
+    tasks: BTreeMap<(ViewKey, usize, DiskKey, bool), Task<Write>>,
+    starts: BTreeMap<(ViewKey, usize), Option<u32>>,
+    syncs: BTreeMap<(ViewKey, DiskKey, usize, u32), bool>,
+    words: BTreeMap<TextId, TextId>,
+    bindings: BTreeMap<TextId, VolumeBinding>,
 }
 
-impl Answers {
+impl Memo {
     pub fn new(is_narrow: bool) -> Self {
         let ([n1, n2, n3], volume) =
             (NODES.map(|node| Key::cluster(&kinds::NODE, node)), format!("pvc-{}", Texts::uid(CLAIM)));
@@ -149,7 +149,7 @@ impl Answers {
         let pods = NODES.map(|node| {
             texts.made(POD, json!({"spec": {"nodeName": node, "volumes": volumes}, "status": {"phase": "Pending"}}))
         });
-        let mut first: Sight = std::array::from_fn(|place| nodes.get(place).map(|node| node[0]));
+        let mut first: ViewKey = std::array::from_fn(|place| nodes.get(place).map(|node| node[0]));
         first[CLASS] = Some(texts.made(CLASS, class::built_in(&Snapshot::default())));
         first[CLAIM] = Some(
             texts
@@ -165,13 +165,13 @@ impl Answers {
     }
 
     /// Hides objects from a view. A test checks that this changes no schedule.
-    fn without(&self, mut sight: Sight, places: &[usize]) -> Sight {
+    fn without(&self, mut sight: ViewKey, places: &[usize]) -> ViewKey {
         places.iter().filter(|_| self.is_narrow).for_each(|place| sight[*place] = None);
         sight
     }
 
     /// Returns the writes planned by the claim and volume controllers.
-    pub fn plan(&mut self, sight: Sight) -> Vec<Write> {
+    pub fn plan(&mut self, sight: ViewKey) -> Vec<Write> {
         let now = Now { mono: Mono::default(), wall: Wall(0) };
         // Once the volume exists, the claim controller has no more choices to make.
         let of_claim = if sight[VOLUME].is_some() && sight[BINDING].is_some() {
@@ -192,21 +192,21 @@ impl Answers {
     }
 
     /// Returns a host's next volume action.
-    pub fn task(&mut self, sight: Sight, host: usize, held: &Held, fault: Option<Cause>) -> Task<Write> {
+    pub fn task(&mut self, sight: ViewKey, host: usize, held: &LocalState, fault: Option<Cause>) -> Task<Write> {
         let (sight, texts) = (self.without(sight, &[0, 1, 2]), &mut self.texts);
         let task = || Task::of(&texts.view(&sight), host, held, (fault, Wall(0)), |change| texts.write(&sight, change));
         *self.tasks.entry((sight, host, holding(held), fault.is_some())).or_insert_with(task)
     }
 
     /// Returns whether a host accepts a sync from the host `from` at the given generation.
-    pub fn accepts(&mut self, sight: Sight, held: &Held, from: usize, generation: u32) -> bool {
+    pub fn accepts(&mut self, sight: ViewKey, held: &LocalState, from: usize, generation: u32) -> bool {
         let sight = self.without(sight, &[0, 1, 2, CLASS, POD, VOLUME]);
         let accepts = || shelves::accepts(&self.texts.view(&sight), held, from, generation);
         *self.syncs.entry((sight, holding(held), from, generation)).or_insert_with(accepts)
     }
 
     /// Returns the generation on which a host's kubelet would start the pod, if it would.
-    pub fn start(&mut self, sight: Sight, host: usize) -> Option<u32> {
+    pub fn start(&mut self, sight: ViewKey, host: usize) -> Option<u32> {
         sight[POD].filter(|pod| *pod == self.pods[host])?;
         let sight = self.without(sight, &[0, 1, 2]);
         *self.starts.entry((sight, host)).or_insert_with(|| {
@@ -218,7 +218,7 @@ impl Answers {
     }
 
     /// Returns the claim with the promotion annotation added.
-    pub fn with_word(&mut self, claim: Text) -> Text {
+    pub fn with_word(&mut self, claim: TextId) -> TextId {
         *self.words.entry(claim).or_insert_with(|| {
             let mut object = self.texts.entries[claim as usize].value();
             object["metadata"]["annotations"][PROMOTE] = "true".into();
@@ -226,11 +226,11 @@ impl Answers {
         })
     }
 
-    pub fn binding(&mut self, text: Text) -> &VolumeBinding {
+    pub fn binding(&mut self, text: TextId) -> &VolumeBinding {
         self.bindings.entry(text).or_insert_with(|| VolumeBinding::read(&self.texts.entries[text as usize]).expect("it is a deed"))
     }
 }
 
-fn holding(held: &Held) -> Holding {
+fn holding(held: &LocalState) -> DiskKey {
     (held.generations.iter().map(|generation| 1 << generation).sum(), held.replica.is_some())
 }

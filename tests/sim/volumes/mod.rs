@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use skein_node::Input;
 use skein_object::{Key, kinds};
 use skein_state::storage::damage::Cause;
-use skein_state::storage::disk::Disk;
+use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{self, VolumeBinding, PROMOTE};
 
 use crate::seeds::number;
@@ -66,7 +66,7 @@ impl Scenario {
             for host in (0..3).filter(|host| is_up[*host]) {
                 let other = (host + 1 + self.world.now.as_secs() as usize % 2) % 3;
                 let other = Some(other).filter(|other| is_up[*other] && alone != Some(host) && alone != Some(*other));
-                let measured = Disk::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
+                let measured = StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
                 let (runs, fault) = (writers.contains(&host), self.report_fault(host));
                 // A pod cannot be frozen for a sync without Docker.
                 let other = other.filter(|_| !runs || self.world.hosts[host].docker_up);
@@ -84,7 +84,7 @@ impl Scenario {
     /// Returns the fault that a host detects on its volume, and reports it in the Node's status.
     fn report_fault(&mut self, host: usize) -> Option<Cause> {
         let (view, me) = (&self.world.hosts[host].view, NODES[host]);
-        let disk = Disk::of(view, me)?;
+        let disk = StorageNode::of(view, me)?;
         let fault = self.volumes.fault(host).or(disk.runtime_failure().map(|_| Cause::Runtime));
         let own = VolumeBinding::of_node(view, me).filter(|binding| binding.primary == me && fault.is_some());
         let damaged: BTreeSet<String> = own.map(|binding| binding.volume).collect();

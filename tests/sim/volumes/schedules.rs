@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::seeds::{number, planted_bugs_are_caught};
-use crate::volumes::answers::{Answers, CLAIM, BINDING, Needs, POD, Sight, Text, Write};
+use crate::volumes::answers::{Memo, CLAIM, BINDING, WriteCondition, POD, ViewKey, TextId, Write};
 use crate::volumes::shelves::{DiskState, FakeVolumes};
 
 const STEPS: usize = 150;
@@ -23,7 +23,7 @@ enum Bug {
 /// One version of an object.
 #[derive(Clone, Copy, PartialEq)]
 struct Version {
-    text: Text,
+    text: TextId,
     revision: u32,
     /// The revision at which it was created, which stands in for its uid.
     born: u32,
@@ -31,12 +31,12 @@ struct Version {
 
 type View = [Option<Version>; 8];
 
-fn sight(view: &View) -> Sight {
+fn sight(view: &View) -> ViewKey {
     view.map(|version| version.map(|version| version.text))
 }
 
 struct Run<'a> {
-    answers: &'a mut Answers,
+    answers: &'a mut Memo,
     bug: Option<Bug>,
     revision: u32,
     truth: View,
@@ -51,7 +51,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(answers: &'a mut Answers, bug: Option<Bug>) -> Self {
+    fn new(answers: &'a mut Memo, bug: Option<Bug>) -> Self {
         let truth = answers.first.map(|text| text.map(|text| Version { text, revision: 0, born: 0 }));
         let (views, asked, running, volumes) = Default::default();
         Self { answers, bug, revision: 0, truth, views, asked, running, promoted: 0, volumes }
@@ -60,17 +60,17 @@ impl<'a> Run<'a> {
     fn apply(&mut self, Write { place, text, needs }: Write, seen: Option<Version>) {
         let (old, merges) = (self.truth[place], place == BINDING && self.bug == Some(Bug::BindingsMerge));
         let counts = match needs {
-            Needs::Absent => old.is_none() || merges,
-            Needs::Unchanged => old.is_some() && (old == seen || merges),
-            Needs::Same => old.zip(seen).is_some_and(|(old, seen)| old.born == seen.born),
-            Needs::Nothing => old.is_some(),
+            WriteCondition::Absent => old.is_none() || merges,
+            WriteCondition::Unchanged => old.is_some() && (old == seen || merges),
+            WriteCondition::Same => old.zip(seen).is_some_and(|(old, seen)| old.born == seen.born),
+            WriteCondition::Nothing => old.is_some(),
         };
         if counts {
             self.put(place, text);
         }
     }
 
-    fn put(&mut self, place: usize, text: Option<Text>) {
+    fn put(&mut self, place: usize, text: Option<TextId>) {
         self.revision += 1;
         let (revision, born) = (self.revision, self.truth[place].map_or(self.revision, |old| old.born));
         self.truth[place] = text.map(|text| Version { text, revision, born });
@@ -121,13 +121,13 @@ impl<'a> Run<'a> {
     }
 }
 
-fn run(answers: &mut Answers, seed: u64, bug: Option<Bug>) -> Result<FakeVolumes, String> {
+fn run(answers: &mut Memo, seed: u64, bug: Option<Bug>) -> Result<FakeVolumes, String> {
     run_on_disks(answers, seed, bug, false)
 }
 
 /// Runs one schedule. With `disks_fail`, all nodes stay reachable, but disks fill up, fail and recover, and users
 /// request a promotion when one has failed.
-fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: bool) -> Result<FakeVolumes, String> {
+fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: bool) -> Result<FakeVolumes, String> {
     let (mut run, mut random) = (Run::new(answers, bug), StdRng::seed_from_u64(seed));
     for step in 0..STEPS {
         let host = random.random_range(0..3);
@@ -163,7 +163,7 @@ fn run_on_disks(answers: &mut Answers, seed: u64, bug: Option<Bug>, disks_fail: 
     Ok(run.volumes)
 }
 
-fn all_keep_the_volume(answers: &mut Answers, seeds: u64) {
+fn all_keep_the_volume(answers: &mut Memo, seeds: u64) {
     let runs = (0..seeds).map(|seed| run(answers, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
         runs.fold((0, 0), |(moves, kept), volumes| (moves + volumes.moves(), kept + volumes.set_aside));
@@ -171,8 +171,8 @@ fn all_keep_the_volume(answers: &mut Answers, seeds: u64) {
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
 }
 
-fn nothing_that_is_left_out_is_read(narrow: &mut Answers, seeds: u64) {
-    let mut wide = Answers::new(false);
+fn nothing_that_is_left_out_is_read(narrow: &mut Memo, seeds: u64) {
+    let mut wide = Memo::new(false);
     for seed in 0..seeds {
         assert_eq!(run(narrow, seed, None), run(&mut wide, seed, None), "seed {seed}");
     }
@@ -180,14 +180,14 @@ fn nothing_that_is_left_out_is_read(narrow: &mut Answers, seeds: u64) {
 
 #[test]
 fn a_volume_never_has_two_writers() {
-    let mut answers = Answers::new(true);
+    let mut answers = Memo::new(true);
     all_keep_the_volume(&mut answers, number("SKEIN_SEEDS").unwrap_or(100));
     nothing_that_is_left_out_is_read(&mut answers, 20);
     let planted = [(Bug::BindingsMerge, "two primaries"), (Bug::NobodyWaitsForContainers, "writes of generation")];
     planted_bugs_are_caught(&planted, |seed, bug| run(&mut answers, seed, Some(bug)).map(drop));
 }
 
-fn all_survive_their_disks(answers: &mut Answers, seeds: u64) {
+fn all_survive_their_disks(answers: &mut Memo, seeds: u64) {
     let mut counts = [0; 3];
     for seed in 0..seeds {
         let volumes = run_on_disks(answers, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
@@ -199,13 +199,13 @@ fn all_survive_their_disks(answers: &mut Answers, seeds: u64) {
 
 #[test]
 fn a_volume_has_one_writer_and_moves_whole_while_disks_fill_up_and_fail() {
-    all_survive_their_disks(&mut Answers::new(true), number("SKEIN_SEEDS").unwrap_or(60));
+    all_survive_their_disks(&mut Memo::new(true), number("SKEIN_SEEDS").unwrap_or(60));
 }
 
 #[test]
 #[ignore = "long: a hundred thousand schedules"]
 fn long_a_volume_never_has_two_writers() {
-    let mut answers = Answers::new(true);
+    let mut answers = Memo::new(true);
     all_keep_the_volume(&mut answers, 100_000);
     all_survive_their_disks(&mut answers, 10_000);
     nothing_that_is_left_out_is_read(&mut answers, 1_000);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skein_base::time::Wall;
 use skein_object::kinds;
-use skein_state::storage::chores::{self, VolumeAction, Held, LocalReplica};
+use skein_state::storage::chores::{self, VolumeAction, LocalState, LocalReplica};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::{Claim, Volume, copies};
 use skein_state::store::{Change, Snapshot};
@@ -50,7 +50,7 @@ impl<C> Task<C> {
     pub fn of(
         view: &Snapshot,
         host: usize,
-        held: &Held,
+        held: &LocalState,
         (fault, now): (Option<Cause>, Wall),
         mut keep: impl FnMut(Change) -> C,
     ) -> Self {
@@ -96,7 +96,7 @@ fn claim(view: &Snapshot) -> Option<Claim> {
 }
 
 /// Returns whether a host accepts a sync from the host `from` at the given generation.
-pub fn accepts(view: &Snapshot, held: &Held, from: usize, generation: u32) -> bool {
+pub fn accepts(view: &Snapshot, held: &LocalState, from: usize, generation: u32) -> bool {
     let claim = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next();
     claim.is_some_and(|claim| chores::accepts(view, &format!("pvc-{}", claim.uid), held, NODES[from], generation).is_ok())
 }
@@ -138,9 +138,9 @@ impl FakeVolumes {
         self.ended.len()
     }
 
-    pub fn held(&self, host: usize) -> Held {
+    pub fn held(&self, host: usize) -> LocalState {
         let replica = self.replicas[host].as_ref().map(|_| LocalReplica { is_whole: true, ..LocalReplica::default() });
-        Held { generations: self.volumes[host].keys().copied().collect(), replica, ..Held::default() }
+        LocalState { generations: self.volumes[host].keys().copied().collect(), replica, ..LocalState::default() }
     }
 
     /// Executes a host's next action, with `other` as the reachable peer. Returns the change that it requests.
@@ -174,7 +174,7 @@ impl FakeVolumes {
         host: usize,
         other: Option<usize>,
         runs: bool,
-        mut accepts: impl FnMut(usize, &Held, u32) -> bool,
+        mut accepts: impl FnMut(usize, &LocalState, u32) -> bool,
     ) -> Result<Option<C>, String> {
         let mut sync = |this: &mut Self, to: usize, generation: u32| {
             let is_taken = accepts(to, &this.held(to), generation);

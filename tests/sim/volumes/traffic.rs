@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
 use skein_object::{Key, kinds};
-use skein_state::storage::disk::Disk;
+use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{self, PROMOTE, Volume};
 
 use crate::datapath::{Bug, DataPaths, LAN, has_agent, linked};
@@ -82,7 +82,7 @@ impl Run {
             }
             let other = Some((host + 1 + self.world.now.as_secs() as usize % 2) % 3);
             let other = other.filter(|other| has_agent(&self.world, *other) && linked(&self.world, host, *other));
-            let measured = Disk::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
+            let measured = StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
             let done = self.volumes.step(&views, host, other, self.running(host).is_some())?;
             measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
         }

@@ -46,7 +46,7 @@ pub struct Header {
     pub objects: BTreeMap<String, usize>,
     /// The keys that encrypt its Secrets; `None` if Secrets were not encrypted yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub keys: Option<super::keys::Enclosed>,
+    pub keys: Option<super::keys::WrappedKeys>,
     /// Number of records that follow the header.
     pub records: usize,
 }
@@ -61,7 +61,7 @@ impl Header {
 
 /// An error reading a backup file.
 #[derive(Debug, thiserror::Error)]
-pub enum BadBackup {
+pub enum BackupError {
     /// The file cannot be read.
     #[error("{path}: {error}")]
     Unreadable {
@@ -131,8 +131,8 @@ fn write_to(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()>
 ///
 /// # Errors
 /// Returns [`BackupError`] if the file is unreadable or invalid.
-pub fn read(path: &Path) -> Result<(Header, Vec<Vec<u8>>), BadBackup> {
-    let bytes = fs::read(path).map_err(|error| BadBackup::Unreadable { path: path.to_owned(), error })?;
+pub fn read(path: &Path) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
+    let bytes = fs::read(path).map_err(|error| BackupError::Unreadable { path: path.to_owned(), error })?;
     parse(&bytes)
 }
 
@@ -140,35 +140,35 @@ pub fn read(path: &Path) -> Result<(Header, Vec<Vec<u8>>), BadBackup> {
 ///
 /// # Errors
 /// See [`read`].
-pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BadBackup> {
-    let rest = bytes.strip_prefix(MAGIC).ok_or(BadBackup::Foreign)?;
-    let (version, mut rest) = rest.split_first().ok_or_else(|| BadBackup::Cut("its first line".into()))?;
+pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
+    let rest = bytes.strip_prefix(MAGIC).ok_or(BackupError::Foreign)?;
+    let (version, mut rest) = rest.split_first().ok_or_else(|| BackupError::Cut("its first line".into()))?;
     if *version != VERSION {
-        return Err(BadBackup::Version(char::from(*version)));
+        return Err(BackupError::Version(char::from(*version)));
     }
     let header = piece(&mut rest, || "its header".into())?;
-    let header: Header = serde_json::from_slice(header).map_err(|e| BadBackup::Damaged(format!("its header: {e}")))?;
+    let header: Header = serde_json::from_slice(header).map_err(|e| BackupError::Damaged(format!("its header: {e}")))?;
     let mut records = Vec::new();
     for number in 1..=header.records {
         let raw = piece(&mut rest, || format!("record {number} of {}", header.records))?;
-        Verified::read(raw).map_err(|e| BadBackup::Damaged(format!("record {number} of {}: {e}", header.records)))?;
+        Verified::read(raw).map_err(|e| BackupError::Damaged(format!("record {number} of {}: {e}", header.records)))?;
         records.push(raw.to_vec());
     }
     match rest.len() {
         CHECKSUM_BYTES => {}
-        0..CHECKSUM_BYTES => return Err(BadBackup::Cut("its checksum".into())),
-        more => return Err(BadBackup::Damaged(format!("{} bytes follow its end", more - CHECKSUM_BYTES))),
+        0..CHECKSUM_BYTES => return Err(BackupError::Cut("its checksum".into())),
+        more => return Err(BackupError::Damaged(format!("{} bytes follow its end", more - CHECKSUM_BYTES))),
     }
     if Sha256::digest(&bytes[..bytes.len() - CHECKSUM_BYTES]).as_slice() != rest {
-        return Err(BadBackup::Damaged("its checksum does not match".into()));
+        return Err(BackupError::Damaged("its checksum does not match".into()));
     }
     Ok((header, records))
 }
 
-fn piece<'a>(rest: &mut &'a [u8], what: impl Fn() -> String) -> Result<&'a [u8], BadBackup> {
-    let (length, after) = rest.split_first_chunk().ok_or_else(|| BadBackup::Cut(what()))?;
+fn piece<'a>(rest: &mut &'a [u8], what: impl Fn() -> String) -> Result<&'a [u8], BackupError> {
+    let (length, after) = rest.split_first_chunk().ok_or_else(|| BackupError::Cut(what()))?;
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    let (piece, after) = after.split_at_checked(length).ok_or_else(|| BadBackup::Cut(what()))?;
+    let (piece, after) = after.split_at_checked(length).ok_or_else(|| BackupError::Cut(what()))?;
     *rest = after;
     Ok(piece)
 }

@@ -8,11 +8,11 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
-use skein_auth::trust::Ring;
+use skein_auth::trust::KeyRing;
 use skein_auth::trust::ring::json;
 use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_node::keys_in;
-use skein_state::store::Keys;
+use skein_state::store::SecretKeys;
 
 use crate::agent::admin::invite;
 use crate::agent::bootstrap::genesis;
@@ -23,7 +23,7 @@ const LABEL: &str = "backup";
 
 /// The wrapped key ring, as stored in the backup header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Enclosed {
+pub struct WrappedKeys {
     /// The encrypted key ring without the CA, in hexadecimal.
     sealed: String,
     /// The id of the wrapping key.
@@ -33,25 +33,25 @@ pub struct Enclosed {
 }
 
 /// Reads the key ring and Secret keys from a data directory.
-pub(crate) fn keys(dir: &Path) -> anyhow::Result<(Option<Ring>, Keys)> {
+pub(crate) fn keys(dir: &Path) -> anyhow::Result<(Option<KeyRing>, SecretKeys)> {
     let key = genesis::key_of(&invite::identity(dir)?.key)?;
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     Ok(keys_in(&registry::read(&files, REGISTERS)?.unwrap_or_default().registers, &key))
 }
 
 /// Wraps `ring` for a backup. With a `key_file`, the wrapping key is read from that file, which is created if missing.
-pub(super) fn enclose(ring: Ring, apart: Option<&Path>) -> anyhow::Result<Enclosed> {
+pub(super) fn enclose(ring: KeyRing, apart: Option<&Path>) -> anyhow::Result<WrappedKeys> {
     let mut key = EncryptionKey(rand::random());
     match apart {
         Some(file) if file.exists() => key = read(file)?,
         Some(file) => write(file, &key).with_context(|| format!("failed to write {}", file.display()))?,
         None => {}
     }
-    let sealed = hex::encode(key.close(LABEL, &json(&Ring { authority: None, ..ring })));
-    Ok(Enclosed { sealed, name: key.id(), key: apart.is_none().then_some(key) })
+    let sealed = hex::encode(key.close(LABEL, &json(&KeyRing { authority: None, ..ring })));
+    Ok(WrappedKeys { sealed, name: key.id(), key: apart.is_none().then_some(key) })
 }
 
-pub(super) fn disclose(enclosed: &Enclosed, apart: Option<&Path>) -> anyhow::Result<Ring> {
+pub(super) fn disclose(enclosed: &WrappedKeys, apart: Option<&Path>) -> anyhow::Result<KeyRing> {
     let key = match (enclosed.key, apart) {
         (Some(key), _) => key,
         (None, Some(file)) => read(file)?,

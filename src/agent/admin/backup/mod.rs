@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 
 use skein_auth::trust::ring::{KeyEnvelope, digest};
-use skein_auth::trust::{Members, Ring};
+use skein_auth::trust::{Members, KeyRing};
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
 use skein_object::{Key, kinds};
@@ -28,11 +28,11 @@ use skein_state::store::{self, Slot};
 
 use crate::config::Config;
 use crate::disk::identity::{REGISTERS, VOTE};
-use crate::disk::{DataDir, Files, DirFiles, Log, Vote, read_concurrently, registry, sealed};
+use crate::disk::{DataDir, Files, DirFiles, Wal, Vote, read_concurrently, registry, sealed};
 
-pub use file::{BadBackup, Header};
+pub use file::{BackupError, Header};
 pub(crate) use keys::keys;
-pub use skein_volumes::backup::Vault;
+pub use skein_volumes::backup::BackupDir;
 
 use crate::agent::bootstrap::{genesis, settings};
 use crate::agent::host::clock;
@@ -48,7 +48,7 @@ const RESTORE_BATCH_RECORDS: usize = 1_024;
 
 /// The result of [`create`].
 #[derive(Debug)]
-pub struct Made {
+pub struct BackupReport {
     /// The header of the backup.
     pub header: Header,
     /// One message for each unreadable part of the WAL.
@@ -60,7 +60,7 @@ pub struct Made {
 ///
 /// # Errors
 /// Fails if no agent has ever run in the directory, the directory is unreadable, or the file cannot be written.
-pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Made> {
+pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<BackupReport> {
     let identity = invite::identity(dir)?;
     invite::no_worker(&identity)?;
     let former = keys(dir)?.0.unwrap_or_default().seals;
@@ -70,7 +70,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Made>
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
     let vote: Option<Vote> = sealed::read(&files, VOTE).unwrap_or_default();
     let mut ring = keys(dir)?.0;
-    if let Some(Ring { seals, .. }) = &mut ring {
+    if let Some(KeyRing { seals, .. }) = &mut ring {
         // A key may have been retired while the WAL was being read.
         let gone: Vec<_> = former.into_iter().filter(|seal| !seals.contains(seal)).collect();
         seals.splice(..0, gone);
@@ -99,7 +99,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Made>
         records: records.len(),
     };
     file::write(to, &header, &records).with_context(|| format!("failed to write {}", to.display()))?;
-    Ok(Made { header, damage: log.damage.into_iter().map(|piece| piece.what).collect() })
+    Ok(BackupReport { header, damage: log.damage.into_iter().map(|piece| piece.what).collect() })
 }
 
 /// Returns the path of the socket on which a data directory's agent serves volume backups.
@@ -151,7 +151,7 @@ fn place(uid: Uid, slot: Slot, author: NodeId) -> (Uid, Slot, Option<NodeId>) {
 
 /// The result of [`restore`].
 #[derive(Debug)]
-pub struct Done {
+pub struct RestoreReport {
     /// The header of the backup.
     pub header: Header,
     /// The new cluster's id.
@@ -172,9 +172,9 @@ pub struct Done {
 /// # Errors
 /// Fails without writing anything if the backup is damaged or too new, the settings conflict with it, or the data
 /// directory is not empty. Also fails if the directory cannot be written.
-pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<Done> {
+pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<RestoreReport> {
     let named = || format!("failed to load the backup {}", from.display());
-    let vault = Vault::is_at(from).then(|| Vault::open(from)).transpose().with_context(named)?;
+    let vault = BackupDir::is_at(from).then(|| BackupDir::open(from)).transpose().with_context(named)?;
     let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.dir.join(STATE));
     let (header, records) = file::read(&state).with_context(named)?;
     if header.level > features::LEVEL {
@@ -200,7 +200,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     if let Some(key_envelope) = ring.and_then(|ring| KeyEnvelope::close(&ring, digest(&ring), &genesis.key, &genesis.node_id())) {
         genesis::endow(&mut files, &genesis, &key_envelope)?;
     }
-    let (mut log, _) = Log::open(dir.log_files()?)?;
+    let (mut log, _) = Wal::open(dir.log_files()?)?;
     for records in restored.records.chunks(RESTORE_BATCH_RECORDS) {
         log.append(records)?;
         log.sync()?;
@@ -212,7 +212,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     }
     files.remove(RESTORING)?;
     files.sync_dir()?;
-    Ok(Done {
+    Ok(RestoreReport {
         header,
         cluster: genesis.cluster.to_string(),
         kept: restored.kept.len(),

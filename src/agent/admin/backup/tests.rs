@@ -31,7 +31,7 @@ fn store_of(config: &Config, genesis: &BootState, records: Vec<Vec<u8>>) -> Stor
     store
 }
 
-fn flush(store: &mut Store, log: &mut Log<DirFiles>) {
+fn flush(store: &mut Store, log: &mut Wal<DirFiles>) {
     while let Some(batch) = store.take_batch() {
         log.append(&batch.records).unwrap();
         log.sync().unwrap();
@@ -57,7 +57,7 @@ fn cluster() -> TempDir {
     let config = config(dir.path(), "n1");
     let data = DataDir::open(dir.path()).unwrap();
     let genesis = founding::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
-    let (mut log, _) = Log::open(data.log_files().unwrap()).unwrap();
+    let (mut log, _) = Wal::open(data.log_files().unwrap()).unwrap();
     let mut store = store_of(&config, &genesis, Vec::new());
     make(&mut store, &Key::cluster(&kinds::NAMESPACE, "shop"), json!({}));
     make(&mut store, &settings_map(), json!({"data": {"colour": "red"}}));
@@ -71,7 +71,7 @@ fn cluster() -> TempDir {
     dir
 }
 
-fn backup(of: &TempDir) -> (std::path::PathBuf, Made) {
+fn backup(of: &TempDir) -> (std::path::PathBuf, BackupReport) {
     let file = of.path().join("cluster.backup");
     let made = create(of.path(), &file, None).unwrap();
     (file, made)
@@ -107,7 +107,7 @@ fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
     assert!(
         genesis.vote.ballot.as_ref().is_some_and(|b| b.term >= made.header.term && b.voters.only(&genesis.node_id()))
     );
-    let (_, recovered) = Log::open(data.log_files().unwrap()).unwrap();
+    let (_, recovered) = Wal::open(data.log_files().unwrap()).unwrap();
     let store = store_of(&wanted, &genesis, recovered.records);
     assert_eq!(store.snapshot().all().count(), 3);
     assert_eq!(store.snapshot().get(&settings_map()).unwrap().value()["data"]["colour"], "blue");
@@ -191,7 +191,7 @@ fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
 #[test]
 fn a_backup_leaves_out_what_was_replaced() {
     let old = cluster();
-    let log = Log::open(DirFiles::open(old.path().join("log")).unwrap()).unwrap().1.records;
+    let log = Wal::open(DirFiles::open(old.path().join("log")).unwrap()).unwrap().1.records;
     let (living, _) = living(&[log.clone(), log.clone()].concat());
     let ceilings = |records: &[Vec<u8>]| {
         let is = |raw: &&Vec<u8>| matches!(Record::read(raw.as_slice()).unwrap().body, Body::Ceiling { .. });

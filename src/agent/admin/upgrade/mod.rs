@@ -99,7 +99,7 @@ pub fn required_keys(config: &Config) -> anyhow::Result<Option<ReleaseKeys>> {
 
 /// One step of an upgrade. The node responds with an [`UpgradeStatus`] or an error.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Step {
+pub enum UpgradeRequest {
     /// Only reports the status.
     #[serde(rename = "Tell")]
 Status,
@@ -111,7 +111,7 @@ Status,
 
 /// A node's upgrade status.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Standing {
+pub struct UpgradeStatus {
     /// The running build.
     pub build: Build,
     /// The running build's version.
@@ -155,8 +155,8 @@ impl Upgrader {
     pub async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         let step = timeout(IDLE_TIMEOUT, wire::read(&mut stream)).await??;
         let done = match &step {
-            Step::Status | Step::Keep => Ok(None),
-            Step::Take(offer) => self.take(offer, &mut stream).await.map(Some),
+            UpgradeRequest::Status | UpgradeRequest::Keep => Ok(None),
+            UpgradeRequest::Take(offer) => self.take(offer, &mut stream).await.map(Some),
         };
         let answer = match &done {
             Ok(_) => self.standing().await,
@@ -166,16 +166,16 @@ impl Upgrader {
         // Wait for the caller to receive the response before the mesh shuts down.
         timeout(IDLE_TIMEOUT, stream.read_u8()).await.ok();
         match (step, done) {
-            (Step::Keep, _) => trial::keep(),
+            (UpgradeRequest::Keep, _) => trial::keep(),
             (_, Ok(Some(_taking))) => self.trying.cancel(),
             _ => {}
         }
         Ok(())
     }
 
-    async fn standing(&self) -> Result<Standing, String> {
+    async fn standing(&self) -> Result<UpgradeStatus, String> {
         let read = || async { tokio::task::spawn_blocking(|| Build::of("/proc/self/exe".as_ref())).await? };
-        Ok(Standing {
+        Ok(UpgradeStatus {
             build: self.own.get_or_try_init(read).await.map_err(|why: anyhow::Error| why.to_string())?.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             on_trial: trial::is_on(),
@@ -284,10 +284,10 @@ mod tests {
             Take(Build),
         }
         let build = Build { digest: "00".into(), size: 7, machine: "arm64".into() };
-        let new = serde_json::to_string(&Step::Take(Offer { build: build.clone(), signature: Some("s".into()) }));
+        let new = serde_json::to_string(&UpgradeRequest::Take(Offer { build: build.clone(), signature: Some("s".into()) }));
         assert!(matches!(serde_json::from_str(&new.unwrap()), Ok(Released::Take(read)) if read == build));
         let old = serde_json::to_string(&Released::Take(build.clone())).unwrap();
         let read = serde_json::from_str(&old);
-        assert!(matches!(read, Ok(Step::Take(Offer { build: read, signature: None })) if read == build));
+        assert!(matches!(read, Ok(UpgradeRequest::Take(Offer { build: read, signature: None })) if read == build));
     }
 }

@@ -45,7 +45,7 @@ const LOCK: &str = "lock";
 
 /// The agent's side of the pod fencer: writes the deadline file and starts the fencer process.
 #[derive(Debug)]
-pub struct Board {
+pub struct DeadlineFile {
     dir: PathBuf,
     boot: String,
     child: Option<Child>,
@@ -66,7 +66,7 @@ pub(crate) fn forget(data: &Path) {
     cgroup::tidy();
 }
 
-impl Board {
+impl DeadlineFile {
     /// Creates the deadline file handle for a data directory.
     pub fn new(data: &Path) -> Self {
         Self { dir: runtime_dir(data), boot: boot_id(), child: None, last_error: None }
@@ -192,8 +192,8 @@ fn boot_id() -> String {
 mod tests {
     use super::*;
 
-    fn board(dir: &Path, boot: &str) -> Board {
-        Board { dir: dir.to_owned(), boot: boot.to_owned(), child: None, last_error: None }
+    fn board(dir: &Path, boot: &str) -> DeadlineFile {
+        DeadlineFile { dir: dir.to_owned(), boot: boot.to_owned(), child: None, last_error: None }
     }
 
     #[test]

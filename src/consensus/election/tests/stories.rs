@@ -6,7 +6,7 @@ use skein_base::ids::Term;
 use skein_base::time::Mono;
 
 use crate::election::rule::Rule;
-use crate::election::{Election, Input, Message, Output, ProposalId, Role, Timing, Undecided};
+use crate::election::{Election, Input, Message, Output, ProposalId, Role, Timing, ProposalError};
 
 use super::world::{FINE, Faults, World, node, nodes};
 
@@ -245,7 +245,7 @@ fn a_follower_decides_nothing() {
         Election::new(node(1), 1, Timing::default(), crate::election::Ballot::default(), Default::default());
     let propose = Input::Propose { id: ProposalId(1), key: "key".into(), value: Vec::new() };
     let outputs = machine.handle(Mono(Duration::from_secs(1)), propose);
-    assert_eq!(outputs, [Output::Decided { id: ProposalId(1), result: Err(Undecided::NotLeader) }]);
+    assert_eq!(outputs, [Output::Decided { id: ProposalId(1), result: Err(ProposalError::NotLeader) }]);
 }
 
 #[test]

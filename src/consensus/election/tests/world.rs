@@ -13,7 +13,7 @@ use skein_base::time::Mono;
 use crate::election::rule::Rule;
 use crate::election::{
     Ballot, Election, Generation, Input, Message, Output, ProposalId, Register, Registers, Role, Stamp, Timing,
-    Undecided, Voters,
+    ProposalError, Voters,
 };
 
 /// Fault rates of the network and the disks.
@@ -335,7 +335,7 @@ impl World {
         self.value_of(key, stamp).is_some_and(|decided| number(value) > number(&decided))
     }
 
-    fn decided(&mut self, by: NodeId, id: ProposalId, result: Result<(), Undecided>) {
+    fn decided(&mut self, by: NodeId, id: ProposalId, result: Result<(), ProposalError>) {
         let (key, value) = self.proposals.remove(&id.0).expect("answered once");
         match result {
             Ok(()) => {
@@ -499,7 +499,7 @@ impl World {
     pub fn leader_knows(&self, n: u8) -> bool {
         let Some(leader) = self.leader() else { return false };
         let (at, acked) = (&self.nodes[&node(n)], self.machine(leader).peer_acks.get(&node(n)));
-        let held = crate::election::register::Holding::of_disk(at.registers.clone()).stamp();
+        let held = crate::election::register::RegisterSet::of_disk(at.registers.clone()).stamp();
         acked.is_some_and(|acked| {
             (acked.seat, acked.term, acked.voters, acked.held)
                 == (at.ballot.seat, at.ballot.term, at.ballot.voters.id(), held)

@@ -5,8 +5,8 @@
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::Quantity;
 use skein_state::storage::class::Class;
-use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{self, Claim, VolumeBinding, Sort, Volume, text};
+use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::{self, Claim, VolumeBinding, VolumeKind, Volume, text};
 use skein_state::store::Snapshot;
 
 use super::super::volumes::{doing, telling};
@@ -28,7 +28,7 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
     }
     let class = claim.class(view);
     let node = claim.users(view).find(|(pod, _)| !pod.terminating).map(|(_, node)| node);
-    let node = node.or(edit::annotation(&claim.object, SELECTED_NODE)).and_then(|node| Disk::of(view, node));
+    let node = node.or(edit::annotation(&claim.object, SELECTED_NODE)).and_then(|node| StorageNode::of(view, node));
     let waits = node.is_none() && class.as_ref().is_some_and(Class::waits);
     let will_do = |v: &Volume| v.is_reserved() || !waits && node.as_ref().is_none_or(|disk| v.reaches(&disk.node));
     if let Some(volume) = claim.candidates(view).into_iter().find(will_do) {
@@ -48,9 +48,9 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
         );
     };
     let planned = match class.makes() {
-        None | Some(Sort::Foreign) if waits => Ok(waiting(claim)),
+        None | Some(VolumeKind::Foreign) if waits => Ok(waiting(claim)),
         None => Err("the class has no provisioner, and none of its volumes matches".into()),
-        Some(Sort::Foreign) => Ok(ask_driver(claim, &class, node.as_ref())),
+        Some(VolumeKind::Foreign) => Ok(ask_driver(claim, &class, node.as_ref())),
         Some(sort) => choose_primary(view, claim, &class, sort, node).map(|primary| match primary.filter(|_| !waits) {
             Some(primary) => decide(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &primary)),
             None => waiting(claim),
@@ -101,7 +101,7 @@ fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
             doing([edit::update(&volume.entry, object)])
         }
         Some(binding) => decide(claim, &binding),
-        None if volume.sort() == Sort::Foreign => decide(claim, &VolumeBinding::new(volume.name(), Sort::Foreign, None, "")),
+        None if volume.sort() == VolumeKind::Foreign => decide(claim, &VolumeBinding::new(volume.name(), VolumeKind::Foreign, None, "")),
         // A volume binding that names the primary node is about to be written.
         None => Plan::default(),
     }
@@ -118,16 +118,16 @@ fn choose_primary(
     view: &Snapshot,
     claim: &Claim,
     class: &Class,
-    sort: Sort,
-    node: Option<Disk>,
+    sort: VolumeKind,
+    node: Option<StorageNode>,
 ) -> Result<Option<String>, String> {
-    let disks: Vec<Disk> = match (claim.source(view, sort)?, node) {
-        (Some(source), _) => Vec::from_iter(Disk::of(view, &source.primary)),
+    let disks: Vec<StorageNode> = match (claim.source(view, sort)?, node) {
+        (Some(source), _) => Vec::from_iter(StorageNode::of(view, &source.primary)),
         (None, Some(node)) => vec![node],
-        (None, None) => Disk::open(view).filter(|disk| class.allows(&disk.entry.labels)).collect(),
+        (None, None) => StorageNode::open(view).filter(|disk| class.allows(&disk.entry.labels)).collect(),
     };
     match disks.iter().map(|disk| (disk::free(view, &disk.node).max(0), disk.name())).max() {
-        Some((free, node)) if sort == Sort::Local && free < claim.size() => {
+        Some((free, node)) if sort == VolumeKind::Local && free < claim.size() => {
             let [asked, free] = [claim.size(), free].map(Quantity::binary);
             Err(format!("requested {asked}, but at most {free} is available, on node {node}"))
         }
@@ -136,7 +136,7 @@ fn choose_primary(
 }
 
 /// Annotates the claim with its provisioner and selected node, which upstream's external-provisioner waits for.
-fn ask_driver(claim: &Claim, class: &Class, node: Option<&Disk>) -> Plan {
+fn ask_driver(claim: &Claim, class: &Class, node: Option<&StorageNode>) -> Plan {
     let (mut object, driver) = (claim.object.clone(), text(&class.0["provisioner"]));
     let selected = node.filter(|_| class.waits()).map(|node| (SELECTED_NODE, node.name()));
     for (name, value) in PROVISIONERS.map(|name| (name, driver)).into_iter().chain(selected) {

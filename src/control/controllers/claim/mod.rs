@@ -5,8 +5,8 @@ mod bind;
 use skein_base::time::Now;
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::{Key, Quantity, kinds};
-use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{self, CLAIM_PROTECTION, Claim, VolumeBinding, Sort, Volume};
+use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::{self, CLAIM_PROTECTION, Claim, VolumeBinding, VolumeKind, Volume};
 use skein_state::store::{Entry, Snapshot};
 
 use super::volumes::{doing, telling};
@@ -62,7 +62,7 @@ fn keeps(pod: &Entry) -> bool {
 
 fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     let (mut status, spec) = (claim.object["status"].clone(), &volume.object["spec"]);
-    let is_ours = volume.sort() != Sort::Foreign;
+    let is_ours = volume.sort() != VolumeKind::Foreign;
     // A CSI volume grows before its file system does, so the driver reports the new capacity.
     if is_ours || status["phase"] != "Bound" {
         status["capacity"] = spec["capacity"].clone();
@@ -76,8 +76,8 @@ fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
 
 fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     let asked = &claim.object["spec"]["resources"]["requests"]["storage"];
-    if volume.sort() == Sort::Local {
-        let Some(primary) = VolumeBinding::of(view, volume.name()).and_then(|binding| Disk::of(view, &binding.primary)) else {
+    if volume.sort() == VolumeKind::Local {
+        let Some(primary) = VolumeBinding::of(view, volume.name()).and_then(|binding| StorageNode::of(view, &binding.primary)) else {
             return Plan::default();
         };
         let most = disk::free(view, &primary.node).max(0).saturating_add(volume.size());

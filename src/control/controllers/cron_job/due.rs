@@ -10,7 +10,7 @@ const MAX_MISSED_STARTS: i64 = 100;
 
 /// A run whose scheduled time has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Due {
+pub struct DueRun {
     /// The scheduled time.
     pub at: Wall,
     /// Whether more than 100 starts were missed.
@@ -27,7 +27,7 @@ pub fn find(
     since: Wall,
     deadline: Option<i64>,
     now: Wall,
-) -> Result<Option<Due>, &'static str> {
+) -> Result<Option<DueRun>, &'static str> {
     let first = schedule.next(zone, since).ok_or("time difference between two schedules is less than 1 second")?;
     if first > now {
         return Ok(None);
@@ -41,7 +41,7 @@ pub fn find(
     // Estimate as upstream does: assume all runs are as far apart as the first two.
     let apart = second.map_or(i64::MAX, |second| (second.0 - first.0).max(1));
     let missed = (now.0 - first.max(oldest).0) / apart + 1;
-    Ok(Some(Due { at, is_one_of_many: missed > MAX_MISSED_STARTS }))
+    Ok(Some(DueRun { at, is_one_of_many: missed > MAX_MISSED_STARTS }))
 }
 
 /// Returns the time until the next scheduled run after `now`, capped at `max`.

@@ -128,7 +128,7 @@ impl Sync<'_> {
         }
     }
 
-    fn run(&mut self, schedule: &Schedule, due: &due::Due, zone: &Zone) {
+    fn run(&mut self, schedule: &Schedule, due: &due::DueRun, zone: &Zone) {
         let key = runs::key(self.entry, due.at);
         if self.view.get(&key).is_some() || !open(self.view, &key.namespace) {
             return;

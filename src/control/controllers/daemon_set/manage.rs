@@ -9,14 +9,14 @@ use skein_object::time::KubeTime;
 use crate::controllers::pod;
 
 use super::create::FAILURES;
-use super::{Daemon, Site, Step};
+use super::{DaemonPod, NodePods, DaemonSetSync};
 
 /// Initial delay before replacing a pod whose predecessor also terminated. Doubles with each failure.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 
 /// Creates the node's pod if it is missing, replaces a finished one, and deletes surplus pods.
-pub fn manage(step: &mut Step<'_>, node: &str, site: &Site) {
+pub fn manage(step: &mut DaemonSetSync<'_>, node: &str, site: &NodePods) {
     if !site.place.is_settled {
         return;
     }
@@ -24,7 +24,7 @@ pub fn manage(step: &mut Step<'_>, node: &str, site: &Site) {
     if !site.place.stays {
         return end_all(step, live);
     }
-    let (over, running): (Vec<&Daemon>, Vec<&Daemon>) = live.partition(|daemon| pod::finished(&daemon.entry));
+    let (over, running): (Vec<&DaemonPod>, Vec<&DaemonPod>) = live.partition(|daemon| pod::finished(&daemon.entry));
     let is_free = over.len() == site.pods.len() || step.surges && running.is_empty();
     let mut failures = 0;
     let mut is_ready = true;
@@ -40,14 +40,14 @@ pub fn manage(step: &mut Step<'_>, node: &str, site: &Site) {
     trim(step, &running);
 }
 
-fn end_all<'a>(step: &mut Step<'_>, doomed: impl Iterator<Item = &'a Daemon>) {
+fn end_all<'a>(step: &mut DaemonSetSync<'_>, doomed: impl Iterator<Item = &'a DaemonPod>) {
     for daemon in doomed {
         step.end(daemon);
     }
 }
 
 /// Deletes a finished pod unless it is in backoff. Returns the number of consecutive failures, including this one.
-fn clear(step: &mut Step<'_>, node: &str, daemon: &Daemon) -> Option<u32> {
+fn clear(step: &mut DaemonSetSync<'_>, node: &str, daemon: &DaemonPod) -> Option<u32> {
     let before = failures(daemon, step.now.wall);
     if let Some(wait) = wait(daemon, before, step.now.wall) {
         step.plan.requeue_after(wait);
@@ -67,19 +67,19 @@ fn clear(step: &mut Step<'_>, node: &str, daemon: &Daemon) -> Option<u32> {
     Some(before.saturating_add(1))
 }
 
-fn created(daemon: &Daemon) -> Wall {
+fn created(daemon: &DaemonPod) -> Wall {
     daemon.pod.metadata.creation_timestamp.as_ref().map(Wall::of).unwrap_or_default()
 }
 
 /// Returns the number of consecutive failures before this pod. A long-lived pod resets the count.
-fn failures(daemon: &Daemon, now: Wall) -> u32 {
+fn failures(daemon: &DaemonPod, now: Wall) -> u32 {
     let annotations = daemon.pod.metadata.annotations.as_ref();
     let count = annotations.and_then(|all| all.get(FAILURES)?.parse().ok()).unwrap_or(0);
     if now > created(daemon) + 2 * MAX_BACKOFF { 0 } else { count }
 }
 
 /// Returns the remaining backoff, counted from the pod's creation, or `None` if the pod may be deleted.
-fn wait(daemon: &Daemon, before: u32, now: Wall) -> Option<Duration> {
+fn wait(daemon: &DaemonPod, before: u32, now: Wall) -> Option<Duration> {
     let doublings = before.checked_sub(1)?.min(16);
     let backoff = INITIAL_BACKOFF.saturating_mul(1 << doublings).min(MAX_BACKOFF);
     let left = (created(daemon) + backoff).0.saturating_sub(now.0);
@@ -89,11 +89,11 @@ fn wait(daemon: &Daemon, before: u32, now: Wall) -> Option<Duration> {
 
 /// Deletes all but the best pod of a node. During a surge, the old and the new pod both stay while the old one is ready
 /// and the new one is not yet available.
-fn trim(step: &mut Step<'_>, running: &[&Daemon]) {
+fn trim(step: &mut DaemonSetSync<'_>, running: &[&DaemonPod]) {
     if !step.surges {
         return end_all(step, running.iter().copied().skip(1));
     }
-    let (new, old): (Vec<&Daemon>, Vec<&Daemon>) = running.iter().partition(|daemon| step.is_current(daemon));
+    let (new, old): (Vec<&DaemonPod>, Vec<&DaemonPod>) = running.iter().partition(|daemon| step.is_current(daemon));
     end_all(step, new.iter().copied().skip(1).chain(old.iter().copied().skip(1)));
     if let (Some(new), Some(old)) = (new.first(), old.first())
         && (pod::ready_since(&old.pod).is_none() || step.is_available(new))

@@ -36,7 +36,7 @@ use super::node::Nodes;
 use super::revisions::{POD_LABEL, Revisions};
 use super::{BURST, Plan, edit, note, open, owner, pod};
 
-use places::{Needs, Place};
+use places::{NodeRequirements, NodeEligibility};
 
 pub use places::{sets_of_binding, sets_of_node};
 
@@ -48,17 +48,17 @@ const DELETE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A pod of the set.
 #[derive(Debug)]
-struct Daemon {
+struct DaemonPod {
     entry: Arc<Entry>,
     pod: Pod,
 }
 
 /// A node that is eligible for the set or has pods of it.
 #[derive(Debug)]
-struct Site {
-    place: Place,
+struct NodePods {
+    place: NodeEligibility,
     /// The pods that still occupy the node, best first.
-    pods: Vec<Daemon>,
+    pods: Vec<DaemonPod>,
 }
 
 /// Reconciles the pods of the DaemonSet at `key`.
@@ -99,7 +99,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let mut changes = std::mem::take(&mut revisions.changes);
     changes.extend(claimed.changes);
     let object = entry.value();
-    let mut step = Step {
+    let mut step = DaemonSetSync {
         view,
         entry,
         spec,
@@ -112,7 +112,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         ended: BTreeSet::new(),
         may_end: None,
     };
-    let needs = Needs::of(view, &key.namespace, spec);
+    let needs = NodeRequirements::of(view, &key.namespace, spec);
     let (sites, strays) = survey(view, &needs, claimed.objects);
     for (name, site) in &sites {
         manage::manage(&mut step, name, site);
@@ -143,37 +143,37 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     step.plan
 }
 
-fn pods(sites: &BTreeMap<String, Site>) -> impl Iterator<Item = &Daemon> {
+fn pods(sites: &BTreeMap<String, NodePods>) -> impl Iterator<Item = &DaemonPod> {
     sites.values().flat_map(|site| &site.pods)
 }
 
 /// Groups the pods by node, including eligible nodes without pods. Also returns the unscheduled pods whose target node
 /// no longer exists.
-fn survey(view: &Snapshot, needs: &Needs<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, Site>, Vec<Daemon>) {
+fn survey(view: &Snapshot, needs: &NodeRequirements<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, NodePods>, Vec<DaemonPod>) {
     let fitting = needs.nodes().into_iter().map(|node| (node.key.name.clone(), needs.place(node)));
-    let mut sites: BTreeMap<String, Site> = fitting
+    let mut sites: BTreeMap<String, NodePods> = fitting
         .filter(|(_, place)| place.runs || place.stays)
-        .map(|(name, place)| (name, Site { place, pods: Vec::new() }))
+        .map(|(name, place)| (name, NodePods { place, pods: Vec::new() }))
         .collect();
     let mut strays = Vec::new();
     // A finished pod that is being deleted no longer occupies its node.
     for entry in pods.into_iter().filter(|entry| !(entry.terminating && pod::finished(entry))) {
-        let daemon = Daemon { pod: entry.typed().unwrap_or_default(), entry };
+        let daemon = DaemonPod { pod: entry.typed().unwrap_or_default(), entry };
         let pinned = || fit::only_node(daemon.pod.spec.as_ref()?).map(str::to_owned);
         let Some(name) = daemon.entry.node.clone().or_else(pinned) else { continue };
         if let Some(site) = sites.get_mut(&name) {
             site.pods.push(daemon);
         } else if let Some(node) = view.get(&Key::cluster(&kinds::NODE, name.clone())) {
-            sites.insert(name, Site { place: needs.place(node), pods: vec![daemon] });
+            sites.insert(name, NodePods { place: needs.place(node), pods: vec![daemon] });
         } else if daemon.entry.node.is_none() {
             strays.push(daemon);
         }
     }
-    sites.values_mut().for_each(|site| site.pods.sort_by_cached_key(Daemon::worth));
+    sites.values_mut().for_each(|site| site.pods.sort_by_cached_key(DaemonPod::worth));
     (sites, strays)
 }
 
-impl Daemon {
+impl DaemonPod {
     /// Sort key among the pods of one node. The smallest is kept.
     fn worth(&self) -> (bool, bool, bool, Wall, Uid) {
         let created = self.pod.metadata.creation_timestamp.as_ref().map_or(Wall(i64::MAX), Wall::of);
@@ -183,7 +183,7 @@ impl Daemon {
 }
 
 /// State of one DaemonSet reconcile.
-struct Step<'a> {
+struct DaemonSetSync<'a> {
     view: &'a Snapshot,
     entry: &'a Entry,
     spec: &'a DaemonSetSpec,
@@ -200,18 +200,18 @@ struct Step<'a> {
     may_end: Option<bool>,
 }
 
-impl Step<'_> {
-    fn is_current(&self, daemon: &Daemon) -> bool {
+impl DaemonSetSync<'_> {
+    fn is_current(&self, daemon: &DaemonPod) -> bool {
         daemon.entry.labels.get(POD_LABEL).is_some_and(|hash| *hash == self.hash)
     }
 
     /// Returns the time until the pod is available, or `None` if it is not ready.
-    fn until_available(&self, daemon: &Daemon) -> Option<Duration> {
+    fn until_available(&self, daemon: &DaemonPod) -> Option<Duration> {
         let min_ready = self.spec.min_ready_seconds.and_then(|s| u64::try_from(s).ok()).unwrap_or(0);
         pod::until_available(&daemon.pod, Duration::from_secs(min_ready), self.now.wall)
     }
 
-    fn is_available(&self, daemon: &Daemon) -> bool {
+    fn is_available(&self, daemon: &DaemonPod) -> bool {
         self.until_available(daemon) == Some(Duration::ZERO)
     }
 
@@ -233,7 +233,7 @@ impl Step<'_> {
 
     /// Plans the deletion of a pod. Returns `false` if it must wait, because the burst limit is reached or a node is
     /// rejoining: that node may bring a newer spec, which may so far be only partly merged.
-    fn end(&mut self, daemon: &Daemon) -> bool {
+    fn end(&mut self, daemon: &DaemonPod) -> bool {
         let (view, wall) = (self.view, self.now.wall);
         if !*self.may_end.get_or_insert_with(|| !Nodes::new(view, wall).is_any_returning()) {
             self.plan.requeue_after(DELETE_RETRY_INTERVAL);

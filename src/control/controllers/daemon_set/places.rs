@@ -27,7 +27,7 @@ const HOST_NETWORK_TOLERATION: (&str, &str) = ("node.kubernetes.io/network-unava
 
 /// The eligibility of one node for one DaemonSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct NodeEligibility {
     /// Whether the node should run a pod.
     pub runs: bool,
     /// Whether the node is skipped only because it is a worker and the pod is privileged.
@@ -39,7 +39,7 @@ pub struct Place {
 }
 
 /// The node requirements of a DaemonSet's pods.
-pub struct Needs<'a> {
+pub struct NodeRequirements<'a> {
     pod: PodSpec,
     view: &'a Snapshot,
     namespace: &'a str,
@@ -47,7 +47,7 @@ pub struct Needs<'a> {
     is_privileged: OnceCell<bool>,
 }
 
-impl<'a> Needs<'a> {
+impl<'a> NodeRequirements<'a> {
     /// Reads the requirements from a DaemonSet's spec.
     pub fn of(view: &'a Snapshot, namespace: &'a str, spec: &DaemonSetSpec) -> Self {
         let mut pod = spec.template.spec.clone().unwrap_or_default();
@@ -64,11 +64,11 @@ impl<'a> Needs<'a> {
     }
 
     /// Returns the eligibility of `node`.
-    pub fn place(&self, node: &Entry) -> Place {
+    pub fn place(&self, node: &Entry) -> NodeEligibility {
         self.place_of(&node.typed::<Node>().unwrap_or_default())
     }
 
-    fn place_of(&self, node: &Node) -> Place {
+    fn place_of(&self, node: &Node) -> NodeEligibility {
         let named = self.pod.node_name.as_ref().filter(|name| !name.is_empty());
         let fits =
             named.is_none_or(|name| Some(name) == node.metadata.name.as_ref()) && fit::matches_node(&self.pod, node);
@@ -76,7 +76,7 @@ impl<'a> Needs<'a> {
         let is_away = |taint: &Taint| [RETURNING, UNREACHABLE].contains(&taint.key.as_str());
         let is_schedulable = fits && tolerates(&["NoSchedule", NO_EXECUTE]);
         let is_skipped_worker = is_schedulable && self.skips_worker(node);
-        Place {
+        NodeEligibility {
             runs: is_schedulable && !is_skipped_worker,
             is_skipped_worker,
             stays: fits && tolerates(&[NO_EXECUTE]),
@@ -123,7 +123,7 @@ pub fn sets_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     }
     let concerned = |set: &&Arc<Entry>| {
         let Some(spec) = set.typed::<DaemonSet>().and_then(|set| set.spec) else { return false };
-        let needs = Needs::of(view, &set.key.namespace, &spec);
+        let needs = NodeRequirements::of(view, &set.key.namespace, &spec);
         let place = |node: &Option<Node>| node.as_ref().map(|node| needs.place_of(node));
         place(&old) != place(&new)
     };

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::controllers::deployment::share;
 use crate::controllers::pod;
 
-use super::{Daemon, Site, Step};
+use super::{DaemonPod, NodePods, DaemonSetSync};
 
 /// Resolves `maxSurge` and `maxUnavailable` for `nodes` nodes, rounding both up. If both are 0, `maxUnavailable`
 /// becomes 1 so that the rollout can progress.
@@ -21,7 +21,7 @@ pub fn limits(spec: &DaemonSetSpec, nodes: i32) -> (usize, usize) {
 }
 
 /// Advances the rollout by one step on the reachable nodes.
-pub fn roll(step: &mut Step<'_>, sites: &BTreeMap<String, Site>) {
+pub fn roll(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
     let strategy = step.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
     if strategy == Some("OnDelete") {
         return;
@@ -56,13 +56,13 @@ enum Stage<'a> {
     /// The node has no available pod or too many pods, and the necessary changes are already in progress.
     Busy,
     /// The pod is outdated and unavailable.
-    Broken(&'a Daemon),
+    Broken(&'a DaemonPod),
     /// The pod is outdated and available.
-    Sound(&'a Daemon),
+    Sound(&'a DaemonPod),
 }
 
-fn stage<'a>(step: &Step<'_>, site: &'a Site) -> Stage<'a> {
-    let live: Vec<&Daemon> = site.pods.iter().filter(|daemon| !daemon.entry.terminating).collect();
+fn stage<'a>(step: &DaemonSetSync<'_>, site: &'a NodePods) -> Stage<'a> {
+    let live: Vec<&DaemonPod> = site.pods.iter().filter(|daemon| !daemon.entry.terminating).collect();
     match live[..] {
         [only] if pod::finished(&only.entry) => Stage::Busy,
         [only] if !step.is_current(only) && step.is_available(only) => Stage::Sound(only),

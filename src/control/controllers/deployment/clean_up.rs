@@ -3,17 +3,17 @@
 use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use super::super::BURST;
-use super::Step;
-use super::set::Set;
+use super::DeploymentSync;
+use super::set::ReplicaSetState;
 
-impl Step<'_> {
+impl DeploymentSync<'_> {
     /// Deletes the sets of the oldest revisions, except those that have pods, want pods, or have a stale status.
     pub fn clean_up(&mut self) {
         let Some(history) = self.wanted.history else { return };
-        let mut older: Vec<&Set> = self.older().map(|i| &self.sets[i]).filter(|s| !s.terminating()).collect();
+        let mut older: Vec<&ReplicaSetState> = self.older().map(|i| &self.sets[i]).filter(|s| !s.terminating()).collect();
         older.sort_by_key(|s| (s.revision().unwrap_or(0), s.created, s.name.clone()));
         let surplus = older.len().saturating_sub(history).min(BURST);
-        let idle = |s: &&&Set| s.actual == 0 && s.replicas == 0 && s.live == 0 && s.observed;
+        let idle = |s: &&&ReplicaSetState| s.actual == 0 && s.replicas == 0 && s.live == 0 && s.observed;
         let doomed = older.iter().take(surplus).filter(idle).filter_map(|s| s.entry.as_ref());
         let changes: Vec<Change> = doomed
             .map(|entry| {

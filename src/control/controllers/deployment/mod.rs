@@ -36,8 +36,8 @@ use super::node::Nodes;
 use super::{Plan, edit, note, open, owner};
 
 use conditions::{PROGRESSING, condition, set_condition};
-use set::Set;
-use wanted::Wanted;
+use set::ReplicaSetState;
+use wanted::DeploymentParams;
 
 pub use wanted::share;
 
@@ -68,12 +68,12 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         return Plan { changes: claimed.changes, ..Plan::default() };
     }
     let mut nodes = Nodes::new(view, now.wall);
-    let sets = claimed.objects.iter().filter_map(|e| Set::of(view, &mut nodes, e)).collect();
-    let mut wanted = Wanted::of(spec);
+    let sets = claimed.objects.iter().filter_map(|e| ReplicaSetState::of(view, &mut nodes, e)).collect();
+    let mut wanted = DeploymentParams::of(spec);
     if hold::is_hold(deployment.metadata.annotations.as_ref()) {
         wanted.never_twice();
     }
-    let mut step = Step::new(view, now, entry, wanted, sets, deployment.status.unwrap_or_default());
+    let mut step = DeploymentSync::new(view, now, entry, wanted, sets, deployment.status.unwrap_or_default());
     step.holds = leaderless && step.needs_a_rollout();
     step.run()
 }
@@ -91,13 +91,13 @@ pub fn refused(deployment: &Entry, change: &Change, why: &str) -> Option<Note> {
 }
 
 /// State of one Deployment reconcile: the inputs and the plan so far.
-struct Step<'a> {
+struct DeploymentSync<'a> {
     view: &'a Snapshot,
     now: Now,
     entry: &'a Arc<Entry>,
-    wanted: Wanted,
+    wanted: DeploymentParams,
     /// All ReplicaSets in name order, followed by the one to be created, if any.
-    sets: Vec<Set>,
+    sets: Vec<ReplicaSetState>,
     /// Index in `sets` of the current template's ReplicaSet.
     newest: Option<usize>,
     /// Name of the current template's ReplicaSet, which may not exist yet. `hash` is the template's hash.
@@ -115,13 +115,13 @@ struct Step<'a> {
     plan: Plan,
 }
 
-impl<'a> Step<'a> {
+impl<'a> DeploymentSync<'a> {
     fn new(
         view: &'a Snapshot,
         now: Now,
         entry: &'a Arc<Entry>,
-        wanted: Wanted,
-        sets: Vec<Set>,
+        wanted: DeploymentParams,
+        sets: Vec<ReplicaSetState>,
         status: DeploymentStatus,
     ) -> Self {
         let object = entry.value();
@@ -248,7 +248,7 @@ impl<'a> Step<'a> {
 
     /// Converts the result of the step into a plan.
     fn finish(mut self, status: DeploymentStatus) -> Plan {
-        self.plan.changes.extend(self.sets.into_iter().filter_map(Set::change));
+        self.plan.changes.extend(self.sets.into_iter().filter_map(ReplicaSetState::change));
         if self.edited {
             self.plan.changes.push(edit::update(self.entry, self.object));
         }

@@ -7,17 +7,17 @@ use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 
-use super::Step;
+use super::DeploymentSync;
 use super::conditions::{
     AVAILABLE, PROGRESSING, REPLICA_FAILURE, condition, has_reason, put, remove, renew_condition, set_condition,
 };
-use super::set::{Set, sum};
+use super::set::{ReplicaSetState, sum};
 
 const DONE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 
-impl Step<'_> {
+impl DeploymentSync<'_> {
     /// Records a pause or resume in the conditions, so that paused time does not count against the progress deadline. A
     /// rollout that has already timed out stays timed out.
     pub fn note_pause(&mut self) {
@@ -108,7 +108,7 @@ impl Step<'_> {
     /// Returns the `ReplicaFailure` condition of a set, preferring the newest set's.
     fn failure(&self) -> Option<DeploymentCondition> {
         let newest = self.newest.and_then(|i| self.sets[i].failure.as_ref());
-        let failure = newest.or_else(|| self.sets.iter().find_map(|s: &Set| s.failure.as_ref()))?;
+        let failure = newest.or_else(|| self.sets.iter().find_map(|s: &ReplicaSetState| s.failure.as_ref()))?;
         Some(DeploymentCondition {
             last_transition_time: failure.last_transition_time.clone(),
             last_update_time: failure.last_transition_time.clone(),

@@ -3,9 +3,9 @@
 use skein_object::kinds;
 
 use super::super::pod;
-use super::Step;
+use super::DeploymentSync;
 
-impl Step<'_> {
+impl DeploymentSync<'_> {
     /// Advances by one step: scales the older sets to zero, waits for their pods to stop, then scales up the newest
     /// set.
     pub fn recreate(&mut self) {

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use skein_state::store::Entry;
 
 use super::super::{edit, names, owner};
-use super::set::{DESIRED, MAX, Set};
-use super::wanted::Wanted;
+use super::set::{DESIRED, MAX, ReplicaSetState};
+use super::wanted::DeploymentParams;
 
 /// Annotation with the revision number, on ReplicaSets and on the Deployment.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -46,7 +46,7 @@ fn plain(template: &Value) -> Value {
 
 /// Finds the ReplicaSet of the current template: the oldest with an equal template, else the one called `name`, which
 /// was created for it and has been edited by hand since.
-pub fn newest(sets: &[Set], template: &Value, name: &str) -> Option<usize> {
+pub fn newest(sets: &[ReplicaSetState], template: &Value, name: &str) -> Option<usize> {
     let template = plain(template);
     let same = (0..sets.len()).filter(|i| plain(&sets[*i].object["spec"]["template"]) == template);
     same.min_by_key(|i| (sets[*i].created, &sets[*i].name)).or_else(|| sets.iter().position(|s| s.name == name))
@@ -59,7 +59,7 @@ pub fn set_name(deployment: &str, hash: &str) -> String {
 }
 
 /// Builds the ReplicaSet of the Deployment's current template, with no replicas yet.
-pub fn new_set(entry: &Entry, deployment: &Value, wanted: &Wanted, name: &str, hash: &str) -> Set {
+pub fn new_set(entry: &Entry, deployment: &Value, wanted: &DeploymentParams, name: &str, hash: &str) -> ReplicaSetState {
     let mut template = deployment["spec"]["template"].clone();
     template["metadata"]["labels"][HASH] = hash.into();
     let mut selector = deployment["spec"]["selector"].clone();
@@ -79,13 +79,13 @@ pub fn new_set(entry: &Entry, deployment: &Value, wanted: &Wanted, name: &str, h
     if wanted.min_ready_seconds != 0 {
         object["spec"]["minReadySeconds"] = wanted.min_ready_seconds.into();
     }
-    Set::planned(name.to_owned(), object)
+    ReplicaSetState::planned(name.to_owned(), object)
 }
 
 /// Copies the Deployment's annotations (including `kubernetes.io/change-cause`) to the newest set, and gives it a
 /// revision above `older`. If the set had a lower revision, this is a rollback, and that revision is added to its
 /// history.
-pub fn annotate(set: &mut Set, deployment: &Value, older: i64) {
+pub fn annotate(set: &mut ReplicaSetState, deployment: &Value, older: i64) {
     for (name, value) in edit::map(&deployment["metadata"]["annotations"]) {
         if let Some(value) = value.as_str()
             && !NOT_COPIED.contains(&name.as_str())

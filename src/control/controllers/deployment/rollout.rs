@@ -1,9 +1,9 @@
 //! The RollingUpdate strategy.
 
-use super::Step;
+use super::DeploymentSync;
 use super::set::sum;
 
-impl Step<'_> {
+impl DeploymentSync<'_> {
     /// Advances by one step: scales up the newest set, or else scales down the older sets, or else cleans up old sets.
     pub fn roll(&mut self) {
         let Some(newest) = self.ensure_newest() else { return };

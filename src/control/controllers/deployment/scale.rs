@@ -2,16 +2,16 @@
 
 use std::cmp::Reverse;
 
-use super::Step;
-use super::set::{DESIRED, MAX, Set, sum};
-use super::wanted::Wanted;
+use super::DeploymentSync;
+use super::set::{DESIRED, MAX, ReplicaSetState, sum};
+use super::wanted::DeploymentParams;
 
-impl Step<'_> {
+impl DeploymentSync<'_> {
     /// Returns whether `spec.replicas` changed since an active set was last scaled. Under Recreate, multiple active
     /// sets are leftovers for the strategy to remove, so they are not scaled proportionally.
     pub fn resized(&self) -> bool {
         let active = || self.sets.iter().filter(|s| s.active());
-        let differs = |s: &Set| s.count(DESIRED).is_some_and(|n| n != self.wanted.replicas);
+        let differs = |s: &ReplicaSetState| s.count(DESIRED).is_some_and(|n| n != self.wanted.replicas);
         (self.wanted.rolling || active().count() <= 1) && active().any(differs)
     }
 
@@ -52,7 +52,7 @@ impl Step<'_> {
         let mut order: Vec<usize> = (0..self.sets.len()).filter(|i| self.sets[*i].active()).collect();
         let to_add = allowed - sum(&self.sets, |s| s.replicas);
         order.sort_by_key(|i| {
-            let Set { replicas, created, name, .. } = &self.sets[*i];
+            let ReplicaSetState { replicas, created, name, .. } = &self.sets[*i];
             // Among sets of equal size, the newer grows first and the older shrinks first.
             let age = if to_add > 0 { -created.0 } else { created.0 };
             (Reverse(*replicas), age, name.clone())
@@ -75,12 +75,12 @@ impl Step<'_> {
 }
 
 /// Returns whether `set` has all the desired replicas and they are available.
-fn saturated(set: &Set, wanted: &Wanted) -> bool {
+fn saturated(set: &ReplicaSetState, wanted: &DeploymentParams) -> bool {
     set.replicas == wanted.replicas && set.count(DESIRED) == Some(wanted.replicas) && set.available() == wanted.replicas
 }
 
 /// Returns the part of `to_add` that goes to `set`, limited by `left`, the part not yet distributed.
-fn share(set: &Set, wanted: &Wanted, actual: i32, left: i32, to_add: i32) -> i32 {
+fn share(set: &ReplicaSetState, wanted: &DeploymentParams, actual: i32, left: i32, to_add: i32) -> i32 {
     if to_add == 0 || left == 0 {
         return 0;
     }
@@ -90,7 +90,7 @@ fn share(set: &Set, wanted: &Wanted, actual: i32, left: i32, to_add: i32) -> i32
 
 /// Returns the proportional change in the size of `set`: its share of the former maximum, applied to the new maximum
 /// and rounded half up.
-fn fraction(set: &Set, wanted: &Wanted, actual: i32) -> i32 {
+fn fraction(set: &ReplicaSetState, wanted: &DeploymentParams, actual: i32) -> i32 {
     if wanted.replicas == 0 {
         return -set.replicas;
     }

@@ -13,7 +13,7 @@ use skein_state::store::{Change, Entry, Snapshot};
 use super::super::node::Nodes;
 use super::super::{edit, pod};
 use super::revision;
-use super::wanted::Wanted;
+use super::wanted::DeploymentParams;
 
 /// Annotation with the Deployment's `spec.replicas` when this set was last scaled. Distinguishes scaling from a
 /// rollout.
@@ -24,7 +24,7 @@ pub const MAX: &str = "deployment.kubernetes.io/max-replicas";
 
 /// A ReplicaSet during one Deployment reconcile.
 #[derive(Debug)]
-pub struct Set {
+pub struct ReplicaSetState {
     /// `metadata.name`.
     pub name: String,
     /// `spec.replicas`, including planned edits.
@@ -50,7 +50,7 @@ pub struct Set {
     edited: bool,
 }
 
-impl Set {
+impl ReplicaSetState {
     /// Reads a ReplicaSet from `entry`. Returns `None` if it does not deserialize.
     pub fn of(view: &Snapshot, nodes: &mut Nodes<'_>, entry: &Arc<Entry>) -> Option<Self> {
         let set: ReplicaSet = entry.typed()?;
@@ -128,7 +128,7 @@ impl Set {
     }
 
     /// Sets `spec.replicas` and records the Deployment's current size in the annotations.
-    pub fn resize(&mut self, replicas: i32, wanted: &Wanted) {
+    pub fn resize(&mut self, replicas: i32, wanted: &DeploymentParams) {
         self.annotate(DESIRED, &wanted.replicas.to_string());
         self.annotate(MAX, &wanted.most().to_string());
         if self.replicas != replicas {
@@ -161,6 +161,6 @@ impl Set {
 }
 
 /// Sums `count` over `sets`, saturating.
-pub fn sum<'a>(sets: impl IntoIterator<Item = &'a Set>, count: impl Fn(&Set) -> i32) -> i32 {
+pub fn sum<'a>(sets: impl IntoIterator<Item = &'a ReplicaSetState>, count: impl Fn(&ReplicaSetState) -> i32) -> i32 {
     sets.into_iter().fold(0, |n, set| n.saturating_add(count(set)))
 }

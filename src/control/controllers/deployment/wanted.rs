@@ -10,7 +10,7 @@ const NO_LIMIT: i32 = i32::MAX;
 
 /// The resolved parameters of a Deployment's spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct DeploymentParams {
     /// `spec.replicas`.
     pub replicas: i32,
     /// Whether the strategy is RollingUpdate rather than Recreate.
@@ -29,7 +29,7 @@ pub struct Wanted {
     pub history: Option<usize>,
 }
 
-impl Wanted {
+impl DeploymentParams {
     /// Reads `spec`, using upstream's defaults for missing fields.
     pub fn of(spec: &DeploymentSpec) -> Self {
         let replicas = spec.replicas.unwrap_or(1).max(0);
@@ -105,10 +105,10 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn wanted(spec: &Value) -> Wanted {
+    fn wanted(spec: &Value) -> DeploymentParams {
         let mut full = json!({"selector": {}, "template": {}});
         full.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
-        Wanted::of(&serde_json::from_value(full).unwrap())
+        DeploymentParams::of(&serde_json::from_value(full).unwrap())
     }
 
     #[test]

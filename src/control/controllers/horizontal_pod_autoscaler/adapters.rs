@@ -10,15 +10,15 @@ use skein_object::adapter::{CUSTOM, EXTERNAL};
 use skein_object::{Quantity, Selector, kinds};
 use skein_state::store::Snapshot;
 
-use super::target::{Target, kind_of};
-use super::usage::{Found, Pods, Unknown, Wanted, amount, is_near, shown, up};
+use super::target::{ScaleTarget, kind_of};
+use super::usage::{Calculation, Pods, MetricError, Proposal, amount, is_near, shown, up};
 
 /// Characters that are percent-encoded in a name.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// A query to a metrics adapter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Question {
+pub struct MetricQuery {
     /// The API group that the adapter serves.
     pub group: &'static str,
     /// Path and query, after the version.
@@ -26,7 +26,7 @@ pub struct Question {
 }
 
 /// An adapter's values, each with the name of the object it describes (if any), or an error message.
-pub type Answer = Result<Vec<(String, Quantity)>, String>;
+pub type MetricResult = Result<Vec<(String, Quantity)>, String>;
 
 /// A metric that an adapter serves.
 pub(super) struct Metric<'a> {
@@ -53,7 +53,7 @@ impl<'a> Metric<'a> {
     }
 
     /// Builds the same query as upstream's metrics clients.
-    pub fn question(&self, view: &Snapshot, target: &Target) -> Result<Question, String> {
+    pub fn question(&self, view: &Snapshot, target: &ScaleTarget) -> Result<MetricQuery, String> {
         let series = self.id.selector.as_ref().map(Selector::of_typed).transpose().map_err(|e| e.to_string())?;
         let query = |selector: &Selector| utf8_percent_encode(&selector.to_string(), RESERVED).to_string();
         let (name, series) = (segment(&self.id.name)?, series.as_ref().map(query).unwrap_or_default());
@@ -71,17 +71,17 @@ impl<'a> Metric<'a> {
                 format!("pods/*/{name}?labelSelector={}&metricLabelSelector={series}", query(&target.selector)),
             ),
         };
-        Ok(Question { group, path: format!("namespaces/{}/{rest}", target.namespace()) })
+        Ok(MetricQuery { group, path: format!("namespaces/{}/{rest}", target.namespace()) })
     }
 
     /// Computes the replica count that this metric proposes, from the response to its query.
     pub fn wanted(
         &self,
         view: &Snapshot,
-        target: &Target,
+        target: &ScaleTarget,
         pods: &Pods<'_>,
-        answers: &BTreeMap<Question, Answer>,
-    ) -> Result<Wanted, Unknown> {
+        answers: &BTreeMap<MetricQuery, MetricResult>,
+    ) -> Result<Proposal, MetricError> {
         let name = format!("{} metric {}", self.part, self.id.name);
         let found = self.question(view, target).and_then(|question| {
             let values = answers.get(&question).ok_or("not fetched yet")?.as_ref()?;
@@ -101,12 +101,12 @@ impl<'a> Metric<'a> {
                 [target.wanted, target.there, pods.ready()],
             )
         });
-        let Found { replicas, current } = found.map_err(|why| (self.reason, format!("unable to get {name}: {why}")))?;
+        let Calculation { replicas, current } = found.map_err(|why| (self.reason, format!("unable to get {name}: {why}")))?;
         let mut status: Value = json!({"type": self.spec.type_, self.part: {"metric": self.id, "current": current}});
         if let Some(object) = &self.spec.object {
             status[self.part]["describedObject"] = json!(object.described_object);
         }
-        Ok(Wanted { replicas, name, status })
+        Ok(Proposal { replicas, name, status })
     }
 }
 
@@ -120,17 +120,17 @@ fn segment(name: &str) -> Result<String, String> {
 }
 
 /// Computes replicas from one value for the whole workload, given its desired, existing and ready replica counts.
-fn of_sum(sum: f64, goal: &MetricTarget, [wanted, there, ready]: [i32; 3]) -> Result<Found, String> {
+fn of_sum(sum: f64, goal: &MetricTarget, [wanted, there, ready]: [i32; 3]) -> Result<Calculation, String> {
     if let Some(each) = amount(goal.average_value.as_ref()) {
         let average = sum / f64::from(there.max(1));
         let replicas = if there > 0 && is_near(average / each) { wanted } else { up(sum / each) };
-        return Ok(Found { replicas, current: json!({"averageValue": shown(average)}) });
+        return Ok(Calculation { replicas, current: json!({"averageValue": shown(average)}) });
     }
     let ratio =
         sum / amount(goal.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
     // No pod is ready while the first one starts, which must not scale the workload to zero.
     let replicas = if wanted > 0 && is_near(ratio) { wanted } else { up(ratio * f64::from(ready.max(1))) };
-    Ok(Found { replicas, current: json!({"value": shown(sum)}) })
+    Ok(Calculation { replicas, current: json!({"value": shown(sum)}) })
 }
 
 #[cfg(test)]

@@ -22,19 +22,19 @@ use skein_state::store::Snapshot;
 
 use super::{Plan, note};
 
-pub use adapters::{Answer, Question};
-pub use pace::Memory;
+pub use adapters::{MetricResult, MetricQuery};
+pub use pace::ScaleHistory;
 
 use adapters::Metric;
 use status::StatusBuilder;
-use target::Target;
+use target::ScaleTarget;
 
 /// Source component of this controller's Events.
 const COMPONENT: &str = "horizontal-pod-autoscaler";
 
 /// Resource usage of a pod's containers, averaged over a window.
 #[derive(Clone, Debug, PartialEq)]
-pub struct PodUse {
+pub struct PodUsage {
     /// End of the window.
     pub at: Wall,
     /// Length of the window.
@@ -45,32 +45,32 @@ pub struct PodUse {
 
 /// The metrics to collect for all autoscalers.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Survey {
+pub struct MetricsRequest {
     /// Nodes that must report the usage of their pods.
     pub nodes: BTreeSet<String>,
     /// Queries for metrics adapters.
-    pub questions: BTreeSet<Question>,
+    pub questions: BTreeSet<MetricQuery>,
     /// Autoscalers that share pods with another, mapped to the other's name. Passed back with the metrics.
     pub rivals: BTreeMap<Key, String>,
 }
 
 /// The results of a [`MetricsRequest`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Measured {
+pub struct CollectedMetrics {
     /// Pod usage by namespace and name.
-    pub pods: BTreeMap<(String, String), PodUse>,
+    pub pods: BTreeMap<(String, String), PodUsage>,
     /// Responses of the metrics adapters.
-    pub answers: BTreeMap<Question, Answer>,
+    pub answers: BTreeMap<MetricQuery, MetricResult>,
     /// Copied from the request.
     pub rivals: BTreeMap<Key, String>,
 }
 
 /// Returns the metrics that the autoscalers in `view` need.
-pub fn survey(view: &Snapshot) -> Survey {
-    let (mut survey, mut scalers) = (Survey::default(), BTreeMap::new());
+pub fn survey(view: &Snapshot) -> MetricsRequest {
+    let (mut survey, mut scalers) = (MetricsRequest::default(), BTreeMap::new());
     for entry in view.list(&HORIZONTAL_POD_AUTOSCALER, None).filter(|entry| !entry.terminating) {
         let Some(spec) = entry.typed::<HorizontalPodAutoscaler>().and_then(|scaler| scaler.spec) else { continue };
-        let Ok(target) = Target::of(view, &entry.key.namespace, &spec.scale_target_ref) else { continue };
+        let Ok(target) = ScaleTarget::of(view, &entry.key.namespace, &spec.scale_target_ref) else { continue };
         let pods = target.pods(view);
         for other in pods.iter().filter_map(|pod| scalers.insert(pod.uid, &entry.key)) {
             survey.rivals.extend([(other.clone(), entry.key.name.clone()), (entry.key.clone(), other.name.clone())]);
@@ -91,13 +91,13 @@ pub fn reconcile(_: &Snapshot, _: &Key, _: Now) -> Plan {
 }
 
 /// Scales the target of the autoscaler at `key` according to the collected metrics, and updates its status.
-pub fn plan(view: &Snapshot, key: &Key, measured: &Measured, memory: &mut Memory, now: Now) -> Plan {
+pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mut ScaleHistory, now: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
     let Some(scaler) = entry.typed::<HorizontalPodAutoscaler>() else { return Plan::default() };
     let Some(spec) = &scaler.spec else { return Plan::default() };
     let mut status_builder = StatusBuilder::of(entry, now);
     let mut plan = Plan::default();
-    match Target::of(view, &key.namespace, &spec.scale_target_ref) {
+    match ScaleTarget::of(view, &key.namespace, &spec.scale_target_ref) {
         Err(why) => {
             let why = format!("the HPA controller was unable to get the target's current scale: {why}");
             status_builder.warn(&mut plan, "AbleToScale", "FailedGetScale", why);
@@ -135,9 +135,9 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &Measured, memory: &mut Memory
 fn decide(
     view: &Snapshot,
     spec: &HorizontalPodAutoscalerSpec,
-    target: &Target,
-    measured: &Measured,
-    memory: &mut Memory,
+    target: &ScaleTarget,
+    measured: &CollectedMetrics,
+    memory: &mut ScaleHistory,
     status_builder: &mut StatusBuilder<'_>,
     plan: &mut Plan,
 ) -> (i32, String) {

@@ -17,18 +17,18 @@ const MAX_WINDOW: Duration = Duration::from_secs(3600);
 /// Recent recommendations and scale events of one autoscaler. Kept only in the leader's memory; a new leader starts
 /// from the current replica count.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct ScaleHistory {
     wanted: VecDeque<(Mono, i32)>,
     changes: VecDeque<(Mono, i64)>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Way {
+enum Direction {
     Up,
     Down,
 }
 
-impl Memory {
+impl ScaleHistory {
     /// Records a change of the replica count by `by`.
     pub fn note_change(&mut self, now: Mono, by: i64) {
         self.changes.push_back((now, by));
@@ -98,7 +98,7 @@ impl Memory {
         status_builder: &mut StatusBuilder<'_>,
     ) -> i32 {
         if wanted > current {
-            let limit = self.limit(now, Way::Up, up, current).max(current);
+            let limit = self.limit(now, Direction::Up, up, current).max(current);
             if wanted > most.min(limit) {
                 let (reason, why) = if limit < most {
                     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
@@ -109,7 +109,7 @@ impl Memory {
                 return most.min(limit);
             }
         } else if wanted < current {
-            let limit = self.limit(now, Way::Down, down, current).min(current);
+            let limit = self.limit(now, Direction::Down, down, current).min(current);
             if wanted < least.max(limit) {
                 let (reason, why) = if limit > least {
                     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate")
@@ -125,7 +125,7 @@ impl Memory {
     }
 
     /// Returns the furthest replica count from `current` that the policies allow.
-    fn limit(&self, now: Mono, way: Way, rules: Option<&HPAScalingRules>, current: i32) -> i32 {
+    fn limit(&self, now: Mono, way: Direction, rules: Option<&HPAScalingRules>, current: i32) -> i32 {
         let choice = rules.and_then(|rules| rules.select_policy.as_deref()).unwrap_or("Max");
         if choice == "Disabled" {
             return current;
@@ -133,22 +133,22 @@ impl Memory {
         let given = rules.and_then(|rules| rules.policies.as_ref()).filter(|policies| !policies.is_empty());
         let policies: Vec<(&str, i64, i32)> = match (given, way) {
             (Some(given), _) => given.iter().map(|p| (p.type_.as_str(), p.value.into(), p.period_seconds)).collect(),
-            (None, Way::Up) => vec![("Pods", 4, 15), ("Percent", 100, 15)],
-            (None, Way::Down) => vec![("Percent", 100, 15)],
+            (None, Direction::Up) => vec![("Pods", 4, 15), ("Percent", 100, 15)],
+            (None, Direction::Down) => vec![("Percent", 100, 15)],
         };
         let limits = policies.into_iter().map(|(sort, value, seconds)| {
             let period = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
             let changed: i64 = self.changes.iter().filter(|(at, _)| now.since(*at) < period).map(|(_, by)| by).sum();
             let before = i64::from(current) - changed;
             match (way, sort) {
-                (Way::Up, "Pods") => before + value,
+                (Direction::Up, "Pods") => before + value,
                 // Round as upstream does: up for the upper limit, down for the lower limit.
-                (Way::Up, _) => (before * (100 + value) + 99).div_euclid(100),
-                (Way::Down, "Pods") => before - value,
-                (Way::Down, _) => (before * (100 - value)).div_euclid(100),
+                (Direction::Up, _) => (before * (100 + value) + 99).div_euclid(100),
+                (Direction::Down, "Pods") => before - value,
+                (Direction::Down, _) => (before * (100 - value)).div_euclid(100),
             }
         });
-        let farthest = (choice == "Max") == (way == Way::Up);
+        let farthest = (choice == "Max") == (way == Direction::Up);
         let limit = if farthest { limits.max() } else { limits.min() };
         i32::try_from(limit.unwrap_or(current.into()).max(0)).unwrap_or(i32::MAX)
     }

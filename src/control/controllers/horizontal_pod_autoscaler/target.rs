@@ -11,7 +11,7 @@ use skein_object::{Key, Kind, Selector, write};
 use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 /// A scalable object.
-pub(super) struct Target {
+pub(super) struct ScaleTarget {
     entry: Arc<Entry>,
     /// JSON path of the desired replica count.
     path: String,
@@ -22,7 +22,7 @@ pub(super) struct Target {
     pub selector: Selector,
 }
 
-impl Target {
+impl ScaleTarget {
     /// Resolves the reference `named`, or returns an error message.
     pub fn of(view: &Snapshot, namespace: &str, named: &CrossVersionObjectReference) -> Result<Self, String> {
         let kind = kind_of(view, named)?;

@@ -14,10 +14,10 @@ use skein_object::kinds::{HORIZONTAL_POD_AUTOSCALER, POD};
 use skein_object::{Key, Quantity};
 use skein_state::store::Entry;
 
-use super::pace::Memory;
+use super::pace::ScaleHistory;
 use super::status::StatusBuilder;
 use super::usage::{Pods, wanted};
-use super::{Measured, PodUse};
+use super::{CollectedMetrics, PodUsage};
 
 fn at(seconds: u64) -> Now {
     let wall = Wall::from_secs(1_763_900_000 + i64::try_from(seconds).unwrap());
@@ -38,17 +38,17 @@ fn pod(n: usize, phase: &str, ready: bool, begun: u64) -> Arc<Entry> {
     Arc::new(Entry::of(Key::new(&POD, "shop", name), Revision(1), &object))
 }
 
-fn measured(millis: &[i64]) -> Measured {
+fn measured(millis: &[i64]) -> CollectedMetrics {
     let use_of = |(n, millis): (usize, &i64)| {
         let used = Resources::from([
             ("cpu".to_owned(), Quantity::millis(*millis)),
             ("memory".to_owned(), Quantity::binary(*millis << 20)),
         ]);
         let containers = BTreeMap::from([("web".to_owned(), used)]);
-        let measured = PodUse { at: at(10_000).wall, window: Duration::from_secs(10), containers };
+        let measured = PodUsage { at: at(10_000).wall, window: Duration::from_secs(10), containers };
         (("shop".to_owned(), format!("web-{n}")), measured)
     };
-    Measured { pods: millis.iter().enumerate().map(use_of).collect(), ..Measured::default() }
+    CollectedMetrics { pods: millis.iter().enumerate().map(use_of).collect(), ..CollectedMetrics::default() }
 }
 
 fn metric(name: &str, target: &Value) -> MetricSpec {
@@ -134,7 +134,7 @@ fn scaler() -> Entry {
 /// Feeds in recommendations at the given seconds and returns the replica count after each.
 fn paced(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64, i32)]) -> Vec<i32> {
     let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior.clone()).unwrap();
-    let (mut memory, entry, mut all) = (Memory::default(), scaler(), Vec::new());
+    let (mut memory, entry, mut all) = (ScaleHistory::default(), scaler(), Vec::new());
     for (second, wanted) in wanted {
         let now = at(*second);
         let next = memory.pace(now.mono, behavior.as_ref(), current, *wanted, bounds, &mut StatusBuilder::of(&entry, now));

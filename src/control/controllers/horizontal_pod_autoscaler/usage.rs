@@ -19,7 +19,7 @@ use skein_state::store::Entry;
 
 use crate::controllers::pod::ready_since;
 
-use super::{Measured, PodUse};
+use super::{CollectedMetrics, PodUsage};
 
 /// Relative deviation from the target within which no scaling happens.
 const TOLERANCE: f64 = 0.1;
@@ -30,13 +30,13 @@ const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
 /// The pods of a workload and their measured usage.
 pub(super) struct Pods<'a> {
-    all: Vec<(Pod, Option<&'a PodUse>)>,
+    all: Vec<(Pod, Option<&'a PodUsage>)>,
     now: Now,
 }
 
 /// The replica count that one metric proposes.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct Proposal {
     pub replicas: i32,
     /// The metric's name in messages.
     pub name: String,
@@ -45,7 +45,7 @@ pub(super) struct Wanted {
 }
 
 /// A failed metric: the condition reason and a message.
-pub(super) type Unknown = (&'static str, String);
+pub(super) type MetricError = (&'static str, String);
 
 /// A resource of one container, or of all containers.
 struct Source<'a> {
@@ -55,7 +55,7 @@ struct Source<'a> {
 
 /// The state of a pod for the replica calculation.
 #[derive(Clone, Copy, PartialEq)]
-enum Standing {
+enum PodState {
     Ready,
     /// The pod is still starting.
     Unready,
@@ -63,7 +63,7 @@ enum Standing {
 }
 
 impl<'a> Pods<'a> {
-    pub fn of<'b>(entries: impl Iterator<Item = &'b Arc<Entry>>, measured: &'a Measured, now: Now) -> Self {
+    pub fn of<'b>(entries: impl Iterator<Item = &'b Arc<Entry>>, measured: &'a CollectedMetrics, now: Now) -> Self {
         let all = entries.filter(|entry| !entry.terminating && entry.phase.as_deref() != Some("Failed"));
         let used = |entry: &Entry| measured.pods.get(&(entry.key.namespace.to_string(), entry.key.name.to_string()));
         Self { all: all.filter_map(|entry| Some((entry.typed()?, used(entry)))).collect(), now }
@@ -80,23 +80,23 @@ impl<'a> Pods<'a> {
         values: &BTreeMap<&str, f64>,
         target: &MetricTarget,
         current: i32,
-    ) -> Result<Found, String> {
+    ) -> Result<Calculation, String> {
         let fair = amount(target.average_value.as_ref()).ok_or("no average value target was set")?;
         let rows = self.all.iter().map(|(pod, _)| {
             let used = values.get(pod.metadata.name.as_deref().unwrap_or_default()).copied();
             let standing = match (pod.status.as_ref().and_then(|status| status.phase.as_deref()), used) {
-                (Some("Pending"), _) => Standing::Unready,
-                (_, None) => Standing::Unmeasured,
-                (_, Some(_)) => Standing::Ready,
+                (Some("Pending"), _) => PodState::Unready,
+                (_, None) => PodState::Unmeasured,
+                (_, Some(_)) => PodState::Ready,
             };
-            Row { standing, used: used.unwrap_or_default(), fair: Ok(fair) }
+            Sample { standing, used: used.unwrap_or_default(), fair: Ok(fair) }
         });
         of_rows(&rows.collect::<Vec<_>>(), None, current)
     }
 }
 
 /// Computes the replica count that a resource metric proposes, given `current` replicas.
-pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Result<Wanted, Unknown> {
+pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Result<Proposal, MetricError> {
     let (source, target, reason, part) = match (metric.resource.as_ref(), metric.container_resource.as_ref()) {
         (Some(of), _) => {
             (Source { resource: &of.name, container: None }, &of.target, "FailedGetResourceMetric", "resource")
@@ -119,34 +119,34 @@ pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Resu
         Some(_) => format!("{} resource", source.resource),
         None => format!("{} resource utilization (percentage of request)", source.resource),
     };
-    Ok(Wanted { replicas: found.replicas, name, status })
+    Ok(Proposal { replicas: found.replicas, name, status })
 }
 
 /// A replica count and the metric's current value as shown in the status.
-pub(super) struct Found {
+pub(super) struct Calculation {
     pub replicas: i32,
     pub current: Value,
 }
 
 /// The actual and target usage of one pod.
-struct Row {
-    standing: Standing,
+struct Sample {
+    standing: PodState,
     used: f64,
     fair: Result<f64, String>,
 }
 
 /// Computes replicas from the samples of all pods. `share` is the target utilization in percent of requests, if the
 /// target is a utilization.
-fn of_rows(rows: &[Row], share: Option<f64>, current: i32) -> Result<Found, String> {
+fn of_rows(rows: &[Sample], share: Option<f64>, current: i32) -> Result<Calculation, String> {
     if rows.is_empty() {
         return Err("no pods returned by selector while calculating replica count".into());
     }
-    if rows.iter().all(|row| row.standing != Standing::Ready) {
+    if rows.iter().all(|row| row.standing != PodState::Ready) {
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
     let fair: Vec<f64> = rows.iter().map(|row| row.fair.clone()).collect::<Result<_, _>>()?;
     let rows = rows.iter().zip(fair);
-    let ready = rows.clone().filter(|(row, _)| row.standing == Standing::Ready);
+    let ready = rows.clone().filter(|(row, _)| row.standing == PodState::Ready);
     let mut counted: Vec<(f64, f64)> = ready.map(|(row, fair)| (row.used, fair)).collect();
     let measured = counted.len();
     let sums = |counted: &[(f64, f64)]| counted.iter().fold((0.0, 0.0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
@@ -158,8 +158,8 @@ fn of_rows(rows: &[Row], share: Option<f64>, current: i32) -> Result<Found, Stri
     }
     counted.extend(rows.filter_map(|(row, fair)| match row.standing {
         // Assume at least 100% of the request.
-        Standing::Unmeasured if first < 1.0 => Some((fair * share.map_or(1.0, |share| share.max(100.0) / share), fair)),
-        Standing::Unmeasured | Standing::Unready if first > 1.0 => Some((0.0, fair)),
+        PodState::Unmeasured if first < 1.0 => Some((fair * share.map_or(1.0, |share| share.max(100.0) / share), fair)),
+        PodState::Unmeasured | PodState::Unready if first > 1.0 => Some((0.0, fair)),
         _ => None,
     }));
     let second = ratio(sums(&counted));
@@ -167,11 +167,11 @@ fn of_rows(rows: &[Row], share: Option<f64>, current: i32) -> Result<Found, Stri
     let turned = first < 1.0 && second > 1.0 || first > 1.0 && second < 1.0;
     let contradicts = second < 1.0 && replicas > current || second > 1.0 && replicas < current;
     let stays = is_near(second) || turned || contradicts && counted.len() > measured;
-    Ok(Found { replicas: if stays { current } else { replicas }, current: value })
+    Ok(Calculation { replicas: if stays { current } else { replicas }, current: value })
 }
 
 impl Source<'_> {
-    fn ask(&self, target: &MetricTarget, pods: &Pods<'_>, current: i32) -> Result<Found, String> {
+    fn ask(&self, target: &MetricTarget, pods: &Pods<'_>, current: i32) -> Result<Calculation, String> {
         let share = target.average_utilization.map(f64::from);
         let rows = pods.all.iter().map(|(pod, measured)| {
             let used = measured.and_then(|measured| self.used(measured));
@@ -179,13 +179,13 @@ impl Source<'_> {
                 Some(share) => self.requested(pod).map(|asked| asked * share / 100.0),
                 None => Ok(amount(target.average_value.as_ref()).unwrap_or_default()),
             };
-            Row { standing: self.standing(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
+            Sample { standing: self.standing(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
         });
         of_rows(&rows.collect::<Vec<_>>(), share, current)
     }
 
     /// Returns the usage in base units (cores or bytes).
-    fn used(&self, measured: &PodUse) -> Option<f64> {
+    fn used(&self, measured: &PodUsage) -> Option<f64> {
         let of = |container: &str| Some(measured.containers.get(container)?.get(self.resource)?.as_f64());
         match self.container {
             Some(container) => of(container),
@@ -212,18 +212,18 @@ impl Source<'_> {
         Ok(sum)
     }
 
-    fn standing(&self, pod: &Pod, measured: Option<&PodUse>, used: Option<f64>, now: Wall) -> Standing {
+    fn standing(&self, pod: &Pod, measured: Option<&PodUsage>, used: Option<f64>, now: Wall) -> PodState {
         let status = pod.status.clone().unwrap_or_default();
         if status.phase.as_deref() == Some("Pending") {
-            return Standing::Unready;
+            return PodState::Unready;
         }
-        let Some(measured) = measured.filter(|_| used.is_some()) else { return Standing::Unmeasured };
+        let Some(measured) = measured.filter(|_| used.is_some()) else { return PodState::Unmeasured };
         if self.resource != "cpu" {
-            return Standing::Ready;
+            return PodState::Ready;
         }
         let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
         let Some((ready, start)) = ready.zip(status.start_time.as_ref().map(Wall::of)) else {
-            return Standing::Unready;
+            return PodState::Unready;
         };
         let since = ready.last_transition_time.as_ref().map_or(Wall(0), Wall::of);
         let is_ready = ready.status == "True";
@@ -233,7 +233,7 @@ impl Source<'_> {
         } else {
             !is_ready && start + INITIAL_READINESS_DELAY > since
         };
-        if unready { Standing::Unready } else { Standing::Ready }
+        if unready { PodState::Unready } else { PodState::Ready }
     }
 }
 

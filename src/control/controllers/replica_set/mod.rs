@@ -25,7 +25,7 @@ use skein_base::time::Now;
 use skein_object::{Key, Note, Selector, hold, kinds};
 use skein_state::store::{Change, Entry, Snapshot};
 
-use super::node::{Nodes, Standing};
+use super::node::{Nodes, NodeCertainty};
 use super::{BURST, Plan, open, owner, pod};
 
 /// Retry interval while the deletion of surplus pods is on hold.
@@ -55,7 +55,7 @@ pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
 fn may_delete(view: &Snapshot, nodes: &mut Nodes<'_>, change: &Change) -> bool {
     let Change::Delete { key, .. } = change else { return true };
     let Some(pod) = view.get(key).filter(|_| *key.kind == kinds::POD) else { return true };
-    !nodes.is_lost(pod) && nodes.standing(pod) == Standing::Settled
+    !nodes.is_lost(pod) && nodes.standing(pod) == NodeCertainty::Settled
 }
 
 /// Returns whether `change` creates a pod that must never run twice, which the other side of a partition may be

@@ -15,7 +15,7 @@ use skein_object::time::KubeTime;
 use skein_object::{NoteType, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
-use crate::controllers::node::{Nodes, Standing};
+use crate::controllers::node::{Nodes, NodeCertainty};
 use crate::controllers::{is_made_by_caretaker, note};
 
 use super::{Plan, Replica, component, create, pod};
@@ -30,7 +30,7 @@ const COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// unreachable but not yet lost, because its pods look less healthy than they may be. The latter does not matter when
 /// scaling to zero.
 pub fn may_go(nodes: &mut Nodes<'_>, replicas: &[Replica], wanted: usize) -> bool {
-    let doubtful = replicas.iter().any(|r| nodes.standing(&r.entry) == Standing::Doubtful);
+    let doubtful = replicas.iter().any(|r| nodes.standing(&r.entry) == NodeCertainty::Doubtful);
     (wanted == 0 || !doubtful) && !nodes.is_any_returning()
 }
 
@@ -91,7 +91,7 @@ pub fn delete<'a>(plan: &mut Plan, set: &Entry, doomed: impl Iterator<Item = &'a
 
 /// Sort key for deletion. The smallest is deleted first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Worth {
+struct DeletionRank {
     scheduled: bool,
     phase: u8,
     ready: bool,
@@ -106,12 +106,12 @@ struct Worth {
     uid: Uid,
 }
 
-fn worth(replica: &Replica, crowd: &BTreeMap<String, usize>) -> Worth {
+fn worth(replica: &Replica, crowd: &BTreeMap<String, usize>) -> DeletionRank {
     let Replica { entry, pod } = replica;
     let ready = pod::ready_since(pod);
     let (restarts, sidecar_restarts) = restarts(pod);
     let created = pod.metadata.creation_timestamp.as_ref().map(Wall::of);
-    Worth {
+    DeletionRank {
         scheduled: entry.node.is_some(),
         phase: match entry.phase.as_deref() {
             Some("Running") => 2,

@@ -30,8 +30,8 @@ use super::{Plan, note, owner};
 use claims::Claims;
 pub use claims::sets_of_claim;
 use member::{Members, ordinal};
-use step::Step;
-use wanted::Wanted;
+use step::StatefulSetSync;
+use wanted::StatefulSetParams;
 
 /// Source component of this controller's Events.
 const COMPONENT: &str = "statefulset-controller";
@@ -55,7 +55,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let Some(set) = entry.typed::<StatefulSet>() else { return Plan::default() };
     let Some(spec) = &set.spec else { return Plan::default() };
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
-    let wanted = Wanted::of(set.metadata.generation, spec);
+    let wanted = StatefulSetParams::of(set.metadata.generation, spec);
 
     let is_member = |pod: &Entry| ordinal(&key.name, &pod.key.name).is_some();
     let claimed = owner::claim(view, entry, &selector, &kinds::POD, is_member);
@@ -73,7 +73,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         }
         let update = revisions.current();
         let claims = Claims::of(view, entry);
-        Step {
+        StatefulSetSync {
             view,
             entry,
             claims,

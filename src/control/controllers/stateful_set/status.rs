@@ -7,13 +7,13 @@ use skein_state::store::{Change, Entry, Precondition};
 use super::super::Plan;
 use super::super::revisions::{Revision, Revisions};
 use super::member::{Member, Members};
-use super::wanted::Wanted;
+use super::wanted::StatefulSetParams;
 
 /// Plans a status update if it changed. `current` is the revision that the rollout started from.
 pub fn count(
     plan: &mut Plan,
     set: &Entry,
-    wanted: &Wanted,
+    wanted: &StatefulSetParams,
     before: &StatefulSetStatus,
     members: &Members,
     revisions: &Revisions,

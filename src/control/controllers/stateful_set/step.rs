@@ -6,23 +6,23 @@ use std::time::Duration;
 use skein_object::NoteType;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
-use super::super::node::{Nodes, Standing};
+use super::super::node::{Nodes, NodeCertainty};
 use super::super::revisions::Revision;
 use super::super::{BURST, Plan, edit, note, open};
 use super::claims::Claims;
 use super::member::{Member, Members};
-use super::wanted::Wanted;
+use super::wanted::StatefulSetParams;
 use super::{COMPONENT, create};
 
 /// Poll interval while waiting for rejoining nodes to sync.
 const REJOIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State of one StatefulSet reconcile: the inputs and the plan so far.
-pub struct Step<'a, 'p> {
+pub struct StatefulSetSync<'a, 'p> {
     pub view: &'a Snapshot,
     pub entry: &'a Entry,
     pub claims: Claims<'a>,
-    pub wanted: &'a Wanted,
+    pub wanted: &'a StatefulSetParams,
     pub members: &'a Members,
     /// The revision that the rollout started from.
     pub current: &'a Revision,
@@ -33,7 +33,7 @@ pub struct Step<'a, 'p> {
     pub plan: &'p mut Plan,
 }
 
-impl Step<'_, '_> {
+impl StatefulSetSync<'_, '_> {
     /// Plans the step.
     pub fn run(mut self) {
         if self.nodes.is_any_returning() {
@@ -224,6 +224,6 @@ impl Step<'_, '_> {
 
     /// Returns whether the pod's node is reachable from this side of a partition.
     fn is_here(&mut self, member: &Member) -> bool {
-        !self.nodes.is_lost(&member.entry) && self.nodes.standing(&member.entry) == Standing::Settled
+        !self.nodes.is_lost(&member.entry) && self.nodes.standing(&member.entry) == NodeCertainty::Settled
     }
 }

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 /// The resolved parameters of a StatefulSet's spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct StatefulSetParams {
     /// `metadata.generation`.
     pub generation: Option<i64>,
     /// `spec.replicas`.
@@ -29,7 +29,7 @@ pub struct Wanted {
     pub history: Option<usize>,
 }
 
-impl Wanted {
+impl StatefulSetParams {
     /// Reads `spec`, using upstream's defaults for missing fields.
     pub fn of(generation: Option<i64>, spec: &StatefulSetSpec) -> Self {
         let count = |n: Option<i32>| n.and_then(|n| u64::try_from(n).ok());
@@ -70,8 +70,8 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn wanted(spec: Value) -> Wanted {
-        Wanted::of(Some(1), &serde_json::from_value(spec).unwrap())
+    fn wanted(spec: Value) -> StatefulSetParams {
+        StatefulSetParams::of(Some(1), &serde_json::from_value(spec).unwrap())
     }
 
     #[test]

@@ -13,12 +13,12 @@ use super::cluster::Cluster;
 use super::objects::{deployment, rollout_status, set_image};
 
 /// An unreachable node, and the pod statuses that its kubelet last reported.
-pub struct Away {
+pub struct PartitionedNode {
     node: &'static str,
     said: Vec<(Key, Value)>,
 }
 
-impl Away {
+impl PartitionedNode {
     /// Makes `node` unreachable.
     pub fn unreachable(c: &mut Cluster, node: &'static str) -> Self {
         c.nodes.retain(|n| *n != node);
@@ -102,7 +102,7 @@ fn pods_of_an_unreachable_node_count_but_are_not_ready() {
     let (mut c, key, set) = running(1, deployment("web", 3, "nginx:1"));
     let pods = c.pod_names();
     let here = i64::try_from(on(&c, "n2").len()).unwrap();
-    Away::unreachable(&mut c, "n2");
+    PartitionedNode::unreachable(&mut c, "n2");
     c.settle();
     assert_eq!(c.pod_names(), pods, "no pod is moved for it");
     assert_eq!(counts(&c, &set), (3, 3 - here, 3 - here));
@@ -115,7 +115,7 @@ fn lost_pods_are_kept_left_out_and_replaced_slot_by_slot() {
         let (mut c, key, set) = running(seed, deployment("web", 3, "nginx:1"));
         c.lags = seed % 3 == 0;
         let (all, lost) = (c.pod_names(), on(&c, "n2"));
-        let away = Away::unreachable(&mut c, "n2");
+        let away = PartitionedNode::unreachable(&mut c, "n2");
         c.settle();
         away.lost(&mut c);
         c.settle();
@@ -140,7 +140,7 @@ fn after_a_heal_the_originals_stay_and_nothing_goes_before_all_is_known() {
         c.lags = seed % 2 == 0;
         let all = c.pod_names();
         c.wait(5);
-        let away = Away::unreachable(&mut c, "n2");
+        let away = PartitionedNode::unreachable(&mut c, "n2");
         c.wait(5);
         away.lost(&mut c);
         c.wait(5);
@@ -160,14 +160,14 @@ fn a_node_that_flaps_loses_no_pod() {
     let (mut c, _, _) = running(2, deployment("web", 3, "nginx:1"));
     let all = c.pod_names();
     c.wait(5);
-    let away = Away::unreachable(&mut c, "n2");
+    let away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.wait(5);
     let before = c.pod_names();
     // The node reappears briefly and is unreachable again before anti-entropy completes.
     away.returning(&mut c);
     c.settle();
-    let away = Away::unreachable(&mut c, "n2");
+    let away = PartitionedNode::unreachable(&mut c, "n2");
     c.settle();
     assert_eq!(c.pod_names(), before);
     away.lost(&mut c);
@@ -185,7 +185,7 @@ fn of_two_in_a_slot_the_one_that_works_stays() {
     let (mut c, _, set) = running(3, deployment("web", 3, "nginx:1"));
     let lost = on(&c, "n2");
     c.wait(5);
-    let mut away = Away::unreachable(&mut c, "n2");
+    let mut away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.wait(5);
     for (_, status) in &mut away.said {
@@ -205,7 +205,7 @@ fn a_slot_is_trimmed_before_any_other_pod_goes() {
     let (mut c, _, _) = running(3, deployment("web", 3, "nginx:1"));
     let all = c.pod_names();
     c.wait(5);
-    let mut away = Away::unreachable(&mut c, "n2");
+    let mut away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.wait(5);
     // Upstream's order would delete these, because they became ready most recently.
@@ -233,7 +233,7 @@ fn a_pods_own_toleration_delays_its_loss() {
         json!([{"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 20}]);
     let (mut c, _, set) = running(4, web);
     let all = c.pod_names();
-    let away = Away::unreachable(&mut c, "n2");
+    let away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.settle();
     assert_eq!(reconcile(Controller::ReplicaSet, &c.view, &set, c.now).again, Some(Duration::from_secs(20)));
@@ -251,7 +251,7 @@ fn a_pod_that_tolerates_for_ever_is_never_lost() {
     web["spec"]["template"]["spec"]["tolerations"] = json!([{"key": UNREACHABLE, "operator": "Exists"}]);
     let (mut c, key, _) = running(4, web);
     let (all, away_pods) = (c.pod_names(), on(&c, "n2"));
-    let away = Away::unreachable(&mut c, "n2");
+    let away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.wait(400);
     assert_eq!(c.pod_names(), all);
@@ -269,7 +269,7 @@ fn scaling_goes_on_without_the_lost_node_and_settles_after_the_heal() {
         let (mut c, key, set) = running(5, deployment("web", 3, "nginx:1"));
         let lost = on(&c, "n2");
         c.wait(5);
-        let away = Away::unreachable(&mut c, "n2");
+        let away = PartitionedNode::unreachable(&mut c, "n2");
         away.lost(&mut c);
         c.wait(5);
         c.edit(&key, |d| d["spec"]["replicas"] = to.into());
@@ -310,7 +310,7 @@ fn a_rollout_goes_on_without_a_node_that_is_lost_on_the_way() {
             c.step();
         }
         c.lags = seed % 2 == 1;
-        let away = Away::unreachable(&mut c, "n2");
+        let away = PartitionedNode::unreachable(&mut c, "n2");
         for _ in 0..c.draw(20) {
             c.step();
         }
@@ -337,7 +337,7 @@ fn recreate_waits_for_what_may_still_run() {
     web["spec"]["strategy"] = json!({"type": "Recreate"});
     let (mut c, key, _) = running(7, web);
     let lost = on(&c, "n2");
-    let away = Away::unreachable(&mut c, "n2");
+    let away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.edit(&key, |d| set_image(d, "nginx:2"));
     c.settle();
@@ -356,7 +356,7 @@ fn what_is_deleted_stays_terminating_until_its_node_is_back_or_it_is_forced() {
     for owner in owners {
         let (mut c, key, set) = running(8, deployment("web", 3, "nginx:1"));
         let lost = on(&c, "n2");
-        let away = Away::unreachable(&mut c, "n2");
+        let away = PartitionedNode::unreachable(&mut c, "n2");
         away.lost(&mut c);
         c.settle();
         let subject = owner(&key, &set);
@@ -377,7 +377,7 @@ fn removing_a_lost_node_ends_its_pods_and_no_other() {
     let (mut c, _, set) = running(9, deployment("web", 3, "nginx:1"));
     let lost = on(&c, "n2");
     c.wait(5);
-    let away = Away::unreachable(&mut c, "n2");
+    let away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.wait(5);
     let kept: Vec<String> = c.pod_names().into_iter().filter(|n| !lost.contains(n)).collect();

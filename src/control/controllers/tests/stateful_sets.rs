@@ -8,7 +8,7 @@ use skein_state::store::{Change, Propagation, RETURNING};
 use crate::controllers::{BURST, Controller, reconcile_as_caretaker, reconcile, refused};
 
 use super::cluster::Cluster;
-use super::lost_nodes::{Away, taint};
+use super::lost_nodes::{PartitionedNode, taint};
 use super::objects::{BROKEN, ready, set_image};
 
 pub fn stateful_set(name: &str, replicas: usize) -> Value {
@@ -402,7 +402,7 @@ fn who_may_not_make_a_pod_says_why() {
 }
 
 /// Creates a StatefulSet with one pod on `n2` and marks that node lost. Also returns that pod's key and uid.
-fn with_a_lost_pod(mut set: Value) -> (Cluster, Key, Away, Key, Value) {
+fn with_a_lost_pod(mut set: Value) -> (Cluster, Key, PartitionedNode, Key, Value) {
     set["metadata"]["name"] = "db".into();
     for seed in 1.. {
         let mut c = Cluster::new(seed);
@@ -411,7 +411,7 @@ fn with_a_lost_pod(mut set: Value) -> (Cluster, Key, Away, Key, Value) {
         let lost: Vec<Key> = c.truth.on_node("n2").map(|e| e.key.clone()).collect();
         if let [lost] = lost.as_slice() {
             let uid = c.value(lost)["metadata"]["uid"].clone();
-            let away = Away::unreachable(&mut c, "n2");
+            let away = PartitionedNode::unreachable(&mut c, "n2");
             away.lost(&mut c);
             return (c, key, away, lost.clone(), uid);
         }
@@ -491,8 +491,8 @@ fn a_caretaker_makes_no_pod_and_ends_only_what_is_too_much() {
         });
         assert_eq!(cared(&c), expected, "{replicas} {image}");
     }
-    Away::unreachable(&mut c, "n1");
-    Away::unreachable(&mut c, "n2");
+    PartitionedNode::unreachable(&mut c, "n1");
+    PartitionedNode::unreachable(&mut c, "n2");
     assert_eq!(cared(&c), [""; 0], "the pod may be on the leader's side");
 }
 

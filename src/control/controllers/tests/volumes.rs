@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
-use skein_state::storage::chores::{self, VolumeAction, Held};
+use skein_state::storage::chores::{self, VolumeAction, LocalState};
 use skein_state::storage::{self, Claim, VolumeBinding, PROMOTE, Volume, copies, disk};
 use skein_state::store::Propagation::Background;
 use skein_state::store::{UNREACHABLE, WatchEvent};
@@ -84,7 +84,7 @@ fn with_made(mut c: Cluster, class: &str) -> (Cluster, Key, String) {
     let key = claim(&mut c, "data", "1Gi", json!({"storageClassName": class}));
     pod(&mut c, "db", "n1");
     let name = VolumeBinding::of_node(&c.view, "n1").next().unwrap().volume;
-    let Some(VolumeAction::Make(binding, claim)) = chores::next(&c.view, "n1", &name, &Held::default()) else {
+    let Some(VolumeAction::Make(binding, claim)) = chores::next(&c.view, "n1", &name, &LocalState::default()) else {
         panic!("n1 should provision the volume")
     };
     c.apply(Volume::made(&binding, &claim, &claim.class(&c.view).unwrap())).unwrap();
@@ -362,7 +362,7 @@ fn a_copy_that_its_node_does_not_find_makes_way_for_an_older_one() {
     });
     c.edit(&key, |claim| claim["metadata"]["annotations"][PROMOTE] = "true".into());
     c.settle();
-    assert!(matches!(chores::next(&c.view, "n2", &name, &Held::default()), Some(VolumeAction::Decline)));
+    assert!(matches!(chores::next(&c.view, "n2", &name, &LocalState::default()), Some(VolumeAction::Decline)));
     c.apply(copies::missing(&data(&c), "n2", c.now.wall).unwrap()).unwrap();
     c.settle();
     assert_eq!(VolumeBinding::of(&c.view, &name).unwrap().to.as_deref(), Some("n3"));
@@ -402,7 +402,7 @@ fn a_claim_of_an_nfs_class_gets_a_folder_that_any_node_reaches_and_one_deletes()
         (&spec["nfs"], spec.get("nodeAffinity")),
         (&json!({"server": "nas", "path": format!("/export/{name}")}), None)
     );
-    let next_action = |c: &Cluster, node: &str| chores::next(&c.view, node, &name, &Held::default());
+    let next_action = |c: &Cluster, node: &str| chores::next(&c.view, node, &name, &LocalState::default());
     assert!(next_action(&c, "n1").is_none());
     // Deleting the directory does not need the node that created it.
     c.delete(&Key::new(&kinds::POD, "shop", "db"), Background);
@@ -434,7 +434,7 @@ fn a_released_volume_goes_once_its_node_has_left_the_cluster() {
 fn data_of_another_cluster_is_set_aside_but_not_what_a_stale_view_does_not_know() {
     let (mut c, _, name) = with_local();
     let aside = |c: &Cluster, node: &str, generation: u32, may_be_foreign: bool| {
-        let held = Held { generations: [generation].into(), may_be_foreign, ..Held::default() };
+        let held = LocalState { generations: [generation].into(), may_be_foreign, ..LocalState::default() };
         matches!(chores::next(&c.view, node, &name, &held), Some(VolumeAction::SetAside(it)) if it == generation)
     };
     assert!(aside(&c, "n2", 0, true) && aside(&c, "n2", 1, true) && aside(&c, "n1", 2, true));
@@ -449,7 +449,7 @@ fn the_draft_of_a_volume_goes_with_its_claim() {
     let mut c = with_disks();
     let key = claim(&mut c, "data", "1Gi", json!({}));
     c.settle();
-    let (uid, held) = (data(&c).entry.uid, Held { has_draft: true, ..Held::default() });
+    let (uid, held) = (data(&c).entry.uid, LocalState { has_draft: true, ..LocalState::default() });
     let mut view = c.view.clone();
     assert!(chores::next(&view, "n1", &format!("pvc-{uid}"), &held).is_none());
     view.show(&key, None, view.revision().next());

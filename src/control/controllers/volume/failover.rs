@@ -10,7 +10,7 @@ use skein_base::time::Wall;
 use skein_object::NoteType::Warning;
 use skein_state::storage::copies::{self, ReplicaStatus};
 use skein_state::storage::damage::{self, Cause};
-use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{Claim, VolumeBinding, PROMOTE};
 use skein_state::store::Snapshot;
 
@@ -32,7 +32,7 @@ pub struct Outage {
 
 impl Outage {
     /// Returns the outage of a volume's primary node, if there is one.
-    pub fn of(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, primary: Option<&Disk>, now: Wall) -> Option<Self> {
+    pub fn of(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, primary: Option<&StorageNode>, now: Wall) -> Option<Self> {
         let after = |since: Option<Wall>| Some(since? + claim.replica_policy(view).promote_after?);
         let Some(primary) = primary else {
             // A live machine recreates its Node. Once it is presumed dead, there is nothing to wait for.
@@ -104,7 +104,7 @@ fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Opti
     let request = request(claim);
     let is_meant = |copy: &ReplicaStatus| copy.node != binding.primary && request.is_none_or(|it| it == "true" || it == copy.node);
     let ranked = copies::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
-        let is_idle = Disk::of(view, &copy.node).filter(Disk::can_take_volumes)?.runtime_failure().is_some();
+        let is_idle = StorageNode::of(view, &copy.node).filter(StorageNode::can_take_volumes)?.runtime_failure().is_some();
         (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.of?))
     });
     ranked.min_by_key(|(rank, ..)| *rank).map(|(_, node, of)| (node, of))

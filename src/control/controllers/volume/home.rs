@@ -7,7 +7,7 @@ use skein_base::time::Wall;
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::kinds;
 use skein_object::time::KubeTime;
-use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{Claim, VolumeBinding, PROMOTE, copies, damage};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
@@ -23,7 +23,7 @@ const RETRY_OTHERS_AFTER: Duration = Duration::from_secs(120);
 
 /// Takes the next step for a local volume that is bound.
 pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Plan {
-    let primary = Disk::of(view, &binding.primary);
+    let primary = StorageNode::of(view, &binding.primary);
     if let Some(change) = primary.as_ref().and_then(|primary| damage::relay(claim, primary, &binding.volume, now)) {
         return doing([change]);
     }
@@ -70,7 +70,7 @@ fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim
         return None;
     }
     let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_begun(pod)).map(|(_, node)| node);
-    let able = waiting.filter(|node| Disk::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
+    let able = waiting.filter(|node| StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
     able.min_by_key(|node| Some(*node) != binding.to.as_deref())
 }
 
@@ -82,11 +82,11 @@ fn give_up_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &st
     if !is_failing(to) {
         return None;
     }
-    let is_able = |disk: &Disk| disk.runtime_failure().is_none();
-    let wait = if Disk::of(view, &binding.primary).is_some_and(|primary| !primary.is_cordoned() && is_able(&primary)) {
+    let is_able = |disk: &StorageNode| disk.runtime_failure().is_none();
+    let wait = if StorageNode::of(view, &binding.primary).is_some_and(|primary| !primary.is_cordoned() && is_able(&primary)) {
         Duration::ZERO
     } else {
-        let others = Disk::open(view).filter(|disk| disk.name() != to && disk.name() != binding.primary && is_able(disk));
+        let others = StorageNode::open(view).filter(|disk| disk.name() != to && disk.name() != binding.primary && is_able(disk));
         let others = others.filter(|disk| disk::free(view, &disk.node) >= claim.size());
         others.map(|disk| if is_failing(disk.name()) { RETRY_OTHERS_AFTER } else { REDIRECT_AFTER }).min()?
     };
@@ -124,7 +124,7 @@ fn is_rescheduled(view: &Snapshot, pod: &Entry) -> bool {
 /// pods, their node reports why they are waiting.
 fn end_stray(view: &Snapshot, pod: &Entry, node: &str) -> Option<Change> {
     // A started pod is writing to a superseded volume, and an unhealthy node would never report that the pod stopped.
-    let is_sound = Disk::of(view, node).is_some_and(|disk| disk.can_take_volumes() && disk.runtime_failure().is_none());
+    let is_sound = StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes() && disk.runtime_failure().is_none());
     let grace_seconds = (has_begun(pod) || !is_sound).then_some(0);
     let is_done =
         pod.terminating && (grace_seconds.is_none() || pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0);

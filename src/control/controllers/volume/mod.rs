@@ -10,8 +10,8 @@ use std::time::Duration;
 use skein_base::time::{Now, Wall};
 use skein_object::Key;
 use skein_object::NoteType::Warning;
-use skein_state::storage::disk::{self, Disk};
-use skein_state::storage::{self, Claim, VolumeBinding, Sort, VOLUME_PROTECTION, Volume, text};
+use skein_state::storage::disk::{self, StorageNode};
+use skein_state::storage::{self, Claim, VolumeBinding, VolumeKind, VOLUME_PROTECTION, Volume, text};
 use skein_state::store::{Change, Snapshot};
 
 use super::volumes::{doing, telling};
@@ -33,8 +33,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         .or_else(|| mend_object(view, &volume, binding.as_ref(), now.wall));
     match (change, binding, claim) {
         (Some(change), ..) => doing([change]),
-        (None, Some(binding), Some(claim)) if binding.sort == Sort::Local => home::next(view, &binding, &claim, now.wall),
-        (None, Some(binding), None) if binding.sort == Sort::Local && volume.is_doomed(view) => {
+        (None, Some(binding), Some(claim)) if binding.sort == VolumeKind::Local => home::next(view, &binding, &claim, now.wall),
+        (None, Some(binding), None) if binding.sort == VolumeKind::Local && volume.is_doomed(view) => {
             await_erasure(view, &volume, &binding, now.wall)
         }
         (None, _, claim) => attach::next(view, &volume, claim.as_ref()),
@@ -45,7 +45,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 /// cluster.
 fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now: Wall) -> Plan {
     let node = &binding.primary;
-    if let Some(primary) = Disk::of(view, node) {
+    if let Some(primary) = StorageNode::of(view, node) {
         let message = format!("The data is on node {node}, which is lost: bring it back, or run `agent remove {node}`");
         return primary
             .lost_since()
@@ -65,7 +65,7 @@ fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now:
 fn end_alone(view: &Snapshot, binding: &VolumeBinding) -> Option<Change> {
     // A leader that has not received the Node may be missing the volume too. The claim would then get a second, empty
     // volume.
-    let is_homeless = view.is_complete() && binding.sort != Sort::Foreign && Disk::of(view, &binding.primary).is_none();
+    let is_homeless = view.is_complete() && binding.sort != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
     binding.end().filter(|_| binding.claim.is_none() || is_left(view, binding) || is_homeless)
 }
 
@@ -79,17 +79,17 @@ fn sync_binding(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding
     let own = claim.filter(|claim| claim.volume_name().is_none_or(|name| name == volume.name())).map(|c| c.entry.uid);
     let Some(binding) = binding else {
         let binding = match volume.sort() {
-            Sort::Local => volume.recorded_binding()?,
-            Sort::Nfs => VolumeBinding::new(volume.name(), Sort::Nfs, None, Disk::open(view).next()?.name()),
-            Sort::Foreign => return None,
+            VolumeKind::Local => volume.recorded_binding()?,
+            VolumeKind::Nfs => VolumeBinding::new(volume.name(), VolumeKind::Nfs, None, StorageNode::open(view).next()?.name()),
+            VolumeKind::Foreign => return None,
         };
         return Some(VolumeBinding { claim: own, ..binding }.write());
     };
     let is_given_away = binding.claim.and_then(|uid| Claim::with(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
     let is_free = binding.claim.is_none() || is_left(view, binding) || is_given_away;
     match binding.sort {
-        Sort::Foreign if is_free => binding.end(),
-        Sort::Nfs if Disk::of(view, &binding.primary).is_none() => binding.end(),
+        VolumeKind::Foreign if is_free => binding.end(),
+        VolumeKind::Nfs if StorageNode::of(view, &binding.primary).is_none() => binding.end(),
         _ => {
             (is_free && binding.claim != own).then(|| VolumeBinding { claim: own, to: None, forced: false, ..binding.clone() }.write())
         }
@@ -116,11 +116,11 @@ fn sync_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall
 
 fn mend_object(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>, now: Wall) -> Option<Change> {
     let mut object = volume.object.clone();
-    if let Some(binding) = binding.filter(|binding| binding.sort == Sort::Local) {
+    if let Some(binding) = binding.filter(|binding| binding.sort == VolumeKind::Local) {
         Volume::show(&mut object, binding);
     }
     let is_bound = volume.entry.phase.as_deref() == Some("Bound") || binding.is_some_and(|binding| binding.claim.is_some());
-    let is_there = |node: &str| Disk::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
+    let is_there = |node: &str| StorageNode::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
     let awaits_primary = volume.is_doomed(view) && binding.is_some_and(|binding| is_there(&binding.primary));
     if !volume.entry.terminating {
         storage::admit(view, volume.entry.key.kind, &mut object);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_object::Key;
 use skein_object::kinds::{self, CSI_DRIVER, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD, STORAGE_CLASS};
-use skein_state::storage::disk::{self, Disk};
+use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{VolumeBinding, snapshots, text};
 use skein_state::store::{Entry, Snapshot, WatchEvent};
 
@@ -85,7 +85,7 @@ fn sides(event: &WatchEvent) -> impl Iterator<Item = &Arc<Entry>> {
 /// check it last.
 fn is_other_disk(event: &WatchEvent) -> bool {
     let state = |side: &Option<Arc<Entry>>| {
-        let disk = Disk::read(side.as_ref()?)?;
+        let disk = StorageNode::read(side.as_ref()?)?;
         let failures =
             [disk.log_failure(), disk.runtime_failure(), disk.damaged_volumes()].map(|why| why.map(str::to_owned));
         Some((disk::capacity(&disk.node), disk.node.spec, disk.node.metadata.labels, failures))

@@ -9,7 +9,7 @@ use skein_base::transport::Lane;
 
 use crate::mesh::{Event, limits};
 
-use super::world::{Line, Node, directory, free, id, name, ordered, pair};
+use super::world::{FlakyLink, Node, directory, free, id, name, ordered, pair};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_peer_is_gone_by_reset_and_back_within_two_seconds() {
@@ -67,7 +67,7 @@ async fn a_host_without_an_agent_refuses_and_one_that_does_not_answer_or_is_anot
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_peer_is_gone_without_reset_and_redialled_when_the_line_is_mended() {
     let (a, b) = (free(), free());
-    let line = Line::to(b).await;
+    let line = FlakyLink::to(b).await;
     let mut one = Node::start(1, a, directory(&[(2, Some(line.address))])).await;
     let mut two = Node::start(2, b, directory(&[(1, None)])).await;
     one.connected(two.id).await;

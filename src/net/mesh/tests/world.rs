@@ -159,12 +159,12 @@ pub async fn pair() -> (Node, Node) {
 }
 
 /// A TCP proxy that silently stops forwarding while it is interrupted.
-pub struct Line {
+pub struct FlakyLink {
     pub address: SocketAddrV4,
     flows: Arc<watch::Sender<bool>>,
 }
 
-impl Line {
+impl FlakyLink {
     /// Starts a proxy to `to`.
     pub async fn to(to: SocketAddrV4) -> Self {
         let address = free();

@@ -35,7 +35,7 @@ use skein_io::{Call, Stream};
 use super::tls::{Tls, peer_of};
 use super::{Directory, identity, limits};
 
-use stream::Bodies;
+use stream::H2Stream;
 
 /// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
 pub(super) const FIRST_BYTE: u8 = 0x16;
@@ -137,7 +137,7 @@ impl TunnelConns {
                 continue;
             };
             match answer.await {
-                Ok(answer) => return Some(Box::new(Bodies::of_caller(answer.into_body(), out))),
+                Ok(answer) => return Some(Box::new(H2Stream::of_caller(answer.into_body(), out))),
                 // The peer dropped the call. Callers expect a stream that ends immediately in that case.
                 Err(error) if error.is_reset() => return Some(Box::new(tokio::io::duplex(1).0)),
                 Err(error) => tracing::debug!(node, %error, "a tunnel connection closed"),
@@ -262,7 +262,7 @@ impl TunnelConns {
                     let Some(next) = next else { return Ok(()) };
                     let (request, answer) = next.map_err(io::Error::other)?;
                     match request.headers().get("call").map(|call| serde_json::from_slice(call.as_bytes())) {
-                        Some(Ok(call)) => callee(from, call, Box::new(Bodies::of_callee(request.into_body(), answer))),
+                        Some(Ok(call)) => callee(from, call, Box::new(H2Stream::of_callee(request.into_body(), answer))),
                         Some(Err(_)) => {}
                         None => released.cancel(),
                     }

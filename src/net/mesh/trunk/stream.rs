@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Maximum time for written data to be sent after the stream is dropped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(super) struct Bodies {
+pub(super) struct H2Stream {
     incoming: Option<RecvStream>,
     unread: Bytes,
     out: Out,
@@ -26,7 +26,7 @@ enum Out {
     Open(SendStream<Bytes>),
 }
 
-impl Bodies {
+impl H2Stream {
     pub fn of_caller(incoming: RecvStream, out: SendStream<Bytes>) -> Self {
         Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Open(out), finished: false }
     }
@@ -47,7 +47,7 @@ fn broken(error: h2::Error) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionReset, error)
 }
 
-impl AsyncRead for Bodies {
+impl AsyncRead for H2Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.out()?;
         let Self { incoming: Some(incoming), unread, .. } = &mut *self else { return Poll::Ready(Ok(())) };
@@ -61,7 +61,7 @@ impl AsyncRead for Bodies {
     }
 }
 
-impl AsyncWrite for Bodies {
+impl AsyncWrite for H2Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let out = self.out()?;
         out.reserve_capacity(bytes.len());
@@ -84,7 +84,7 @@ impl AsyncWrite for Bodies {
     }
 }
 
-impl Drop for Bodies {
+impl Drop for H2Stream {
     /// Keeps the stream alive in the background. h2 resets a stream that is dropped before both sides have ended it,
     /// which discards unsent data.
     fn drop(&mut self) {

@@ -27,7 +27,7 @@ use crate::proxy::guide::by_rule;
 use crate::proxy::shared::{Shared, lock};
 
 use super::exchange;
-use super::tls::{self, Greeted};
+use super::tls::{self, TlsAccepted};
 
 /// Timeout for the TLS handshake, and for the head of the first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,13 +81,13 @@ pub(in crate::proxy) async fn serve(
         return requests(Box::new(stream), client, listen, None, shared).await;
     }
     match timeout(FIRST_REQUEST_TIMEOUT, Box::pin(tls::greet(stream, listen, shared))).await?? {
-        (name, Greeted::Http(stream)) => requests(stream, client, listen, Some(name), shared).await,
+        (name, TlsAccepted::Http(stream)) => requests(stream, client, listen, Some(name), shared).await,
         (name, greeted) => Box::pin(hand_on(greeted, &name, client, listen, shared)).await,
     }
 }
 
 /// Forwards a connection according to a TLSRoute.
-async fn hand_on(greeted: Greeted, name: &str, client: Client, listen: Listen, shared: &Shared) -> io::Result<()> {
+async fn hand_on(greeted: TlsAccepted, name: &str, client: Client, listen: Listen, shared: &Shared) -> io::Result<()> {
     let found = shared
         .access
         .routes()
@@ -98,11 +98,11 @@ async fn hand_on(greeted: Greeted, name: &str, client: Client, listen: Listen, s
     let (target, upstream) = found.ok_or(io::ErrorKind::NotFound)?;
     let (_pick, mut server) = dial(&target, client, shared, None).await?;
     match greeted {
-        Greeted::Untouched(mut stream, hello) => {
+        TlsAccepted::Untouched(mut stream, hello) => {
             server.say(&hello).await?;
             server.carry(&mut stream).await
         }
-        Greeted::Opened(mut stream) | Greeted::Http(mut stream) => {
+        TlsAccepted::Opened(mut stream) | TlsAccepted::Http(mut stream) => {
             let mut server =
                 shared.gateway.connectors.secure(server.into_stream(), &upstream, &shared.access.routes().web).await?;
             copy_bidirectional(&mut stream, &mut server).await.map(drop)

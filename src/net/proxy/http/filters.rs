@@ -13,11 +13,11 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::sync::{Semaphore, oneshot};
 
 use skein_routing::http::{
-    Auth, CHALLENGE_PATH, Choice, Cors, Filter, NewPath, Redirect, Rule, Upstream, VARIABLES, plain,
+    Auth, CHALLENGE_PATH, RouteMatch, Cors, Filter, PathRewrite, Redirect, Rule, Upstream, VARIABLES, plain,
 };
 
-use super::bodies::{Answer, Question};
-use super::log::Visit;
+use super::bodies::{ResponseBody, RequestBody};
+use super::log::RequestRecord;
 use super::{headers, upstream};
 
 /// Timeout for mirror and auth subrequests.
@@ -26,21 +26,21 @@ const SUBREQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 static MIRRORS: Semaphore = Semaphore::const_new(256);
 
 /// A response from the gateway itself, `None` to continue with the request, or an error status.
-type Outcome = Result<Option<Response<Answer>>, u16>;
+type Outcome = Result<Option<Response<ResponseBody>>, u16>;
 
 /// A request passing through its filters.
-pub(super) struct Passage<'a> {
-    pub visit: &'a Visit,
-    pub choice: &'a Choice,
+pub(super) struct FilterChain<'a> {
+    pub visit: &'a RequestRecord,
+    pub choice: &'a RouteMatch,
     pub host: &'a str,
     pub path: &'a str,
     pub head: Parts,
-    pub body: Question,
+    pub body: RequestBody,
     /// The CORS origin that may read the response.
     pub origin: Option<HeaderValue>,
 }
 
-impl Passage<'_> {
+impl FilterChain<'_> {
     pub async fn through(&mut self, steps: [&[Filter]; 2]) -> Outcome {
         let client = *self.visit.connection.client.from.ip();
         for filter in steps[0].iter().chain(steps[1]) {
@@ -83,23 +83,23 @@ impl Passage<'_> {
     }
 
     fn limit(&mut self, most: u64) -> Result<(), u16> {
-        if let Question::Coming(coming) = &mut self.body {
+        if let RequestBody::Coming(coming) = &mut self.body {
             coming.left = most;
         }
         if self.body.size_hint().lower() > most { Err(413) } else { Ok(()) }
     }
 
-    fn rewrite(&mut self, new: &NewPath) -> Result<(), u16> {
+    fn rewrite(&mut self, new: &PathRewrite) -> Result<(), u16> {
         self.head.uri = self.target(Some(new)).parse().or(Err(500_u16))?;
         // Joining the parts may have turned `/files..` into a `..` segment.
         plain(self.head.uri.path()).map(drop).ok_or(400)
     }
 
     /// Returns the path and the query.
-    fn target(&self, new: Option<&NewPath>) -> String {
+    fn target(&self, new: Option<&PathRewrite>) -> String {
         let mut target = new
             .map_or_else(|| self.visit.uri.path().to_owned(), |new| self.choice.rewritten(self.visit.uri.path(), new));
-        if let Some(query) = self.visit.uri.query().filter(|_| !new.is_some_and(NewPath::drops_query)) {
+        if let Some(query) = self.visit.uri.query().filter(|_| !new.is_some_and(PathRewrite::drops_query)) {
             target.extend([if target.contains('?') { "&" } else { "?" }, query]);
         }
         target
@@ -144,7 +144,7 @@ impl Passage<'_> {
     }
 
     /// Records the allowed origin, and responds if this is a CORS preflight request.
-    fn cors(&mut self, cors: &Cors) -> Option<Response<Answer>> {
+    fn cors(&mut self, cors: &Cors) -> Option<Response<ResponseBody>> {
         let asked = &self.head.headers;
         self.origin = Some(asked.get(header::ORIGIN)?.clone())
             .filter(|origin| origin.to_str().is_ok_and(|origin| cors.allows(origin)));
@@ -159,7 +159,7 @@ impl Passage<'_> {
             ),
             (header::ACCESS_CONTROL_MAX_AGE, Some(cors.seconds.into())),
         ];
-        let mut answer = Answer::own(204, "");
+        let mut answer = ResponseBody::own(204, "");
         answer.headers_mut().extend(
             granted.into_iter().filter(|_| self.origin.is_some()).filter_map(|(name, value)| Some((name, value?))),
         );
@@ -178,7 +178,7 @@ impl Passage<'_> {
             self.head.headers.remove(forged);
         }
         let refusals = &self.visit.connection.shared.gateway.refusals;
-        let verdict = upstream::ask(&self.visit.connection, &auth.to, &rule, head, Question::Whole(Bytes::new()))
+        let verdict = upstream::ask(&self.visit.connection, &auth.to, &rule, head, RequestBody::Whole(Bytes::new()))
             .await
             .map_err(|error| if refusals.record(&self.visit.route, &error) { 503_u16 } else { 500 })?;
         let said = verdict.headers();
@@ -190,7 +190,7 @@ impl Passage<'_> {
                 return Ok(None);
             }
             (401, Some(url)) => redirect(&self.expand(url), 302)?.ok_or(500_u16)?,
-            (status @ (401 | 403), _) => Answer::own(status, ""),
+            (status @ (401 | 403), _) => ResponseBody::own(status, ""),
             _ => return Err(500),
         };
         let passed = said.iter().filter(|(name, _)| [header::WWW_AUTHENTICATE, header::SET_COOKIE].contains(name));
@@ -223,12 +223,12 @@ impl Passage<'_> {
         let Ok(permit) = MIRRORS.try_acquire() else { return };
         let (whole, body) = oneshot::channel();
         match &mut self.body {
-            Question::Whole(bytes) => drop(whole.send(bytes.clone())),
-            Question::Coming(coming) => coming.mirrors.push(whole),
+            RequestBody::Whole(bytes) => drop(whole.send(bytes.clone())),
+            RequestBody::Coming(coming) => coming.mirrors.push(whole),
         }
         let (connection, head) = (Arc::clone(&self.visit.connection), self.head.clone());
         tokio::spawn(tokio::time::timeout(SUBREQUEST_TIMEOUT, async move {
-            let mut answer = upstream::ask(&connection, &to, &Rule::default(), head, Question::Whole(body.await.ok()?))
+            let mut answer = upstream::ask(&connection, &to, &Rule::default(), head, RequestBody::Whole(body.await.ok()?))
                 .await
                 .ok()?;
             while let Some(Ok(_)) = answer.frame().await {}
@@ -267,7 +267,7 @@ fn filled(list: &str) -> Option<HeaderValue> {
 }
 
 fn redirect(to: &str, status: u16) -> Outcome {
-    let mut answer = Answer::own(status, "");
+    let mut answer = ResponseBody::own(status, "");
     answer.headers_mut().insert(header::LOCATION, to.parse().or(Err(500_u16))?);
     Ok(Some(answer))
 }

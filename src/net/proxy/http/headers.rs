@@ -8,7 +8,7 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Version};
 
-use skein_routing::http::{Asked, Edit};
+use skein_routing::http::{RequestInfo, HeaderEdit};
 
 use super::connection::Connection;
 
@@ -20,7 +20,7 @@ const MAX_HOPS: usize = 8;
 /// A request head, as the routing rules read it.
 pub(super) struct RequestHead<'a>(pub &'a Parts);
 
-impl Asked for RequestHead<'_> {
+impl RequestInfo for RequestHead<'_> {
     fn method(&self) -> &str {
         self.0.method.as_str()
     }
@@ -140,7 +140,7 @@ fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
     value.to_str().unwrap_or_default().split(',').map(str::trim)
 }
 
-pub(super) fn edit(headers: &mut HeaderMap, edit: &Edit) {
+pub(super) fn edit(headers: &mut HeaderMap, edit: &HeaderEdit) {
     let typed =
         |(name, value): &(String, String)| HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
     for name in edit.remove.iter().chain(edit.set.iter().map(|(name, _)| name)) {

@@ -24,7 +24,7 @@ use skein_routing::http::Upstream;
 use crate::proxy::shared::{Shared, lock};
 use crate::proxy::target::Pick;
 
-use super::bodies::Question;
+use super::bodies::RequestBody;
 use super::connection::BUFFER_BYTES;
 
 /// Maximum number of pooled connections in total.
@@ -37,13 +37,13 @@ const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_secs(1);
 /// Maximum concurrent requests per HTTP/2 connection: the minimum that servers are advised to allow.
 const MAX_STREAMS: usize = 100;
 
-pub(super) enum Line {
-    One(http1::SendRequest<Question>, Option<BoxFuture<'static, ()>>),
+pub(super) enum BackendConn {
+    One(http1::SendRequest<RequestBody>, Option<BoxFuture<'static, ()>>),
     /// The `Arc` counts the connection's users.
-    Two(http2::SendRequest<Question>, Arc<()>),
+    Two(http2::SendRequest<RequestBody>, Arc<()>),
 }
 
-impl Line {
+impl BackendConn {
     pub async fn open(stream: Stream, h2: bool) -> hyper::Result<Self> {
         if h2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -95,12 +95,12 @@ pub(super) struct Pool(Mutex<Idle>);
 #[derive(Default)]
 struct Idle {
     /// Idle connections, most recently used last.
-    lines: BTreeMap<Key, Vec<(Instant, Line)>>,
+    lines: BTreeMap<Key, Vec<(Instant, BackendConn)>>,
     count: usize,
 }
 
 impl Pool {
-    pub fn take(&self, key: &Key, repeatable: bool) -> Option<Line> {
+    pub fn take(&self, key: &Key, repeatable: bool) -> Option<BackendConn> {
         let Idle { lines, count } = &mut *lock(&self.0);
         let lines = lines.get_mut(key)?;
         if key.1.h2 {
@@ -115,7 +115,7 @@ impl Pool {
         }
     }
 
-    fn put(&self, key: Key, line: Line) {
+    fn put(&self, key: Key, line: BackendConn) {
         let mut idle = lock(&self.0);
         if idle.count < MAX_IDLE_CONNECTIONS {
             idle.count += 1;
@@ -132,18 +132,18 @@ impl Pool {
 }
 
 /// A connection checked out for a request. Returns to the pool on drop if the request and response are complete.
-pub(super) struct Lent {
+pub(super) struct PooledConn {
     pub address: SocketAddrV4,
     pub pick: Option<Pick>,
     pub is_new: bool,
-    line: Option<Line>,
+    line: Option<BackendConn>,
     return_to: Option<(Arc<Shared>, Upstream)>,
 }
 
-impl Lent {
+impl PooledConn {
     /// Wraps a connection. Without a `pool`, it is used for this request only.
     pub fn new(
-        line: Line,
+        line: BackendConn,
         (address, upstream): Key,
         pick: Option<Pick>,
         is_new: bool,
@@ -159,7 +159,7 @@ impl Lent {
     /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
     /// socket needs to wake the task.
     pub fn with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        let Some(line @ Line::One(..)) = &mut self.line else { return poll(cx) };
+        let Some(line @ BackendConn::One(..)) = &mut self.line else { return poll(cx) };
         let mut quiet = || {
             std::pin::pin!(tokio::task::unconstrained(poll_fn(&mut poll))).poll(&mut Context::from_waker(Waker::noop()))
         };
@@ -171,16 +171,16 @@ impl Lent {
         quiet()
     }
 
-    pub fn send(&mut self, request: Request<Question>) -> impl Future<Output = io::Result<Response<Incoming>>> + Unpin {
+    pub fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = io::Result<Response<Incoming>>> + Unpin {
         let mut answer = match self.line.as_mut().expect("connection is present until drop") {
-            Line::One(sender, _) => sender.send_request(request).boxed(),
-            Line::Two(sender, _) => sender.send_request(request).boxed(),
+            BackendConn::One(sender, _) => sender.send_request(request).boxed(),
+            BackendConn::Two(sender, _) => sender.send_request(request).boxed(),
         };
         poll_fn(move |cx| self.with(cx, |cx| answer.poll_unpin(cx)).map_err(io::Error::other))
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledConn {
     fn drop(&mut self) {
         if let (Some(mut line), Some((shared, upstream))) = (self.line.take(), self.return_to.take())
             && line.is_ready()

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use hyper::header::HeaderValue;
 use hyper::{Method, Request, Uri};
 
-use crate::proxy::shared::{Complaints, lock};
+use crate::proxy::shared::{LogLimiter, lock};
 
 use super::connection::Connection;
 
@@ -25,15 +25,15 @@ pub(super) struct Log {
     path: PathBuf,
     /// Buffered lines. `Some` while a writer task is running.
     lines: Mutex<Option<Vec<u8>>>,
-    complaints: Complaints,
+    complaints: LogLimiter,
 }
 
 impl Log {
     pub fn new(path: PathBuf) -> Arc<Self> {
-        Arc::new(Self { path, lines: Mutex::default(), complaints: Complaints::default() })
+        Arc::new(Self { path, lines: Mutex::default(), complaints: LogLimiter::default() })
     }
 
-    fn add(self: &Arc<Self>, line: &Line) {
+    fn add(self: &Arc<Self>, line: &LogEntry) {
         let mut lines = lock(&self.lines);
         let lines = lines.get_or_insert_with(|| {
             let log = Arc::clone(self);
@@ -71,7 +71,7 @@ impl Log {
 
 /// One log entry. The query is omitted because it often contains tokens.
 #[derive(serde::Serialize)]
-struct Line<'a> {
+struct LogEntry<'a> {
     time: jiff::Timestamp,
     client: &'a str,
     method: &'a str,
@@ -87,7 +87,7 @@ struct Line<'a> {
 }
 
 /// A request in flight. It is logged on drop.
-pub(super) struct Visit {
+pub(super) struct RequestRecord {
     pub connection: Arc<Connection>,
     pub host: HeaderValue,
     pub uri: Uri,
@@ -100,7 +100,7 @@ pub(super) struct Visit {
     began: Instant,
 }
 
-impl Visit {
+impl RequestRecord {
     pub fn begin<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
         /// nginx's status for a client that closed the connection before the response.
         const CLIENT_CLOSED_REQUEST: u16 = 499;
@@ -126,11 +126,11 @@ impl Visit {
     }
 }
 
-impl Drop for Visit {
+impl Drop for RequestRecord {
     fn drop(&mut self) {
         self.connection.ended.fetch_add(1, Ordering::Relaxed);
         let Some(log) = &self.connection.shared.gateway.log else { return };
-        log.add(&Line {
+        log.add(&LogEntry {
             time: jiff::Timestamp::now(),
             client: self.connection.address.to_str().unwrap_or_default(),
             method: self.method.as_str(),

@@ -17,7 +17,7 @@ mod upstream;
 
 use std::path::PathBuf;
 
-use skein_routing::http::Web;
+use skein_routing::http::GatewayConfig;
 
 pub(super) use connection::{health, serve};
 pub use trust::system_roots;
@@ -38,7 +38,7 @@ impl Gateway {
     }
 
     /// Drops idle connections and cached TLS state that is no longer used.
-    pub fn tidy(&self, web: &Web) {
+    pub fn tidy(&self, web: &GatewayConfig) {
         self.lines.tidy();
         self.certificates.tidy(web);
         self.connectors.tidy();

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
 
 use skein_io::Stream;
-use skein_routing::http::{Entrance, Mode, Pair, Site, Web};
+use skein_routing::http::{GatewayPort, Mode, TlsPair, Site, GatewayConfig};
 use skein_routing::routes::Listen;
 
 use crate::proxy::shared::{Shared, lock};
@@ -27,7 +27,7 @@ const ACME: &[u8] = b"acme-tls/1";
 /// The fatal alert `unrecognized_name`.
 const UNKNOWN_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
-pub(super) enum Greeted {
+pub(super) enum TlsAccepted {
     Http(Stream),
     Opened(Stream),
     /// The raw stream and the bytes already read from it.
@@ -35,7 +35,7 @@ pub(super) enum Greeted {
 }
 
 /// Reads the ClientHello and returns the SNI name with the terminated or passthrough connection.
-pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared) -> io::Result<(String, Greeted)> {
+pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared) -> io::Result<(String, TlsAccepted)> {
     let (accepted, read) = hello(&mut stream).await?;
     let web = Arc::clone(&shared.access.routes().web);
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
@@ -48,21 +48,21 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
     let sites = || web.entrance(listen).into_iter().flat_map(|entrance| entrance.sites(&name));
     let mode = sites().next().map(|site| site.mode).unwrap_or_default();
     if mode == Mode::Pass {
-        return Ok((name, Greeted::Untouched(stream, read)));
+        return Ok((name, TlsAccepted::Untouched(stream, read)));
     }
     let certificates = &shared.gateway.certificates;
     let default = || sites().any(|site| site.default_certificate).then(default_certificate).flatten();
     let Some(loaded) = sites().find_map(|site| certificates.of(&web, site, &name)).or_else(default) else {
         // The alert tells a browser what is wrong. On stream-only ports, the Gateway API requires just closing the
         // connection.
-        if web.entrance(listen).is_some_and(Entrance::speaks_http) {
+        if web.entrance(listen).is_some_and(GatewayPort::speaks_http) {
             stream.write_all(&UNKNOWN_NAME).await?;
         }
         return Err(io::Error::other(format!("no certificate for {name:?}")));
     };
     let config = Arc::clone(if mode == Mode::Http { &loaded.http } else { &loaded.other });
     let stream = Box::new(StartHandshake::from_parts(accepted, stream).into_stream(config).await?);
-    Ok((name, if mode == Mode::Http { Greeted::Http(stream) } else { Greeted::Opened(stream) }))
+    Ok((name, if mode == Mode::Http { TlsAccepted::Http(stream) } else { TlsAccepted::Opened(stream) }))
 }
 
 async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
@@ -86,14 +86,14 @@ async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
 pub(super) struct Certificates(Mutex<BTreeMap<String, Arc<Loaded>>>);
 
 struct Loaded {
-    pair: Pair,
+    pair: TlsPair,
     leaf: CertificateDer<'static>,
     http: Arc<ServerConfig>,
     other: Arc<ServerConfig>,
 }
 
 impl Loaded {
-    fn of(pair: Pair) -> Option<Arc<Self>> {
+    fn of(pair: TlsPair) -> Option<Arc<Self>> {
         let key = pair.load().ok()?;
         let (leaf, http) = (key.cert.first()?.clone(), config(key.clone(), &[b"h2", b"http/1.1", b"http/1.0"]).ok()?);
         Some(Arc::new(Self { pair, leaf, http, other: config(key, &[]).ok()? }))
@@ -106,19 +106,19 @@ fn default_certificate() -> Option<Arc<Loaded>> {
         let mut params = rcgen::CertificateParams::new(["gateway.skein.invalid".to_owned()]).ok()?;
         params.distinguished_name.push(rcgen::DnType::CommonName, "Skein default certificate");
         let key = rcgen::KeyPair::generate().ok()?;
-        Loaded::of(Pair { chain: params.self_signed(&key).ok()?.pem(), key: key.serialize_pem() })
+        Loaded::of(TlsPair { chain: params.self_signed(&key).ok()?.pem(), key: key.serialize_pem() })
     });
     DEFAULT.clone()
 }
 
 impl Certificates {
     /// Returns the site's first certificate that is valid for `name`, or else its first one.
-    fn of(&self, web: &Web, site: &Site, name: &str) -> Option<Arc<Loaded>> {
+    fn of(&self, web: &GatewayConfig, site: &Site, name: &str) -> Option<Arc<Loaded>> {
         let all = || site.certificates.iter().filter_map(|secret| self.load(secret, web.certificates.get(secret)?));
         all().find(|loaded| site.certificates.len() == 1 || is_for(&loaded.leaf, name)).or_else(|| all().next())
     }
 
-    fn load(&self, secret: &str, pair: &Pair) -> Option<Arc<Loaded>> {
+    fn load(&self, secret: &str, pair: &TlsPair) -> Option<Arc<Loaded>> {
         let mut all = lock(&self.0);
         if all.get(secret).is_none_or(|loaded| loaded.pair != *pair) {
             all.insert(secret.to_owned(), Loaded::of(pair.clone())?);
@@ -126,7 +126,7 @@ impl Certificates {
         all.get(secret).cloned()
     }
 
-    pub fn tidy(&self, web: &Web) {
+    pub fn tidy(&self, web: &GatewayConfig) {
         lock(&self.0).retain(|secret, _| web.certificates.contains_key(secret));
     }
 }

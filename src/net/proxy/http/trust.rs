@@ -17,7 +17,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use skein_io::Stream;
-use skein_routing::http::{Roots, Trust, Upstream, Web};
+use skein_routing::http::{Roots, BackendTls, Upstream, GatewayConfig};
 
 use crate::proxy::shared::lock;
 
@@ -37,11 +37,11 @@ pub(super) struct Connectors(Mutex<BTreeMap<Upstream, Arc<ClientConfig>>>);
 
 impl Connectors {
     /// Starts TLS on `stream` if the upstream requires it.
-    pub async fn secure(&self, stream: Stream, upstream: &Upstream, web: &Web) -> io::Result<Stream> {
+    pub async fn secure(&self, stream: Stream, upstream: &Upstream, web: &GatewayConfig) -> io::Result<Stream> {
         let Some(trust) = &upstream.tls else { return Ok(stream) };
         let config = match lock(&self.0).entry(upstream.clone()) {
             Entry::Occupied(known) => Arc::clone(known.get()),
-            Entry::Vacant(place) => Arc::clone(place.insert(config(Judge::of(trust, web)?, upstream.h2))),
+            Entry::Vacant(place) => Arc::clone(place.insert(config(BackendVerifier::of(trust, web)?, upstream.h2))),
         };
         // rustls sends no SNI for an IP address.
         let name = ServerName::try_from(trust.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
@@ -53,7 +53,7 @@ impl Connectors {
     }
 }
 
-fn config(judge: Judge, h2: bool) -> Arc<ClientConfig> {
+fn config(judge: BackendVerifier, h2: bool) -> Arc<ClientConfig> {
     let (provider, judge) = (Arc::new(ring::default_provider()), Arc::new(judge));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let mut config =
@@ -64,7 +64,7 @@ fn config(judge: Judge, h2: bool) -> Arc<ClientConfig> {
 
 /// A certificate verifier that accepts a policy's alternative names. The rustls default only accepts the SNI name.
 #[derive(Debug)]
-struct Judge {
+struct BackendVerifier {
     roots: Option<RootCertStore>,
     /// The certificates named by the policy. A backend may present one of them directly.
     given: Vec<CertificateDer<'static>>,
@@ -72,9 +72,9 @@ struct Judge {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Judge {
+impl BackendVerifier {
     /// Creates a verifier. Fails if the CA bundle has left the routes since the request matched its rule.
-    fn of(trust: &Trust, web: &Web) -> io::Result<Self> {
+    fn of(trust: &BackendTls, web: &GatewayConfig) -> io::Result<Self> {
         let mut given = Vec::new();
         let roots = match &trust.roots {
             Roots::Any => None,
@@ -108,7 +108,7 @@ fn has_uri(certificate: &CertificateDer, uri: &str) -> bool {
     matches!(parsed.subject_alternative_name(), Ok(Some(names)) if names.value.general_names.contains(&GeneralName::URI(uri)))
 }
 
-impl ServerCertVerifier for Judge {
+impl ServerCertVerifier for BackendVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer,
@@ -171,7 +171,7 @@ mod tests {
             params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap()
         };
         let (own, other) = (made(), made());
-        let web = Web { authorities: [("own".into(), own.pem())].into(), ..Web::default() };
+        let web = GatewayConfig { authorities: [("own".into(), own.pem())].into(), ..GatewayConfig::default() };
         for (shown, name, year, expected) in [
             (&own, "a.test", 2029, true),
             (&other, "a.test", 2029, false),
@@ -179,7 +179,7 @@ mod tests {
             (&own, "a.test", 2031, false),
         ] {
             let judge =
-                Judge::of(&Trust { name: name.into(), others: Vec::new(), roots: Roots::Given("own".into()) }, &web)
+                BackendVerifier::of(&BackendTls { name: name.into(), others: Vec::new(), roots: Roots::Given("own".into()) }, &web)
                     .unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
             let verdict = judge.verify_server_cert(shown.der(), &[], &name.try_into().unwrap(), &[], now);

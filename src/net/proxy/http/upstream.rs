@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use skein_base::transport::Protocol;
 use skein_io::Stream;
-use skein_routing::http::{Place, Rule, Upstream};
+use skein_routing::http::{BackendAddress, Rule, Upstream};
 use skein_routing::routes::Listen;
 
 use crate::proxy::dial::dial;
@@ -22,10 +22,10 @@ use crate::proxy::shared::Shared;
 use crate::proxy::target::Pick;
 use crate::proxy::tcp::prepare;
 
-use super::bodies::{Answer, Progress, Question};
+use super::bodies::{ResponseBody, Progress, RequestBody};
 use super::connection::{BUFFER_BYTES, Connection};
 use super::headers::HOPS;
-use super::lines::{Key, Lent, Line};
+use super::lines::{Key, PooledConn, BackendConn};
 use super::resolve;
 
 /// Number of retries for idempotent requests if the route sets none.
@@ -51,20 +51,20 @@ pub(super) async fn ask(
     to: &Upstream,
     rule: &Rule,
     mut head: Parts,
-    mut body: Question,
-) -> io::Result<Response<Answer>> {
+    mut body: RequestBody,
+) -> io::Result<Response<ResponseBody>> {
     let deadline = rule.whole.map(|whole| Instant::now() + whole);
     let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { DEFAULT_RETRIES } else { 0 });
     if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
         let until = deadline.into_iter().fold(Instant::now() + BODY_BUFFER_TIMEOUT, Instant::min);
-        body = Question::Whole(
+        body = RequestBody::Whole(
             Box::pin(timeout_at(until, body.collect())).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes(),
         );
     }
     address(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
     loop {
         let again =
-            if let (1.., Question::Whole(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
+            if let (1.., RequestBody::Whole(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
         let until = deadline.into_iter().chain(rule.attempt.map(|attempt| Instant::now() + attempt)).min();
         let connected = until.into_iter().chain(rule.connect.map(|connect| Instant::now() + connect)).min();
         // Dial errors are not retried: the dial has already tried all endpoints.
@@ -82,7 +82,7 @@ pub(super) async fn ask(
         };
         let pause = rule.backoff.unwrap_or_default();
         match again.filter(|_| has_failed && deadline.is_none_or(|deadline| Instant::now() + pause < deadline)) {
-            Some((same, bytes)) => (head, body, left) = (same, Question::Whole(bytes), left - 1),
+            Some((same, bytes)) => (head, body, left) = (same, RequestBody::Whole(bytes), left - 1),
             None => return outcome,
         }
         sleep(pause).await;
@@ -97,7 +97,7 @@ async fn within<T>(until: Option<Instant>, work: impl Future<Output = io::Result
 }
 
 /// Formats the request target for the backend's HTTP version.
-fn address(head: &mut Parts, to: &Upstream, body: &Question) -> hyper::http::Result<()> {
+fn address(head: &mut Parts, to: &Upstream, body: &RequestBody) -> hyper::http::Result<()> {
     head.extensions.clear();
     head.version = if to.h2 { Version::HTTP_2 } else { Version::HTTP_11 };
     let path = || Uri::builder().path_and_query(head.uri.path_and_query().map_or("/", |path| path.as_str()));
@@ -114,13 +114,13 @@ fn address(head: &mut Parts, to: &Upstream, body: &Question) -> hyper::http::Res
 }
 
 async fn attempt(
-    mut line: Lent,
-    request: Request<Question>,
+    mut line: PooledConn,
+    request: Request<RequestBody>,
     until: Option<Instant>,
     silence: Option<Duration>,
-) -> io::Result<Response<Answer>> {
+) -> io::Result<Response<ResponseBody>> {
     let progress =
-        if let Question::Coming(coming) = request.body() { Some(Arc::clone(&coming.progress)) } else { None };
+        if let RequestBody::Coming(coming) = request.body() { Some(Arc::clone(&coming.progress)) } else { None };
     let is = |flag: fn(&Progress) -> &AtomicBool| {
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };
@@ -136,7 +136,7 @@ async fn attempt(
     };
     drop(answer);
     match outcome {
-        Ok(answer) => Ok(answer.map(|body| Answer::of(body, line, until, silence))),
+        Ok(answer) => Ok(answer.map(|body| ResponseBody::of(body, line, until, silence))),
         Err(_) if is(|p| &p.too_long) => Err(ErrorKind::FileTooLarge.into()),
         Err(_) if is(|p| &p.broken) => Err(ErrorKind::InvalidInput.into()),
         Err(error) => {
@@ -149,8 +149,8 @@ async fn attempt(
 }
 
 /// Picks an endpoint and returns a pooled connection to it, or else the pick for dialling.
-fn kept(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<Lent, Option<Pick>> {
-    let (Connection { shared, client, .. }, Place::Service(listen)) = (connection, &to.place) else { return Err(None) };
+fn kept(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<PooledConn, Option<Pick>> {
+    let (Connection { shared, client, .. }, BackendAddress::Service(listen)) = (connection, &to.place) else { return Err(None) };
     let pick = shared.target(*listen).and_then(|target| target.pick(*client.from.ip(), &[])).ok_or(None)?;
     let key = (pick.address, to.clone());
     match shared
@@ -161,7 +161,7 @@ fn kept(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<Lent
     {
         Some(line) => {
             pick.succeeded();
-            Ok(Lent::new(line, key, Some(pick), false, Some(shared)))
+            Ok(PooledConn::new(line, key, Some(pick), false, Some(shared)))
         }
         None => Err(Some(pick)),
     }
@@ -172,22 +172,22 @@ async fn connect(
     to: &Upstream,
     mut first: Option<Pick>,
     repeatable: bool,
-) -> io::Result<Lent> {
+) -> io::Result<PooledConn> {
     let (Connection { shared, client, .. }, mut to) = (connection, to.clone());
     let listen = match &to.place {
-        Place::Service(listen) => *listen,
-        Place::Named(host, port) | Place::Published(host, port) => {
+        BackendAddress::Service(listen) => *listen,
+        BackendAddress::Named(host, port) | BackendAddress::Published(host, port) => {
             let address =
-                resolve::outside(&shared.access, host, *port, matches!(to.place, Place::Published(..))).await?;
+                resolve::outside(&shared.access, host, *port, matches!(to.place, BackendAddress::Published(..))).await?;
             return outside(connection, (address, to), repeatable).await;
         }
-        Place::Cluster(name, port) => {
+        BackendAddress::Cluster(name, port) => {
             let address = resolve::in_cluster(&shared.access.routes(), name, *port)?;
             if !shared.access.is_cluster_ip(*address.ip()) {
                 return outside(connection, (address, to), repeatable).await;
             }
             let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
-            to.place = Place::Service(listen);
+            to.place = BackendAddress::Service(listen);
             match kept(connection, &to, repeatable) {
                 Ok(line) => return Ok(line),
                 Err(pick) => first = pick,
@@ -199,7 +199,7 @@ async fn connect(
     let (pick, server) = dial(&target, *client, shared, first).await?;
     let line = open(shared, server.into_stream(), &to).await?;
     // The PROXY protocol names one client for the whole connection, so it cannot be pooled.
-    Ok(Lent::new(
+    Ok(PooledConn::new(
         line,
         (pick.address, to),
         Some(pick),
@@ -208,15 +208,15 @@ async fn connect(
     ))
 }
 
-async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repeatable: bool) -> io::Result<Lent> {
+async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repeatable: bool) -> io::Result<PooledConn> {
     if let Some(line) = shared.gateway.lines.take(&key, repeatable) {
-        return Ok(Lent::new(line, key, None, false, Some(shared)));
+        return Ok(PooledConn::new(line, key, None, false, Some(shared)));
     }
     let stream = timeout(shared.config.give_up, shared.access.tcp(client.who, key.0)).await?.inspect(prepare)?;
-    Ok(Lent::new(open(shared, Box::new(stream), &key.1).await?, key, None, true, Some(shared)))
+    Ok(PooledConn::new(open(shared, Box::new(stream), &key.1).await?, key, None, true, Some(shared)))
 }
 
-async fn open(shared: &Shared, stream: Stream, to: &Upstream) -> io::Result<Line> {
+async fn open(shared: &Shared, stream: Stream, to: &Upstream) -> io::Result<BackendConn> {
     let stream = shared.gateway.connectors.secure(stream, to, &shared.access.routes().web).await?;
-    Line::open(stream, to.h2).await.map_err(io::Error::other)
+    BackendConn::open(stream, to.h2).await.map_err(io::Error::other)
 }

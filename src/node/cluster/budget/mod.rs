@@ -155,7 +155,7 @@ fn lease_demand(view: &Snapshot, register: &str, value: &[u8]) -> (Demand, Optio
 fn certificate_user(register: &str, value: &[u8]) -> Option<String> {
     register.strip_prefix(credential::REGISTERS)?;
     match serde_json::from_slice(value).ok()? {
-        credential::Entry::Seen { credential, revoked: false, .. } if credential.node.is_none() => {
+        credential::CredentialEntry::Seen { credential, revoked: false, .. } if credential.node.is_none() => {
             Some(credential.user)
         }
         _ => None,

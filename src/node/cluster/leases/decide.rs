@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use skein_base::ids::NodeId;
 use skein_base::time::Now;
-use skein_consensus::election::{self, ProposalId, Stamp, Undecided};
+use skein_consensus::election::{self, ProposalId, Stamp, ProposalError};
 
 use crate::Node;
 use crate::cluster::budget::Limits;
@@ -20,7 +20,7 @@ const MAX_RECENT_IDS: usize = 1_024;
 
 /// The origin of a Lease write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum LeaseRequester {
     /// This node, with the request ID.
     Here(u64),
     /// Another member.
@@ -40,13 +40,13 @@ impl Node {
             taken.pop_first();
         }
         if self.cluster.leading.is_leader() && !self.may_ask_for(now, from, &write) {
-            return self.answer_lease(now, Asker::There(from, id), Err(Refusal::Stale));
+            return self.answer_lease(now, LeaseRequester::There(from, id), Err(Refusal::Stale));
         }
-        self.decide_lease(now, Asker::There(from, id), write);
+        self.decide_lease(now, LeaseRequester::There(from, id), write);
     }
 
     /// Proposes a write, or queues it behind those in flight for the same Lease.
-    pub(super) fn decide_lease(&mut self, now: Now, asker: Asker, write: LeaseWrite) {
+    pub(super) fn decide_lease(&mut self, now: Now, asker: LeaseRequester, write: LeaseWrite) {
         if !self.cluster.leading.is_leader() {
             return self.answer_lease(now, asker, Err(Refusal::NotLeader));
         }
@@ -63,7 +63,7 @@ impl Node {
         self.cluster.leases.queue.push_back((asker, write));
     }
 
-    fn propose_lease(&mut self, now: Now, asker: Asker, write: LeaseWrite) {
+    fn propose_lease(&mut self, now: Now, asker: LeaseRequester, write: LeaseWrite) {
         let LeaseWrite { register: key, expected, record } = write;
         let registers = self.cluster.leading.registers();
         // The committed value is current: this leader is established, and no other write to this register is in flight.
@@ -83,16 +83,16 @@ impl Node {
     }
 
     /// Handles the outcome of a proposal.
-    pub(crate) fn lease_decided(&mut self, now: Now, id: ProposalId, result: Result<(), Undecided>) {
+    pub(crate) fn lease_decided(&mut self, now: Now, id: ProposalId, result: Result<(), ProposalError>) {
         let found = self.cluster.leases.deciding.iter().find(|(_, (deciding, _))| *deciding == id);
         let Some((key, asker)) = found.map(|(key, (_, asker))| (key.clone(), *asker)) else { return };
         self.cluster.leases.deciding.remove(&key);
         let stamp = self.cluster.leading.registers().get(&key).map(|register| register.stamp).unwrap_or_default();
         let answer = match result {
             Ok(()) => Ok(stamp),
-            Err(Undecided::NotLeader) => Err(Refusal::NotLeader),
-            Err(Undecided::Lost) => Err(Refusal::Unknown),
-            Err(Undecided::OutOfBounds) => Err(Refusal::NoRoom),
+            Err(ProposalError::NotLeader) => Err(Refusal::NotLeader),
+            Err(ProposalError::Lost) => Err(Refusal::Unknown),
+            Err(ProposalError::OutOfBounds) => Err(Refusal::NoRoom),
         };
         self.answer_lease(now, asker, answer);
         while !self.cluster.leases.deciding.contains_key(&key) {
@@ -111,11 +111,11 @@ impl Node {
         }
     }
 
-    fn answer_lease(&mut self, now: Now, asker: Asker, answer: Result<Stamp, Refusal>) {
+    fn answer_lease(&mut self, now: Now, asker: LeaseRequester, answer: Result<Stamp, Refusal>) {
         match asker {
-            Asker::Here(id) => self.lease_answered(now, self.ledger.store.node_id(), id, answer),
-            Asker::There(to, id) => self.ledger.out.say(to, Message::LeaseAnswer { id, answer }),
-            Asker::Nobody => {}
+            LeaseRequester::Here(id) => self.lease_answered(now, self.ledger.store.node_id(), id, answer),
+            LeaseRequester::There(to, id) => self.ledger.out.say(to, Message::LeaseAnswer { id, answer }),
+            LeaseRequester::Nobody => {}
         }
     }
 }

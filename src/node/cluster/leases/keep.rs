@@ -13,7 +13,7 @@ use crate::Node;
 use crate::cluster::Cluster;
 use crate::ledger::Ledger;
 
-use super::decide::Asker;
+use super::decide::LeaseRequester;
 use super::record::{
     LeaseWrite, MAX_LEASE_BYTES, REGISTERS, Record, Version, key_of, register_of, split_register, uid_of, version_of,
 };
@@ -95,7 +95,7 @@ impl Node {
                 continue;
             }
             let write = LeaseWrite { register, expected: None, record: Some(record.to_bytes()) };
-            self.decide_lease(now, Asker::Nobody, write);
+            self.decide_lease(now, LeaseRequester::Nobody, write);
         }
     }
 
@@ -112,7 +112,7 @@ impl Node {
         let homeless = leases.filter(|(_, register)| homeless(&register.value));
         let homeless: Vec<_> = homeless.map(|(key, register)| (key.clone(), version_of(&register.value))).collect();
         for (register, expected) in homeless {
-            self.decide_lease(now, Asker::Nobody, LeaseWrite { register, expected, record: None });
+            self.decide_lease(now, LeaseRequester::Nobody, LeaseWrite { register, expected, record: None });
         }
     }
 }

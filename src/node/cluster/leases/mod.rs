@@ -29,14 +29,14 @@ use skein_base::ids::NodeId;
 use skein_base::time::{Mono, Now};
 use skein_consensus::election::{ProposalId, Stamp};
 use skein_object::{Key, json, kinds};
-use skein_state::store::{After, Change, Committed, Decision, Rejected, Store, class};
+use skein_state::store::{QuorumEffect, Change, Committed, QuorumWrite, Rejected, Store, class};
 
 use crate::Node;
 use crate::cluster::Cluster;
 use crate::ledger::{Ledger, Waiter};
 use crate::message::Message;
 
-use decide::Asker;
+use decide::LeaseRequester;
 use record::{LeaseWrite, MAX_LEASE_BYTES, Record, Refusal, Version, register_of};
 
 /// Timeout for a write to be committed and visible on this node.
@@ -51,13 +51,13 @@ pub(crate) struct Leases {
     /// The version last passed to the store, by register.
     shown: BTreeMap<String, (Key, Version)>,
     /// Writes that this node has sent to the leader.
-    asked: BTreeMap<u64, Asked>,
+    asked: BTreeMap<u64, PendingLeaseWrite>,
     /// ID of the last request. IDs of a later run are higher.
     asks: u64,
     /// Leader only: the proposal in flight for each register.
-    deciding: BTreeMap<String, (ProposalId, Asker)>,
+    deciding: BTreeMap<String, (ProposalId, LeaseRequester)>,
     /// Leader only: writes that wait for a proposal to the same register.
-    queue: VecDeque<(Asker, LeaseWrite)>,
+    queue: VecDeque<(LeaseRequester, LeaseWrite)>,
     /// Leader only: each member's recent request IDs, to drop duplicated frames.
     taken: BTreeMap<NodeId, BTreeSet<u64>>,
     next_check: Mono,
@@ -67,7 +67,7 @@ pub(crate) struct Leases {
 }
 
 /// A write that this node has sent to the leader.
-struct Asked {
+struct PendingLeaseWrite {
     key: Key,
     creates: bool,
     leader: NodeId,
@@ -103,7 +103,7 @@ impl Cluster {
         Feature::Leases.is_in(self.levels.own) && !self.leading.may_use(Feature::Leases) && !heard
     }
 
-    fn prepare(&mut self, now: Now, ledger: &mut Ledger, change: Change) -> Result<Prepared, Rejected> {
+    fn prepare(&mut self, now: Now, ledger: &mut Ledger, change: Change) -> Result<PreparedWrite, Rejected> {
         let key = change.key().clone();
         if self.may_have_missed_leases() {
             return Err(no_leader(&key, NO_LEADER_MESSAGE));
@@ -111,8 +111,8 @@ impl Cluster {
         let creates = matches!(change, Change::Create { .. });
         let decision = ledger.store.plan_decided(now, change)?;
         let outcome = ledger.store.preview_decided(&key, &decision);
-        if decision.after == After::Same {
-            return Ok(Prepared::Same(outcome));
+        if decision.after == QuorumEffect::Same {
+            return Ok(PreparedWrite::Same(outcome));
         }
         let register = register_of(&key);
         let expected = self.leases.shown.get(&register).map(|(_, version)| *version);
@@ -127,7 +127,7 @@ impl Cluster {
         };
         let makes = record.is_some().then_some(Version { uid: decision.uid, number });
         let write = LeaseWrite { register, expected, record };
-        Ok(Prepared::Ask(Box::new(Ask { key, creates, leader, outcome, makes, write })))
+        Ok(PreparedWrite::Ask(Box::new(OutgoingWrite { key, creates, leader, outcome, makes, write })))
     }
 }
 
@@ -135,9 +135,9 @@ impl Node {
     /// Sends a Lease change to the leader. `waiter` is notified when the change is visible or has failed.
     pub(crate) fn ask_for_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         match self.cluster.prepare(now, &mut self.ledger, change)? {
-            Prepared::Same(committed) => self.notify_committed(now, waiter, committed),
-            Prepared::Ask(ask) => {
-                let Ask { key, creates, leader, outcome, makes, write } = *ask;
+            PreparedWrite::Same(committed) => self.notify_committed(now, waiter, committed),
+            PreparedWrite::Ask(ask) => {
+                let OutgoingWrite { key, creates, leader, outcome, makes, write } = *ask;
                 // Rejecting synchronously makes a controller back off before it retries.
                 if let Some(value) = write.record.as_deref().filter(|_| creates && self.cluster.leading.is_leader())
                     && let Err(message) = self.charge_lease(now, &write.register, value, true)
@@ -147,10 +147,10 @@ impl Node {
                 self.cluster.leases.asks += 1;
                 let id = self.cluster.leases.asks;
                 let until = now.mono + WRITE_TIMEOUT;
-                let asked = Asked { key, creates, leader, until, waiter, outcome, makes, decided: None };
+                let asked = PendingLeaseWrite { key, creates, leader, until, waiter, outcome, makes, decided: None };
                 self.cluster.leases.asked.insert(id, asked);
                 if leader == self.ledger.store.node_id() {
-                    self.decide_lease(now, Asker::Here(id), write);
+                    self.decide_lease(now, LeaseRequester::Here(id), write);
                 } else {
                     self.ledger.out.say(leader, Message::LeaseAsk { id, write });
                 }
@@ -201,7 +201,7 @@ impl Node {
             return;
         }
         let in_effect = self.cluster.leading.in_effect();
-        let done = |asked: &Asked| asked.decided.is_some_and(|stamp| stamp <= in_effect);
+        let done = |asked: &PendingLeaseWrite| asked.decided.is_some_and(|stamp| stamp <= in_effect);
         let done: Vec<u64> = self
             .cluster
             .leases
@@ -226,7 +226,7 @@ impl Node {
         let until = *self.cluster.leases.young_until.get_or_insert(now.mono + STARTUP_GRACE_PERIOD);
         self.cluster.leases.is_young = now.mono < until;
         let leader = self.cluster.leading.leader(self.ledger.store.node_id());
-        let lost = |asked: &Asked| {
+        let lost = |asked: &PendingLeaseWrite| {
             asked.until <= now.mono || asked.decided.is_none() && leader.is_some_and(|leader| leader != asked.leader)
         };
         let lost: Vec<u64> =
@@ -246,13 +246,13 @@ pub(crate) fn try_on(now: Now, store: &mut Store, change: Change) -> Result<Comm
 }
 
 /// A planned Lease change: a no-op, or a write for the leader.
-enum Prepared {
+enum PreparedWrite {
     Same(Committed),
-    Ask(Box<Ask>),
+    Ask(Box<OutgoingWrite>),
 }
 
 /// A write that is ready to be sent to the leader.
-struct Ask {
+struct OutgoingWrite {
     key: Key,
     creates: bool,
     leader: NodeId,
@@ -262,8 +262,8 @@ struct Ask {
 }
 
 /// Encodes the register value for the changed object, or returns `None` if it is deleted.
-fn record_of(key: &Key, decision: &Decision, version: u64) -> Result<Option<Vec<u8>>, Rejected> {
-    let After::Object(object) = &decision.after else { return Ok(None) };
+fn record_of(key: &Key, decision: &QuorumWrite, version: u64) -> Result<Option<Vec<u8>>, Rejected> {
+    let QuorumEffect::Object(object) = &decision.after else { return Ok(None) };
     let size = size_of(object);
     if size > MAX_LEASE_BYTES {
         let message = format!("is too large: {size} bytes, at most {MAX_LEASE_BYTES} are allowed for a Lease");

@@ -157,7 +157,7 @@ impl LeaseWrite {
 /// Wire format of a request. Field numbers are never reused.
 #[derive(Encode, Decode)]
 #[cbor(map)]
-struct Asked {
+struct WireRequest {
     #[n(0)]
     id: u64,
     #[n(1)]
@@ -172,7 +172,7 @@ struct Asked {
 
 #[derive(Encode, Decode)]
 #[cbor(map)]
-struct Answered {
+struct WireResponse {
     #[n(0)]
     id: u64,
     /// 0 if the write was committed, otherwise the refusal code.
@@ -189,7 +189,7 @@ struct Answered {
 
 /// Encodes a write request.
 pub fn write_asked(id: u64, write: &LeaseWrite) -> Vec<u8> {
-    let asked = Asked {
+    let asked = WireRequest {
         id,
         register: write.register.clone(),
         uid: write.expected.map(|version| version.uid.0.to_vec().into()),
@@ -204,7 +204,7 @@ pub fn write_asked(id: u64, write: &LeaseWrite) -> Vec<u8> {
 /// # Errors
 /// If `bytes` is not a valid request.
 pub fn read_asked(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decode::Error> {
-    let asked: Asked = minicbor::decode(bytes)?;
+    let asked: WireRequest = minicbor::decode(bytes)?;
     let uid = asked.uid.map(|uid| uid.as_slice().try_into().map(Uid)).transpose();
     let uid = uid.map_err(|_| minicbor::decode::Error::message("a uid has 16 bytes"))?;
     let expected = uid.map(|uid| Version { uid, number: asked.number });
@@ -226,7 +226,7 @@ pub fn write_answered(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
         _ => None,
     };
     let Stamp { term, seq } = answer.as_ref().copied().unwrap_or_default();
-    minicbor::to_vec(Answered { id, refusal, term: term.0, seq, message }).expect("writing to a Vec cannot fail")
+    minicbor::to_vec(WireResponse { id, refusal, term: term.0, seq, message }).expect("writing to a Vec cannot fail")
 }
 
 /// Decodes the leader's response.
@@ -234,7 +234,7 @@ pub fn write_answered(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
 /// # Errors
 /// If `bytes` is not a valid response.
 pub fn read_answered(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), minicbor::decode::Error> {
-    let Answered { id, refusal, term, seq, message } = minicbor::decode(bytes)?;
+    let WireResponse { id, refusal, term, seq, message } = minicbor::decode(bytes)?;
     let answer = match refusal {
         0 => Ok(Stamp { term: Term(term), seq }),
         1 => Err(Refusal::Stale),

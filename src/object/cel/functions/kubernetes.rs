@@ -8,17 +8,17 @@ use ipnet::IpNet;
 
 use crate::Quantity;
 
-use super::super::budget::{Answer, Fault, no_overload};
+use super::super::budget::{EvalResult, EvalError, no_overload};
 use super::super::url::Url;
 use super::super::value::Val;
 use super::count;
 
 /// Calls a function that parses a string (`quantity`, `url`, `ip`, `cidr`) or tests whether it would parse.
-pub fn of_text<'a>(name: &str, text: &str) -> Answer<'a> {
-    let bad = |what: &str| Fault::Error(format!("{what} {text:?}"));
+pub fn of_text<'a>(name: &str, text: &str) -> EvalResult<'a> {
+    let bad = |what: &str| EvalError::Error(format!("{what} {text:?}"));
     let address = || text.parse::<IpAddr>().ok().filter(|address| !is_mapped(address));
     match name {
-        "quantity" => text.parse().map(Val::Quantity).map_err(|why| Fault::Error(format!("{why}"))),
+        "quantity" => text.parse().map(Val::Quantity).map_err(|why| EvalError::Error(format!("{why}"))),
         "isQuantity" => Ok(Val::Bool(text.parse::<Quantity>().is_ok())),
         "url" => Url::of(text)
             .map(|url| Val::Url(Rc::new(url)))
@@ -41,7 +41,7 @@ fn is_mapped(address: &IpAddr) -> bool {
 }
 
 /// Calls a method of a quantity, URL, IP address or CIDR.
-pub fn call<'a>(name: &str, values: &[Val<'a>]) -> Answer<'a> {
+pub fn call<'a>(name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
     match values.first() {
         Some(Val::Quantity(quantity)) => of_quantity(name, *quantity, &values[1..]),
         Some(Val::Url(url)) if values.len() == 1 => of_url(name, url),
@@ -51,7 +51,7 @@ pub fn call<'a>(name: &str, values: &[Val<'a>]) -> Answer<'a> {
     }
 }
 
-fn of_quantity<'a>(name: &str, quantity: Quantity, args: &[Val<'a>]) -> Answer<'a> {
+fn of_quantity<'a>(name: &str, quantity: Quantity, args: &[Val<'a>]) -> EvalResult<'a> {
     let sum = |minus: bool, other: Quantity| {
         let mut sum = quantity;
         if minus {
@@ -80,7 +80,7 @@ fn sign<'a>(order: Ordering) -> Val<'a> {
     Val::Int(order as i64)
 }
 
-fn of_url<'a>(name: &str, url: &Url) -> Answer<'a> {
+fn of_url<'a>(name: &str, url: &Url) -> EvalResult<'a> {
     let text = match name {
         "getScheme" => &url.scheme,
         "getHost" => &url.host,
@@ -107,7 +107,7 @@ fn query<'a>(query: &str) -> Val<'a> {
     Val::Map(super::super::value::Map::Made(Rc::new(entries.collect())))
 }
 
-fn of_address<'a>(name: &str, address: IpAddr) -> Answer<'a> {
+fn of_address<'a>(name: &str, address: IpAddr) -> EvalResult<'a> {
     let link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
@@ -131,15 +131,15 @@ fn of_address<'a>(name: &str, address: IpAddr) -> Answer<'a> {
     })
 }
 
-fn of_network<'a>(name: &str, network: IpNet, args: &[Val<'a>]) -> Answer<'a> {
-    let read = |text: &str| text.parse::<IpNet>().map_err(|_| Fault::Error(format!("invalid CIDR: {text:?}")));
+fn of_network<'a>(name: &str, network: IpNet, args: &[Val<'a>]) -> EvalResult<'a> {
+    let read = |text: &str| text.parse::<IpNet>().map_err(|_| EvalError::Error(format!("invalid CIDR: {text:?}")));
     Ok(match (name, args) {
         ("ip", []) => Val::Address(network.addr()),
         ("masked", []) => Val::Network(network.trunc()),
         ("prefixLength", []) => count(network.prefix_len().into()),
         ("containsIP", [Val::Address(address)]) => Val::Bool(network.contains(address)),
         ("containsIP", [Val::Text(text)]) => {
-            let address: IpAddr = text.parse().map_err(|_| Fault::Error(format!("invalid IP address: {:?}", &**text)))?;
+            let address: IpAddr = text.parse().map_err(|_| EvalError::Error(format!("invalid IP address: {:?}", &**text)))?;
             Val::Bool(network.contains(&address))
         }
         ("containsCIDR", [Val::Network(other)]) => Val::Bool(network.contains(other)),

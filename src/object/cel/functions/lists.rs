@@ -2,14 +2,14 @@
 
 use std::cmp::Ordering;
 
-use super::super::budget::{Answer, Fault, no_overload};
+use super::super::budget::{EvalResult, EvalError, no_overload};
 use super::super::expr::Op;
-use super::super::run::Run;
+use super::super::run::Evaluator;
 use super::super::value::{List, Val, compare, same};
 use super::{arithmetic, count};
 
 /// Calls a function whose receiver or first argument is a list.
-pub fn call<'a>(run: &mut Run<'a, '_>, name: &str, values: &[Val<'a>]) -> Answer<'a> {
+pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
     let Some(Val::List(list)) = values.first() else { return no_overload() };
     if name == "size" {
         return Ok(count(list.len()));
@@ -45,12 +45,12 @@ fn place<'a>(at: Option<usize>) -> Val<'a> {
 }
 
 /// Returns whether `list` contains every element of `part`.
-fn covers<'a>(run: &mut Run<'a, '_>, list: &List<'a>, part: &List<'a>) -> Answer<'a> {
+fn covers<'a>(run: &mut Evaluator<'a, '_>, list: &List<'a>, part: &List<'a>) -> EvalResult<'a> {
     run.budget.spend((list.len() as u64).saturating_mul(part.len() as u64))?;
     Ok(Val::Bool(part.iter().all(|wanted| list.iter().any(|item| same(&item, &wanted)))))
 }
 
-fn is_sorted<'a>(list: &List<'a>) -> Answer<'a> {
+fn is_sorted<'a>(list: &List<'a>) -> EvalResult<'a> {
     let items: Vec<_> = list.iter().collect();
     for pair in items.windows(2) {
         match compare(&pair[0], &pair[1]) {
@@ -62,7 +62,7 @@ fn is_sorted<'a>(list: &List<'a>) -> Answer<'a> {
     Ok(Val::Bool(true))
 }
 
-fn sum<'a>(list: &List<'a>) -> Answer<'a> {
+fn sum<'a>(list: &List<'a>) -> EvalResult<'a> {
     let mut items = list.iter();
     let Some(first) = items.next() else { return Ok(Val::Int(0)) };
     items.try_fold(first, |total, item| match (&total, &item) {
@@ -71,10 +71,10 @@ fn sum<'a>(list: &List<'a>) -> Answer<'a> {
     })
 }
 
-fn extreme<'a>(list: &List<'a>, wanted: Ordering) -> Answer<'a> {
+fn extreme<'a>(list: &List<'a>, wanted: Ordering) -> EvalResult<'a> {
     let mut items = list.iter();
     let word = if wanted == Ordering::Less { "min" } else { "max" };
-    let first = items.next().ok_or_else(|| Fault::Error(format!("{word} called on empty list")))?;
+    let first = items.next().ok_or_else(|| EvalError::Error(format!("{word} called on empty list")))?;
     items.try_fold(first, |best, item| match compare(&item, &best) {
         Some(order) if order == wanted => Ok(item),
         Some(_) => Ok(best),
@@ -82,7 +82,7 @@ fn extreme<'a>(list: &List<'a>, wanted: Ordering) -> Answer<'a> {
     })
 }
 
-fn join<'a>(run: &mut Run<'a, '_>, list: &List<'a>, between: &str) -> Answer<'a> {
+fn join<'a>(run: &mut Evaluator<'a, '_>, list: &List<'a>, between: &str) -> EvalResult<'a> {
     run.budget.spend((list.len() as u64).saturating_mul(between.len() as u64) / 10)?;
     let mut found = String::new();
     for (at, item) in list.iter().enumerate() {

@@ -5,9 +5,9 @@ mod lists;
 mod numbers;
 mod texts;
 
-use super::budget::{Answer, Fault};
+use super::budget::{EvalResult, EvalError};
 use super::expr::{Call, Expr};
-use super::run::Run;
+use super::run::Evaluator;
 use super::time;
 use super::value::Val;
 
@@ -145,7 +145,7 @@ const NAMESPACES: &[&str] = &["ip", "optional", "sets"];
 
 /// The result of looking up a function signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum FunctionSupport {
     /// The function is implemented with this signature.
     Yes,
     /// The function exists in Kubernetes but is not implemented.
@@ -155,14 +155,14 @@ pub enum Known {
 }
 
 /// Looks up a function by name, call style and number of arguments.
-pub fn known(name: &str, method: bool, args: usize) -> Known {
+pub fn known(name: &str, method: bool, args: usize) -> FunctionSupport {
     let fits = |(n, m, least, most): &(&str, bool, usize, usize)| {
         *n == name && *m == method && (*least..=*most).contains(&args)
     };
     match () {
-        () if FUNCTIONS.iter().any(fits) => Known::Yes,
-        () if UNSUPPORTED.contains(&name) => Known::Missing,
-        () => Known::No,
+        () if FUNCTIONS.iter().any(fits) => FunctionSupport::Yes,
+        () if UNSUPPORTED.contains(&name) => FunctionSupport::Missing,
+        () => FunctionSupport::No,
     }
 }
 
@@ -178,7 +178,7 @@ pub fn is_missing_family(name: &str) -> bool {
 }
 
 /// Calls a function.
-pub fn call<'a>(run: &mut Run<'a, '_>, call: &'a Call) -> Answer<'a> {
+pub fn call<'a>(run: &mut Evaluator<'a, '_>, call: &'a Call) -> EvalResult<'a> {
     let mut values = Vec::with_capacity(1 + call.args.len());
     if let Some(target) = &call.target {
         values.push(run.value(target)?);
@@ -202,7 +202,7 @@ pub fn call<'a>(run: &mut Run<'a, '_>, call: &'a Call) -> Answer<'a> {
 }
 
 /// Calls a function that is not specific to one receiver type. Returns `None` if no such function matches.
-fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     Ok(Some(match (name, values) {
         ("dyn", [value]) => value.clone(),
         ("type", [value]) => Val::Type(value.type_name()),
@@ -224,10 +224,10 @@ fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, Faul
         ("timestamp", [Val::Time(time)]) => Val::Time(*time),
         ("duration", [Val::Span(nanos)]) => Val::Span(*nanos),
         (part, [Val::Time(at)]) if part.starts_with("get") => {
-            Val::Int(time::part(*at, part, None).map_err(Fault::Error)?)
+            Val::Int(time::part(*at, part, None).map_err(EvalError::Error)?)
         }
         (part, [Val::Time(at), Val::Text(zone)]) if part.starts_with("get") => {
-            Val::Int(time::part(*at, part, Some(zone)).map_err(Fault::Error)?)
+            Val::Int(time::part(*at, part, Some(zone)).map_err(EvalError::Error)?)
         }
         ("getHours" | "getMinutes" | "getSeconds" | "getMilliseconds", [Val::Span(nanos)]) => {
             Val::Int(time::whole(*nanos, name))

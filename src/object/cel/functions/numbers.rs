@@ -4,12 +4,12 @@ use std::rc::Rc;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::budget::{Answer, Fault, no_overload};
+use super::super::budget::{EvalResult, EvalError, no_overload};
 use super::super::expr::Op;
 use super::super::value::{List, Val, double};
 
 /// Applies an arithmetic operator. `+` also concatenates strings, bytes and lists.
-pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> Answer<'a> {
+pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a> {
     match (left, right) {
         (Val::Int(a), Val::Int(b)) => whole(op, *a, *b),
         (Val::Uint(a), Val::Uint(b)) => unsigned(op, *a, *b),
@@ -29,7 +29,7 @@ pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> Answer<'a> {
     }
 }
 
-fn whole<'a>(op: Op, a: i64, b: i64) -> Answer<'a> {
+fn whole<'a>(op: Op, a: i64, b: i64) -> EvalResult<'a> {
     let found = match op {
         Op::Divide if b == 0 => return Err("division by zero".into()),
         Op::Modulo if b == 0 => return Err("modulus by zero".into()),
@@ -43,7 +43,7 @@ fn whole<'a>(op: Op, a: i64, b: i64) -> Answer<'a> {
     found.map(Val::Int).ok_or("integer overflow".into())
 }
 
-fn unsigned<'a>(op: Op, a: u64, b: u64) -> Answer<'a> {
+fn unsigned<'a>(op: Op, a: u64, b: u64) -> EvalResult<'a> {
     let found = match op {
         Op::Divide if b == 0 => return Err("division by zero".into()),
         Op::Modulo if b == 0 => return Err("modulus by zero".into()),
@@ -57,7 +57,7 @@ fn unsigned<'a>(op: Op, a: u64, b: u64) -> Answer<'a> {
     found.map(Val::Uint).ok_or("unsigned integer overflow".into())
 }
 
-fn moments<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> Answer<'a> {
+fn moments<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a> {
     let moved = |time: &Timestamp, nanos: i64| {
         let moved = time.checked_add(SignedDuration::from_nanos(nanos)).ok();
         moved.map(Val::Time).ok_or("timestamp overflow".into())
@@ -76,8 +76,8 @@ fn moments<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> Answer<'a> {
 }
 
 /// Converts `value` to the type `name`: `int`, `uint`, `double` or `bool`.
-pub fn converted<'a>(name: &str, value: &Val<'a>) -> Answer<'a> {
-    let range = || Fault::Error(format!("type conversion error from {:?} to {name:?}", value.type_name()));
+pub fn converted<'a>(name: &str, value: &Val<'a>) -> EvalResult<'a> {
+    let range = || EvalError::Error(format!("type conversion error from {:?} to {name:?}", value.type_name()));
     match (name, value) {
         ("bool", Val::Bool(value)) => Ok(Val::Bool(*value)),
         ("bool", Val::Text(text)) => match &**text {

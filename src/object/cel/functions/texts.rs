@@ -6,8 +6,8 @@ use regex::Regex;
 
 use crate::custom::pattern;
 
-use super::super::budget::{Answer, Fault, no_overload};
-use super::super::run::Run;
+use super::super::budget::{EvalResult, EvalError, no_overload};
+use super::super::run::Evaluator;
 use super::super::time;
 use super::super::url::Url;
 use super::super::value::{Text, Val, double};
@@ -17,7 +17,7 @@ use super::{count, kubernetes};
 const REGEX_COMPILE_COST: u64 = 10_000;
 
 /// Calls a function whose receiver or first argument is a string.
-pub fn call<'a>(run: &mut Run<'a, '_>, name: &str, values: &[Val<'a>]) -> Answer<'a> {
+pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
     let Some(Val::Text(text)) = values.first() else { return no_overload() };
     run.budget.spend(text.len() as u64 / 10)?;
     match (name, &values[1..]) {
@@ -29,10 +29,10 @@ pub fn call<'a>(run: &mut Run<'a, '_>, name: &str, values: &[Val<'a>]) -> Answer
         ("upperAscii", []) => Ok(Val::text(text.to_ascii_uppercase())),
         ("trim", []) => Ok(Val::text(text.trim())),
         ("timestamp", []) => {
-            text.parse().map(Val::Time).map_err(|_| Fault::Error(format!("invalid timestamp {:?}", &**text)))
+            text.parse().map(Val::Time).map_err(|_| EvalError::Error(format!("invalid timestamp {:?}", &**text)))
         }
         ("duration", []) => {
-            time::span(text).map(Val::Span).ok_or_else(|| Fault::Error(format!("invalid duration {:?}", &**text)))
+            time::span(text).map(Val::Span).ok_or_else(|| EvalError::Error(format!("invalid duration {:?}", &**text)))
         }
         ("isURL", []) => Ok(Val::Bool(Url::of(text).is_some())),
         ("charAt", [Val::Int(at)]) => part(text, *at, at.saturating_add(1).min(length(text))),
@@ -62,17 +62,17 @@ pub fn call<'a>(run: &mut Run<'a, '_>, name: &str, values: &[Val<'a>]) -> Answer
 }
 
 /// Returns the compiled regular expression, and charges the cost of matching it against `text`.
-fn form_of<'a>(run: &mut Run<'a, '_>, form: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, Fault> {
+fn form_of<'a>(run: &mut Evaluator<'a, '_>, form: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, EvalError> {
     let (length, size) = (1 + text.len() as u64 / 10, 1 + form.len() as u64 / 4);
     run.budget.spend(length.saturating_mul(size))?;
     if let Some(known) = run.patterns.get(&**form).and_then(|pattern| pattern.regex()) {
         return Ok(Cow::Borrowed(known));
     }
     run.budget.spend(REGEX_COMPILE_COST)?;
-    pattern(form).map(Cow::Owned).map_err(|why| Fault::Error(format!("error parsing regexp: {why}")))
+    pattern(form).map(Cow::Owned).map_err(|why| EvalError::Error(format!("error parsing regexp: {why}")))
 }
 
-fn find_all<'a>(run: &mut Run<'a, '_>, form: &Text<'a>, text: &str, most: i64) -> Answer<'a> {
+fn find_all<'a>(run: &mut Evaluator<'a, '_>, form: &Text<'a>, text: &str, most: i64) -> EvalResult<'a> {
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     let regex = form_of(run, form, text)?;
     let found: Vec<_> = regex.find_iter(text).take(most).map(|found| Val::text(found.as_str())).collect();
@@ -85,13 +85,13 @@ fn length(text: &str) -> i64 {
 }
 
 /// Returns the characters in the range `from..to`.
-fn part<'a>(text: &str, from: i64, to: i64) -> Answer<'a> {
+fn part<'a>(text: &str, from: i64, to: i64) -> EvalResult<'a> {
     let all = length(text);
     if from < 0 || from > all {
-        return Err(Fault::Error(format!("index out of range: {from}")));
+        return Err(EvalError::Error(format!("index out of range: {from}")));
     }
     if to < from || to > all {
-        return Err(Fault::Error(format!("invalid substring range. start: {from}, end: {to}")));
+        return Err(EvalError::Error(format!("invalid substring range. start: {from}, end: {to}")));
     }
     let number = |n: i64| usize::try_from(n).unwrap_or_default();
     Ok(Val::text(text.chars().skip(number(from)).take(number(to - from)).collect::<String>()))
@@ -108,24 +108,24 @@ fn byte(text: &str, character: i64) -> usize {
     text.char_indices().nth(number).map_or(text.len(), |(at, _)| at)
 }
 
-fn index<'a>(text: &str, wanted: &str, from: i64) -> Answer<'a> {
+fn index<'a>(text: &str, wanted: &str, from: i64) -> EvalResult<'a> {
     if from < 0 || from > length(text) {
-        return Err(Fault::Error(format!("index out of range: {from}")));
+        return Err(EvalError::Error(format!("index out of range: {from}")));
     }
     let from = byte(text, from);
     Ok(character(text, text[from..].find(wanted).map(|at| at + from)))
 }
 
-fn last_index<'a>(text: &str, wanted: &str, to: i64) -> Answer<'a> {
+fn last_index<'a>(text: &str, wanted: &str, to: i64) -> EvalResult<'a> {
     if to < 0 {
-        return Err(Fault::Error(format!("index out of range: {to}")));
+        return Err(EvalError::Error(format!("index out of range: {to}")));
     }
     let end = byte(text, to).saturating_add(wanted.len()).min(text.len());
     let end = (end..=text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
     Ok(character(text, text[..end].rfind(wanted)))
 }
 
-fn split<'a>(run: &mut Run<'a, '_>, text: &str, by: &str, most: i64) -> Answer<'a> {
+fn split<'a>(run: &mut Evaluator<'a, '_>, text: &str, by: &str, most: i64) -> EvalResult<'a> {
     let parts: Vec<Val<'a>> = match usize::try_from(most) {
         Ok(0) => Vec::new(),
         Ok(most) if by.is_empty() => {
@@ -142,7 +142,7 @@ fn split<'a>(run: &mut Run<'a, '_>, text: &str, by: &str, most: i64) -> Answer<'
     Ok(Val::list(parts))
 }
 
-fn replace<'a>(run: &mut Run<'a, '_>, text: &str, from: &str, to: &str, most: i64) -> Answer<'a> {
+fn replace<'a>(run: &mut Evaluator<'a, '_>, text: &str, from: &str, to: &str, most: i64) -> EvalResult<'a> {
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     let found = text.matches(from).take(most).count() as u64;
     run.budget.spend(found.saturating_mul(to.len() as u64) / 10)?;
@@ -150,14 +150,14 @@ fn replace<'a>(run: &mut Run<'a, '_>, text: &str, from: &str, to: &str, most: i6
 }
 
 /// Converts a value to a string, as CEL's `string()` does.
-pub fn string(value: &Val<'_>) -> Result<String, Fault> {
+pub fn string(value: &Val<'_>) -> Result<String, EvalError> {
     Ok(match value {
         Val::Text(text) => text.to_string(),
         Val::Bool(value) => value.to_string(),
         Val::Int(number) => number.to_string(),
         Val::Uint(number) => number.to_string(),
         Val::Double(number) => number.to_string(),
-        Val::Bytes(bytes) => String::from_utf8(bytes.to_vec()).map_err(|_| Fault::from("invalid UTF-8 in bytes"))?,
+        Val::Bytes(bytes) => String::from_utf8(bytes.to_vec()).map_err(|_| EvalError::from("invalid UTF-8 in bytes"))?,
         Val::Time(time) => time.to_string(),
         Val::Span(nanos) => time::written(*nanos),
         Val::Address(address) => address.to_string(),
@@ -184,7 +184,7 @@ pub fn shown(value: &Val<'_>) -> String {
 }
 
 /// Implements `format`: substitutes values for clauses such as `%s`, `%d` and `%.2f`.
-fn formatted(text: &str, given: &[Val<'_>]) -> Result<String, Fault> {
+fn formatted(text: &str, given: &[Val<'_>]) -> Result<String, EvalError> {
     let (mut found, mut rest, mut given) = (String::new(), text, given.iter());
     while let Some((before, after)) = rest.split_once('%') {
         found.push_str(before);
@@ -204,7 +204,7 @@ fn formatted(text: &str, given: &[Val<'_>]) -> Result<String, Fault> {
     Ok(found)
 }
 
-fn written(sign: char, digits: usize, value: &Val<'_>) -> Result<String, Fault> {
+fn written(sign: char, digits: usize, value: &Val<'_>) -> Result<String, EvalError> {
     Ok(match (sign, value) {
         ('s', value) => shown(value),
         ('d', Val::Int(_) | Val::Uint(_)) => shown(value),
@@ -218,10 +218,10 @@ fn written(sign: char, digits: usize, value: &Val<'_>) -> Result<String, Fault> 
         ('x', Val::Text(text)) => hex::encode(text.as_bytes()),
         ('X', Val::Text(text)) => hex::encode_upper(text.as_bytes()),
         ('d' | 'f' | 'e' | 'b' | 'o' | 'x' | 'X', _) => {
-            return Err(Fault::Error(format!("%{sign} cannot format a value of type {}", value.type_name())));
+            return Err(EvalError::Error(format!("%{sign} cannot format a value of type {}", value.type_name())));
         }
         _ => {
-            return Err(Fault::Error(format!(
+            return Err(EvalError::Error(format!(
                 "could not parse formatting clause: unrecognized formatting clause {sign:?}"
             )));
         }

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Breach, Pod, containers, plural, quoted, setters, text};
+use super::{Violation, Pod, containers, plural, quoted, setters, text};
 
-pub(super) fn namespaces(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn namespaces(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|field| pod.spec[*field] == true);
     let shared: Vec<_> = shared.map(|field| format!("{field}=true")).collect();
-    (!shared.is_empty()).then(|| Breach { reason: "host namespaces", detail: shared.join(", ") })
+    (!shared.is_empty()).then(|| Violation { reason: "host namespaces", detail: shared.join(", ") })
 }
 
-pub(super) fn ports(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn ports(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let mut ports = BTreeSet::<String>::new();
     let bad = pod.containers_that(|container| {
         let own = container["ports"].as_array().into_iter().flatten().filter_map(|port| port["hostPort"].as_u64());
@@ -24,13 +24,13 @@ pub(super) fn ports(pod: &Pod<'_>, _: u64) -> Option<Breach> {
     (!bad.is_empty()).then(|| {
         let (uses, what) = (plural("uses", "use", bad.len()), plural("hostPort", "hostPorts", ports.len()));
         let ports = Vec::from_iter(ports).join(", ");
-        Breach { reason: "hostPort", detail: format!("{} {uses} {what} {ports}", containers(&bad)) }
+        Violation { reason: "hostPort", detail: format!("{} {uses} {what} {ports}", containers(&bad)) }
     })
 }
 
 /// Checks for probes and hooks with a `host`. The node makes these requests, so a pod could use them to reach hosts
 /// that only the node may reach.
-pub(super) fn probes(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn probes(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let mut hosts = BTreeSet::<&str>::new();
     let bad = pod.containers_that(|container| {
         let lifecycle = &container["lifecycle"];
@@ -47,15 +47,15 @@ pub(super) fn probes(pod: &Pod<'_>, _: u64) -> Option<Breach> {
         let what = plural("probe or lifecycle host", "probe or lifecycle hosts", hosts.len());
         let uses = plural("uses", "use", bad.len());
         let detail = format!("{} {uses} {what} {}", containers(&bad), quoted(&hosts));
-        Breach { reason: "probe or lifecycle host", detail }
+        Violation { reason: "probe or lifecycle host", detail }
     })
 }
 
-pub(super) fn process(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn process(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let is_one = |of: &Value| of["securityContext"]["windowsOptions"]["hostProcess"] == true;
     let setters = setters(is_one(pod.spec), &pod.containers_that(|container| is_one(container)));
     (!setters.is_empty()).then(|| {
         let detail = format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters.join(" and "));
-        Breach { reason: "hostProcess", detail }
+        Violation { reason: "hostProcess", detail }
     })
 }

@@ -22,7 +22,7 @@ pub(super) struct Pod<'a> {
 
 /// A failed check.
 #[derive(Debug)]
-pub(super) struct Breach {
+pub(super) struct Violation {
     /// Short reason, as used in summaries of many pods.
     pub reason: &'static str,
     /// The offending fields and how to fix them.
@@ -36,10 +36,10 @@ struct Check {
     /// ID of the [`BASELINE`] check that this check overrides.
     instead_of: &'static str,
     /// Evaluates a pod by the rules of the given minor version.
-    find: fn(&Pod<'_>, u64) -> Option<Breach>,
+    find: fn(&Pod<'_>, u64) -> Option<Violation>,
 }
 
-const fn check(id: &'static str, since: u64, find: fn(&Pod<'_>, u64) -> Option<Breach>) -> Check {
+const fn check(id: &'static str, since: u64, find: fn(&Pod<'_>, u64) -> Option<Violation>) -> Check {
     Check { id, since, instead_of: "", find }
 }
 
@@ -72,7 +72,7 @@ static RESTRICTED: [Check; 7] = [
 ];
 
 /// Returns the violations of `standard` by `pod`.
-pub(super) fn breaches(standard: Standard, pod: &Pod<'_>) -> Vec<Breach> {
+pub(super) fn breaches(standard: Standard, pod: &Pod<'_>) -> Vec<Violation> {
     let minor = match standard.version {
         Version::Minor(minor) => minor,
         Version::Latest => u64::MAX,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Breach, Pod, containers, setters, text};
+use super::{Violation, Pod, containers, setters, text};
 
 /// Capabilities that the baseline level allows adding, because containers have them by default.
 const DEFAULT_CAPABILITIES: [&str; 13] = [
@@ -23,11 +23,11 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-pub(super) fn privileged(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn privileged(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let bad = pod.containers_that(|container| container["securityContext"]["privileged"] == true);
     (!bad.is_empty()).then(|| {
         let detail = format!("{} must not set securityContext.privileged=true", containers(&bad));
-        Breach { reason: "privileged", detail }
+        Violation { reason: "privileged", detail }
     })
 }
 
@@ -49,12 +49,12 @@ fn must_not_add(bad: &[&str], capabilities: &BTreeSet<&str>) -> String {
     format!("{} must not include {capabilities} in securityContext.capabilities.add", containers(bad))
 }
 
-pub(super) fn added_capabilities(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn added_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let (bad, capabilities) = added(pod, &DEFAULT_CAPABILITIES);
-    (!bad.is_empty()).then(|| Breach { reason: "non-default capabilities", detail: must_not_add(&bad, &capabilities) })
+    (!bad.is_empty()).then(|| Violation { reason: "non-default capabilities", detail: must_not_add(&bad, &capabilities) })
 }
 
-pub(super) fn kept_capabilities(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn kept_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let keeps = pod.containers_that(|container| {
         let dropped = container["securityContext"]["capabilities"]["drop"].as_array();
         !dropped.is_some_and(|all| all.iter().any(|capability| capability == "ALL"))
@@ -64,18 +64,18 @@ pub(super) fn kept_capabilities(pod: &Pod<'_>, _: u64) -> Option<Breach> {
         .then(|| format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", containers(&keeps)));
     let adds = (!adds.is_empty()).then(|| must_not_add(&adds, &capabilities));
     let details: Vec<_> = keeps.into_iter().chain(adds).collect();
-    (!details.is_empty()).then(|| Breach { reason: "unrestricted capabilities", detail: details.join("; ") })
+    (!details.is_empty()).then(|| Violation { reason: "unrestricted capabilities", detail: details.join("; ") })
 }
 
-pub(super) fn escalation(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn escalation(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let bad = pod.containers_that(|container| container["securityContext"]["allowPrivilegeEscalation"] != false);
     (!bad.is_empty()).then(|| {
         let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", containers(&bad));
-        Breach { reason: "allowPrivilegeEscalation != false", detail }
+        Violation { reason: "allowPrivilegeEscalation != false", detail }
     })
 }
 
-pub(super) fn non_root(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn non_root(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let says = |of: &Value| of["securityContext"]["runAsNonRoot"].as_bool();
     let of_pod = says(pod.spec);
     let setters = setters(of_pod == Some(false), &pod.containers_that(|container| says(container) == Some(false)));
@@ -85,13 +85,13 @@ pub(super) fn non_root(pod: &Pod<'_>, _: u64) -> Option<Breach> {
         (true, false) => format!("pod or {} must set securityContext.runAsNonRoot=true", containers(&silent)),
         (true, true) => return None,
     };
-    Some(Breach { reason: "runAsNonRoot != true", detail })
+    Some(Violation { reason: "runAsNonRoot != true", detail })
 }
 
-pub(super) fn user(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn user(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let is_root = |of: &Value| of["securityContext"]["runAsUser"] == 0;
     let setters = setters(is_root(pod.spec), &pod.containers_that(|container| is_root(container)));
-    (!setters.is_empty()).then(|| Breach {
+    (!setters.is_empty()).then(|| Violation {
         reason: "runAsUser=0",
         detail: format!("{} must not set runAsUser=0", setters.join(" and ")),
     })

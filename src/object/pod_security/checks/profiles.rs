@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::sysctl;
 
-use super::{Breach, Pod, containers, plural, quoted, setters, text};
+use super::{Violation, Pod, containers, plural, quoted, setters, text};
 
 /// Allowed SELinux types, each with the minor version that first allows it.
 const SE_LINUX_TYPES: [(&str, u64); 5] =
@@ -41,7 +41,7 @@ fn bad_types<'a>(pod: &Pod<'a>, field: &str) -> (Vec<String>, BTreeSet<&'a str>)
     (setters(of_pod.is_some(), &bad), types)
 }
 
-pub(super) fn app_armor(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn app_armor(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let (mut setters, types) = bad_types(pod, "appArmorProfile");
     let is_fine = |profile: &str| ["", "runtime/default"].contains(&profile) || profile.starts_with("localhost/");
     let annotations = pod.annotations.as_object().into_iter().flatten();
@@ -54,11 +54,11 @@ pub(super) fn app_armor(pod: &Pod<'_>, _: u64) -> Option<Breach> {
     (!setters.is_empty()).then(|| {
         let detail = format!("{} must not set AppArmor profile type to {}", setters.join(" and "), quoted(&values));
         let reason = plural("forbidden AppArmor profile", "forbidden AppArmor profiles", values.len());
-        Breach { reason, detail }
+        Violation { reason, detail }
     })
 }
 
-pub(super) fn proc_mount(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn proc_mount(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let mut types = BTreeSet::<&str>::new();
     let bad = pod.containers_that(|container| {
         let own = container["securityContext"]["procMount"].as_str().filter(|kind| *kind != "Default");
@@ -67,11 +67,11 @@ pub(super) fn proc_mount(pod: &Pod<'_>, _: u64) -> Option<Breach> {
     });
     (!bad.is_empty()).then(|| {
         let detail = format!("{} must not set securityContext.procMount to {}", containers(&bad), quoted(&types));
-        Breach { reason: "procMount", detail }
+        Violation { reason: "procMount", detail }
     })
 }
 
-pub(super) fn se_linux(pod: &Pod<'_>, minor: u64) -> Option<Breach> {
+pub(super) fn se_linux(pod: &Pod<'_>, minor: u64) -> Option<Violation> {
     let (mut types, mut user, mut role) = (BTreeSet::<String>::new(), false, false);
     let mut is_bad = |of: &Value| {
         let options = &of["securityContext"]["seLinuxOptions"];
@@ -92,14 +92,14 @@ pub(super) fn se_linux(pod: &Pod<'_>, minor: u64) -> Option<Breach> {
         let role = role.then(|| "role may not be set".to_owned());
         let what: Vec<_> = [types, user, role].into_iter().flatten().collect();
         let (who, what) = (setters.join(" and "), what.join("; "));
-        Breach {
+        Violation {
             reason: "seLinuxOptions",
             detail: format!("{who} set forbidden securityContext.seLinuxOptions: {what}"),
         }
     })
 }
 
-pub(super) fn seccomp(pod: &Pod<'_>, minor: u64) -> Option<Breach> {
+pub(super) fn seccomp(pod: &Pod<'_>, minor: u64) -> Option<Violation> {
     if minor < SECCOMP_FIELDS {
         return seccomp_annotations(pod);
     }
@@ -107,13 +107,13 @@ pub(super) fn seccomp(pod: &Pod<'_>, minor: u64) -> Option<Breach> {
     (!setters.is_empty()).then(|| must_not_be(&setters, &types))
 }
 
-fn must_not_be(setters: &[String], types: &BTreeSet<&str>) -> Breach {
+fn must_not_be(setters: &[String], types: &BTreeSet<&str>) -> Violation {
     let (who, types) = (setters.join(" and "), quoted(types));
     let detail = format!("{who} must not set securityContext.seccompProfile.type to {types}");
-    Breach { reason: "seccompProfile", detail }
+    Violation { reason: "seccompProfile", detail }
 }
 
-fn seccomp_annotations(pod: &Pod<'_>) -> Option<Breach> {
+fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
     let is_fine =
         |profile: &str| ["runtime/default", "docker/default"].contains(&profile) || profile.starts_with("localhost/");
     let of_containers =
@@ -124,11 +124,11 @@ fn seccomp_annotations(pod: &Pod<'_>) -> Option<Breach> {
     let bad = Vec::from_iter(BTreeSet::from_iter(bad));
     (!bad.is_empty()).then(|| {
         let what = plural("annotation", "annotations", bad.len());
-        Breach { reason: "seccompProfile", detail: format!("forbidden {what} {}", bad.join(", ")) }
+        Violation { reason: "seccompProfile", detail: format!("forbidden {what} {}", bad.join(", ")) }
     })
 }
 
-pub(super) fn seccomp_given(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn seccomp_given(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let (setters, types) = bad_types(pod, "seccompProfile");
     if !setters.is_empty() {
         return Some(must_not_be(&setters, &types));
@@ -139,12 +139,12 @@ pub(super) fn seccomp_given(pod: &Pod<'_>, _: u64) -> Option<Breach> {
         let who = containers(&silent);
         let detail =
             format!(r#"pod or {who} must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost""#);
-        Breach { reason: "seccompProfile", detail }
+        Violation { reason: "seccompProfile", detail }
     })
 }
 
-pub(super) fn sysctls(pod: &Pod<'_>, minor: u64) -> Option<Breach> {
+pub(super) fn sysctls(pod: &Pod<'_>, minor: u64) -> Option<Violation> {
     let set = pod.spec["securityContext"]["sysctls"].as_array().into_iter().flatten().map(|s| text(&s["name"]));
     let bad: Vec<_> = set.filter(|name| !lets(&sysctl::SAFE, name, minor)).collect();
-    (!bad.is_empty()).then(|| Breach { reason: "forbidden sysctls", detail: bad.join(", ") })
+    (!bad.is_empty()).then(|| Violation { reason: "forbidden sysctls", detail: bad.join(", ") })
 }

@@ -31,7 +31,7 @@ fn said(standard: &str, changes: &[(&str, Value)]) -> String {
     let (level, version) = standard.split_once(':').unwrap_or((standard, "latest"));
     let standard = Standard { level: level.parse().unwrap(), version: version.parse().unwrap() };
     let found = breaches(standard, &Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] });
-    let all: Vec<_> = found.iter().map(|Breach { reason, detail }| format!("{reason} ({detail})")).collect();
+    let all: Vec<_> = found.iter().map(|Violation { reason, detail }| format!("{reason} ({detail})")).collect();
     all.join(", ")
 }
 

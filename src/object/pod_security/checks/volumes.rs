@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Breach, Pod, plural, quoted, text};
+use super::{Violation, Pod, plural, quoted, text};
 
 const ALLOWED: [&str; 9] = [
     "configMap",
@@ -22,12 +22,12 @@ fn volumes<'a>(pod: &Pod<'a>) -> impl Iterator<Item = &'a Value> + use<'a> {
     pod.spec["volumes"].as_array().into_iter().flatten()
 }
 
-pub(super) fn host_paths(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn host_paths(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let bad = volumes(pod).filter(|volume| volume["hostPath"].is_object());
     let bad: Vec<_> = bad.map(|volume| text(&volume["name"])).collect();
     (!bad.is_empty()).then(|| {
         let detail = format!("{} {}", plural("volume", "volumes", bad.len()), quoted(&bad));
-        Breach { reason: "hostPath volumes", detail }
+        Violation { reason: "hostPath volumes", detail }
     })
 }
 
@@ -38,13 +38,13 @@ fn bad_kind(volume: &Value) -> Option<&str> {
     kinds.map(|(kind, _)| kind.as_str()).find(|kind| !ALLOWED.contains(kind)).or(is_none.then_some("unknown"))
 }
 
-pub(super) fn restricted(pod: &Pod<'_>, _: u64) -> Option<Breach> {
+pub(super) fn restricted(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let bad = volumes(pod).filter_map(|volume| Some((text(&volume["name"]), bad_kind(volume)?)));
     let (names, kinds): (Vec<&str>, BTreeSet<&str>) = bad.unzip();
     (!names.is_empty()).then(|| {
         let (volumes, uses) = (plural("volume", "volumes", names.len()), plural("uses", "use", names.len()));
         let types = plural("restricted volume type", "restricted volume types", kinds.len());
         let detail = format!("{volumes} {} {uses} {types} {}", quoted(&names), quoted(&kinds));
-        Breach { reason: "restricted volume types", detail }
+        Violation { reason: "restricted volume types", detail }
     })
 }

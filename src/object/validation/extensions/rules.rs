@@ -1,6 +1,6 @@
 //! Validation of the CEL rules in a CRD's schema (`x-kubernetes-validations`).
 
-use crate::cel::{Bad, Shape};
+use crate::cel::{CompileError, StaticType};
 use crate::custom::Schema;
 use crate::schema::ListType;
 
@@ -13,7 +13,7 @@ const REASONS: &[&str] = &["FieldValueDuplicate", "FieldValueForbidden", "FieldV
 pub(super) fn check(schema: &Field<'_>, causes: &mut Causes) -> Vec<String> {
     let read = Schema::of(schema.value);
     let mut place = Checker { causes, missing: Vec::new() };
-    place.level(schema, &read, Shape::Object(&read), None);
+    place.level(schema, &read, StaticType::Object(&read), None);
     place.missing
 }
 
@@ -25,7 +25,7 @@ struct Checker<'c> {
 impl Checker<'_> {
     /// Checks the rules of `schema` and its nested schemas. `uncorrelatable` is the path of an enclosing list whose
     /// elements cannot be correlated with old values.
-    fn level(&mut self, place: &Field<'_>, schema: &Schema, shape: Shape<'_>, lost: Option<&str>) {
+    fn level(&mut self, place: &Field<'_>, schema: &Schema, shape: StaticType<'_>, lost: Option<&str>) {
         if !schema.is_ruled {
             return;
         }
@@ -43,27 +43,27 @@ impl Checker<'_> {
                         self.causes.invalid(&field.child("rule"), &why);
                     }
                 }
-                Err((name, Bad::Wrong(why))) => {
+                Err((name, CompileError::Wrong(why))) => {
                     self.causes.invalid(&field.child(name), &format!("compilation failed: {why}"));
                 }
-                Err((_, Bad::Missing(name))) => self.missing.push(name),
+                Err((_, CompileError::Missing(name))) => self.missing.push(name),
             }
         }
         for (name, property) in place.child("properties").entries() {
             if let Some(inner) = schema.properties.get(name) {
-                self.level(&property, inner, Shape::Of(inner), lost);
+                self.level(&property, inner, StaticType::Of(inner), lost);
             }
         }
         if let Some(inner) = &schema.values {
-            self.level(&place.child("additionalProperties"), inner, Shape::Of(inner), lost);
+            self.level(&place.child("additionalProperties"), inner, StaticType::Of(inner), lost);
         }
         if let Some(inner) = &schema.items {
             let lost = if matches!(schema.list, ListType::Map(_)) { lost } else { Some(lost.unwrap_or(&place.path)) };
-            self.level(&place.child("items"), inner, Shape::Of(inner), lost);
+            self.level(&place.child("items"), inner, StaticType::Of(inner), lost);
         }
         for (inner, also) in schema.rules.all_of.iter().zip(place.child("allOf").items()) {
             // An `allOf` schema only adds constraints and does not declare fields.
-            self.level(&also, inner, Shape::Any, lost);
+            self.level(&also, inner, StaticType::Any, lost);
         }
     }
 

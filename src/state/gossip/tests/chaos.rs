@@ -3,7 +3,7 @@
 
 use rand::RngExt;
 
-use crate::gossip::Numbers;
+use crate::gossip::VersionVector;
 
 use super::world::*;
 
@@ -17,7 +17,7 @@ struct Faults {
 fn storm(seed: u64) -> (World, Faults) {
     let mut world = World::connected(3 + u8::try_from(seed % 3).unwrap(), seed);
     let mut faults = Faults::default();
-    world.weather = Weather { lost: 100, twice: 50, delay: ms(1), jitter: ms(60) };
+    world.weather = LinkFaults { lost: 100, twice: 50, delay: ms(1), jitter: ms(60) };
     for _ in 0..60 {
         let at = world.random.random_range(0..world.nodes.len());
         let other = world.random.random_range(0..world.nodes.len());
@@ -44,7 +44,7 @@ fn storm(seed: u64) -> (World, Faults) {
 }
 
 /// Returns a node's version vector, without the origins that have sent nothing in their current run.
-fn numbers(world: &World, at: usize) -> Numbers {
+fn numbers(world: &World, at: usize) -> VersionVector {
     let numbers = world.nodes[at].gossip.numbers().iter();
     numbers.filter(|(_, (_, number))| *number > 0).map(|(node, number)| (*node, *number)).collect()
 }

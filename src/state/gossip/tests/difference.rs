@@ -143,11 +143,11 @@ fn a_record_that_is_refused_makes_no_difference() {
 fn ranges_that_overlap_are_not_taken_for_a_list() {
     let mut world = two_that_hold(1_000);
     let session = message::SessionId { incarnation: 9, number: 9 };
-    let begin = Step::Begin { fingerprint: Default::default(), numbers: Numbers::new() };
+    let begin = SessionStep::Begin { fingerprint: Default::default(), numbers: VersionVector::new() };
     let part = message::Part { number: 0, last: true };
     let ranges = vec![Range::ALL; 500];
     let from = world.nodes[0].id;
-    for (step, answers) in [(begin, 1), (Step::Listed { part, rest: false, ranges, ids: Vec::new() }, 0)] {
+    for (step, answers) in [(begin, 1), (SessionStep::Listed { part, rest: false, ranges, ids: Vec::new() }, 0)] {
         let input = Input::Received { from, message: Message::Exchange { session, step } };
         let node = &mut world.nodes[1];
         assert_eq!(node.gossip.handle(world.now, input, &node.held).len(), answers);

@@ -105,11 +105,11 @@ fn a_liar_about_numbers_costs_little() {
 fn exchanges_begun_without_end_are_not_all_answered() {
     let mut world = World::connected(2, 1);
     let from = world.nodes[0].id;
-    let held = Held::default();
+    let held = TestRecords::default();
     let mut answers = 0;
     for number in 1..=1_000 {
         let session = message::SessionId { incarnation: 7, number };
-        let step = message::Step::Begin { fingerprint: Default::default(), numbers: Numbers::new() };
+        let step = message::SessionStep::Begin { fingerprint: Default::default(), numbers: VersionVector::new() };
         let input = Input::Received { from, message: Message::Exchange { session, step } };
         world.now = world.now + Duration::from_millis(1);
         answers += world.nodes[1].gossip.handle(world.now, input, &held).len();
@@ -133,7 +133,7 @@ fn messages_that_are_too_large_are_refused() {
     assert!(of(2, &large).is_err());
     assert!(of(1, &large).is_ok(), "one record may be larger; this one is unsigned and dropped");
     assert!(Message::of_bytes(&vec![0; 6 << 20]).is_err());
-    let many: Numbers = (0..65).map(|n| (NodeId([n; 32]), (1, 1))).collect();
+    let many: VersionVector = (0..65).map(|n| (NodeId([n; 32]), (1, 1))).collect();
     assert!(numbers_of_bytes(&numbers_to_bytes(&many)).is_err());
 }
 
@@ -146,13 +146,13 @@ fn absurd_counts_are_refused_by_name() {
         Message::of_bytes(&bytes).map_or_else(|error| error.to_string(), |_| "read".into())
     };
     let probe = |n: u64| fingerprint::Probe { range: Range::new(n << 40, 6).unwrap(), sums: [0; PARTS] };
-    let probes = |count| Step::Probes { rest: false, probes: (0..count).map(probe).collect() };
+    let probes = |count| SessionStep::Probes { rest: false, probes: (0..count).map(probe).collect() };
     assert_eq!(refusal(probes(1_792)), "read");
     assert!(refusal(probes(20_000)).contains("20000 ranges are probed, at most 1792 may be"));
-    let ranges = |count| Step::Listed { part, rest: false, ranges: vec![Range::ALL; count], ids: Vec::new() };
+    let ranges = |count| SessionStep::Listed { part, rest: false, ranges: vec![Range::ALL; count], ids: Vec::new() };
     assert_eq!(refusal(ranges(1_024)), "read");
     assert!(refusal(ranges(1_025)).contains("1025 ranges are listed, at most 1024 may be"));
-    let ids = |count| Step::Want { part, ids: vec![RecordId([0; 16]); count] };
+    let ids = |count| SessionStep::Want { part, ids: vec![RecordId([0; 16]); count] };
     assert_eq!(refusal(ids(16_384)), "read");
     assert!(refusal(ids(16_385)).contains("16385 ids are listed, at most 16384 may be"));
     // A range that is deeper than the maximum.

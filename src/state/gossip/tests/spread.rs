@@ -8,24 +8,24 @@ use rand::{RngExt, SeedableRng};
 
 use skein_base::ids::Uid;
 
-use crate::gossip::message::Step;
+use crate::gossip::message::SessionStep;
 use crate::gossip::*;
 use crate::store::record::{Draft, RecordWriter};
 
-use super::world::{Held, TICK, ms};
+use super::world::{TestRecords, TICK, ms};
 
 const DISK_LATENCY: Duration = Duration::from_millis(5);
 const NANOS_PER_BYTE: u64 = 80;
 
 enum Event {
     Arrives { from: usize, to: usize, message: Message },
-    Heard { from: usize, to: usize, numbers: Numbers },
+    Heard { from: usize, to: usize, numbers: VersionVector },
 }
 
 struct Member {
     id: NodeId,
     gossip: Gossip,
-    held: Held,
+    held: TestRecords,
     /// The time until which the member's uplink is busy.
     busy: Mono,
 }
@@ -52,7 +52,7 @@ impl Cluster {
         let member = |_| {
             let id = NodeId(random.random());
             let gossip = Gossip::new(Origin { node: id, incarnation: 1 }, seed);
-            Member { id, gossip, held: Held::default(), busy: Mono::default() }
+            Member { id, gossip, held: TestRecords::default(), busy: Mono::default() }
         };
         let members: Vec<Member> = (0..count).map(member).collect();
         let now = Mono(Duration::from_secs(50));
@@ -110,8 +110,8 @@ impl Cluster {
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
         match message {
-            Message::Exchange { session, step: Step::Begin { .. } } => {
-                let step = Step::Reply { buckets: None, numbers: Numbers::new() };
+            Message::Exchange { session, step: SessionStep::Begin { .. } } => {
+                let step = SessionStep::Reply { buckets: None, numbers: VersionVector::new() };
                 let from_peer = self.members[to].id;
                 self.input(from, Input::Received { from: from_peer, message: Message::Exchange { session, step } });
             }

@@ -69,7 +69,7 @@ fn a_lost_batch_is_pulled_within_a_second() {
 fn a_batch_that_is_merely_late_is_not_pulled() {
     let mut world = World::connected(3, 1);
     world.sent.clear();
-    world.weather = Weather { jitter: ms(150), ..NO_FAULTS };
+    world.weather = LinkFaults { jitter: ms(150), ..NO_FAULTS };
     for _ in 0..50 {
         world.publish(0, 1, 100);
         world.run(ms(170));
@@ -166,7 +166,7 @@ fn of_two_that_begin_at_once_neither_waits_for_what_the_other_gave_up() {
     let mut slowest = Duration::ZERO;
     for seed in 0..200 {
         let mut world = World::connected(2, seed);
-        world.weather = Weather { jitter: ms(20), ..NO_FAULTS };
+        world.weather = LinkFaults { jitter: ms(20), ..NO_FAULTS };
         for (at, peer) in [(1, 0), (0, 1)] {
             world.input(at, Input::Exchange(world.nodes[peer].id));
             world.run(ms(seed % 20));
@@ -202,7 +202,7 @@ fn a_beginning_that_is_quicker_than_the_news_of_the_connection_is_made_good() {
     let mut world = World::new(2, 1);
     world.write(0, 1, 100);
     let (small, large) = (world.nodes[0].id, world.nodes[1].id);
-    let held = Held::default();
+    let held = TestRecords::default();
     let outputs = world.nodes[0].gossip.handle(world.now, Input::Connected(large), &held);
     let [Output::Send { message, .. }] = &outputs[..] else { panic!("{outputs:?}") };
     let early = Input::Received { from: small, message: message.clone() };
@@ -254,8 +254,8 @@ fn a_newcomer_among_many_is_served_though_few_exchanges_go_at_a_time() {
     world.publish(0, 20, 100);
     world.run(ms(100));
     world.restart(7);
-    world.nodes[7].held = Held::default();
-    world.weather = Weather { delay: ms(20), ..NO_FAULTS };
+    world.nodes[7].held = TestRecords::default();
+    world.weather = LinkFaults { delay: ms(20), ..NO_FAULTS };
     (0..7).for_each(|other| world.connect(other, 7));
     world.run(ms(2_500));
     let with: BTreeSet<usize> = world.nodes[7].exchanged.iter().map(|(_, peer)| *peer).collect();
@@ -342,7 +342,7 @@ fn what_is_not_signed_rightly_is_left_out_and_not_passed_on() {
     let batches = vec![Batch { number: 1, records: Records::Raw(raws) }];
     let message = Message::of_bytes(&Message::Batches { origin, batches }.to_bytes()).unwrap();
     let input = Input::Received { from: origin.node, message };
-    let held = Held::default();
+    let held = TestRecords::default();
     let node = &mut world.nodes[1];
     let outputs = node.gossip.handle(world.now, input, &held);
     assert!(matches!(&outputs[..], [Output::Deliver { records, .. }] if records.len() == 1));
@@ -356,20 +356,20 @@ fn what_is_not_signed_rightly_is_left_out_and_not_passed_on() {
 fn frames_of_strangers_and_of_other_exchanges_do_nothing() {
     let mut world = World::connected(2, 1);
     let peer = world.nodes[0].id;
-    let held = Held::default();
+    let held = TestRecords::default();
     let session = message::SessionId { incarnation: 9, number: 9 };
     let part = message::Part { number: 0, last: true };
     let steps = [
-        Step::Busy {},
-        Step::Ack { number: 0 },
-        Step::Want { part, ids: vec![RecordId([0; 16])] },
-        Step::Records { part, gone: false, records: Records::Verified { records: Vec::new(), left_out: 0 } },
+        SessionStep::Busy {},
+        SessionStep::Ack { number: 0 },
+        SessionStep::Want { part, ids: vec![RecordId([0; 16])] },
+        SessionStep::Records { part, gone: false, records: Records::Verified { records: Vec::new(), left_out: 0 } },
     ];
     for step in steps {
         let input = Input::Received { from: peer, message: Message::Exchange { session, step } };
         assert!(world.nodes[1].gossip.handle(world.now, input, &held).is_empty());
     }
-    let begin = Step::Begin { fingerprint: Default::default(), numbers: Numbers::new() };
+    let begin = SessionStep::Begin { fingerprint: Default::default(), numbers: VersionVector::new() };
     let message = Message::Exchange { session, step: begin };
     let unknown_peer = Input::Received { from: NodeId([9; 32]), message: message.clone() };
     assert!(world.nodes[1].gossip.handle(world.now, unknown_peer, &held).is_empty());

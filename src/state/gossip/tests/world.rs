@@ -11,7 +11,7 @@ use rand::{RngExt, SeedableRng};
 
 use skein_base::ids::Uid;
 
-use crate::gossip::message::Step;
+use crate::gossip::message::SessionStep;
 use crate::gossip::*;
 use crate::store::record::{Draft, RecordWriter};
 use crate::store::{Index, PARTS, Range, Sum};
@@ -25,13 +25,13 @@ pub fn ms(ms: u64) -> Duration {
 
 /// A node's records, and the time at which each arrived.
 #[derive(Default)]
-pub struct Held {
+pub struct TestRecords {
     pub index: Index,
     since: BTreeMap<RecordId, Mono>,
     refused: BTreeSet<RecordId>,
 }
 
-impl Held {
+impl TestRecords {
     pub fn insert(&mut self, now: Mono, raw: &Arc<[u8]>) {
         self.since.entry(RecordId::of(raw)).or_insert(now);
         self.index.insert(raw);
@@ -48,7 +48,7 @@ impl Held {
     }
 }
 
-impl Holdings for Held {
+impl RecordSet for TestRecords {
     fn sum(&self) -> Sum {
         self.index.sum()
     }
@@ -77,7 +77,7 @@ impl Holdings for Held {
 pub struct Node {
     pub id: NodeId,
     pub gossip: Gossip,
-    pub held: Held,
+    pub held: TestRecords,
     pub record_writer: RecordWriter,
     pub incarnation: u64,
     /// The start time and peer of each completed session.
@@ -87,7 +87,7 @@ pub struct Node {
 
 /// The fault model of the links.
 #[derive(Clone, Copy)]
-pub struct Weather {
+pub struct LinkFaults {
     /// The number of messages per thousand that are lost, and that are duplicated.
     pub lost: u32,
     pub twice: u32,
@@ -96,7 +96,7 @@ pub struct Weather {
     pub jitter: Duration,
 }
 
-pub const NO_FAULTS: Weather = Weather { lost: 0, twice: 0, delay: Duration::from_millis(1), jitter: Duration::ZERO };
+pub const NO_FAULTS: LinkFaults = LinkFaults { lost: 0, twice: 0, delay: Duration::from_millis(1), jitter: Duration::ZERO };
 
 enum Event {
     Message(usize, usize, Vec<u8>),
@@ -106,7 +106,7 @@ enum Event {
 pub struct World {
     pub now: Mono,
     pub nodes: Vec<Node>,
-    pub weather: Weather,
+    pub weather: LinkFaults,
     pub random: StdRng,
     /// The connected pairs, smaller index first, with their connection number.
     links: BTreeMap<(usize, usize), u64>,
@@ -132,7 +132,7 @@ impl World {
             Node {
                 id,
                 gossip: Gossip::new(Origin { node: id, incarnation: 1 }, seed),
-                held: Held::default(),
+                held: TestRecords::default(),
                 record_writer: RecordWriter::new(id, 1, key.clone()),
                 incarnation: 1,
                 exchanged: Vec::new(),
@@ -269,7 +269,7 @@ impl World {
 
     fn post(&mut self, from: usize, to: usize, event: impl Fn() -> Event) {
         let Some(link) = self.links.get(&(from.min(to), from.max(to))).copied() else { return };
-        let Weather { lost, twice, delay, jitter } = self.weather;
+        let LinkFaults { lost, twice, delay, jitter } = self.weather;
         let copies = 1 + usize::from(self.random.random_ratio(twice, 1_000));
         for _ in 0..copies {
             if self.random.random_ratio(lost, 1_000) {
@@ -364,15 +364,15 @@ pub fn kind(message: &Message) -> &'static str {
         Message::Pull { .. } => "pull",
         Message::Lacking { .. } => "lacking",
         Message::Exchange { step, .. } => match step {
-            Step::Begin { .. } => "begin",
-            Step::Reply { .. } => "reply",
-            Step::Busy { .. } => "busy",
-            Step::Ids { .. } => "ids",
-            Step::Probes { .. } => "probes",
-            Step::Listed { .. } => "listed",
-            Step::Want { .. } => "want",
-            Step::Records { .. } => "records",
-            Step::Ack { .. } => "ack",
+            SessionStep::Begin { .. } => "begin",
+            SessionStep::Reply { .. } => "reply",
+            SessionStep::Busy { .. } => "busy",
+            SessionStep::Ids { .. } => "ids",
+            SessionStep::Probes { .. } => "probes",
+            SessionStep::Listed { .. } => "listed",
+            SessionStep::Want { .. } => "want",
+            SessionStep::Records { .. } => "records",
+            SessionStep::Ack { .. } => "ack",
         },
     }
 }

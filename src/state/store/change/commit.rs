@@ -9,13 +9,13 @@ use skein_object::kinds;
 
 use crate::store::class::{self, Class};
 use crate::store::conflicts::settle;
-use crate::store::document::{Chunk, Document, Leaves, Written, leaves};
+use crate::store::document::{Chunk, Document, Leaves, LocalChange, leaves};
 use crate::store::epoch::Serial;
-use crate::store::parts::{Birth, Kept, Mark, Object, Register, Slot, Stamp, observation, render, to_json};
-use crate::store::record::{Body, Credit, Draft, Record};
+use crate::store::parts::{Birth, StoredChange, DeletionMark, Object, Register, Slot, Stamp, observation, render, to_json};
+use crate::store::record::{Body, Attribution, Draft, Record};
 use crate::store::state::{Receipt, Store, entry_of};
 use crate::store::tombstones::Tombstone;
-use crate::store::view::{Entry, What};
+use crate::store::view::{Entry, PublishAction};
 
 use super::plan::{Plan, Planned, Write};
 use super::request::{Author, Change, Committed, Rejected};
@@ -42,7 +42,7 @@ impl Store {
         change: Change,
     ) -> Result<Receipt, Rejected> {
         self.advance(now);
-        self.record_writer.set_credit(Credit { at: Some(now.wall), author: Some(author), user, node: None });
+        self.record_writer.set_credit(Attribution { at: Some(now.wall), author: Some(author), user, node: None });
         if let Some((key, when)) = self.renewal(&change) {
             return self.renew(key, when).map(Receipt::Shown);
         }
@@ -126,7 +126,7 @@ impl Store {
             self.observe(uid, value);
         }
         if durable {
-            Receipt::Pending(self.then_show(&key, What::Parts { uid, parts: Box::new(after), asks }))
+            Receipt::Pending(self.then_show(&key, PublishAction::Parts { uid, parts: Box::new(after), asks }))
         } else {
             self.show_now(&key, uid)
         }
@@ -225,7 +225,7 @@ impl Store {
             Write::Mark => {
                 let Some(mark) = &after.mark else { return };
                 let record = self.record_writer.write(Draft::Mark(uid, mark));
-                self.keep_mark(uid, Mark::clone(mark), &record);
+                self.keep_mark(uid, DeletionMark::clone(mark), &record);
                 self.save_and_announce(record);
             }
             Write::Tombstone { displaced } => {
@@ -285,13 +285,13 @@ impl Store {
         stays
     }
 
-    fn keep_written(&mut self, uid: Uid, birth: Option<&Birth>, spec: bool, written: Written) {
-        let Written { chunk, hash } = written;
+    fn keep_written(&mut self, uid: Uid, birth: Option<&Birth>, spec: bool, written: LocalChange) {
+        let LocalChange { chunk, hash } = written;
         let parents = self.parents_of(uid, &chunk);
         let base = self.objects.get(&uid).and_then(|object| object.epoch.as_ref()).map(|epoch| epoch.name);
         let draft = Draft::Change { uid, birth, spec, chunk: &chunk, base, parents: Some(&parents) };
         let record = self.record_writer.write(draft);
-        let kept = Kept { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
+        let kept = StoredChange { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
         self.objects.get_mut(&uid).expect("the document's object exists").keep_change(kept);
         self.save_and_announce(record);
     }
@@ -309,7 +309,7 @@ impl Store {
                     let held: BTreeSet<Serial> = object.former.iter().filter_map(serial_of).collect();
                     parents.extend(epoch.decision.heads.iter().filter(|head| held.contains(head)));
                 }
-                _ => parents.extend(object.changes.iter().rfind(|kept| kept.hash == hash).map(Kept::serial)),
+                _ => parents.extend(object.changes.iter().rfind(|kept| kept.hash == hash).map(StoredChange::serial)),
             }
         }
         parents.into_iter().collect()
@@ -320,7 +320,7 @@ impl Store {
         self.documents.take(uid).unwrap_or_else(|| {
             let Some(object) = self.objects.get(&uid) else { return Document::default() };
             let birth = object.epoch.iter().flat_map(|epoch| epoch.chunks());
-            let read = |kept: &Kept| Chunk::read(kept.in_document()).ok();
+            let read = |kept: &StoredChange| Chunk::read(kept.in_document()).ok();
             Document::of(&birth.chain(object.changes.iter().filter_map(read)).collect::<Vec<_>>())
         })
     }

@@ -10,7 +10,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::class::{self, StatusClass};
 use crate::store::parts::{
-    Layer, Object, Register, Slot, Stamp, ClientField, by_part, joined, novel, observation, render, to_json,
+    StatusLayer, Object, Register, Slot, Stamp, ClientField, by_part, joined, novel, observation, render, to_json,
 };
 use crate::store::record::{Body, MAX_FIELDS, Record};
 use crate::store::state::Store;
@@ -92,7 +92,7 @@ impl Store {
     ) -> Result<bool, Rejected> {
         let given = if class::has_kubelet_status(plan.key.kind) {
             let intent = found.working.intent();
-            joined(novel(Layer::Decided, &given, &found.working, &intent, observation(found)))
+            joined(novel(StatusLayer::Decided, &given, &found.working, &intent, observation(found)))
         } else {
             without_clients_conditions(found, given)
         };
@@ -165,7 +165,7 @@ impl Store {
 
     fn plan_client_status(&self, plan: &mut Plan, found: &Object, given: &Map<String, Value>) -> bool {
         let intent = found.working.intent();
-        let adds = novel(Layer::Client, given, &found.working, &intent, observation(found));
+        let adds = novel(StatusLayer::Client, given, &found.working, &intent, observation(found));
         let old = &found.working.client_status;
         let mut fields: BTreeMap<String, Option<Arc<[u8]>>> =
             adds.iter().map(|(part, value)| (part.clone(), Some(to_json(value)))).collect();

@@ -23,9 +23,9 @@ use super::request::{Change, Committed, DeleteOptions, Precondition, Rejected};
 
 /// The objects held in quorum registers, as JSON. Only [`Store::publish_decided`] modifies them.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Decided(BTreeMap<Key, Arc<[u8]>>);
+pub(in crate::store) struct QuorumObjects(BTreeMap<Key, Arc<[u8]>>);
 
-impl Decided {
+impl QuorumObjects {
     /// Returns the JSON of the object at `key`.
     pub fn get(&self, key: &Key) -> Option<&[u8]> {
         self.0.get(key).map(|json| &**json)
@@ -39,7 +39,7 @@ impl Decided {
 
 /// A planned change to an object stored in a quorum register.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Decision {
+pub struct QuorumWrite {
     /// The object's uid.
     pub uid: Uid,
     /// The uid of the object's namespace.
@@ -47,12 +47,12 @@ pub struct Decision {
     /// The published object, or `None` if it is being created.
     pub before: Option<Arc<Entry>>,
     /// The object's state after the change.
-    pub after: After,
+    pub after: QuorumEffect,
 }
 
 /// The effect of a [`QuorumWrite`] on its object.
 #[derive(Clone, Debug, PartialEq)]
-pub enum After {
+pub enum QuorumEffect {
     /// The object already has the requested state.
     Same,
     /// The object is set to this value, which has no `resourceVersion`.
@@ -67,13 +67,13 @@ impl Store {
     /// # Errors
     /// [`Rejected`] if the change is not allowed. Also returns [`Rejected::Stale`] while the committed value is not yet
     /// published.
-    pub fn plan_decided(&mut self, now: Now, change: Change) -> Result<Decision, Rejected> {
+    pub fn plan_decided(&mut self, now: Now, change: Change) -> Result<QuorumWrite, Rejected> {
         self.advance(now);
         match change {
             Change::Create { key, object } => self.create_decided(key, object),
             Change::Update { key, object, when } => self.update_decided(key, object, &when),
             Change::Delete { key, options } => self.delete_decided(&key, &options),
-            Change::Remove { key, when } => self.decision(&key, &when, After::Gone),
+            Change::Remove { key, when } => self.decision(&key, &when, QuorumEffect::Gone),
             Change::Status { key, .. } | Change::Whole { key, .. } | Change::Bind { key, .. } => {
                 let message = format!("a {} has neither a status nor a node", key.kind.kind);
                 Err(Rejected::Forbidden { key, message })
@@ -82,12 +82,12 @@ impl Store {
     }
 
     /// Returns the response that a planned change would get if it were committed and published now.
-    pub fn preview_decided(&self, key: &Key, decision: &Decision) -> Committed {
+    pub fn preview_decided(&self, key: &Key, decision: &QuorumWrite) -> Committed {
         let shown = decision.before.as_ref();
         let revision = shown.map_or(self.snapshot.revision(), |entry| entry.revision);
         match (&decision.after, shown) {
-            (After::Object(object), _) => Committed { entry: entry_of(key, revision, object.clone()), removed: false },
-            (after, Some(entry)) => Committed { entry: Arc::clone(entry), removed: *after == After::Gone },
+            (QuorumEffect::Object(object), _) => Committed { entry: entry_of(key, revision, object.clone()), removed: false },
+            (after, Some(entry)) => Committed { entry: Arc::clone(entry), removed: *after == QuorumEffect::Gone },
             (_, None) => unreachable!("only a create has no previous object"),
         }
     }
@@ -124,7 +124,7 @@ impl Store {
         self.namespace_for(key).ok().flatten()
     }
 
-    fn create_decided(&mut self, key: Key, mut object: Value) -> Result<Decision, Rejected> {
+    fn create_decided(&mut self, key: Key, mut object: Value) -> Result<QuorumWrite, Rejected> {
         if class::of_object(&key, Some(&object)) == Class::Projection {
             return Err(Rejected::Projection { key });
         }
@@ -137,10 +137,10 @@ impl Store {
         object["metadata"]["uid"] = uid.to_string().into();
         object["metadata"]["creationTimestamp"] = self.now.wall.to_string().into();
         check(&key, &object)?;
-        Ok(Decision { uid, namespace, before: None, after: After::Object(object) })
+        Ok(QuorumWrite { uid, namespace, before: None, after: QuorumEffect::Object(object) })
     }
 
-    fn update_decided(&self, key: Key, mut object: Value, when: &Precondition) -> Result<Decision, Rejected> {
+    fn update_decided(&self, key: Key, mut object: Value, when: &Precondition) -> Result<QuorumWrite, Rejected> {
         let before = self.shown_decided(&key, when)?.value();
         give(&key, &mut object);
         for field in ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
@@ -163,16 +163,16 @@ impl Store {
             return Err(Rejected::Invalid { key, field: "metadata.finalizers".into(), value, message });
         }
         let after = if is_terminating && left.is_empty() {
-            After::Gone
+            QuorumEffect::Gone
         } else if json::write(&object) == json::write(&without_revision(before)) {
-            After::Same
+            QuorumEffect::Same
         } else {
-            After::Object(object)
+            QuorumEffect::Object(object)
         };
         self.decision(&key, when, after)
     }
 
-    fn delete_decided(&self, key: &Key, options: &DeleteOptions) -> Result<Decision, Rejected> {
+    fn delete_decided(&self, key: &Key, options: &DeleteOptions) -> Result<QuorumWrite, Rejected> {
         let mut object = without_revision(self.shown_decided(key, &options.when)?.value());
         let before = finalizers(&object);
         let wanted = with_propagation(before.clone(), options.propagation);
@@ -185,17 +185,17 @@ impl Store {
             object["metadata"]["deletionGracePeriodSeconds"] = 0.into();
             wanted
         };
-        let after = if left.is_empty() { After::Gone } else { After::Object(with_finalizers(object, left)) };
+        let after = if left.is_empty() { QuorumEffect::Gone } else { QuorumEffect::Object(with_finalizers(object, left)) };
         self.decision(key, &options.when, after)
     }
 
-    fn decision(&self, key: &Key, when: &Precondition, after: After) -> Result<Decision, Rejected> {
+    fn decision(&self, key: &Key, when: &Precondition, after: QuorumEffect) -> Result<QuorumWrite, Rejected> {
         let before = self.shown_decided(key, when)?;
         let namespace = self.namespace_uid(key);
-        let same = matches!(&after, After::Object(object)
+        let same = matches!(&after, QuorumEffect::Object(object)
             if json::write(object) == json::write(&without_revision(before.value())));
-        let after = if same { After::Same } else { after };
-        Ok(Decision { uid: before.uid, namespace, before: Some(Arc::clone(before)), after })
+        let after = if same { QuorumEffect::Same } else { after };
+        Ok(QuorumWrite { uid: before.uid, namespace, before: Some(Arc::clone(before)), after })
     }
 
     fn shown_decided(&self, key: &Key, when: &Precondition) -> Result<&Arc<Entry>, Rejected> {

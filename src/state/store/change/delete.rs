@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use skein_object::{Key, kinds};
 
 use crate::store::class;
-use crate::store::parts::{Mark, Object, Parts, observation, phase, to_json};
+use crate::store::parts::{DeletionMark, Object, Parts, observation, phase, to_json};
 use crate::store::state::Store;
 
 use super::plan::{Plan, Planned, Write, is_finished};
@@ -52,7 +52,7 @@ impl Store {
             return Ok(());
         }
         let seconds = self.now.wall.0.div_euclid(1_000_000);
-        plan.after.mark = Some(Arc::new(Mark {
+        plan.after.mark = Some(Arc::new(DeletionMark {
             at: seconds.saturating_add(grace),
             // Namespace deletion has no grace period.
             grace: (!class::has_builtin_finalizer(plan.key.kind)).then_some(grace),
@@ -69,14 +69,14 @@ impl Store {
     fn hasten(
         &self,
         plan: &mut Plan,
-        mark: &Mark,
+        mark: &DeletionMark,
         intent: Map<String, Value>,
         options: &DeleteOptions,
     ) -> Result<(), Rejected> {
         match (mark.grace, options.grace_seconds.map(at_least_one)) {
             (Some(had), Some(grace)) if grace < had => {
                 let at = mark.at.saturating_sub(had).saturating_add(grace);
-                plan.after.mark = Some(Arc::new(Mark { at, grace: Some(grace), ..mark.clone() }));
+                plan.after.mark = Some(Arc::new(DeletionMark { at, grace: Some(grace), ..mark.clone() }));
                 plan.writes.push(Write::Mark);
             }
             (Some(0), _) => {

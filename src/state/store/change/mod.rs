@@ -26,8 +26,8 @@ mod shared_status;
 pub(super) mod uid;
 
 pub(super) use allocate::Allocations;
-pub(super) use decided::Decided;
-pub use decided::{After, Decision};
+pub(super) use decided::QuorumObjects;
+pub use decided::{QuorumEffect, QuorumWrite};
 pub use plan::MAX_OBJECT_BYTES;
 pub(super) use plan::check_size;
 pub use request::{Author, Change, Committed, DeleteOptions, Precondition, Propagation, Rejected};

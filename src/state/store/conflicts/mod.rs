@@ -16,6 +16,6 @@ mod order;
 mod repair;
 
 pub(super) use notices::Notices;
-pub(super) use order::Disorder;
-pub use order::Orders;
+pub(super) use order::Unresolved;
+pub use order::Resolution;
 pub(super) use repair::settle;

@@ -6,11 +6,11 @@
 use skein_base::ids::Uid;
 use skein_object::{Key, Note, NoteType, kinds};
 
-use crate::store::document::{Actor, Chunk, Document, Leaf, Rival, Segment, Shape, parse};
+use crate::store::document::{Actor, Chunk, Document, Leaf, FieldConflict, Segment, Shape, parse};
 use crate::store::record::Record;
 use crate::store::state::Store;
 
-use super::repair::Settled;
+use super::repair::Repaired;
 
 /// The reporting component of these Events.
 pub(super) const COMPONENT: &str = "skein-merge";
@@ -45,8 +45,8 @@ impl Store {
         &mut self,
         key: &Key,
         uid: Uid,
-        before: (&Document, &Settled),
-        after: (&Document, &Settled),
+        before: (&Document, &Repaired),
+        after: (&Document, &Repaired),
     ) {
         if !after.0.is_forked() {
             return;
@@ -86,7 +86,7 @@ impl Store {
     }
 
     /// Returns whether the merge fell back to a single branch whose head is not this node's last change to the object.
-    fn lost_alone(&self, uid: Uid, settled: &Settled) -> bool {
+    fn lost_alone(&self, uid: Uid, settled: &Repaired) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
         let last = object.changes.iter().rfind(|kept| {
             Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|record| record.author == self.record_writer.node)
@@ -95,7 +95,7 @@ impl Store {
     }
 }
 
-fn conflict(key: &Key, rival: &Rival) -> String {
+fn conflict(key: &Key, rival: &FieldConflict) -> String {
     let path = shown_path(&rival.path);
     if *key.kind == kinds::SECRET {
         // Never quote any value from a Secret.

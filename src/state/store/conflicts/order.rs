@@ -32,7 +32,7 @@ const DEFAULT_ACCOUNT: &str = "default";
 
 /// Follow-up work for the caller after a conflict resolution pass.
 #[derive(Debug, Default)]
-pub struct Orders {
+pub struct Resolution {
     /// Events to emit.
     pub notes: Vec<Note>,
     /// Objects whose owner is gone or was displaced, to be handled by `controllers::garbage`.
@@ -40,7 +40,7 @@ pub struct Orders {
 }
 
 /// The state of conflict resolution for one object or name.
-enum Step {
+enum Progress {
     /// Another change must be published first.
     Wait,
     /// Nothing is left to do.
@@ -49,7 +49,7 @@ enum Step {
 
 /// Conflicts that are waiting for the leader to resolve them.
 #[derive(Debug)]
-pub(in crate::store) struct Disorder {
+pub(in crate::store) struct Unresolved {
     /// Keys that may have a conflict.
     unsettled: BTreeSet<Key>,
     /// Dependents of owners that were deleted without ever being published here.
@@ -58,7 +58,7 @@ pub(in crate::store) struct Disorder {
     last: Mono,
 }
 
-impl Disorder {
+impl Unresolved {
     pub(in crate::store) fn new(now: Mono) -> Self {
         Self { unsettled: BTreeSet::new(), bereaved: BTreeSet::new(), last: now }
     }
@@ -78,7 +78,7 @@ impl Disorder {
 impl Store {
     /// Returns the time of the latest unresolved conflict, or `None` if there is none.
     pub fn in_disorder_since(&self) -> Option<Mono> {
-        let Disorder { unsettled, bereaved, last } = &self.disorder;
+        let Unresolved { unsettled, bereaved, last } = &self.disorder;
         let any = !(unsettled.is_empty() && bereaved.is_empty()) || self.allocations.is_contested();
         any.then_some(*last)
     }
@@ -119,13 +119,13 @@ impl Store {
     }
 
     /// Runs one conflict resolution pass.
-    pub fn put_in_order(&mut self, now: Now, term: Term) -> Orders {
+    pub fn put_in_order(&mut self, now: Now, term: Term) -> Resolution {
         self.advance(now);
         let release = std::mem::take(&mut self.disorder.bereaved).into_iter().collect();
-        let mut orders = Orders { notes: Vec::new(), release };
+        let mut orders = Resolution { notes: Vec::new(), release };
         let keys: Vec<Key> = self.disorder.unsettled.iter().take(MAX_NAMES_PER_PASS).cloned().collect();
         for key in keys {
-            if let Step::Done = self.settle_name(term, &key, &mut orders) {
+            if let Progress::Done = self.settle_name(term, &key, &mut orders) {
                 self.disorder.unsettled.remove(&key);
             }
         }
@@ -133,12 +133,12 @@ impl Store {
         orders
     }
 
-    fn settle_name(&mut self, term: Term, key: &Key, orders: &mut Orders) -> Step {
+    fn settle_name(&mut self, term: Term, key: &Key, orders: &mut Resolution) -> Progress {
         let uids = self.names.of(key);
         let mut alive: Vec<(Uid, &Object)> = uids.filter_map(|uid| Some((uid, self.objects.get(&uid)?))).collect();
         alive.retain(|(_, object)| !object.working.gone);
         if alive.iter().any(|(_, object)| object.shown.is_none() || object.pending > 0) {
-            return Step::Wait;
+            return Progress::Wait;
         }
         let homeless = |object: &Object| object.working.birth.namespace.is_some_and(|ns| self.tombstones.has(ns));
         let (dead, mut live): (Vec<_>, Vec<_>) = alive.into_iter().partition(|(_, object)| homeless(object));
@@ -148,20 +148,20 @@ impl Store {
             dead.iter().chain(&live).filter(|(_, o)| self.is_finished(&o.working)).map(|(uid, _)| *uid).collect();
         if !ended.is_empty() {
             ended.into_iter().for_each(|uid| self.end(uid));
-            return Step::Wait;
+            return Progress::Wait;
         }
         let dead: Vec<Uid> = dead.into_iter().map(|(uid, _)| uid).collect();
         let losers: Vec<Uid> = live.into_iter().skip(1).map(|(uid, _)| uid).collect();
         let mut done = true;
         for (uid, by) in dead.into_iter().map(|uid| (uid, None)).chain(losers.into_iter().map(|uid| (uid, survivor))) {
-            done &= matches!(self.displace(term, key, uid, by, orders), Step::Done);
+            done &= matches!(self.displace(term, key, uid, by, orders), Progress::Done);
         }
-        if done { Step::Done } else { Step::Wait }
+        if done { Progress::Done } else { Progress::Wait }
     }
 
     /// Removes an object in favor of the survivor `by`. `by` is `None` if the object's namespace was deleted.
-    fn displace(&mut self, term: Term, key: &Key, uid: Uid, by: Option<Uid>, orders: &mut Orders) -> Step {
-        let Some(parts) = self.objects.get(&uid).map(|object| object.working.clone()) else { return Step::Done };
+    fn displace(&mut self, term: Term, key: &Key, uid: Uid, by: Option<Uid>, orders: &mut Resolution) -> Progress {
+        let Some(parts) = self.objects.get(&uid).map(|object| object.working.clone()) else { return Progress::Done };
         let mut say = |about: &Key, uid: Uid, reason: &'static str, message: String| {
             let (regarding, kind) = (about.clone(), NoteType::Warning);
             let field_path = String::new();
@@ -174,13 +174,13 @@ impl Store {
                  name; the other one and its data are kept, and become visible once this one is deleted"
             );
             say(key, by, "NameTaken", message);
-            return Step::Done;
+            return Progress::Done;
         }
         let mut kept = None;
         if wants_copy(key, &parts) {
             match self.ensure_copy(term, key, uid, &parts) {
                 Ok(Some(found)) => kept = Some(found),
-                Ok(None) => return Step::Wait,
+                Ok(None) => return Progress::Wait,
                 Err(why) => {
                     let about = by.unwrap_or(uid);
                     say(
@@ -189,7 +189,7 @@ impl Store {
                         "NameTaken",
                         format!("another {kind} {name:?} stays hidden: failed to copy it: {why}"),
                     );
-                    return Step::Done;
+                    return Progress::Done;
                 }
             }
         }
@@ -198,7 +198,7 @@ impl Store {
                 self.snapshot.owned_by(uid).filter(|e| !e.terminating).map(|e| e.key.clone()).collect();
             if !held.is_empty() {
                 orders.release.extend(held);
-                return Step::Wait;
+                return Progress::Wait;
             }
         }
         if let Some((copy, copy_uid)) = kept {
@@ -226,7 +226,7 @@ impl Store {
             say(about, about_uid, "Displaced", message);
         }
         self.end_displaced(uid, by.is_some());
-        Step::Done
+        Progress::Done
     }
 
     /// Creates or finds the copy of an object. Returns the copy's key and uid once it is published.
@@ -261,7 +261,7 @@ impl Store {
     }
 
     /// Reallocates the address or port of the younger Service in each collision.
-    fn settle_allocations(&mut self, orders: &mut Orders) {
+    fn settle_allocations(&mut self, orders: &mut Resolution) {
         for uid in self.allocations.take_contested() {
             let Some(object) = self.objects.get(&uid).filter(|object| !object.working.gone) else { continue };
             let (key, seniority) = (object.working.birth.key.clone(), object.seniority(uid));

@@ -24,7 +24,7 @@ const MAX_ROUNDS: usize = 32;
 
 /// An object's intent after merge and repair.
 #[derive(Clone, Debug)]
-pub struct Settled {
+pub struct Repaired {
     /// The object without its server-managed fields.
     pub intent: Value,
     /// Paths of the document's leaves that are not part of the repaired object.
@@ -34,22 +34,22 @@ pub struct Settled {
 }
 
 /// Builds an object's intent from its document, repairing it if necessary.
-pub fn settle(shape: Shape, key: &Key, document: &Document) -> Settled {
+pub fn settle(shape: Shape, key: &Key, document: &Document) -> Repaired {
     let merged = inflate(shape, document.leaves());
     // Skip encrypted Secrets: not every node can decrypt them, and all nodes must get the same result.
     let is_sealed = || *key.kind == kinds::SECRET && merged.get(ENCRYPTED_FIELD).is_some();
     if !document.is_forked() || class::has_decided_spec(key.kind) || is_sealed() {
-        return Settled { intent: merged, strays: BTreeSet::new(), alone: None };
+        return Repaired { intent: merged, strays: BTreeSet::new(), alone: None };
     }
     if let Some(intent) = repaired(key, merged.clone()) {
         let strays = strays(shape, document.leaves(), &intent);
-        return Settled { intent, strays, alone: None };
+        return Repaired { intent, strays, alone: None };
     }
-    let valid = |side: crate::store::document::Side| Some((side.head, repaired(key, inflate(shape, &side.leaves))?));
+    let valid = |side: crate::store::document::Branch| Some((side.head, repaired(key, inflate(shape, &side.leaves))?));
     match document.sides().into_iter().find_map(valid) {
-        Some((head, intent)) => Settled { intent, strays: BTreeSet::new(), alone: Some(head) },
+        Some((head, intent)) => Repaired { intent, strays: BTreeSet::new(), alone: Some(head) },
         // No branch is valid either, so keep the merged object.
-        None => Settled { intent: merged, strays: BTreeSet::new(), alone: None },
+        None => Repaired { intent: merged, strays: BTreeSet::new(), alone: None },
     }
 }
 

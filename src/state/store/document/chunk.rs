@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use skein_base::ids::{NodeId, Uid};
 
-use crate::store::epoch::{Name, Serial};
+use crate::store::epoch::{EpochName, Serial};
 
 use super::guard::guarded;
 use super::leaves::{Delta, Leaf, Leaves};
@@ -58,7 +58,7 @@ impl Actor {
     }
 
     /// Derives the actor for the image of a late change from the change's record. This actor writes nothing else.
-    pub fn of_image(uid: Uid, epoch: Name, record: &[u8]) -> Self {
+    pub fn of_image(uid: Uid, epoch: EpochName, record: &[u8]) -> Self {
         let digest =
             Sha256::new_with_prefix(b"skein image").chain_update(uid.0).chain_update(epoch.number.to_be_bytes());
         let digest = digest.chain_update(epoch.hash).chain_update(record);

@@ -15,7 +15,7 @@ const MAX_BRANCHES: usize = 16;
 
 /// One branch of a forked document.
 #[derive(Clone, Debug)]
-pub struct Side {
+pub struct Branch {
     /// The branch's last change.
     pub head: Hash,
     /// The document's contents at `head`.
@@ -24,7 +24,7 @@ pub struct Side {
 
 /// A value that lost to a concurrent write of the same leaf.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Rival {
+pub struct FieldConflict {
     /// The leaf's path.
     pub path: String,
     /// The winning value.
@@ -42,20 +42,20 @@ impl Document {
     }
 
     /// Lists the branches, last writer (highest operation counter) first. The order is the same on every node.
-    pub fn sides(&self) -> Vec<Side> {
+    pub fn sides(&self) -> Vec<Branch> {
         let written =
             |head: &automerge::ChangeHash| self.doc.get_change_by_hash(head).map_or(0, |change| change.max_op());
         let mut heads: Vec<_> = self.doc.get_heads().into_iter().map(|head| (written(&head), head)).collect();
         heads.sort_unstable_by(|one, other| other.cmp(one));
         let side = |(_, head): &(u64, automerge::ChangeHash)| {
             let leaves = guarded(|| leaves_in(self.doc.map_range_at(ROOT, .., &[*head]))).ok()?;
-            Some(Side { head: head.0, leaves })
+            Some(Branch { head: head.0, leaves })
         };
         heads.iter().take(MAX_BRANCHES).filter_map(side).collect()
     }
 
     /// Lists the values that lost to concurrent writes.
-    pub fn rivals(&self) -> Vec<Rival> {
+    pub fn rivals(&self) -> Vec<FieldConflict> {
         let contested = self.doc.map_range(ROOT, ..).filter(|item| item.conflict);
         let paths: Vec<String> = contested.map(|item| item.key.into_owned()).collect();
         let all = |path: String| {
@@ -63,7 +63,7 @@ impl Document {
             let said = self.doc.get_all(ROOT, path.as_str()).ok()?.into_iter();
             let rival = move |(value, id): (Value<'_>, automerge::ObjId)| {
                 let lost = leaf_of(value.into_scalar().ok()?).filter(|lost| *lost != kept)?;
-                Some(Rival { path: path.clone(), kept: kept.clone(), lost, loser: actor_of(&id)? })
+                Some(FieldConflict { path: path.clone(), kept: kept.clone(), lost, loser: actor_of(&id)? })
             };
             Some(said.filter_map(rival).collect::<Vec<_>>())
         };

@@ -1,35 +1,35 @@
 //! Bounded decoding of the LEB128 numbers and run-length encoded columns in a change chunk.
 
-use super::scan::Refused;
+use super::scan::ScanError;
 
 /// A cursor over the remaining input.
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    fn byte(&mut self) -> Result<u8, Refused> {
-        let (first, rest) = self.0.split_first().ok_or(Refused::Malformed)?;
+    fn byte(&mut self) -> Result<u8, ScanError> {
+        let (first, rest) = self.0.split_first().ok_or(ScanError::Malformed)?;
         self.0 = rest;
         Ok(*first)
     }
 
     /// Reads an unsigned LEB128 number.
-    pub fn unsigned(&mut self) -> Result<u64, Refused> {
+    pub fn unsigned(&mut self) -> Result<u64, ScanError> {
         let mut value = 0_u64;
         for shift in (0..70).step_by(7) {
             let byte = self.byte()?;
             if shift == 63 && byte > 1 {
-                return Err(Refused::Malformed);
+                return Err(ScanError::Malformed);
             }
             value |= u64::from(byte & 0x7f) << shift.min(63);
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
         }
-        Err(Refused::Malformed)
+        Err(ScanError::Malformed)
     }
 
     /// Reads a signed (two's complement) LEB128 number.
-    pub fn signed(&mut self) -> Result<i64, Refused> {
+    pub fn signed(&mut self) -> Result<i64, ScanError> {
         let mut value = 0_i64;
         for shift in (0..70).step_by(7) {
             let byte = self.byte()?;
@@ -37,7 +37,7 @@ impl<'a> Reader<'a> {
                 return match byte {
                     0 => Ok(value),
                     0x7f => Ok(value | i64::MIN),
-                    _ => Err(Refused::Malformed),
+                    _ => Err(ScanError::Malformed),
                 };
             }
             value |= i64::from(byte & 0x7f) << shift;
@@ -46,25 +46,25 @@ impl<'a> Reader<'a> {
                 return Ok(if negative { value | (-1 << (shift + 7)) } else { value });
             }
         }
-        Err(Refused::Malformed)
+        Err(ScanError::Malformed)
     }
 
     /// Reads `length` bytes.
-    pub fn take(&mut self, length: u64) -> Result<&'a [u8], Refused> {
-        let length = usize::try_from(length).map_err(|_| Refused::Malformed)?;
-        let (taken, rest) = self.0.split_at_checked(length).ok_or(Refused::Malformed)?;
+    pub fn take(&mut self, length: u64) -> Result<&'a [u8], ScanError> {
+        let length = usize::try_from(length).map_err(|_| ScanError::Malformed)?;
+        let (taken, rest) = self.0.split_at_checked(length).ok_or(ScanError::Malformed)?;
         self.0 = rest;
         Ok(taken)
     }
 
     /// Reads a length-prefixed byte string.
-    pub fn prefixed(&mut self) -> Result<&'a [u8], Refused> {
+    pub fn prefixed(&mut self) -> Result<&'a [u8], ScanError> {
         let length = self.unsigned()?;
         self.take(length)
     }
 
-    fn text(&mut self) -> Result<&'a str, Refused> {
-        std::str::from_utf8(self.prefixed()?).map_err(|_| Refused::Malformed)
+    fn text(&mut self) -> Result<&'a str, ScanError> {
+        std::str::from_utf8(self.prefixed()?).map_err(|_| ScanError::Malformed)
     }
 }
 
@@ -72,18 +72,18 @@ impl<'a> Reader<'a> {
 fn rle<'a, T: Clone>(
     column: &'a [u8],
     most: usize,
-    read: impl Fn(&mut Reader<'a>) -> Result<T, Refused>,
-) -> Result<Vec<T>, Refused> {
+    read: impl Fn(&mut Reader<'a>) -> Result<T, ScanError>,
+) -> Result<Vec<T>, ScanError> {
     let mut column = Reader(column);
     let mut rows = Vec::new();
     while !column.0.is_empty() {
         let run = column.signed()?;
         let length = usize::try_from(run.unsigned_abs()).unwrap_or(usize::MAX);
         if length > most - rows.len() {
-            return Err(Refused::TooMuch { most });
+            return Err(ScanError::TooMuch { most });
         }
         match run {
-            0 => return Err(Refused::Malformed),
+            0 => return Err(ScanError::Malformed),
             1.. => {
                 let value = read(&mut column)?;
                 rows.resize(rows.len() + length, value);
@@ -99,30 +99,30 @@ fn rle<'a, T: Clone>(
 }
 
 /// Decodes a column of unsigned numbers.
-pub fn numbers(column: &[u8], most: usize) -> Result<Vec<u64>, Refused> {
+pub fn numbers(column: &[u8], most: usize) -> Result<Vec<u64>, ScanError> {
     rle(column, most, Reader::unsigned)
 }
 
 /// Decodes a column of strings.
-pub fn texts(column: &[u8], most: usize) -> Result<Vec<&str>, Refused> {
+pub fn texts(column: &[u8], most: usize) -> Result<Vec<&str>, ScanError> {
     rle(column, most, Reader::text)
 }
 
 /// Decodes a delta-encoded column into absolute numbers.
-pub fn deltas(column: &[u8], most: usize) -> Result<Vec<u64>, Refused> {
+pub fn deltas(column: &[u8], most: usize) -> Result<Vec<u64>, ScanError> {
     let mut last = 0_i64;
     let absolute = |delta| {
-        last = last.checked_add(delta).ok_or(Refused::Malformed)?;
-        u64::try_from(last).map_err(|_| Refused::Malformed)
+        last = last.checked_add(delta).ok_or(ScanError::Malformed)?;
+        u64::try_from(last).map_err(|_| ScanError::Malformed)
     };
     rle(column, most, Reader::signed)?.into_iter().map(absolute).collect()
 }
 
 /// Counts the rows of a boolean column in which every value must be false.
-pub fn falses(column: &[u8]) -> Result<u64, Refused> {
+pub fn falses(column: &[u8]) -> Result<u64, ScanError> {
     let mut column = Reader(column);
     let rows = if column.0.is_empty() { 0 } else { column.unsigned()? };
-    if column.0.is_empty() { Ok(rows) } else { Err(Refused::NotOurs("an insertion")) }
+    if column.0.is_empty() { Ok(rows) } else { Err(ScanError::NotOurs("an insertion")) }
 }
 
 #[cfg(test)]
@@ -146,11 +146,11 @@ mod tests {
     #[test]
     fn columns_unfold_to_their_rows_and_no_further_than_the_bound() {
         assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 5), Ok(vec![7, 7, 7, 1, 2]));
-        assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 4), Err(Refused::TooMuch { most: 4 }));
+        assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 4), Err(ScanError::TooMuch { most: 4 }));
         assert_eq!(deltas(&[2, 3, 1, 0x7f], 9), Ok(vec![3, 6, 5]));
-        assert_eq!(deltas(&[1, 0x7f], 9), Err(Refused::Malformed), "below zero");
+        assert_eq!(deltas(&[1, 0x7f], 9), Err(ScanError::Malformed), "below zero");
         assert_eq!(texts(&[0x7e, 1, b'a', 0], 9), Ok(vec!["a", ""]));
-        assert_eq!(texts(&[1, 1, 0xff], 9), Err(Refused::Malformed), "no UTF-8");
+        assert_eq!(texts(&[1, 1, 0xff], 9), Err(ScanError::Malformed), "no UTF-8");
         assert_eq!((falses(&[]), falses(&[4])), (Ok(0), Ok(4)));
         assert!(falses(&[1, 1]).is_err() && numbers(&[0, 4], 9).is_err());
     }

@@ -13,7 +13,7 @@ use super::chunk::Hash;
 
 /// The reason a change does not fit into the graph.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Misfit {
+pub enum LineageError {
     /// The author used the same sequence number for a different change, which has this hash.
     Twice(Hash),
     /// The change is invalid in itself.
@@ -23,12 +23,12 @@ pub enum Misfit {
 /// The dependency graph of a document's changes. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
-    places: OrdMap<Hash, Arc<Place>>,
+    places: OrdMap<Hash, Arc<ChangeNode>>,
     by_number: OrdMap<(ActorId, u64), Hash>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct ChangeNode {
     actor: ActorId,
     seq: u64,
     last_op: u64,
@@ -58,7 +58,7 @@ impl Lineage {
         let (hash, actor) = (change.hash().0, change.actor_id().clone());
         self.by_number.insert((actor.clone(), change.seq()), hash);
         let parents = change.deps().iter().map(|parent| parent.0).collect();
-        let place = Place { actor, seq: change.seq(), last_op: change.max_op(), parents };
+        let place = ChangeNode { actor, seq: change.seq(), last_op: change.max_op(), parents };
         self.places.insert(hash, Arc::new(place));
     }
 
@@ -70,26 +70,26 @@ impl Lineage {
     ///
     /// # Errors
     /// [`LineageError`] if the change breaks one of these rules.
-    pub fn check(&self, change: &Change) -> Result<(), Misfit> {
+    pub fn check(&self, change: &Change) -> Result<(), LineageError> {
         let parents: Vec<Hash> = change.deps().iter().map(|parent| parent.0).collect();
         if parents.iter().collect::<BTreeSet<_>>().len() != parents.len() {
-            return Err(Misfit::Wrong("a parent is named twice"));
+            return Err(LineageError::Wrong("a parent is named twice"));
         }
         // A parent's last operation number is higher than those of all its ancestors.
         let mut last = 0;
         for parent in &parents {
-            let place = self.places.get(parent).ok_or(Misfit::Wrong("a parent is missing"))?;
+            let place = self.places.get(parent).ok_or(LineageError::Wrong("a parent is missing"))?;
             last = last.max(place.last_op);
         }
         if change.start_op().get() != last.saturating_add(1) {
-            return Err(Misfit::Wrong("its operations are not numbered from one above the highest"));
+            return Err(LineageError::Wrong("its operations are not numbered from one above the highest"));
         }
         let former = change.seq().saturating_sub(1);
         if former != self.last_of(change.actor_id(), parents, former) {
-            return Err(Misfit::Wrong("it does not build on its author's previous change"));
+            return Err(LineageError::Wrong("it does not build on its author's previous change"));
         }
         match self.by_number.get(&(change.actor_id().clone(), change.seq())) {
-            Some(other) if *other != change.hash().0 => Err(Misfit::Twice(*other)),
+            Some(other) if *other != change.hash().0 => Err(LineageError::Twice(*other)),
             _ => Ok(()),
         }
     }
@@ -116,7 +116,7 @@ impl Lineage {
     pub fn descendants(&self, hash: Hash) -> BTreeSet<Hash> {
         let mut found = BTreeSet::from([hash]);
         loop {
-            let builds = |place: &Place| place.parents.iter().any(|parent| found.contains(parent));
+            let builds = |place: &ChangeNode| place.parents.iter().any(|parent| found.contains(parent));
             let more: Vec<Hash> =
                 self.places.iter().filter(|(h, p)| !found.contains(*h) && builds(p)).map(|(h, _)| *h).collect();
             if more.is_empty() {

@@ -12,7 +12,7 @@ use automerge::{Automerge, Change, ChangeHash, ObjId, ROOT, ReadDoc, ScalarValue
 use super::chunk::{Actor, Chunk, DocumentError, Hash, MAX_COST, scanned};
 use super::guard::guarded;
 use super::leaves::{self, Delta, Leaf, Leaves};
-use super::lineage::{Lineage, Misfit};
+use super::lineage::{Lineage, LineageError};
 use super::scan::Scanned;
 
 /// Maximum number of leaves in an object written by a user. The next two constants limit the leaves and bytes of a
@@ -26,7 +26,7 @@ const MAX_RELOAD_CHANGES: usize = 2_048;
 
 /// A change written by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct LocalChange {
     /// The encoded change.
     pub chunk: Vec<u8>,
     /// The change's hash.
@@ -72,8 +72,8 @@ impl Document {
     pub fn merged(&self, chunk: Chunk) -> Result<Self, DocumentError> {
         let refused = |reason: &str| DocumentError::Refused(reason.to_owned());
         self.lineage.check(&chunk.change).map_err(|misfit| match misfit {
-            Misfit::Twice(other) => DocumentError::Twice(other),
-            Misfit::Wrong(reason) => refused(reason),
+            LineageError::Twice(other) => DocumentError::Twice(other),
+            LineageError::Wrong(reason) => refused(reason),
         })?;
         guarded(|| self.check_preds(&chunk.change)).map_err(DocumentError::Refused)??;
         let mut copy = self.clone();
@@ -162,7 +162,7 @@ impl Document {
     }
 
     /// Writes `delta` as one local change. Returns `None` if `delta` is empty.
-    pub fn write(&mut self, actor: &Actor, delta: Delta) -> Option<Written> {
+    pub fn write(&mut self, actor: &Actor, delta: Delta) -> Option<LocalChange> {
         if delta.is_empty() {
             return None;
         }
@@ -180,22 +180,22 @@ impl Document {
     }
 
     /// Writes exactly one change for `delta`, which is empty if nothing differs.
-    pub fn write_once(&mut self, actor: &Actor, mut delta: Delta) -> Written {
+    pub fn write_once(&mut self, actor: &Actor, mut delta: Delta) -> LocalChange {
         delta.retain(|(path, leaf)| self.leaves.get(path) != leaf.as_ref());
         self.write(actor, delta).unwrap_or_else(|| self.write_nothing(actor))
     }
 
     /// Writes a change without operations.
-    pub fn write_nothing(&mut self, actor: &Actor) -> Written {
+    pub fn write_nothing(&mut self, actor: &Actor) -> LocalChange {
         self.doc.set_actor(actor.0.clone());
         self.doc.empty_commit(CommitOptions::default());
         self.last_written()
     }
 
-    fn last_written(&mut self) -> Written {
+    fn last_written(&mut self) -> LocalChange {
         let change = self.doc.get_last_local_change().expect("a change was just committed");
         self.count(std::slice::from_ref(&change));
-        Written { chunk: change.raw_bytes().to_vec(), hash: change.hash().0 }
+        LocalChange { chunk: change.raw_bytes().to_vec(), hash: change.hash().0 }
     }
 }
 

@@ -25,7 +25,7 @@ const CHANGE: u8 = 1;
 
 /// The reason a chunk was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum ScanError {
     /// The bytes are not an uncompressed change chunk.
     #[error("not an uncompressed change chunk")]
     NotAChange,
@@ -86,32 +86,32 @@ struct Columns<'a> {
 ///
 /// # Errors
 /// [`ScanError`] if the chunk is malformed, unsupported or too large.
-pub fn scan(bytes: &[u8]) -> Result<Scanned<'_>, Refused> {
+pub fn scan(bytes: &[u8]) -> Result<Scanned<'_>, ScanError> {
     if bytes.len() < 9 || bytes[..4] != MAGIC || bytes[8] != CHANGE {
-        return Err(Refused::NotAChange);
+        return Err(ScanError::NotAChange);
     }
     let mut input = Reader(&bytes[9..]);
     if input.unsigned()? != input.0.len() as u64 {
-        return Err(Refused::Malformed);
+        return Err(ScanError::Malformed);
     }
     let actors = header(&mut input)?;
     let columns = columns(&mut input)?;
     if !input.0.is_empty() {
-        return Err(Refused::NotOurs("bytes behind its columns"));
+        return Err(ScanError::NotOurs("bytes behind its columns"));
     }
     let ops = columns.ops(actors.len())?;
     Ok(Scanned { actors, ops })
 }
 
-fn header<'a>(input: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, Refused> {
-    let within = |count: u64, most: usize, what| if count > most as u64 { Err(Refused::TooLong(what)) } else { Ok(()) };
+fn header<'a>(input: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, ScanError> {
+    let within = |count: u64, most: usize, what| if count > most as u64 { Err(ScanError::TooLong(what)) } else { Ok(()) };
     let parents = input.unsigned()?;
     within(parents, MAX_PARENTS, "parents")?;
     input.take(parents * 32)?;
     let mut actors = vec![input.prefixed()?];
     for number in [input.unsigned()?, input.unsigned()?] {
         if number == 0 || number > MAX_NUMBER {
-            return Err(Refused::NotOurs("a number out of bounds"));
+            return Err(ScanError::NotOurs("a number out of bounds"));
         }
     }
     input.signed()?; // time
@@ -126,13 +126,13 @@ fn header<'a>(input: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, Refused> {
     Ok(actors)
 }
 
-fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, Refused> {
+fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, ScanError> {
     let count = input.unsigned()?;
     let mut heads = Vec::new();
     for _ in 0..count {
         let spec = input.unsigned()?;
         if heads.last().is_some_and(|(last, _)| *last >= spec) {
-            return Err(Refused::Malformed);
+            return Err(ScanError::Malformed);
         }
         heads.push((spec, input.unsigned()?));
     }
@@ -147,8 +147,8 @@ fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, Refused> {
             0x70 => &mut columns.pred_count,
             0x71 => &mut columns.pred_actor,
             0x73 => &mut columns.pred_number,
-            spec if spec & 0b1000 != 0 => return Err(Refused::NotAChange),
-            _ => return Err(Refused::NotOurs("a column")),
+            spec if spec & 0b1000 != 0 => return Err(ScanError::NotAChange),
+            _ => return Err(ScanError::NotOurs("a column")),
         };
         *place = input.take(length)?;
     }
@@ -156,16 +156,16 @@ fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, Refused> {
 }
 
 impl<'a> Columns<'a> {
-    fn ops(&self, actors: usize) -> Result<Vec<Op<'a>>, Refused> {
+    fn ops(&self, actors: usize) -> Result<Vec<Op<'a>>, ScanError> {
         let keys = texts(self.key, MAX_ROWS)?;
         if keys.iter().any(|key| key.len() > MAX_NAME_BYTES) {
-            return Err(Refused::TooLong("keys"));
+            return Err(ScanError::TooLong("keys"));
         }
         if keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
-            return Err(Refused::NotOurs("a key twice"));
+            return Err(ScanError::NotOurs("a key twice"));
         }
         if falses(self.insert)? != keys.len() as u64 {
-            return Err(Refused::Malformed);
+            return Err(ScanError::Malformed);
         }
         let values = self.values(keys.len())?;
         let preds = self.preds(keys.len(), actors)?;
@@ -173,12 +173,12 @@ impl<'a> Columns<'a> {
     }
 
     /// Reads one value per key and checks that its type is valid for a leaf.
-    fn values(&self, rows: usize) -> Result<Vec<Option<Put<'a>>>, Refused> {
+    fn values(&self, rows: usize) -> Result<Vec<Option<Put<'a>>>, ScanError> {
         const PUT: u64 = 1;
         const DELETE: u64 = 3;
         let (actions, metas) = (numbers(self.action, rows)?, numbers(self.value_meta, rows)?);
         if actions.len() != rows || metas.len() != rows {
-            return Err(Refused::Malformed);
+            return Err(ScanError::Malformed);
         }
         let mut values = Reader(self.value);
         let mut read = Vec::with_capacity(rows);
@@ -190,23 +190,23 @@ impl<'a> Columns<'a> {
                     Some((kind, value))
                 }
                 DELETE if kind == 0 && value.is_empty() => None,
-                _ => return Err(Refused::NotOurs("an action")),
+                _ => return Err(ScanError::NotOurs("an action")),
             });
         }
-        if values.0.is_empty() { Ok(read) } else { Err(Refused::Malformed) }
+        if values.0.is_empty() { Ok(read) } else { Err(ScanError::Malformed) }
     }
 
-    fn preds(&self, rows: usize, actors: usize) -> Result<Vec<Vec<(u64, usize)>>, Refused> {
+    fn preds(&self, rows: usize, actors: usize) -> Result<Vec<Vec<(u64, usize)>>, ScanError> {
         let counts = numbers(self.pred_count, rows)?;
         let (owners, numbers) = (numbers(self.pred_actor, MAX_ROWS)?, deltas(self.pred_number, MAX_ROWS)?);
         let total = counts.iter().fold(0_u64, |sum, count| sum.saturating_add(*count));
         if counts.len() != rows || owners.len() != numbers.len() || total != owners.len() as u64 {
-            return Err(Refused::Malformed);
+            return Err(ScanError::Malformed);
         }
         let mut all = numbers.into_iter().zip(owners);
         let pred = |(number, owner)| {
             let owner = usize::try_from(owner).ok().filter(|owner| *owner < actors);
-            owner.map(|owner| (number, owner)).ok_or(Refused::Malformed)
+            owner.map(|owner| (number, owner)).ok_or(ScanError::Malformed)
         };
         let of_one = |count: u64| all.by_ref().take(usize::try_from(count).unwrap_or(0)).map(pred).collect();
         counts.into_iter().map(of_one).collect()
@@ -214,18 +214,18 @@ impl<'a> Columns<'a> {
 }
 
 /// Checks a scalar: 0 null, 1 false, 2 true, 3 unsigned, 4 signed, 5 float, 6 text, 7 bytes.
-fn check_value(kind: u64, value: &[u8]) -> Result<(), Refused> {
+fn check_value(kind: u64, value: &[u8]) -> Result<(), ScanError> {
     let mut input = Reader(value);
     match kind {
         0..=2 => {}
         3 => input.unsigned().map(|_| ())?,
         4 => input.signed().map(|_| ())?,
         5 => input.take(8).map(|_| ())?,
-        6 => std::str::from_utf8(input.take(value.len() as u64)?).map(|_| ()).map_err(|_| Refused::Malformed)?,
+        6 => std::str::from_utf8(input.take(value.len() as u64)?).map(|_| ()).map_err(|_| ScanError::Malformed)?,
         7 => input.take(value.len() as u64).map(|_| ())?,
-        _ => return Err(Refused::NotOurs("a value")),
+        _ => return Err(ScanError::NotOurs("a value")),
     }
-    if input.0.is_empty() { Ok(()) } else { Err(Refused::Malformed) }
+    if input.0.is_empty() { Ok(()) } else { Err(ScanError::Malformed) }
 }
 
 #[cfg(test)]
@@ -243,33 +243,33 @@ mod tests {
         chunk
     }
 
-    fn refusal(columns: &[(u8, &[u8])]) -> Option<Refused> {
+    fn refusal(columns: &[(u8, &[u8])]) -> Option<ScanError> {
         scan(&chunk(columns)).err()
     }
 
     #[test]
     fn a_short_chunk_that_unfolds_to_millions_is_refused() {
         const MILLIONS: [u8; 6] = [0x80, 0xa8, 0xd6, 0xb9, 0x07, 0x00];
-        assert_eq!(refusal(&[(0x15, &MILLIONS)]), Some(Refused::TooMuch { most: MAX_ROWS }));
+        assert_eq!(refusal(&[(0x15, &MILLIONS)]), Some(ScanError::TooMuch { most: MAX_ROWS }));
         let one: [(u8, &[u8]); 2] = [(0x15, &[1, 1, b'a']), (0x34, &[1])];
-        assert_eq!(refusal(&[one[0], one[1], (0x42, &MILLIONS)]), Some(Refused::TooMuch { most: 1 }));
+        assert_eq!(refusal(&[one[0], one[1], (0x42, &MILLIONS)]), Some(ScanError::TooMuch { most: 1 }));
     }
 
     #[test]
     fn what_no_writer_of_ours_makes_is_refused() {
-        let columns = |action: u8, meta: u8| -> Option<Refused> {
+        let columns = |action: u8, meta: u8| -> Option<ScanError> {
             refusal(&[(0x15, &[1, 1, b'a']), (0x34, &[1]), (0x42, &[1, action]), (0x56, &[1, meta]), (0x70, &[1, 0])])
         };
         assert_eq!(columns(1, 0), None);
         assert_eq!(columns(3, 0), None);
-        assert_eq!(columns(0, 0), Some(Refused::NotOurs("an action")), "a map");
-        assert_eq!(columns(5, 0), Some(Refused::NotOurs("an action")), "an increment");
-        assert_eq!(columns(1, 8), Some(Refused::NotOurs("a value")), "a counter");
-        assert_eq!(columns(1, 0x16), Some(Refused::Malformed), "missing string bytes");
-        assert_eq!(refusal(&[(0x01, &[1, 0])]), Some(Refused::NotOurs("a column")), "a nested object");
-        assert_eq!(refusal(&[(0x15 | 8, &[])]), Some(Refused::NotAChange), "compressed");
-        assert_eq!(refusal(&[(0x15, &[2, 1, b'a'])]), Some(Refused::NotOurs("a key twice")));
-        assert_eq!(refusal(&[(0x34, &[1]), (0x15, &[])]), Some(Refused::Malformed), "columns out of order");
+        assert_eq!(columns(0, 0), Some(ScanError::NotOurs("an action")), "a map");
+        assert_eq!(columns(5, 0), Some(ScanError::NotOurs("an action")), "an increment");
+        assert_eq!(columns(1, 8), Some(ScanError::NotOurs("a value")), "a counter");
+        assert_eq!(columns(1, 0x16), Some(ScanError::Malformed), "missing string bytes");
+        assert_eq!(refusal(&[(0x01, &[1, 0])]), Some(ScanError::NotOurs("a column")), "a nested object");
+        assert_eq!(refusal(&[(0x15 | 8, &[])]), Some(ScanError::NotAChange), "compressed");
+        assert_eq!(refusal(&[(0x15, &[2, 1, b'a'])]), Some(ScanError::NotOurs("a key twice")));
+        assert_eq!(refusal(&[(0x34, &[1]), (0x15, &[])]), Some(ScanError::Malformed), "columns out of order");
         assert_eq!(refusal(&[]), None, "an empty change");
     }
 }

@@ -7,10 +7,10 @@ use skein_base::ids::Uid;
 
 use crate::store::document::{Chunk, Document, Hash, Leaves};
 use crate::store::intake::{Rank, elder, evict, evicted, named};
-use crate::store::parts::{Birth, Kept, spec_changes};
+use crate::store::parts::{Birth, StoredChange, spec_changes};
 
-use super::decision::{Epoch, Judged};
-use super::images::{Found, Images, NoImage};
+use super::decision::{Epoch, Coverage};
+use super::images::{ChangeRecord, ImageBuilder, ImageError};
 
 /// An object's history, assembled from its records.
 #[derive(Debug)]
@@ -24,17 +24,17 @@ pub struct Assembled {
     /// The leaves of a document with a single change. This is the common case, and `document` is not loaded for it.
     pub sole: Option<Leaves>,
     /// The changes in the document.
-    pub changes: Vec<Kept>,
+    pub changes: Vec<StoredChange>,
     /// The retained records of the previous epoch.
     pub former: Vec<Arc<[u8]>>,
     /// The number of changes that touched the spec.
     pub spec_changes: u64,
     /// The changes that could not be placed, by index in the input.
-    pub left: Vec<(usize, NoImage)>,
+    pub left: Vec<(usize, ImageError)>,
 }
 
 /// Builds the document from the changes in `found`, given in any order, in the highest of `epochs`.
-pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[Found]) -> Assembled {
+pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[ChangeRecord]) -> Assembled {
     let misnamed = misnamed(uid, &epochs, found);
     let stands = |epoch: &Epoch| !misnamed.contains(&epoch.name.hash);
     let epochs: Vec<Arc<Epoch>> = epochs.into_iter().filter(stands).map(Arc::new).collect();
@@ -72,7 +72,7 @@ pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[Found]) -> Assembled {
 }
 
 /// Lists the changes and epochs (by base change hash) that give the object a different name than the winning one.
-fn misnamed(uid: Uid, epochs: &[Epoch], found: &[Found]) -> BTreeSet<Hash> {
+fn misnamed(uid: Uid, epochs: &[Epoch], found: &[ChangeRecord]) -> BTreeSet<Hash> {
     let births = |first: bool| {
         let of_found = found.iter().filter(move |found| found.base.is_none() == first);
         of_found.filter_map(|found| Some((found.chunk.hash(), found.birth.clone()?)))
@@ -88,18 +88,18 @@ fn misnamed(uid: Uid, epochs: &[Epoch], found: &[Found]) -> BTreeSet<Hash> {
 impl Assembled {
     /// Removes from `todo` the changes that the base change covers. Those that the previous epoch did not cover are
     /// retained in `former`.
-    fn put_aside(&mut self, epoch: &Epoch, before: Option<&Epoch>, found: &[Found], todo: &mut Vec<usize>) {
+    fn put_aside(&mut self, epoch: &Epoch, before: Option<&Epoch>, found: &[ChangeRecord], todo: &mut Vec<usize>) {
         todo.retain(|at| {
             let change = &found[*at];
             match epoch.judge(change.serial) {
                 _ if change.base == Some(epoch.name) => true,
-                Judged::Late => true,
-                Judged::TooLate => {
-                    self.left.push((*at, NoImage::TooLate));
+                Coverage::Late => true,
+                Coverage::TooLate => {
+                    self.left.push((*at, ImageError::TooLate));
                     false
                 }
-                Judged::Decided => {
-                    if before.is_none_or(|before| before.judge(change.serial) != Judged::Decided) {
+                Coverage::Decided => {
+                    if before.is_none_or(|before| before.judge(change.serial) != Coverage::Decided) {
                         self.former.push(Arc::clone(&change.record));
                     }
                     false
@@ -113,18 +113,18 @@ impl Assembled {
         &mut self,
         uid: Uid,
         epoch: &Arc<Epoch>,
-        found: &[Found],
+        found: &[ChangeRecord],
         todo: &mut Vec<usize>,
     ) -> Vec<(usize, Chunk)> {
-        let mut late: Vec<(usize, NoImage)> = Vec::new();
+        let mut late: Vec<(usize, ImageError)> = Vec::new();
         todo.retain(|at| {
             let own = found[*at].base == Some(epoch.name);
             if !own {
-                late.push((*at, NoImage::Missing));
+                late.push((*at, ImageError::Missing));
             }
             own
         });
-        let mut images = Images::new(uid, Arc::clone(epoch), &[]);
+        let mut images = ImageBuilder::new(uid, Arc::clone(epoch), &[]);
         let mut made = Vec::new();
         loop {
             let before = late.len();
@@ -147,7 +147,7 @@ impl Assembled {
     }
 
     /// Builds the document from the images and the epoch's own changes, skipping those that cannot be placed.
-    fn fill(&mut self, late: &[(usize, Chunk)], found: &[Found], own: &[usize], misnamed: BTreeSet<Hash>) {
+    fn fill(&mut self, late: &[(usize, Chunk)], found: &[ChangeRecord], own: &[usize], misnamed: BTreeSet<Hash>) {
         let begins: Vec<Chunk> = self.epoch.iter().flat_map(|epoch| epoch.chunks()).collect();
         let fixed = begins.iter().chain(late.iter().map(|(_, image)| image)).map(|chunk| (chunk, evict::FIXED));
         let ranked = own.iter().map(|at| (&found[*at].chunk, evict::rank_of(&found[*at])));
@@ -165,13 +165,13 @@ impl Assembled {
             } else if self.document.has(hash) {
                 self.keep(&found[*at], image);
             } else {
-                self.left.push((*at, NoImage::Missing));
+                self.left.push((*at, ImageError::Missing));
             }
         }
         self.spec_changes = decided + spec_changes(&self.changes);
     }
 
-    fn keep(&mut self, found: &Found, image: Option<&Chunk>) {
+    fn keep(&mut self, found: &ChangeRecord, image: Option<&Chunk>) {
         self.changes.push(found.kept(image));
         if let Some(birth) = found.birth.clone() {
             self.birth = Some(match &self.birth {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skein_base::ids::Uid;
 
 use crate::store::document::{Actor, Chunk, Document, Hash};
-use crate::store::parts::{Kept, spec_changes};
+use crate::store::parts::{StoredChange, spec_changes};
 
 use super::decision::{Epoch, Serial};
 
@@ -13,7 +13,7 @@ use super::decision::{Epoch, Serial};
 const MAX_BASE_BYTES: usize = 3 << 20;
 
 /// The starting state of an epoch.
-pub(super) struct Begun {
+pub(super) struct EpochBase {
     /// The change at which the previous document was compacted, identified by one of its records.
     pub heads: Vec<Serial>,
     /// The number of changes that touched the spec.
@@ -27,7 +27,7 @@ pub(super) struct Begun {
 /// Returns `None` if a change does not apply, the result is too large, or the history is forked. An epoch must start
 /// from exactly the leaves that one author saw and validated, so that builds with different schemas get the same
 /// result.
-pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, decided: &[Kept]) -> Option<Begun> {
+pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, decided: &[StoredChange]) -> Option<EpochBase> {
     let mut chunks: Vec<Chunk> = former.iter().flat_map(|former| former.chunks()).collect();
     let mut seen = BTreeSet::new();
     for kept in decided.iter().filter(|kept| seen.insert(kept.hash)) {
@@ -38,7 +38,7 @@ pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, dec
         return None;
     }
     let tips: BTreeSet<Hash> = tips(former, decided)?.into_iter().collect();
-    let at = decided.iter().filter(|kept| tips.contains(&kept.hash)).map(Kept::serial).min();
+    let at = decided.iter().filter(|kept| tips.contains(&kept.hash)).map(StoredChange::serial).min();
     let heads = match (at, former) {
         (Some(at), _) => vec![at],
         (None, Some(former)) => former.decision.heads.clone(),
@@ -48,11 +48,11 @@ pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, dec
     let leaves = document.leaves().iter().map(|(path, leaf)| (path.clone(), Some(leaf.clone())));
     let chunk = Document::default().write_once(&Actor::of_birth(uid, number, &heads), leaves.collect()).chunk;
     let taken = chunk.len() <= MAX_BASE_BYTES && Chunk::of_peer(&chunk).is_ok();
-    taken.then_some(Begun { heads, generation, chunk })
+    taken.then_some(EpochBase { heads, generation, chunk })
 }
 
 /// Returns the heads among an epoch's changes, or `None` if a change cannot be parsed.
-fn tips(epoch: Option<&Epoch>, changes: &[Kept]) -> Option<BTreeSet<Hash>> {
+fn tips(epoch: Option<&Epoch>, changes: &[StoredChange]) -> Option<BTreeSet<Hash>> {
     let mut tips: BTreeSet<Hash> = epoch.iter().map(|epoch| epoch.mark.hash()).collect();
     tips.extend(changes.iter().map(|kept| kept.hash));
     for kept in changes {
@@ -64,7 +64,7 @@ fn tips(epoch: Option<&Epoch>, changes: &[Kept]) -> Option<BTreeSet<Hash>> {
 }
 
 /// Returns the length of the longest prefix of `changes` that has a single head and can therefore be compacted.
-pub(in crate::store) fn joined(epoch: Option<&Epoch>, changes: &[Kept]) -> usize {
+pub(in crate::store) fn joined(epoch: Option<&Epoch>, changes: &[StoredChange]) -> usize {
     let mut tips: BTreeSet<Hash> = epoch.iter().map(|epoch| epoch.mark.hash()).collect();
     let mut joined = 0;
     let mut seen = BTreeSet::new();

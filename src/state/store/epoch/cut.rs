@@ -3,13 +3,13 @@
 use skein_base::ids::Uid;
 use skein_base::time::Now;
 
-use crate::store::parts::{Kept, Object};
+use crate::store::parts::{StoredChange, Object};
 use crate::store::record::{Draft, Record};
 use crate::store::state::Store;
 use crate::store::tombstones::RETAINED_WATERMARKS;
 
 use super::begin::{begin, joined};
-use super::decision::{Clock, Decision, Epoch, MAX_EPOCH, MAX_RUNS};
+use super::decision::{VectorClock, EpochDecision, Epoch, MAX_EPOCH, MAX_RUNS};
 
 /// A history with more changes than this is compacted.
 pub const MAX_CHANGES: usize = 256;
@@ -25,7 +25,7 @@ const RECORD_OVERHEAD_BYTES: usize = 512;
 
 /// An object whose history should be compacted, and the state of that history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Overgrown {
+pub struct CompactionCandidate {
     /// The object.
     pub uid: Uid,
     /// The object's current epoch number.
@@ -34,7 +34,7 @@ pub struct Overgrown {
     pub changes: usize,
 }
 
-impl Overgrown {
+impl CompactionCandidate {
     /// Captures the state of an object's history. Returns `None` if the object is deleted or not yet published.
     pub(in crate::store) fn of(uid: Uid, object: &Object) -> Option<Self> {
         let stands = !object.working.gone && object.shown.is_some();
@@ -44,15 +44,15 @@ impl Overgrown {
 
 impl Store {
     /// Lists up to `max` objects whose history should be compacted.
-    pub fn overgrown(&self, most: usize) -> Vec<Overgrown> {
+    pub fn overgrown(&self, most: usize) -> Vec<CompactionCandidate> {
         let long = self.objects.iter().filter(|(_, object)| is_overgrown(object));
-        long.filter_map(|(uid, object)| Overgrown::of(*uid, object)).take(most).collect()
+        long.filter_map(|(uid, object)| CompactionCandidate::of(*uid, object)).take(most).collect()
     }
 
     /// Lists the objects for which an invalid decision was received. Any node that detected one may compact the
     /// history, which corrects the nodes that could not detect it.
-    pub fn misled(&self) -> Vec<Overgrown> {
-        self.epochs.misled().filter_map(|uid| Overgrown::of(uid, self.objects.get(&uid)?)).collect()
+    pub fn misled(&self) -> Vec<CompactionCandidate> {
+        self.epochs.misled().filter_map(|uid| CompactionCandidate::of(uid, self.objects.get(&uid)?)).collect()
     }
 
     /// Compacts an object's history up to the state returned by [`Store::compaction_candidates`]. Returns `false` if it
@@ -60,7 +60,7 @@ impl Store {
     ///
     /// The caller must ensure that the reachable members hold the covered changes. Only an elected leader should call
     /// this, but concurrent decisions are safe.
-    pub fn cut(&mut self, now: Now, at: Overgrown) -> bool {
+    pub fn cut(&mut self, now: Now, at: CompactionCandidate) -> bool {
         self.advance(now);
         let Some(object) = self.objects.get(&at.uid).filter(|object| !object.working.gone) else {
             self.epochs.put_right(at.uid);
@@ -76,11 +76,11 @@ impl Store {
             // The history has concurrent branches. The next write joins them.
             return false;
         }
-        let decided: &[Kept] = &object.changes[..count];
+        let decided: &[StoredChange] = &object.changes[..count];
         let former = object.epoch.as_deref();
         let Some(begun) = begin(at.uid, next, former, decided) else { return false };
         let watermark = self.watermark();
-        let mut clock = former.map_or_else(Clock::default, |former| former.decision.clock.clone());
+        let mut clock = former.map_or_else(VectorClock::default, |former| former.decision.clock.clone());
         decided.iter().for_each(|kept| clock.raise(kept.serial(), watermark));
         clock.forget(watermark);
         if clock.runs.len() > MAX_RUNS || clock.ended.len() > MAX_RUNS {
@@ -89,7 +89,7 @@ impl Store {
         let birth = object.working.birth.clone();
         let former = former.map(|former| former.name.hash);
         let decision =
-            Decision { number: next, former, heads: begun.heads, clock, generation: begun.generation, chunk: 0..0 };
+            EpochDecision { number: next, former, heads: begun.heads, clock, generation: begun.generation, chunk: 0..0 };
         let raw = self.record_writer.write(Draft::Epoch(at.uid, &birth, &decision, &begun.chunk));
         let record = Record::read(raw.clone()).expect("a freshly written record parses");
         let Some((uid, Ok(epoch))) = Epoch::of(&record) else { return false };
@@ -123,7 +123,7 @@ fn is_overgrown(object: &Object) -> bool {
         return true;
     }
     let most = MAX_GROWTH_FACTOR * (object.working.intent.len() + RECORD_OVERHEAD_BYTES);
-    let size = |kept: &Kept| kept.record.len() + kept.image.as_ref().map_or(0, |image| image.chunk.len());
+    let size = |kept: &StoredChange| kept.record.len() + kept.image.as_ref().map_or(0, |image| image.chunk.len());
     let bytes: usize = object.changes.iter().map(size).sum();
     // Each compaction retains the previous decision, which is far larger than the JSON if many short leaves have long
     // paths.

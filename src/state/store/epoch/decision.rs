@@ -43,7 +43,7 @@ impl Serial {
 
 /// Identifies an epoch. An object's first epoch, in which it was created, has no name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name {
+pub struct EpochName {
     /// The epoch number, starting at 2.
     pub number: u64,
     /// The hash of the base change, which depends on the object, the number, the heads and the contents.
@@ -52,7 +52,7 @@ pub struct Name {
 
 /// The relation of a change to an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Judged {
+pub enum Coverage {
     /// The base change includes the change.
     Decided,
     /// The base change does not include the change.
@@ -63,21 +63,21 @@ pub enum Judged {
 
 /// A vector clock that exactly summarizes the records in a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Clock {
+pub struct VectorClock {
     /// For each run, the last covered sequence number and the GC watermark at the time it was last raised.
     pub runs: BTreeMap<(NodeId, u64), (u64, u64)>,
     /// For each node, the latest run that has been pruned from `runs`.
     pub ended: BTreeMap<NodeId, u64>,
 }
 
-impl Clock {
+impl VectorClock {
     /// Returns whether the clock covers a record.
-    pub fn judge(&self, serial: Serial) -> Judged {
+    pub fn judge(&self, serial: Serial) -> Coverage {
         match self.runs.get(&(serial.author, serial.incarnation)) {
-            Some((seq, _)) if serial.seq <= *seq => Judged::Decided,
-            Some(_) => Judged::Late,
-            None if self.ended.get(&serial.author).is_some_and(|run| serial.incarnation <= *run) => Judged::TooLate,
-            None => Judged::Late,
+            Some((seq, _)) if serial.seq <= *seq => Coverage::Decided,
+            Some(_) => Coverage::Late,
+            None if self.ended.get(&serial.author).is_some_and(|run| serial.incarnation <= *run) => Coverage::TooLate,
+            None => Coverage::Late,
         }
     }
 
@@ -111,7 +111,7 @@ impl Clock {
 
 /// The contents of an epoch decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Decision {
+pub struct EpochDecision {
     /// The number of the new epoch.
     pub number: u64,
     /// The hash in the previous epoch's name, or `None` if that was the first epoch.
@@ -120,7 +120,7 @@ pub struct Decision {
     /// covered changes.
     pub heads: Vec<Serial>,
     /// The covered changes.
-    pub clock: Clock,
+    pub clock: VectorClock,
     /// The number of changes that touched the spec.
     pub generation: u64,
     /// The byte range of the base change in the record.
@@ -131,11 +131,11 @@ pub struct Decision {
 #[derive(Clone, Debug)]
 pub struct Epoch {
     /// The epoch's name.
-    pub name: Name,
+    pub name: EpochName,
     /// The object's creation metadata.
     pub birth: Birth,
     /// The decision.
-    pub decision: Decision,
+    pub decision: EpochDecision,
     /// The base change.
     pub chunk: Chunk,
     /// An empty change on top of the base change. Writers that know the epoch depend on this marker, while images of
@@ -155,7 +155,7 @@ impl Epoch {
         Some((*uid, Self::read(*uid, birth, decision, &record.raw)))
     }
 
-    fn read(uid: Uid, birth: &Birth, decision: &Decision, raw: &Arc<[u8]>) -> Result<Self, DocumentError> {
+    fn read(uid: Uid, birth: &Birth, decision: &EpochDecision, raw: &Arc<[u8]>) -> Result<Self, DocumentError> {
         let refused = |why: &str| Err(DocumentError::Refused(why.into()));
         if !(2..=MAX_EPOCH).contains(&decision.number) {
             return refused("invalid epoch number");
@@ -168,10 +168,10 @@ impl Epoch {
         if chunk.actor() != actor {
             return refused("wrong actor for a base change");
         }
-        if decision.heads.iter().map(|head| decision.clock.judge(*head)).ne([Judged::Decided]) {
+        if decision.heads.iter().map(|head| decision.clock.judge(*head)).ne([Coverage::Decided]) {
             return refused("a decision must have exactly one covered head");
         }
-        let name = Name { number: decision.number, hash: chunk.hash() };
+        let name = EpochName { number: decision.number, hash: chunk.hash() };
         let mark = Document::default().merged(chunk.clone())?.write_nothing(&actor);
         let mark = Chunk::read(&mark.chunk)?;
         let (birth, decision, record) = (birth.clone(), decision.clone(), Arc::clone(raw));
@@ -195,7 +195,7 @@ impl Epoch {
     }
 
     /// Returns whether this epoch covers a change.
-    pub fn judge(&self, serial: Serial) -> Judged {
+    pub fn judge(&self, serial: Serial) -> Coverage {
         self.decision.clock.judge(serial)
     }
 }
@@ -210,27 +210,27 @@ mod tests {
 
     #[test]
     fn a_clock_counts_what_is_not_above_it() {
-        let mut clock = Clock::default();
+        let mut clock = VectorClock::default();
         clock.raise(serial(1, 1, 5), 0);
         clock.raise(serial(1, 1, 3), 0);
-        assert_eq!(clock.judge(serial(1, 1, 5)), Judged::Decided);
-        assert_eq!(clock.judge(serial(1, 1, 6)), Judged::Late);
-        assert_eq!(clock.judge(serial(1, 2, 1)), Judged::Late);
-        assert_eq!(clock.judge(serial(2, 1, 1)), Judged::Late);
+        assert_eq!(clock.judge(serial(1, 1, 5)), Coverage::Decided);
+        assert_eq!(clock.judge(serial(1, 1, 6)), Coverage::Late);
+        assert_eq!(clock.judge(serial(1, 2, 1)), Coverage::Late);
+        assert_eq!(clock.judge(serial(2, 1, 1)), Coverage::Late);
     }
 
     #[test]
     fn a_clock_forgets_old_runs_and_never_the_last_one() {
-        let mut clock = Clock::default();
+        let mut clock = VectorClock::default();
         for run in 1..=100 {
             clock.raise(serial(1, run, 9), run);
             clock.forget(run);
         }
         assert_eq!(clock.runs.len(), 31);
-        assert_eq!(clock.judge(serial(1, 69, 9)), Judged::TooLate);
-        assert_eq!(clock.judge(serial(1, 70, 9)), Judged::Decided);
+        assert_eq!(clock.judge(serial(1, 69, 9)), Coverage::TooLate);
+        assert_eq!(clock.judge(serial(1, 70, 9)), Coverage::Decided);
         clock.forget(10_000);
         assert_eq!(clock.runs.len(), 1);
-        assert_eq!(clock.judge(serial(1, 100, 10)), Judged::Late, "the latest run is still tracked");
+        assert_eq!(clock.judge(serial(1, 100, 10)), Coverage::Late, "the latest run is still tracked");
     }
 }

@@ -11,20 +11,20 @@ use std::sync::Arc;
 use skein_base::ids::Uid;
 
 use crate::store::document::{Actor, Chunk, Document, DocumentError, Hash};
-use crate::store::parts::{Birth, Image, Kept};
+use crate::store::parts::{Birth, Image, StoredChange};
 use crate::store::record::{Body, Record};
 
-use super::decision::{Epoch, Judged, Name, Serial};
+use super::decision::{Epoch, Coverage, EpochName, Serial};
 
 /// A parsed change record.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct ChangeRecord {
     /// The record's serial.
     pub serial: Serial,
     /// The object's creation metadata, if this is its first change.
     pub birth: Option<Birth>,
     /// The epoch that the change was written in.
-    pub base: Option<Name>,
+    pub base: Option<EpochName>,
     /// The records that the change depends on, if the record lists them.
     pub parents: Option<Vec<Serial>>,
     /// Whether the change touches the spec.
@@ -37,7 +37,7 @@ pub struct Found {
     pub at: Range<usize>,
 }
 
-impl Found {
+impl ChangeRecord {
     /// Parses a record that this node has already accepted. Returns `None` if it is not a change record.
     pub fn of(record: &Record) -> Option<Result<Self, DocumentError>> {
         Self::read(record, Chunk::read)
@@ -66,18 +66,18 @@ impl Found {
     }
 
     /// Converts the change to its stored form, with `image` if it is a late change.
-    pub fn kept(&self, image: Option<&Chunk>) -> Kept {
+    pub fn kept(&self, image: Option<&Chunk>) -> StoredChange {
         let (record, chunk, spec) = (Arc::clone(&self.record), self.at.clone(), self.spec);
         let written = self.chunk.hash();
-        let Some(image) = image else { return Kept { hash: written, record, chunk, spec, image: None } };
+        let Some(image) = image else { return StoredChange { hash: written, record, chunk, spec, image: None } };
         let kept = Image { of: written, chunk: image.bytes().to_vec() };
-        Kept { hash: image.hash(), record, chunk, spec, image: Some(Arc::new(kept)) }
+        StoredChange { hash: image.hash(), record, chunk, spec, image: Some(Arc::new(kept)) }
     }
 }
 
 /// The reason a change has no image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoImage {
+pub enum ImageError {
     /// A dependency has not arrived yet.
     Missing,
     /// The coverage of a dependency is no longer known.
@@ -88,7 +88,7 @@ pub enum NoImage {
 
 /// The state needed to compute the images for one object.
 #[derive(Debug)]
-pub struct Images {
+pub struct ImageBuilder {
     /// The object.
     pub uid: Uid,
     /// The target epoch.
@@ -99,10 +99,10 @@ pub struct Images {
     last: Option<(BTreeSet<Hash>, Document)>,
 }
 
-impl Images {
+impl ImageBuilder {
     /// Starts from the images among `changes`. Changes written in the epoch itself are skipped, because no late change
     /// can depend on them.
-    pub fn new(uid: Uid, epoch: Arc<Epoch>, changes: &[Kept]) -> Self {
+    pub fn new(uid: Uid, epoch: Arc<Epoch>, changes: &[StoredChange]) -> Self {
         let chunks = BTreeMap::from([(epoch.name.hash, epoch.chunk.clone())]);
         let mut images = Self { uid, epoch, by_serial: BTreeMap::new(), chunks, last: None };
         for kept in changes.iter().filter(|kept| kept.image.is_some()) {
@@ -114,7 +114,7 @@ impl Images {
     }
 
     /// Returns whether this builder is for the given object and epoch, and knows all the images among `changes`.
-    pub fn fits(&self, uid: Uid, epoch: &Epoch, changes: &[Kept]) -> bool {
+    pub fn fits(&self, uid: Uid, epoch: &Epoch, changes: &[StoredChange]) -> bool {
         let images = changes.iter().filter(|kept| kept.image.is_some()).count();
         self.uid == uid && Arc::ptr_eq(&self.epoch.record, &epoch.record) && self.chunks.len() == images + 1
     }
@@ -129,13 +129,13 @@ impl Images {
     ///
     /// # Errors
     /// [`ImageError`] if the change cannot be rebased.
-    pub fn image(&mut self, found: &Found) -> Result<Chunk, NoImage> {
-        let delta = found.chunk.delta().map_err(|_| NoImage::Unreadable)?;
+    pub fn image(&mut self, found: &ChangeRecord) -> Result<Chunk, ImageError> {
+        let delta = found.chunk.delta().map_err(|_| ImageError::Unreadable)?;
         let closure = self.closure(self.parents(found)?);
         let mut document = self.document(&closure);
         let actor = Actor::of_image(self.uid, self.epoch.name, &found.record);
         let written = document.write_once(&actor, delta);
-        let chunk = Chunk::read(&written.chunk).map_err(|_| NoImage::Unreadable)?;
+        let chunk = Chunk::read(&written.chunk).map_err(|_| ImageError::Unreadable)?;
         let mut inside = closure;
         inside.insert(chunk.hash());
         self.last = Some((inside, document));
@@ -143,19 +143,19 @@ impl Images {
     }
 
     /// Returns the image's parents besides the base change: the images of the change's uncovered parents.
-    fn parents(&self, found: &Found) -> Result<Vec<Hash>, NoImage> {
+    fn parents(&self, found: &ChangeRecord) -> Result<Vec<Hash>, ImageError> {
         let Some(parents) = &found.parents else {
             // Older versions list only parent hashes, whose coverage cannot be determined.
             let first = found.chunk.parents().next().is_none();
-            return if first { Ok(Vec::new()) } else { Err(NoImage::TooLate) };
+            return if first { Ok(Vec::new()) } else { Err(ImageError::TooLate) };
         };
         let mut hashes = Vec::new();
         for parent in parents {
             match (self.epoch.judge(*parent), self.by_serial.get(parent)) {
-                (Judged::Decided, _) => {}
+                (Coverage::Decided, _) => {}
                 (_, Some(hash)) => hashes.push(*hash),
-                (Judged::Late, None) => return Err(NoImage::Missing),
-                (Judged::TooLate, None) => return Err(NoImage::TooLate),
+                (Coverage::Late, None) => return Err(ImageError::Missing),
+                (Coverage::TooLate, None) => return Err(ImageError::TooLate),
             }
         }
         Ok(hashes)

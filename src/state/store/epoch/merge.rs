@@ -10,17 +10,17 @@ use skein_base::ids::{NodeId, Uid};
 use crate::store::conflicts::settle;
 use crate::store::document::{Chunk, DocumentError};
 use crate::store::intake::{MergeError, Merged};
-use crate::store::parts::{Kept, Object, Parts, to_json};
+use crate::store::parts::{StoredChange, Object, Parts, to_json};
 use crate::store::record::Record;
 use crate::store::state::Store;
 
 use super::assemble::assemble;
 use super::begin::begin;
-use super::decision::{Epoch, Judged, MAX_EPOCH, Serial};
-use super::images::{Found, NoImage};
+use super::decision::{Epoch, Coverage, MAX_EPOCH, Serial};
+use super::images::{ChangeRecord, ImageError};
 
 /// The way an incoming change fits into an object's history.
-pub(in crate::store) enum Place {
+pub(in crate::store) enum Placement {
     /// The current epoch already covers the change.
     Known,
     /// A dependency has not arrived yet.
@@ -35,34 +35,34 @@ pub(in crate::store) enum Place {
 
 impl Store {
     /// Returns whether a record is among an object's stored changes.
-    pub(in crate::store) fn has_change(&self, uid: Uid, found: &Found) -> bool {
+    pub(in crate::store) fn has_change(&self, uid: Uid, found: &ChangeRecord) -> bool {
         let written = found.chunk.hash();
-        let is = |kept: &Kept| kept.written() == written && kept.record == found.record;
+        let is = |kept: &StoredChange| kept.written() == written && kept.record == found.record;
         self.objects.get(&uid).is_some_and(|object| object.changes.iter().any(is))
     }
 
     /// Determines the placement of a change that is not stored yet.
-    pub(in crate::store) fn place(&mut self, uid: Uid, found: &Found) -> Result<Place, MergeError> {
+    pub(in crate::store) fn place(&mut self, uid: Uid, found: &ChangeRecord) -> Result<Placement, MergeError> {
         let Some(object) = self.objects.get(&uid) else {
             // The object is unknown, so only its first change can be applied.
             let first = found.base.is_none() && found.chunk.parents().next().is_none();
-            return Ok(if first { Place::Own } else { Place::Waits });
+            return Ok(if first { Placement::Own } else { Placement::Waits });
         };
         let epoch = object.epoch.clone();
         if found.base == epoch.as_ref().map(|epoch| epoch.name) {
             return Ok(place_of_own(object, found));
         }
-        let Some(epoch) = epoch.filter(|epoch| found.base < Some(epoch.name)) else { return Ok(Place::Waits) };
+        let Some(epoch) = epoch.filter(|epoch| found.base < Some(epoch.name)) else { return Ok(Placement::Waits) };
         match epoch.judge(found.serial) {
-            Judged::Decided => return Ok(Place::Known),
-            Judged::TooLate => return Err(self.too_late(uid, found.serial.author)),
-            Judged::Late => {}
+            Coverage::Decided => return Ok(Placement::Known),
+            Coverage::TooLate => return Err(self.too_late(uid, found.serial.author)),
+            Coverage::Late => {}
         }
         match self.epochs.images(uid, epoch, &object.changes).image(found) {
-            Ok(image) => Ok(Place::Late(Box::new(image))),
-            Err(NoImage::Missing) => Ok(Place::Waits),
-            Err(NoImage::TooLate) => Err(self.too_late(uid, found.serial.author)),
-            Err(NoImage::Unreadable) => {
+            Ok(image) => Ok(Placement::Late(Box::new(image))),
+            Err(ImageError::Missing) => Ok(Placement::Waits),
+            Err(ImageError::TooLate) => Err(self.too_late(uid, found.serial.author)),
+            Err(ImageError::Unreadable) => {
                 let source = DocumentError::Unreadable("unreadable operation".into());
                 Err(MergeError::Document { uid, source })
             }
@@ -119,9 +119,9 @@ impl Store {
         if object.epoch.as_ref().map(|e| e.name.hash) != epoch.decision.former {
             return false;
         }
-        let held: BTreeSet<Serial> = object.changes.iter().map(Kept::serial).collect();
+        let held: BTreeSet<Serial> = object.changes.iter().map(StoredChange::serial).collect();
         let counts = |serial: Serial| {
-            let before = object.epoch.as_ref().is_some_and(|e| e.judge(serial) == Judged::Decided);
+            let before = object.epoch.as_ref().is_some_and(|e| e.judge(serial) == Coverage::Decided);
             before || held.contains(&serial)
         };
         let last = |((author, incarnation), (seq, _)): (&(NodeId, u64), &(u64, u64))| {
@@ -130,8 +130,8 @@ impl Store {
         if !epoch.decision.clock.runs.iter().all(last) {
             return false;
         }
-        let decided: Vec<Kept> =
-            object.changes.iter().filter(|k| epoch.judge(k.serial()) == Judged::Decided).cloned().collect();
+        let decided: Vec<StoredChange> =
+            object.changes.iter().filter(|k| epoch.judge(k.serial()) == Coverage::Decided).cloned().collect();
         let Some(begun) = begin(uid, epoch.name.number, object.epoch.as_deref(), &decided) else { return true };
         begun.chunk != epoch.chunk.bytes()
             || begun.heads != epoch.decision.heads
@@ -178,12 +178,12 @@ impl Store {
         let mut records: Vec<Record> = raws.filter_map(|raw| Record::read(Arc::clone(raw)).ok()).collect();
         records.extend(more);
         epochs.extend(records.iter().filter_map(|record| Epoch::of(record)?.1.ok()));
-        let found = |record: Record| Some((Found::of(&record)?.ok()?, record));
-        let (found, records): (Vec<Found>, Vec<Record>) = records.into_iter().filter_map(found).unzip();
+        let found = |record: Record| Some((ChangeRecord::of(&record)?.ok()?, record));
+        let (found, records): (Vec<ChangeRecord>, Vec<Record>) = records.into_iter().filter_map(found).unzip();
         let mut made = assemble(uid, epochs, &found);
         for (at, why) in made.left {
             match why {
-                NoImage::Missing | NoImage::Unreadable => {
+                ImageError::Missing | ImageError::Unreadable => {
                     // Retain the record so that it keeps waiting after a restart.
                     made.former.push(Arc::clone(&records[at].raw));
                     self.waiting.push(uid, records[at].clone());
@@ -193,7 +193,7 @@ impl Store {
                         self.begin_another_run(records[at].incarnation);
                     }
                 }
-                NoImage::TooLate => {
+                ImageError::TooLate => {
                     self.too_late(uid, records[at].author);
                 }
             }
@@ -232,25 +232,25 @@ impl Store {
 
 /// Determines the placement of a change from the current epoch. The record's list of parents must be accurate, because
 /// rebasing relies on it if the change turns out to be late.
-fn place_of_own(object: &Object, found: &Found) -> Place {
+fn place_of_own(object: &Object, found: &ChangeRecord) -> Placement {
     let written = found.chunk.hash();
     if object.changes.iter().any(|kept| kept.hash == written) {
-        return Place::Again;
+        return Placement::Again;
     }
     let mut right: BTreeSet<Serial> = BTreeSet::new();
     for parent in found.chunk.parents() {
-        let records: Vec<Serial> = object.changes.iter().filter(|kept| kept.hash == parent).map(Kept::serial).collect();
+        let records: Vec<Serial> = object.changes.iter().filter(|kept| kept.hash == parent).map(StoredChange::serial).collect();
         match object.epoch.as_ref().filter(|epoch| epoch.begins_with(parent)) {
             Some(epoch) => right.extend(&epoch.decision.heads),
-            None if records.is_empty() => return Place::Waits,
+            None if records.is_empty() => return Placement::Waits,
             None => {}
         }
         let said = |serial: &Serial| found.parents.as_ref().is_none_or(|parents| parents.contains(serial));
         if !records.is_empty() && !records.iter().any(said) {
-            return Place::Waits;
+            return Placement::Waits;
         }
         right.extend(records);
     }
     let so = found.parents.iter().flatten().all(|parent| right.contains(parent));
-    if so { Place::Own } else { Place::Waits }
+    if so { Placement::Own } else { Placement::Waits }
 }

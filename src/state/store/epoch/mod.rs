@@ -29,8 +29,8 @@ mod merge;
 mod pending;
 
 pub(super) use assemble::assemble;
-pub use cut::Overgrown;
-pub use decision::{Clock, Decision, Epoch, Judged, MAX_EPOCH, MAX_RUNS, Name, Serial};
-pub(super) use images::{Found, NoImage};
-pub(super) use merge::Place;
-pub(super) use pending::Pending;
+pub use cut::CompactionCandidate;
+pub use decision::{VectorClock, EpochDecision, Epoch, Coverage, MAX_EPOCH, MAX_RUNS, EpochName, Serial};
+pub(super) use images::{ChangeRecord, ImageError};
+pub(super) use merge::Placement;
+pub(super) use pending::EpochState;

@@ -6,25 +6,25 @@ use std::sync::Arc;
 use skein_base::ids::Uid;
 
 use crate::store::document::Chunk;
-use crate::store::parts::Kept;
+use crate::store::parts::StoredChange;
 
 use super::decision::{Epoch, Serial};
-use super::images::Images;
+use super::images::ImageBuilder;
 
 /// In-progress epoch state.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Pending {
+pub(in crate::store) struct EpochState {
     /// The image builder of the object that most recently received a late change.
-    images: Option<Images>,
+    images: Option<ImageBuilder>,
     /// The highest rejected epoch number for each object that received an invalid decision.
     refused: BTreeMap<Uid, u64>,
 }
 
-impl Pending {
+impl EpochState {
     /// Returns an image builder for an object with these changes, reusing the cached one if it matches.
-    pub(super) fn images(&mut self, uid: Uid, epoch: Arc<Epoch>, changes: &[Kept]) -> &mut Images {
+    pub(super) fn images(&mut self, uid: Uid, epoch: Arc<Epoch>, changes: &[StoredChange]) -> &mut ImageBuilder {
         self.images.take_if(|images| !images.fits(uid, &epoch, changes));
-        self.images.get_or_insert_with(|| Images::new(uid, epoch, changes))
+        self.images.get_or_insert_with(|| ImageBuilder::new(uid, epoch, changes))
     }
 
     /// Records that the most recently computed image was applied to its document.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use skein_base::ids::Uid;
 
 use crate::store::document::{Actor, Chunk, Document, DocumentError, Hash};
-use crate::store::epoch::{Found, Serial};
-use crate::store::parts::{Birth, Kept, spec_changes};
+use crate::store::epoch::{ChangeRecord, Serial};
+use crate::store::parts::{Birth, StoredChange, spec_changes};
 use crate::store::record::{Body, Record};
 use crate::store::state::Store;
 
@@ -24,16 +24,16 @@ pub(in crate::store) type Rank = (bool, Hash);
 pub(in crate::store) const FIXED: Rank = (false, [0; 32]);
 
 /// Returns the rank of a change in the epoch that it was written in.
-pub(in crate::store) fn rank_of(found: &Found) -> Rank {
+pub(in crate::store) fn rank_of(found: &ChangeRecord) -> Rank {
     let Serial { author, incarnation, .. } = found.serial;
     (found.chunk.actor() != Actor::new(author, incarnation), found.chunk.hash())
 }
 
-fn rank_of_kept(kept: &Kept) -> Option<Rank> {
+fn rank_of_kept(kept: &StoredChange) -> Option<Rank> {
     if kept.image.is_some() {
         return Some(FIXED);
     }
-    Some(rank_of(&Found::of(&Record::read(Arc::clone(&kept.record)).ok()?)?.ok()?))
+    Some(rank_of(&ChangeRecord::of(&Record::read(Arc::clone(&kept.record)).ok()?)?.ok()?))
 }
 
 /// Lists the changes that are `misnamed` or lose to another with the same sequence number, and their descendants. A
@@ -72,7 +72,7 @@ impl Store {
     pub(super) fn merged_document(
         &mut self,
         uid: Uid,
-        found: &Found,
+        found: &ChangeRecord,
         image: Option<&Chunk>,
     ) -> Result<(Document, Document), DocumentError> {
         let chunk = image.unwrap_or(&found.chunk).clone();
@@ -121,7 +121,7 @@ impl Store {
         self.release(uid);
         self.epochs.forget_images();
         let Some(object) = self.objects.get_mut(&uid) else { return };
-        let (evicted, kept): (Vec<Kept>, Vec<Kept>) =
+        let (evicted, kept): (Vec<StoredChange>, Vec<StoredChange>) =
             std::mem::take(&mut object.changes).into_iter().partition(|kept| gone.contains(&kept.hash));
         object.changes = kept;
         let births = object.changes.iter().filter_map(|kept| match Record::read(Arc::clone(&kept.record)).ok()?.body {

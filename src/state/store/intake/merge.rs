@@ -18,14 +18,14 @@ use skein_object::Key;
 
 use crate::store::conflicts::settle;
 use crate::store::document::DocumentError;
-use crate::store::epoch::{Found, Place};
-use crate::store::parts::{Birth, Mark, Object, Parts, Register, Slot, Stamp, ClientField, to_json};
+use crate::store::epoch::{ChangeRecord, Placement};
+use crate::store::parts::{Birth, DeletionMark, Object, Parts, Register, Slot, Stamp, ClientField, to_json};
 use crate::store::record::{Body, Record, Verified, bounds};
 use crate::store::state::Store;
 use crate::store::tombstones::Tombstone;
-use crate::store::view::What;
+use crate::store::view::PublishAction;
 
-use super::rename::Naming;
+use super::rename::RenameOutcome;
 
 /// The outcome of merging a peer's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,7 +187,7 @@ impl Store {
 
     fn merge_change(&mut self, uid: Uid, record: Record) -> Result<Merged, MergeError> {
         let refused = |source| MergeError::Document { uid, source };
-        let Some(found) = Found::of_peer(&record) else { return Ok(Merged::Known) };
+        let Some(found) = ChangeRecord::of_peer(&record) else { return Ok(Merged::Known) };
         let found = found.map_err(refused)?;
         let birth = found.birth.clone();
         if birth.is_none() && found.chunk.parents().next().is_none() {
@@ -204,26 +204,26 @@ impl Store {
         {
             let (known, given) = (object.working.birth.key.clone(), birth.key.clone());
             match self.give_name(uid, &found, birth) {
-                Naming::Refused => return Err(MergeError::Name { uid, known, given }),
-                Naming::Waits => {
+                RenameOutcome::Refused => return Err(MergeError::Name { uid, known, given }),
+                RenameOutcome::Waits => {
                     self.waiting.push(uid, record);
                     return Ok(Merged::Waiting { uid });
                 }
-                Naming::Taken => {}
+                RenameOutcome::Taken => {}
             }
         }
         let image = match self.place(uid, &found)? {
-            Place::Known => return Ok(Merged::Known),
-            Place::Waits => {
+            Placement::Known => return Ok(Merged::Known),
+            Placement::Waits => {
                 self.waiting.push(uid, record);
                 return Ok(Merged::Waiting { uid });
             }
-            Place::Again => {
+            Placement::Again => {
                 self.keep_again(uid, record);
                 return Ok(Merged::New);
             }
-            Place::Own => None,
-            Place::Late(image) => Some(*image),
+            Placement::Own => None,
+            Placement::Late(image) => Some(*image),
         };
         let (document, merged) = self.merged_document(uid, &found, image.as_ref()).map_err(refused)?;
         let born = !self.objects.contains_key(&uid);
@@ -268,7 +268,7 @@ impl Store {
         object.working = after.clone();
         let finished = self.is_finished(&after);
         let held = after.mark.as_ref().is_some_and(|mark| !mark.finalizers.is_empty());
-        self.then_show_merged(&key, What::Parts { uid, parts: Box::new(after), asks });
+        self.then_show_merged(&key, PublishAction::Parts { uid, parts: Box::new(after), asks });
         if finished && held {
             // The finalizers may have been removed, or may not have arrived yet. The leader decides after syncing with
             // all members.
@@ -311,7 +311,7 @@ impl Store {
                 object.working.gone = true;
                 object.pending += 1;
             }
-            self.then_show_merged(&key, What::Parts { uid, parts: Box::new(after), asks: true });
+            self.then_show_merged(&key, PublishAction::Parts { uid, parts: Box::new(after), asks: true });
         }
         Merged::New
     }
@@ -426,7 +426,7 @@ pub(in crate::store) fn merge_client_status(
 }
 
 /// Merges `mark` into the object's deletion mark.
-pub(in crate::store) fn merge_mark(after: &mut Parts, mark: &Mark) {
+pub(in crate::store) fn merge_mark(after: &mut Parts, mark: &DeletionMark) {
     let merged = after.mark.as_ref().map_or_else(|| mark.clone(), |known| known.and(mark));
     after.mark = Some(Arc::new(merged));
 }

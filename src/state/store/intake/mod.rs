@@ -28,4 +28,4 @@ pub(super) use merge::{elder, merge_mark, merge_client_status};
 pub(super) use quarantine::Quarantine;
 pub use quarantine::Quarantined;
 pub(super) use rename::named;
-pub(super) use waiting::Waiting;
+pub(super) use waiting::WaitQueue;

@@ -15,11 +15,11 @@ use skein_object::Key;
 
 use crate::store::change::uid;
 use crate::store::document::{Document, Hash};
-use crate::store::epoch::Found;
+use crate::store::epoch::ChangeRecord;
 use crate::store::parts::{Birth, to_json};
 use crate::store::record::Record;
 use crate::store::state::Store;
-use crate::store::view::What;
+use crate::store::view::PublishAction;
 
 /// The sort key among births of one uid. The lowest wins.
 type Rank<'a> = (bool, Wall, u64, Option<Uid>, Option<Uid>, &'a Key);
@@ -44,7 +44,7 @@ pub(in crate::store) fn named(uid: Uid, births: &[(Hash, Birth)]) -> (Option<&Bi
 }
 
 /// The outcome of a change that gives an object a different name.
-pub(super) enum Naming {
+pub(super) enum RenameOutcome {
     /// The object keeps its name.
     Refused,
     /// A dependency of the change has not arrived yet.
@@ -55,20 +55,20 @@ pub(super) enum Naming {
 
 impl Store {
     /// Handles a change that gives an object a different name.
-    pub(super) fn give_name(&mut self, uid: Uid, found: &Found, birth: &Birth) -> Naming {
-        let (Some(object), chunk) = (self.objects.get(&uid), &found.chunk) else { return Naming::Taken };
+    pub(super) fn give_name(&mut self, uid: Uid, found: &ChangeRecord, birth: &Birth) -> RenameOutcome {
+        let (Some(object), chunk) = (self.objects.get(&uid), &found.chunk) else { return RenameOutcome::Taken };
         if !self.has_better_name(uid, birth) || found.base.is_some() {
-            return Naming::Refused;
+            return RenameOutcome::Refused;
         }
         if !chunk.parents().all(|parent| object.changes.iter().any(|kept| kept.hash == parent)) {
-            return Naming::Waits;
+            return RenameOutcome::Waits;
         }
         // A change that depends on changes it would evict would be evicted with them.
         if chunk.parents().next().is_some() || Document::default().merged(chunk.clone()).is_err() {
-            return Naming::Refused;
+            return RenameOutcome::Refused;
         }
         self.rename(uid, birth);
-        Naming::Taken
+        RenameOutcome::Taken
     }
 
     /// Returns whether `birth` wins over the object's current one.
@@ -95,7 +95,7 @@ impl Store {
         (object.shown, object.pending) = (None, 0);
         self.take_name(&former, uid);
         self.register_birth(uid, birth);
-        self.then_show_merged(&former, What::Reveal);
+        self.then_show_merged(&former, PublishAction::Reveal);
         for record in gone.into_iter().filter_map(|kept| Record::read(kept.record).ok()) {
             self.refuse_change(&record, "it or one of its dependencies gives the object the wrong name");
         }

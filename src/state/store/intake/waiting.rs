@@ -14,14 +14,14 @@ pub const MAX_WAITING_BYTES: usize = 16 << 20;
 /// The waiting records. When the buffer is full the oldest are dropped, and the next anti-entropy session fetches them
 /// again.
 #[derive(Debug, Default)]
-pub struct Waiting {
+pub struct WaitQueue {
     by_object: BTreeMap<Uid, VecDeque<(u64, Record)>>,
     oldest: BTreeMap<u64, Uid>,
     bytes: usize,
     serial: u64,
 }
 
-impl Waiting {
+impl WaitQueue {
     /// Adds a record unless it is already waiting.
     pub fn push(&mut self, uid: Uid, record: Record) {
         let queue = self.by_object.entry(uid).or_default();

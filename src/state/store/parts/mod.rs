@@ -19,10 +19,10 @@ mod small;
 pub(super) mod status;
 
 pub(super) use clock::HybridClock;
-pub(super) use names::Names;
-pub use object::{Birth, Mark};
-pub(super) use object::{Image, Kept, Object, Parts, spec_changes, to_json};
+pub(super) use names::NameIndex;
+pub use object::{Birth, DeletionMark};
+pub(super) use object::{Image, StoredChange, Object, Parts, spec_changes, to_json};
 pub use register::Slot;
 pub(super) use register::{Register, Stamp, ClientField};
 pub(super) use render::{intent_of, observation, phase, render};
-pub(super) use status::{Layer, by_part, joined, novel};
+pub(super) use status::{StatusLayer, by_part, joined, novel};

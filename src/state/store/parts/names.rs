@@ -10,9 +10,9 @@ use super::small::SmallMap;
 
 /// The uids at each key, including hidden and terminating objects. Keys without an object have no entry.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Names(BTreeMap<Key, SmallMap<Uid, ()>>);
+pub(in crate::store) struct NameIndex(BTreeMap<Key, SmallMap<Uid, ()>>);
 
-impl Names {
+impl NameIndex {
     /// Adds an object at `key`. Returns whether another object has the same key.
     pub fn add(&mut self, key: &Key, uid: Uid) -> bool {
         let namesakes = self.0.entry(key.clone()).or_default();

@@ -35,7 +35,7 @@ pub struct Birth {
 /// Marks an object for deletion. Two marks merge into the earlier time, the shorter grace period and the intersection
 /// of their finalizers, so a deletion is never postponed and finalizers only shrink.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct DeletionMark {
     /// `metadata.deletionTimestamp` in seconds since the Unix epoch.
     pub at: i64,
     /// `metadata.deletionGracePeriodSeconds`.
@@ -44,7 +44,7 @@ pub struct Mark {
     pub finalizers: BTreeSet<String>,
 }
 
-impl Mark {
+impl DeletionMark {
     /// Merges two marks.
     #[must_use]
     pub fn and(&self, other: &Self) -> Self {
@@ -61,14 +61,14 @@ impl Mark {
 
 /// A deletion mark and its record.
 #[derive(Clone, Debug)]
-pub struct KeptMark {
+pub struct StoredMark {
     /// The mark.
-    pub mark: Mark,
+    pub mark: DeletionMark,
     /// The signed record.
     pub record: Arc<[u8]>,
 }
 
-impl KeptMark {
+impl StoredMark {
     /// Returns whether `other` is redundant next to this mark. For equal marks, the smaller record is kept.
     fn covers(&self, other: &Self) -> bool {
         self.mark.and(&other.mark) == self.mark && (self.mark != other.mark || self.record <= other.record)
@@ -85,7 +85,7 @@ pub struct Parts {
     /// The number of changes that touched the spec.
     pub spec_changes: u64,
     /// The deletion mark, if the object is being deleted.
-    pub mark: Option<Arc<Mark>>,
+    pub mark: Option<Arc<DeletionMark>>,
     /// The decision registers.
     pub registers: Arc<SmallMap<Slot, Register>>,
     /// The status written by clients, by field or condition type.
@@ -168,7 +168,7 @@ impl Parts {
 
 /// A stored change of an object's document.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct StoredChange {
     /// The hash in the document: that of the change, or of its image.
     pub hash: Hash,
     /// The signed record.
@@ -190,7 +190,7 @@ pub struct Image {
     pub chunk: Vec<u8>,
 }
 
-impl Kept {
+impl StoredChange {
     /// Returns the chunk that is in the document.
     pub fn in_document(&self) -> &[u8] {
         self.image.as_ref().map_or_else(|| &self.record[self.chunk.clone()], |image| &image.chunk)
@@ -208,7 +208,7 @@ impl Kept {
 }
 
 /// Counts the distinct changes that touch the spec. Several records may hold the same change.
-pub fn spec_changes(changes: &[Kept]) -> u64 {
+pub fn spec_changes(changes: &[StoredChange]) -> u64 {
     let specs: BTreeSet<Hash> = changes.iter().filter(|kept| kept.spec).map(|kept| kept.hash).collect();
     specs.len() as u64
 }
@@ -225,11 +225,11 @@ pub struct Object {
     /// The document's epoch, or `None` for the first.
     pub epoch: Option<Arc<Epoch>>,
     /// The document's changes in this epoch, parents before children.
-    pub changes: Vec<Kept>,
+    pub changes: Vec<StoredChange>,
     /// Records of the previous epoch, retained in case a competing decision wins. They are not replicated.
     pub former: Vec<Arc<[u8]>>,
     /// The deletion marks. Only those that no other mark covers are stored, so every node stores the same set.
-    pub marks: Vec<KeptMark>,
+    pub marks: Vec<StoredMark>,
     /// The status observed by each kubelet. Published immediately.
     pub observed: SmallMap<NodeId, Register>,
 }
@@ -250,7 +250,7 @@ impl Object {
     }
 
     /// Stores a change whose parents are already stored.
-    pub fn keep_change(&mut self, change: Kept) {
+    pub fn keep_change(&mut self, change: StoredChange) {
         if self.changes.len() < 4 {
             // Most objects have only one or two changes.
             self.changes.reserve_exact(1);
@@ -259,8 +259,8 @@ impl Object {
     }
 
     /// Stores a deletion mark. Returns the marks that it replaces, or `None` if it is redundant.
-    pub fn keep_mark(&mut self, mark: Mark, record: Arc<[u8]>) -> Option<Vec<KeptMark>> {
-        let new = KeptMark { mark, record };
+    pub fn keep_mark(&mut self, mark: DeletionMark, record: Arc<[u8]>) -> Option<Vec<StoredMark>> {
+        let new = StoredMark { mark, record };
         if self.marks.iter().any(|kept| kept.covers(&new)) {
             return None;
         }

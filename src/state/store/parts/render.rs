@@ -11,7 +11,7 @@ use crate::store::class;
 
 use super::object::{Object, Parts};
 use super::register::{Register, Slot};
-use super::status::{self, Layer};
+use super::status::{self, StatusLayer};
 
 /// Server-managed metadata fields, which are never part of the intent.
 const SERVER_FIELDS: &[&str] = &[
@@ -137,6 +137,6 @@ pub fn observation(object: &Object) -> Option<&Register> {
 
 /// Returns the effective `.status.phase`.
 pub fn phase(parts: &Parts, observed: Option<&Register>) -> Option<String> {
-    let status = status::compose(parts, &parts.intent(), observed, |layer| layer != Layer::Bound)?;
+    let status = status::compose(parts, &parts.intent(), observed, |layer| layer != StatusLayer::Bound)?;
     status.get("phase")?.as_str().map(str::to_owned)
 }

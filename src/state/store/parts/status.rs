@@ -20,7 +20,7 @@ type Fields = Map<String, Value>;
 
 /// The status layers, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Layer {
+pub enum StatusLayer {
     /// The status before any write.
     First,
     /// Status written by clients.
@@ -38,31 +38,31 @@ pub fn compose(
     parts: &Parts,
     intent: &Fields,
     observed: Option<&Register>,
-    wanted: impl Fn(Layer) -> bool,
+    wanted: impl Fn(StatusLayer) -> bool,
 ) -> Option<Fields> {
     let mut status: Option<Fields> = None;
-    let mut lay = |layer: Layer, over: Option<Value>| {
+    let mut lay = |layer: StatusLayer, over: Option<Value>| {
         if let (true, Some(Value::Object(over))) = (wanted(layer), over) {
             lay_over(status.get_or_insert_default(), over);
         }
     };
-    lay(Layer::First, class::first_status(parts.birth.key.kind));
+    lay(StatusLayer::First, class::first_status(parts.birth.key.kind));
     if *parts.birth.key.kind == kinds::CUSTOM_RESOURCE_DEFINITION {
         // Assume that a CRD's names are accepted until a conflict is found, so that it is served immediately.
         let spec = intent.get("spec").unwrap_or(&Value::Null);
-        lay(Layer::First, Some(custom::status(spec, &[], &parts.birth.created.to_string())));
+        lay(StatusLayer::First, Some(custom::status(spec, &[], &parts.birth.created.to_string())));
     }
-    lay(Layer::First, intent.get("status").cloned());
-    lay(Layer::Client, (!parts.client_status.is_empty()).then(|| client_fields(&parts.client_status)));
-    lay(Layer::Decided, parts.decided_status().and_then(|json| serde_json::from_slice(&json).ok()));
-    lay(Layer::Bound, parts.binding(intent).and_then(|(_, at)| at).map(|at| scheduled(&at)));
-    lay(Layer::Observed, observed.and_then(read));
+    lay(StatusLayer::First, intent.get("status").cloned());
+    lay(StatusLayer::Client, (!parts.client_status.is_empty()).then(|| client_fields(&parts.client_status)));
+    lay(StatusLayer::Decided, parts.decided_status().and_then(|json| serde_json::from_slice(&json).ok()));
+    lay(StatusLayer::Bound, parts.binding(intent).and_then(|(_, at)| at).map(|at| scheduled(&at)));
+    lay(StatusLayer::Observed, observed.and_then(read));
     if let Some(status) =
-        status.as_mut().filter(|_| wanted(Layer::Client) && observed.is_some() && !parts.client_status.is_empty())
+        status.as_mut().filter(|_| wanted(StatusLayer::Client) && observed.is_some() && !parts.client_status.is_empty())
     {
         shine_through(parts.birth.key.kind, &client_fields(&parts.client_status), status);
     }
-    if let Some(status) = status.as_mut().filter(|_| *parts.birth.key.kind == kinds::SERVICE && wanted(Layer::Client))
+    if let Some(status) = status.as_mut().filter(|_| *parts.birth.key.kind == kinds::SERVICE && wanted(StatusLayer::Client))
         && intent.get("spec").is_some_and(|spec| spec["type"] != "LoadBalancer")
     {
         forget_balancer(status);
@@ -109,7 +109,7 @@ fn extended(amounts: &Value, known: &Value) -> Fields {
 
 /// Selects the fields and conditions of `given` that a writer on layer `own` adds to the other layers.
 pub fn novel(
-    own: Layer,
+    own: StatusLayer,
     given: &Fields,
     parts: &Parts,
     intent: &Fields,
@@ -120,7 +120,7 @@ pub fn novel(
     let adds = |(part, value): (String, Value)| {
         let value = match above.get(&part) {
             None => Some(value).filter(|value| others.get(&part) != Some(value)),
-            Some(above) => shining(parts.birth.key.kind, &part, value, above).filter(|_| own == Layer::Client),
+            Some(above) => shining(parts.birth.key.kind, &part, value, above).filter(|_| own == StatusLayer::Client),
         };
         Some((part, value?))
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skein_base::ids::Uid;
 
-use crate::store::parts::{Mark, Object, Parts, Register};
+use crate::store::parts::{DeletionMark, Object, Parts, Register};
 use crate::store::record::{Record, RecordId};
 use crate::store::state::Store;
 
@@ -169,7 +169,7 @@ impl Store {
     }
 
     /// Stores a deletion mark for an object. Returns `false` if the mark is redundant.
-    pub(in crate::store) fn keep_mark(&mut self, uid: Uid, mark: Mark, record: &Arc<[u8]>) -> bool {
+    pub(in crate::store) fn keep_mark(&mut self, uid: Uid, mark: DeletionMark, record: &Arc<[u8]>) -> bool {
         let kept = self.objects.get_mut(&uid).and_then(|object| object.keep_mark(mark, Arc::clone(record)));
         self.held.remove_all(kept.iter().flatten().map(|replaced| &replaced.record));
         kept.is_some()

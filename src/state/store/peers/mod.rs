@@ -15,5 +15,5 @@ mod range;
 
 pub(super) use holdings::{visit_documents, visit_parts};
 pub use index::Index;
-pub(super) use news::Untold;
+pub(super) use news::PendingNews;
 pub use range::{PARTS, Range, Sum};

@@ -15,7 +15,7 @@ use crate::store::state::{News, Store};
 
 /// Local writes that have not been taken for broadcast yet.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Untold {
+pub(in crate::store) struct PendingNews {
     /// Records that must be durable before they are sent, with their batch, oldest first.
     durable: Vec<(PersistId, Arc<[u8]>)>,
     /// Objects with a new observation by this node's kubelet.
@@ -26,7 +26,7 @@ pub(in crate::store) struct Untold {
     passed: BTreeSet<Key>,
 }
 
-impl Untold {
+impl PendingNews {
     /// Takes the objects whose latest observation has not been handed to the disk yet.
     pub fn take_unwritten(&mut self) -> BTreeSet<Uid> {
         std::mem::take(&mut self.unwritten)

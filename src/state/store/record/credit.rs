@@ -8,7 +8,7 @@ use crate::store::change::Author;
 
 /// The requester and time of a change. All fields are `None` for changes written by older builds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Credit {
+pub struct Attribution {
     /// The time on the writing node's clock, in whole seconds.
     pub at: Option<Wall>,
     /// The role of the requester.
@@ -22,7 +22,7 @@ pub struct Credit {
 /// The wire form of [`Attribution`]: extra fields in a change's body, which older builds ignore.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 #[cbor(map)]
-pub(super) struct CreditBody {
+pub(super) struct AttributionBody {
     /// Seconds since the Unix epoch.
     #[n(10)]
     pub at: Option<i64>,
@@ -34,15 +34,15 @@ pub(super) struct CreditBody {
     pub node: Option<String>,
 }
 
-impl Credit {
-    pub(super) fn body(&self) -> CreditBody {
+impl Attribution {
+    pub(super) fn body(&self) -> AttributionBody {
         let number = |author| match author {
             Author::Client => 1,
             Author::Leader => 2,
             Author::Kubelet => 3,
             Author::Caretaker => 4,
         };
-        CreditBody {
+        AttributionBody {
             at: self.at.map(|at| at.0.div_euclid(1_000_000)),
             author: self.author.map(number),
             user: self.user.clone(),
@@ -50,7 +50,7 @@ impl Credit {
         }
     }
 
-    pub(super) fn of_body(body: CreditBody) -> Self {
+    pub(super) fn of_body(body: AttributionBody) -> Self {
         let author = |number| match number {
             1 => Some(Author::Client),
             2 => Some(Author::Leader),

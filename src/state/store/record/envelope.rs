@@ -15,11 +15,11 @@ use sha2::{Digest, Sha256};
 use skein_base::ids::{NodeId, Uid};
 use skein_object::Key;
 
-use crate::store::epoch::{Decision, Name, Serial};
-use crate::store::parts::{Birth, Mark, Slot};
+use crate::store::epoch::{EpochDecision, EpochName, Serial};
+use crate::store::parts::{Birth, DeletionMark, Slot};
 use crate::store::tombstones::Watermark;
 
-use super::credit::Credit;
+use super::credit::Attribution;
 use super::wire;
 
 /// Maximum size of a record, in bytes.
@@ -61,7 +61,7 @@ pub enum Body {
         /// The byte range of the change chunk in the record.
         chunk: Range<usize>,
         /// The epoch that the change was written in, or `None` for the first.
-        base: Option<Name>,
+        base: Option<EpochName>,
         /// The records that the change depends on, in any epoch. `None` if an older version wrote it.
         parents: Option<Vec<Serial>>,
     },
@@ -72,7 +72,7 @@ pub enum Body {
         /// The object's creation metadata.
         birth: Birth,
         /// The decision.
-        decision: Box<Decision>,
+        decision: Box<EpochDecision>,
     },
     /// A write to a register.
     Register {
@@ -99,7 +99,7 @@ pub enum Body {
         /// The object.
         uid: Uid,
         /// The mark.
-        mark: Mark,
+        mark: DeletionMark,
     },
     /// Deletes the object permanently.
     Tombstone {
@@ -245,7 +245,7 @@ pub struct RecordWriter {
     pub incarnation: u64,
     key: SigningKey,
     seq: u64,
-    credit: Credit,
+    credit: Attribution,
 }
 
 /// The input to [`RecordWriter::write`]: a [`Body`] that has not been encoded yet.
@@ -262,18 +262,18 @@ pub enum Draft<'a> {
         /// The change chunk.
         chunk: &'a [u8],
         /// The epoch that the change is written in.
-        base: Option<Name>,
+        base: Option<EpochName>,
         /// The records that the change depends on, if they are to be listed.
         parents: Option<&'a [Serial]>,
     },
     /// See [`Body::Epoch`]. The last field is the base change; the decision's `chunk` range is ignored.
-    Epoch(Uid, &'a Birth, &'a Decision, &'a [u8]),
+    Epoch(Uid, &'a Birth, &'a EpochDecision, &'a [u8]),
     /// See [`Body::Register`].
     Register(Uid, Slot, (u64, u64), &'a [u8]),
     /// Status fields written by a client. See [`Body::Told`].
     Told(Uid, u64, &'a [(String, Option<Arc<[u8]>>)]),
     /// See [`Body::Mark`].
-    Mark(Uid, &'a Mark),
+    Mark(Uid, &'a DeletionMark),
     /// See [`Body::Tombstone`].
     Tombstone(Uid, &'a Birth),
     /// See [`Body::Tombstone`]. For an object that lost its name to an older one.
@@ -295,11 +295,11 @@ pub enum Draft<'a> {
 impl RecordWriter {
     /// Creates the writer for a run.
     pub fn new(node: NodeId, incarnation: u64, key: SigningKey) -> Self {
-        Self { node, incarnation, key, seq: 0, credit: Credit::default() }
+        Self { node, incarnation, key, seq: 0, credit: Attribution::default() }
     }
 
     /// Sets the attribution of the changes written from now on.
-    pub fn set_credit(&mut self, credit: Credit) {
+    pub fn set_credit(&mut self, credit: Attribution) {
         self.credit = credit;
     }
 
@@ -388,7 +388,7 @@ impl Record {
     }
 
     /// Returns the attribution of a change record, or an empty one for other records.
-    pub fn credit(&self) -> Credit {
+    pub fn credit(&self) -> Attribution {
         let envelope = of_cbor::<Envelope<'_>>(&self.raw[..self.raw.len() - SIGNATURE_BYTES]);
         envelope.map(|envelope| wire::credit(envelope.kind, envelope.body)).unwrap_or_default()
     }

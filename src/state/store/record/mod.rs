@@ -17,7 +17,7 @@ mod outbox;
 mod wire;
 
 pub(super) use bounds::{MAX_FIELDS, MAX_FINALIZERS};
-pub use credit::Credit;
+pub use credit::Attribution;
 pub use envelope::{Body, Draft, MAX_RECORD_BYTES, Record, RecordError, RecordId, RecordWriter, Verified};
 pub(super) use envelope::{CONTEXT, of_cbor, to_cbor};
 pub(super) use outbox::Outbox;

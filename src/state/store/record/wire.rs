@@ -8,15 +8,15 @@ use minicbor::{Decode, Encode};
 
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Wall;
-use skein_object::custom::{self, Names};
+use skein_object::custom::{self, KindNames};
 use skein_object::{Key, Kind, kinds};
 
 use crate::store::class::{self, Class};
-use crate::store::epoch::{Clock, Decision, Name, Serial};
-use crate::store::parts::{Birth, Mark, Slot};
+use crate::store::epoch::{VectorClock, EpochDecision, EpochName, Serial};
+use crate::store::parts::{Birth, DeletionMark, Slot};
 use crate::store::tombstones::Watermark;
 
-use super::credit::{Credit, CreditBody};
+use super::credit::{Attribution, AttributionBody};
 use super::envelope::{Body, Draft, RecordError, RecordId, of_cbor, to_cbor};
 
 /// The record kind of a document change.
@@ -195,7 +195,7 @@ struct CeilingBody {
 
 #[derive(Encode, Decode)]
 #[cbor(map)]
-struct SealedBody {
+struct GcBatchBody {
     #[n(0)]
     number: u64,
     /// 16 bytes each.
@@ -255,10 +255,10 @@ struct EventBody<'a> {
 }
 
 /// Encodes a draft as the record kind and body of the record `serial`. `credit` is used only for changes.
-pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Credit, serial: Serial) -> (u8, Vec<u8>) {
+pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Attribution, serial: Serial) -> (u8, Vec<u8>) {
     match draft {
         Draft::Change { uid, birth, spec, chunk, base, parents } => {
-            let CreditBody { at, author, user, node } = credit.body();
+            let AttributionBody { at, author, user, node } = credit.body();
             let (uid, birth, base) = (uid.0, birth.map(birth_body), base.map(|name| name.hash));
             let parents = parents.map(|parents| parents.iter().map(|parent| serial_body(*parent, serial)).collect());
             (CHANGE, to_cbor(&ChangeBody { uid, birth, spec, chunk, base, parents, at, author, user, node }))
@@ -291,7 +291,7 @@ pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Credit, serial: Serial
             (7, to_cbor(&EventBody { uid: uid.0, group, plural, namespace, name, time, object }))
         }
         Draft::Sealed(number, uids) => {
-            (16, to_cbor(&SealedBody { number, uids: uids.iter().flat_map(|uid| uid.0).collect() }))
+            (16, to_cbor(&GcBatchBody { number, uids: uids.iter().flat_map(|uid| uid.0).collect() }))
         }
         Draft::Manifest(member, ids) => {
             (19, to_cbor(&ManifestBody { member: member.0, ids: ids.iter().flat_map(|id| id.0).collect() }))
@@ -322,7 +322,7 @@ pub(in crate::store) fn decode(
         CHANGE => {
             let b: ChangeBody<'_> = of_cbor(body)?;
             let birth = b.birth.map(birth).transpose()?;
-            let base = b.base.map(|hash| Name { number: epoch, hash });
+            let base = b.base.map(|hash| EpochName { number: epoch, hash });
             let parents = b.parents.map(|parents| parents.iter().map(|parent| parent.beside(serial)).collect());
             Body::Change { uid: Uid(b.uid), birth, spec: b.spec, chunk: place(b.chunk), base, parents }
         }
@@ -338,7 +338,7 @@ pub(in crate::store) fn decode(
         }
         4 => {
             let b: MarkBody = of_cbor(body)?;
-            let mark = Mark { at: b.at, grace: b.grace, finalizers: b.finalizers.into_iter().collect() };
+            let mark = DeletionMark { at: b.at, grace: b.grace, finalizers: b.finalizers.into_iter().collect() };
             Body::Mark { uid: Uid(b.uid), mark }
         }
         5 => {
@@ -360,7 +360,7 @@ pub(in crate::store) fn decode(
             Body::Epoch { uid: Uid(b.uid), decision: Box::new(decision(&b, epoch, chunk)), birth: birth(b.birth)? }
         }
         16 => {
-            let b: SealedBody = of_cbor(body)?;
+            let b: GcBatchBody = of_cbor(body)?;
             Body::Sealed { number: b.number, uids: sixteens(&b.uids)?.map(Uid).collect() }
         }
         17 => {
@@ -381,9 +381,9 @@ pub(in crate::store) fn decode(
 }
 
 /// Decodes the attribution from a record body of any kind.
-pub(in crate::store) fn credit(kind: u8, body: &[u8]) -> Credit {
-    let read = || of_cbor::<CreditBody>(body).ok();
-    (kind == CHANGE).then(read).flatten().map(Credit::of_body).unwrap_or_default()
+pub(in crate::store) fn credit(kind: u8, body: &[u8]) -> Attribution {
+    let read = || of_cbor::<AttributionBody>(body).ok();
+    (kind == CHANGE).then(read).flatten().map(Attribution::of_body).unwrap_or_default()
 }
 
 /// Rewrites a change body for re-signing. Adds the original node's name unless one is present, and drops the parent
@@ -416,7 +416,7 @@ impl SerialBody {
     }
 }
 
-fn epoch_body<'a>(uid: Uid, birth: &Birth, decision: &Decision, chunk: &'a [u8]) -> EpochBody<'a> {
+fn epoch_body<'a>(uid: Uid, birth: &Birth, decision: &EpochDecision, chunk: &'a [u8]) -> EpochBody<'a> {
     let run = |author: NodeId, incarnation, seq, watermark| RunBody { author: author.0, incarnation, seq, watermark };
     let clock = &decision.clock;
     EpochBody {
@@ -431,15 +431,15 @@ fn epoch_body<'a>(uid: Uid, birth: &Birth, decision: &Decision, chunk: &'a [u8])
     }
 }
 
-fn decision(b: &EpochBody<'_>, number: u64, chunk: std::ops::Range<usize>) -> Decision {
+fn decision(b: &EpochBody<'_>, number: u64, chunk: std::ops::Range<usize>) -> EpochDecision {
     let author = |run: &RunBody| NodeId(run.author);
     let seq = |run: &RunBody| run.seq.unwrap_or(0);
     let runs = b.runs.iter().map(|r| ((author(r), r.incarnation), (seq(r), r.watermark.unwrap_or(0))));
     let head = |head: &RunBody| Serial { author: author(head), incarnation: head.incarnation, seq: seq(head) };
     let ended = b.ended.iter().map(|run| (author(run), run.incarnation)).collect();
-    let clock = Clock { runs: runs.collect(), ended };
+    let clock = VectorClock { runs: runs.collect(), ended };
     let heads = b.heads.iter().map(head).collect();
-    Decision { number, former: b.former, heads, clock, generation: b.generation, chunk }
+    EpochDecision { number, former: b.former, heads, clock, generation: b.generation, chunk }
 }
 
 /// Splits bytes into 16-byte ids.
@@ -458,7 +458,7 @@ fn kind_of_birth(b: &BirthBody) -> Result<&'static Kind, RecordError> {
     let known = kind_of(&b.group, &b.plural);
     let (Err(unknown), Some(kind), Some(version)) = (&known, &b.kind, &b.version) else { return known };
     let (group, plural, namespaced) = (&b.group, &b.plural, !b.namespace.is_empty());
-    let names = Names { group, version, plural, kind, namespaced, subresources: &[] };
+    let names = KindNames { group, version, plural, kind, namespaced, subresources: &[] };
     custom::kind(names).ok_or_else(|| unknown.clone())
 }
 

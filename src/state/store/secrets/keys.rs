@@ -25,7 +25,7 @@ const MAX_VALUES_IN_BLOCKS: usize = 1_000;
 
 /// The keys for Secrets that one node holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Keys {
+pub struct SecretKeys {
     /// The cluster keys, from which every Secret's key is derived.
     pub whole: Vec<EncryptionKey>,
     /// The cluster key used for encryption. If `None`, Secrets are stored in plaintext.
@@ -39,7 +39,7 @@ pub struct Keys {
     pub pads: bool,
 }
 
-impl Keys {
+impl SecretKeys {
     /// Returns the name from which a Secret's key is derived.
     pub fn name_of(secret: &Key) -> String {
         format!("{}/{}", secret.namespace, secret.name)

@@ -26,16 +26,16 @@ use skein_base::time::Now;
 use skein_object::{Key, kinds};
 
 use super::change::{Author, Change, Precondition, Rejected, check_size};
-use super::epoch::Overgrown;
+use super::epoch::CompactionCandidate;
 use super::parts::{Object, Parts, render, to_json};
 use super::state::Store;
 
-pub use keys::Keys;
+pub use keys::SecretKeys;
 pub(super) use keys::ENCRYPTED_FIELD;
 
 /// The work that a Secret needs before an old cluster key can be destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Want {
+pub enum SecretTask {
     /// The values are stored in plaintext.
     Sealing,
     /// The history still contains plaintext values.
@@ -46,7 +46,7 @@ pub enum Want {
 
 impl Store {
     /// Replaces the node's keys and republishes the affected Secrets.
-    pub fn set_keys(&mut self, now: Now, keys: Keys) {
+    pub fn set_keys(&mut self, now: Now, keys: SecretKeys) {
         if keys != self.keys {
             self.advance(now);
             let mut affected = self.keys.named_beyond(&keys);
@@ -60,13 +60,13 @@ impl Store {
 
     /// Returns whether a worker's keys decrypt the durable state of every Secret that they were granted for.
     pub fn opens_all_granted(&self) -> bool {
-        self.keys.named_beyond(&Keys::default()).iter().all(|key| !self.snapshot.is_sealed(key))
+        self.keys.named_beyond(&SecretKeys::default()).iter().all(|key| !self.snapshot.is_sealed(key))
     }
 
     /// Returns whether this node is a worker with no key for a Secret. The Secret is then unpublished, so that a later
     /// pod waits for the key instead of starting with a stale value.
     pub(super) fn is_revoked(&self, secret: &Key) -> bool {
-        let name = Keys::name_of(secret);
+        let name = SecretKeys::name_of(secret);
         self.keys.is_partial && !self.keys.named.values().any(|names| names.contains_key(&name))
     }
 
@@ -77,7 +77,7 @@ impl Store {
     }
 
     /// Returns the work that a Secret needs, or `None` if it needs none or this node cannot decrypt it.
-    pub fn want_of(&self, uid: Uid) -> Option<Want> {
+    pub fn want_of(&self, uid: Uid) -> Option<SecretTask> {
         let object = self.objects.get(&uid).filter(|object| !object.working.gone)?;
         let (parts, mut intent) = (&object.working, object.working.intent());
         self.keys.current.as_ref()?;
@@ -85,12 +85,12 @@ impl Store {
             // A Secret that cannot be encrypted must not block a rotation or lose the values that are already
             // encrypted.
             if self.can_encrypt(uid, object) {
-                return Some(Want::Sealing);
+                return Some(SecretTask::Sealing);
             }
         } else if intent[ENCRYPTED_FIELD].as_u64().is_some_and(|clean_from| epoch_of(object) < clean_from) {
-            return Some(Want::Cutting);
+            return Some(SecretTask::Cutting);
         }
-        (!self.to_carry(parts, keys::in_use(&mut intent)).is_empty()).then_some(Want::Carrying)
+        (!self.to_carry(parts, keys::in_use(&mut intent)).is_empty()).then_some(SecretTask::Carrying)
     }
 
     /// Returns whether this node can decrypt a Secret, and the fully encrypted result still fits into a record.
@@ -110,7 +110,7 @@ impl Store {
         let (Some(want), Some(object)) = (self.want_of(uid), self.objects.get(&uid)) else { return };
         let parts = object.working.clone();
         match want {
-            Want::Sealing => {
+            SecretTask::Sealing => {
                 let when = Precondition { uid: Some(uid), revision: None };
                 let object = self.opened(&parts, render(uid, &parts, None));
                 let change = Change::Update { key: parts.birth.key.clone(), object, when };
@@ -118,12 +118,12 @@ impl Store {
                     tracing::debug!(%rejected, "failed to encrypt a Secret");
                 }
             }
-            Want::Cutting => match Overgrown::of(uid, object) {
+            SecretTask::Cutting => match CompactionCandidate::of(uid, object) {
                 Some(at) if at.changes == 0 => self.write_nothing(uid),
                 Some(at) => drop(self.cut(now, at) || self.join(uid)),
                 None => {}
             },
-            Want::Carrying => {
+            SecretTask::Carrying => {
                 let mut plan = self.plan_for(parts.birth.key.clone(), uid, object);
                 let fields = self.to_carry(&parts, keys::in_use(&mut parts.intent()));
                 self.plan_client_fields(&mut plan, fields);

@@ -1,6 +1,6 @@
 //! Custom resources are stored, replicated and merged without their CRD.
 
-use skein_object::custom::{self, Names};
+use skein_object::custom::{self, KindNames};
 use skein_object::kinds::Subresource;
 
 use super::merge::{exchange, pair};
@@ -10,7 +10,7 @@ use super::*;
 fn kind(version: &str) -> &'static Kind {
     let (group, plural, kind) = ("store.example.com", "widgets", "Widget");
     let subresources = &[Subresource::Status];
-    custom::kind(Names { group, version, plural, kind, namespaced: true, subresources }).unwrap()
+    custom::kind(KindNames { group, version, plural, kind, namespaced: true, subresources }).unwrap()
 }
 
 fn key() -> Key {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::super::document::{Actor, Document, Leaf};
-use super::super::epoch::{Clock, Decision, MAX_EPOCH, Serial};
+use super::super::epoch::{VectorClock, EpochDecision, MAX_EPOCH, Serial};
 use super::super::record::{Body, Draft, Record, RecordId, RecordWriter};
 use super::merge::pair;
 use super::*;
@@ -54,7 +54,7 @@ pub fn cut(rig: &mut Rig, name: &str) -> bool {
 
 fn cut_of(rig: &mut Rig, key: &Key) -> bool {
     let uid = rig.entry(key).uid;
-    let at = Overgrown::of(uid, &rig.store.objects[&uid]).unwrap();
+    let at = CompactionCandidate::of(uid, &rig.store.objects[&uid]).unwrap();
     let done = rig.store.cut(rig.now, at);
     rig.flush();
     done
@@ -308,12 +308,12 @@ fn lie(rig: &Rig, name: &str, number: u64, head: Serial, last: Serial) -> std::s
     let uid = rig.entry(&map_key(name)).uid;
     let object = &rig.store.objects[&uid];
     let former = object.epoch.as_ref().map(|epoch| epoch.name.hash);
-    let mut clock = Clock::default();
+    let mut clock = VectorClock::default();
     clock.raise(head, 0);
     clock.raise(last, 0);
     let delta = vec![("/data/k".to_owned(), Some(Leaf::Text("lie".into())))];
     let chunk = Document::default().write_once(&Actor::of_birth(uid, number, &[head]), delta).chunk;
-    let decision = Decision { number, former, heads: vec![head], clock, generation: 1, chunk: 0..0 };
+    let decision = EpochDecision { number, former, heads: vec![head], clock, generation: 1, chunk: 0..0 };
     let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
     record_writer.write(Draft::Epoch(uid, &object.working.birth, &decision, &chunk))
 }
@@ -497,7 +497,7 @@ fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
                     0 => drop(a.store.commit(a.now, Author::Client, Term(1), update(with_k(&a, n)))),
                     1 => {
                         let uid = a.entry(&map_key("x")).uid;
-                        let at = Overgrown::of(uid, &a.store.objects[&uid]).unwrap();
+                        let at = CompactionCandidate::of(uid, &a.store.objects[&uid]).unwrap();
                         a.store.cut(a.now, at);
                     }
                     _ => b.disk.clone().iter().for_each(|record| drop(a.merge(record))),

@@ -38,7 +38,7 @@ fn step(nodes: usize) -> impl Strategy<Value = Step> {
 
 struct World {
     nodes: Vec<Rig>,
-    notes: BTreeMap<usize, Overgrown>,
+    notes: BTreeMap<usize, CompactionCandidate>,
     /// The acknowledged writes that are never overwritten.
     written: Vec<(String, String)>,
     cuts: usize,
@@ -67,12 +67,12 @@ impl World {
         }
     }
 
-    fn note(&self, node: usize) -> Overgrown {
+    fn note(&self, node: usize) -> CompactionCandidate {
         let rig = &self.nodes[node];
         let uid = rig.entry(&map_key("x")).uid;
         let object = &rig.store.objects[&uid];
         let epoch = object.epoch.as_ref().map_or(1, |epoch| epoch.name.number);
-        Overgrown { uid, epoch, changes: object.changes.len() }
+        CompactionCandidate { uid, epoch, changes: object.changes.len() }
     }
 
     fn take(&mut self, step: Step) {

@@ -10,7 +10,7 @@ const CHECKS_PER_DAY: usize = 10;
 
 /// A cluster whose last node is offline from the first day to the last. Each day the leader and two other nodes are
 /// online and write; the rest return days later.
-struct Years {
+struct LongRun {
     nodes: Vec<Rig>,
     there: [usize; 3],
     days: usize,
@@ -21,7 +21,7 @@ struct Years {
     written: usize,
 }
 
-impl Years {
+impl LongRun {
     fn new(nodes: usize, objects: usize) -> Self {
         let mut first = Rig::new(1);
         for n in 0..objects {
@@ -155,7 +155,7 @@ fn persist(rig: &mut Rig) {
 /// Uses fewer objects than the long test below.
 #[test]
 fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
-    let mut years = Years::new(10, 10);
+    let mut years = LongRun::new(10, 10);
     (0..30).for_each(|_| years.day(50));
     let (more, written) = years.end();
     // 5 MB for 200 objects.
@@ -166,7 +166,7 @@ fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
 #[test]
 #[ignore = "long: 300,000 edits on ten nodes"]
 fn long_thirty_days_of_ten_nodes_take_little_more_than_their_objects() {
-    let mut years = Years::new(10, 200);
+    let mut years = LongRun::new(10, 200);
     (0..30).for_each(|_| years.day(50));
     let (more, _) = years.end();
     assert!(more < 5_000_000, "{more} bytes more");
@@ -175,7 +175,7 @@ fn long_thirty_days_of_ten_nodes_take_little_more_than_their_objects() {
 #[test]
 #[ignore = "long: 365,000 edits on ten nodes"]
 fn long_a_year_of_ten_nodes_takes_little_more_than_their_objects() {
-    let mut years = Years::new(10, 20);
+    let mut years = LongRun::new(10, 20);
     (0..365).for_each(|_| years.day(50));
     let (more, _) = years.end();
     assert!(more < 5_000_000, "{more} bytes more");

@@ -54,7 +54,7 @@ struct History {
     replicas: Vec<Replica>,
     counts: Counts,
     /// The leader and the compaction candidates as of the last full sync.
-    noted: (usize, Vec<Overgrown>),
+    noted: (usize, Vec<CompactionCandidate>),
 }
 
 impl History {
@@ -100,7 +100,7 @@ impl History {
     fn note(&mut self) {
         let leader = self.random.random_range(0..self.replicas.len());
         let objects = &self.replicas[leader].rig.store.objects;
-        self.noted = (leader, objects.iter().filter_map(|(uid, object)| Overgrown::of(*uid, object)).collect());
+        self.noted = (leader, objects.iter().filter_map(|(uid, object)| CompactionCandidate::of(*uid, object)).collect());
     }
 
     /// Has the leader compact a recorded history, whatever was written since the last full sync. The others learn of it

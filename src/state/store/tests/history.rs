@@ -8,7 +8,7 @@ use minicbor::Encoder;
 use skein_object::Key;
 
 use super::super::record::{Body, Draft, Record, RecordWriter};
-use super::super::{CannotUndo, Credit, Edit, restore, undo};
+use super::super::{UndoError, Attribution, Edit, restore, undo};
 use super::*;
 
 const ANN: &str = "ann";
@@ -48,7 +48,7 @@ fn history(rig: &mut Rig) -> Vec<Edit> {
     rig.store.history(&web()).unwrap()
 }
 
-fn try_undo(rig: &mut Rig, name: &str, force: bool) -> Result<Value, CannotUndo> {
+fn try_undo(rig: &mut Rig, name: &str, force: bool) -> Result<Value, UndoError> {
     let shown = rig.store.snapshot().get(&web()).unwrap().value();
     let edits = history(rig);
     undo(&web(), list_keys, &shown, &edits, name, force)
@@ -111,7 +111,7 @@ fn an_undone_change_leaves_what_came_after_it() {
     assert_eq!(wanted, shown, "nothing else is touched");
     by(&mut rig, "bob", Change::Update { key: web(), object: wanted, when: Precondition::default() });
     assert_eq!(history(&mut rig).len(), 4, "the undo is a new change");
-    assert_eq!(try_undo(&mut rig, &image, false), Err(CannotUndo::Nothing(image)));
+    assert_eq!(try_undo(&mut rig, &image, false), Err(UndoError::Nothing(image)));
 }
 
 #[test]
@@ -134,13 +134,13 @@ fn an_undo_is_refused_where_it_would_take_back_more_or_means_nothing() {
     edit(&mut rig, ANN, |o| o["spec"]["template"]["spec"]["containers"][0]["image"] = "web:3".into());
     let names: Vec<String> = history(&mut rig).iter().map(Edit::name).collect();
     let field = "spec.template.spec.containers[web].image".to_owned();
-    let touched = CannotUndo::Touched { field, later: names[3].clone() };
+    let touched = UndoError::Touched { field, later: names[3].clone() };
     assert_eq!(try_undo(&mut rig, &names[1], false), Err(touched));
     let forced = try_undo(&mut rig, &names[1], true).unwrap();
     assert_eq!(forced["spec"]["template"]["spec"]["containers"][0]["image"], "web:1");
-    assert_eq!(try_undo(&mut rig, &names[0], true), Err(CannotUndo::Birth(names[0].clone())));
-    assert_eq!(try_undo(&mut rig, "zz", true), Err(CannotUndo::Unknown("zz".into())));
-    assert_eq!(try_undo(&mut rig, "", true), Err(CannotUndo::Unknown(String::new())));
+    assert_eq!(try_undo(&mut rig, &names[0], true), Err(UndoError::Birth(names[0].clone())));
+    assert_eq!(try_undo(&mut rig, "zz", true), Err(UndoError::Unknown("zz".into())));
+    assert_eq!(try_undo(&mut rig, "", true), Err(UndoError::Unknown(String::new())));
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn what_a_newer_build_says_besides_survives_untouched() {
     assert!(other.disk.contains(&bytes) && other.store.records().any(|kept| kept == bytes));
     let listed = other.store.records_of(&other.store.record_ids().into_iter().collect());
     assert!(listed.iter().any(|kept| **kept == *bytes));
-    assert_eq!(other.store.history(&web()).unwrap().last().unwrap().credit, Credit::default());
+    assert_eq!(other.store.history(&web()).unwrap().last().unwrap().credit, Attribution::default());
 }
 
 fn pod(name: &str, more: Value) -> Value {

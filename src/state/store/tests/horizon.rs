@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use skein_base::ids::Uid;
 
 use super::super::record::RecordId;
-use super::super::tombstones::How;
+use super::super::tombstones::DisplacedKind;
 use super::epochs::{cut, set};
 use super::*;
 
@@ -429,7 +429,7 @@ fn the_disk_of_who_slept_too_long_does_not_bring_back_what_a_forgotten_tombstone
     let ids = awake.store.record_ids().into_iter().collect();
     let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
     let displaced = sleeper.store.rejoin(sleeper.now, cluster);
-    assert_eq!(displaced.iter().map(|d| d.how).collect::<Vec<_>>(), [How::Deleted]);
+    assert_eq!(displaced.iter().map(|d| d.how).collect::<Vec<_>>(), [DisplacedKind::Deleted]);
     sleeper.store.ack(1);
     sleeper.flush();
     assert!(!sleeper.store.is_too_old());
@@ -455,7 +455,7 @@ fn what_a_history_was_cut_to_meanwhile_is_nothing_that_the_sleeper_alone_had() {
     let ids = awake.store.record_ids().into_iter().collect();
     let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
     let displaced = sleeper.store.rejoin(sleeper.now, cluster);
-    let names: Vec<_> = displaced.iter().filter(|d| d.how != How::Deleted).map(|d| d.key.name.as_str()).collect();
+    let names: Vec<_> = displaced.iter().filter(|d| d.how != DisplacedKind::Deleted).map(|d| d.key.name.as_str()).collect();
     assert_eq!(names, ["z"], "the cluster has the changes that the decision covers");
 }
 

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use skein_base::ids::Uid;
 
 use super::super::document::{Actor, Chunk, Document, Leaf};
-use super::super::parts::{Birth, Mark, Slot};
+use super::super::parts::{Birth, DeletionMark, Slot};
 use super::super::record::{Draft, RecordWriter};
 use super::*;
 
@@ -38,12 +38,12 @@ fn correct(chunk: &mut [u8]) {
 }
 
 /// A member that signs arbitrary records.
-struct Mad {
+struct FaultyMember {
     actor: Actor,
     record_writer: RecordWriter,
 }
 
-impl Mad {
+impl FaultyMember {
     fn new(n: u8, incarnation: u64) -> Self {
         let config = config(n, incarnation);
         let actor = Actor::new(config.node, incarnation);
@@ -68,7 +68,7 @@ fn odd_birth(rig: &Rig) -> (Uid, Birth) {
 #[test]
 fn signed_garbage_neither_stops_a_node_nor_keeps_it_from_starting() {
     let mut a = Rig::new(1);
-    let mut mad = Mad::new(2, 1);
+    let mut mad = FaultyMember::new(2, 1);
     let mut random = StdRng::from_seed([7; 32]);
     let (uid, birth) = odd_birth(&a);
     let mut document = Document::default();
@@ -101,7 +101,7 @@ fn signed_garbage_neither_stops_a_node_nor_keeps_it_from_starting() {
 #[test]
 fn a_refused_record_is_named_and_not_asked_for_again() {
     let mut rig = Rig::new(1);
-    let (mut mad, mut other) = (Mad::new(2, 1), Mad::new(3, 1));
+    let (mut mad, mut other) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
     let (uid, birth) = odd_birth(&rig);
     let mut document = Document::default();
     let first = mad.write(&mut document, "/data/a", "first");
@@ -142,7 +142,7 @@ fn who_writes_in_anothers_name_gives_way_to_that_one() {
     let (uid, birth) = odd_birth(&Rig::new(1));
     for squatter_first in [true, false] {
         let mut rig = Rig::new(1);
-        let (mut owner, mut squatter) = (Mad::new(2, 1), Mad::new(3, 1));
+        let (mut owner, mut squatter) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
         let mut document = Document::default();
         let first = owner.write(&mut document, "/data/a", "first");
         rig.merge(&owner.sign(uid, Some(&birth), &first)).unwrap();
@@ -169,7 +169,7 @@ fn who_writes_in_anothers_name_gives_way_to_that_one() {
 #[test]
 fn a_user_goes_on_from_the_last_good_state_and_all_agree() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(3));
-    let mut mad = Mad::new(2, 1);
+    let mut mad = FaultyMember::new(2, 1);
     let (uid, birth) = odd_birth(&a);
     let mut document = Document::default();
     let first = mad.sign(uid, Some(&birth), &mad.write(&mut document, "/data/a", "first"));
@@ -191,7 +191,7 @@ fn a_user_goes_on_from_the_last_good_state_and_all_agree() {
 
 #[test]
 fn who_says_two_things_under_one_number_is_heard_alike_by_all() {
-    let mut mad = Mad::new(2, 1);
+    let mut mad = FaultyMember::new(2, 1);
     let rigs = || (Rig::new(1), Rig::new(3));
     let (uid, birth) = odd_birth(&rigs().0);
     let mut document = Document::default();
@@ -225,7 +225,7 @@ fn who_says_two_things_under_one_number_is_heard_alike_by_all() {
 #[test]
 fn a_value_that_is_nested_too_deep_to_be_read_again_is_refused() {
     let mut rig = Rig::new(1);
-    let mut mad = Mad::new(2, 1);
+    let mut mad = FaultyMember::new(2, 1);
     let uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     for depth in [100, 101, 120, 127, 128, 100_000] {
         let value = format!("{}{}", "{\"a\":".repeat(depth - 1) + "{", "}".repeat(depth));
@@ -243,7 +243,7 @@ fn a_value_that_is_nested_too_deep_to_be_read_again_is_refused() {
 #[test]
 fn numbers_cannot_be_driven_to_where_they_overflow() {
     let mut rig = Rig::new(1);
-    let mut mad = Mad::new(2, 1);
+    let mut mad = FaultyMember::new(2, 1);
     let (uid, birth) = odd_birth(&rig);
     let mut document = Document::default();
     let first = mad.write(&mut document, "/data/a", "first");
@@ -263,7 +263,7 @@ fn numbers_cannot_be_driven_to_where_they_overflow() {
 
 #[test]
 fn a_change_that_is_dear_to_apply_is_refused_and_none_of_ours_is() {
-    let mut mad = Mad::new(2, 1);
+    let mut mad = FaultyMember::new(2, 1);
     let (mut a, mut b) = (Rig::new(1), Rig::new(3));
     let (uid, birth) = odd_birth(&a);
     let put = |n: usize, text: &str| -> Vec<_> {
@@ -362,7 +362,7 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
             rig.merge(&record_writer.write(Draft::Told(uid, stamp.0, &fields))).unwrap();
             if i % 4 == 0 {
                 let finalizers = ["x".to_owned()].into();
-                let mark = Mark { at: i64::MIN, grace: Some(i64::MIN), finalizers };
+                let mark = DeletionMark { at: i64::MIN, grace: Some(i64::MIN), finalizers };
                 rig.merge(&record_writer.write(Draft::Mark(uid, &mark))).unwrap();
             }
             keys.push(key);
@@ -398,7 +398,7 @@ fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_co
     let namespace_uid = Rig::new(1);
     let (uid, younger) = odd_birth(&namespace_uid);
     let elder = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
-    let (mut mad, mut other) = (Mad::new(2, 1), Mad::new(3, 1));
+    let (mut mad, mut other) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
     let (mut one, mut two) = (Document::default(), Document::default());
     let records = [
         (mad.write(&mut one, "/data/a", "younger"), Some(&younger)),
@@ -452,7 +452,7 @@ fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
     let mut rig = Rig::new(1);
     let (uid, younger) = odd_birth(&rig);
     let elder = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
-    let mut mad = Mad::new(2, 1);
+    let mut mad = FaultyMember::new(2, 1);
     let (mut one, mut two) = (Document::default(), Document::default());
     let first = mad.write(&mut one, "/data/a", "younger");
     rig.merge(&mad.sign(uid, Some(&younger), &first)).unwrap();
@@ -461,7 +461,7 @@ fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
     else {
         panic!("expected a pending write")
     };
-    let mut other = Mad::new(3, 1);
+    let mut other = FaultyMember::new(3, 1);
     let chunk = other.write(&mut two, "/data/a", "elder");
     rig.merge(&other.sign(uid, Some(&elder), &chunk)).unwrap();
     assert!(rig.flush().iter().any(|(answered, _)| *answered == ticket));
@@ -475,7 +475,7 @@ fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
 fn a_namespace_does_not_lose_its_uid_to_an_older_birth_of_another_name() {
     let mut rig = Rig::new(1);
     let shop = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
-    let mut mad = Mad::new(2, 1);
+    let mut mad = FaultyMember::new(2, 1);
     let key = Key::cluster(&kinds::NAMESPACE, "trap");
     let birth = Birth { key, created: Wall(1), incarnation: 0, origin: None, namespace: None };
     let chunk = mad.write(&mut Document::default(), "/metadata/labels/a", "b");

@@ -20,8 +20,8 @@ fn secret(name: &str, data: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "namespace": "shop"}, "type": "Opaque", "data": data})
 }
 
-fn keys(cluster_keys: &[EncryptionKey]) -> Keys {
-    Keys { whole: cluster_keys.to_vec(), current: cluster_keys.last().map(EncryptionKey::id), ..Keys::default() }
+fn keys(cluster_keys: &[EncryptionKey]) -> SecretKeys {
+    SecretKeys { whole: cluster_keys.to_vec(), current: cluster_keys.last().map(EncryptionKey::id), ..SecretKeys::default() }
 }
 
 fn give(rig: &mut Rig, cluster_keys: &[EncryptionKey]) {
@@ -40,7 +40,7 @@ fn tend(rig: &mut Rig) {
 }
 
 /// Returns a Secret's `word` as seen by a store with these records and keys.
-fn found(records: &[Vec<u8>], keys: Keys, name: &str) -> Option<Value> {
+fn found(records: &[Vec<u8>], keys: SecretKeys, name: &str) -> Option<Value> {
     let (store, _) = Store::open_with(config(9, 1), keys, false, records.to_vec(), start());
     Some(store.snapshot().get(&key(name))?.value()["data"]["word"].take())
 }
@@ -59,7 +59,7 @@ fn who_is_given_one_secret_opens_no_other_and_changes_none_blindly() {
     b.take_all(&a);
     assert!(b.get(&key("mine")).is_none() && b.store.snapshot().is_sealed(&key("mine")));
     let named = [(FIRST.id(), [("shop/mine".to_owned(), FIRST.of("shop/mine"))].into())].into();
-    b.store.set_keys(b.now, Keys { named, ..Keys::default() });
+    b.store.set_keys(b.now, SecretKeys { named, ..SecretKeys::default() });
     assert_eq!((b.get(&key("mine")).unwrap()["data"]["word"].as_str(), b.get(&key("other"))), (Some(WORD), None));
     assert!(b.done(update(secret("other", &json!({})))).is_err());
 }
@@ -108,7 +108,7 @@ fn what_stood_in_clear_is_sealed_with_its_history() {
     let after = rig.get(&key("old")).unwrap();
     assert_eq!((&after["data"], &after["metadata"]["uid"]), (&before["data"], &before["metadata"]["uid"]));
     assert_eq!(
-        [Keys::default(), keys(&[FIRST])].map(|keys| found(&live(&rig), keys, "old")),
+        [SecretKeys::default(), keys(&[FIRST])].map(|keys| found(&live(&rig), keys, "old")),
         [None, Some(WORD.into())]
     );
 }

@@ -10,12 +10,12 @@ use super::*;
 const KAPP: &str = "kapp.k14s.io/original";
 
 fn give_padding(rig: &mut Rig, cluster_keys: &[EncryptionKey]) {
-    rig.store.set_keys(rig.now, Keys { pads: true, ..keys(cluster_keys) });
+    rig.store.set_keys(rig.now, SecretKeys { pads: true, ..keys(cluster_keys) });
 }
 
 fn rig(pads: bool) -> Rig {
     let mut rig = Rig::new(1);
-    rig.store.set_keys(rig.now, Keys { pads, ..keys(&[FIRST]) });
+    rig.store.set_keys(rig.now, SecretKeys { pads, ..keys(&[FIRST]) });
     rig
 }
 
@@ -116,7 +116,7 @@ fn a_secret_that_would_be_too_large_with_encrypted_annotations_does_not_hold_up_
     object["data"]["blob"] = STANDARD.encode(vec![1; 950_000]).into();
     rig.create(object);
     give_padding(&mut rig, &[FIRST, SECOND]);
-    assert_eq!(rig.store.want_of(rig.entry(&key("big")).uid), Some(crate::store::Want::Carrying));
+    assert_eq!(rig.store.want_of(rig.entry(&key("big")).uid), Some(crate::store::SecretTask::Carrying));
     tend(&mut rig);
     assert_eq!(found(&live(&rig), keys(&[SECOND]), "big").unwrap(), "YQ==");
 }

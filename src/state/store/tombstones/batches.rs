@@ -14,10 +14,10 @@ const MAX_AHEAD: u64 = 64;
 
 /// This node's view of the GC watermark and its batches.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Batches {
+pub(in crate::store) struct GcState {
     /// The newest known value of the register.
     watermark: Watermark,
-    by_id: BTreeMap<RecordId, Sealed>,
+    by_id: BTreeMap<RecordId, GcBatch>,
     /// The uids whose tombstones were dropped but whose batch is not cleared yet.
     collected: BTreeSet<Uid>,
     /// The highest watermark that this node has acknowledged.
@@ -32,7 +32,7 @@ pub(in crate::store) struct Batches {
 
 /// A batch of tombstones.
 #[derive(Debug)]
-pub(super) struct Sealed {
+pub(super) struct GcBatch {
     /// The watermark number that the batch is proposed for.
     number: u64,
     /// The objects.
@@ -44,17 +44,17 @@ pub(super) struct Sealed {
 }
 
 /// The collection work that the current watermark allows.
-pub(super) struct Due {
+pub(super) struct DueWork {
     /// The objects whose tombstones are to be dropped.
     pub dropped: Vec<Uid>,
     /// The batches that are to be discarded.
-    pub over: Vec<Sealed>,
+    pub over: Vec<GcBatch>,
 }
 
-impl Batches {
+impl GcState {
     /// Adds a batch.
     pub fn found(&mut self, number: u64, uids: Vec<Uid>, record: Arc<[u8]>) {
-        self.by_id.insert(RecordId::of(&record), Sealed { number, uids, record, dropped: false });
+        self.by_id.insert(RecordId::of(&record), GcBatch { number, uids, record, dropped: false });
     }
 
     /// Restores this node's progress from a record on disk. The ack and the watermark only grow, so the highest record
@@ -184,7 +184,7 @@ impl Batches {
 
     /// Takes the work that is due. The caller must drop the listed tombstones; further records of those objects are
     /// ignored.
-    pub(super) fn take_due(&mut self) -> Due {
+    pub(super) fn take_due(&mut self) -> DueWork {
         let mut dropped = Vec::new();
         for (id, batch) in self.by_id.iter_mut().filter(|(_, batch)| !batch.dropped) {
             if batch.number <= self.watermark.floor && self.watermark.batch(batch.number) == Some(*id) {
@@ -194,12 +194,12 @@ impl Batches {
         }
         let over = self.by_id.iter().filter(|(id, batch)| self.is_over(**id, batch.number));
         let over: Vec<RecordId> = over.map(|(id, _)| *id).collect();
-        let over: Vec<Sealed> = over.iter().filter_map(|id| self.by_id.remove(id)).collect();
+        let over: Vec<GcBatch> = over.iter().filter_map(|id| self.by_id.remove(id)).collect();
         if !dropped.is_empty() || !over.is_empty() {
             let still = self.by_id.values().filter(|batch| batch.dropped);
             self.collected = still.flat_map(|batch| batch.uids.iter().copied()).collect();
         }
-        Due { dropped, over }
+        DueWork { dropped, over }
     }
 
     #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::store::intake::Merged;
 use crate::store::record::{Draft, RecordId};
 use crate::store::state::Store;
 
-use super::batches::Due;
+use super::batches::DueWork;
 use super::horizon::{Watermark, WatermarkProgress};
 use super::kept::Tombstone;
 
@@ -154,7 +154,7 @@ impl Store {
         if self.is_too_old() {
             return;
         }
-        let Due { dropped, over } = self.batches.take_due();
+        let DueWork { dropped, over } = self.batches.take_due();
         if dropped.is_empty() && over.is_empty() {
             return;
         }

@@ -37,12 +37,12 @@ pub struct Watermark {
     #[n(3)]
     pub slices: u32,
     #[n(4)]
-    names: Vec<Name>,
+    names: Vec<BatchRef>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-struct Name {
+struct BatchRef {
     #[n(0)]
     number: u64,
     #[cbor(n(1), with = "minicbor::bytes")]
@@ -93,7 +93,7 @@ impl Watermark {
         let number = self.number + 1;
         let mut names = self.names.clone();
         names.retain(|name| name.number <= acked && name.number + NAMED_BATCHES > number);
-        names.push(Name { number, batch: batch.0 });
+        names.push(BatchRef { number, batch: batch.0 });
         let floor = self.floor.max(number.saturating_sub(RETAINED_WATERMARKS));
         let cleared = self.cleared.max(number.saturating_sub(2 * RETAINED_WATERMARKS));
         Self { number, floor, cleared, slices: 0, names }

@@ -21,9 +21,9 @@ mod kept;
 mod manifests;
 mod rejoin;
 
-pub(super) use batches::Batches;
+pub(super) use batches::GcState;
 pub(super) use collect::MAX_BATCH_TOMBSTONES;
 pub use horizon::{Watermark, WatermarkProgress, RETAINED_WATERMARKS};
 pub(super) use kept::{Tombstone, Tombstones};
 pub(super) use manifests::Manifests;
-pub use rejoin::{Displaced, How};
+pub use rejoin::{Displaced, DisplacedKind};

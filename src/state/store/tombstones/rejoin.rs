@@ -12,13 +12,13 @@ use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Now;
 use skein_object::Key;
 
-use crate::store::epoch::{Epoch, Judged, Serial};
-use crate::store::intake::Waiting;
+use crate::store::epoch::{Epoch, Coverage, Serial};
+use crate::store::intake::WaitQueue;
 use crate::store::parts::{Object, observation, render};
 use crate::store::peers::{visit_documents, visit_parts};
 use crate::store::record::{Body, Draft, Record, RecordId, Verified};
 use crate::store::state::Store;
-use crate::store::view::What;
+use crate::store::view::PublishAction;
 
 /// Maximum number of ids in one `Forgotten` record.
 const MAX_IDS: usize = 100_000;
@@ -29,14 +29,14 @@ pub struct Displaced {
     /// The object's key.
     pub key: Key,
     /// The kind of the discarded change.
-    pub how: How,
+    pub how: DisplacedKind,
     /// The object's local state without server-managed fields, or only its type and name if it was deleted.
     pub object: Value,
 }
 
 /// The kind of change that only one node knew about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum DisplacedKind {
     /// The object was created.
     Made,
     /// The object's intent was modified.
@@ -55,7 +55,7 @@ impl Store {
         let keep: BTreeSet<RecordId> = cluster.iter().map(Verified::id).collect();
         let epochs = cluster.iter().filter_map(|record| Epoch::of(record.record()));
         let epochs = epochs.filter_map(|(uid, epoch)| Some((uid, epoch.ok()?))).collect();
-        let mut lost = Lost { keep: &keep, epochs, forgotten: BTreeSet::new(), displaced: Vec::new() };
+        let mut lost = LocalOnly { keep: &keep, epochs, forgotten: BTreeSet::new(), displaced: Vec::new() };
         let objects = self.objects.iter();
         let mut affected: BTreeSet<Uid> =
             objects.filter(|(uid, o)| lost.scan(self, **uid, o)).map(|(uid, _)| *uid).collect();
@@ -64,10 +64,10 @@ impl Store {
             tombstones.map(|(uid, tombstone)| (uid, tombstone.birth.key.clone())).collect();
         let batches: Vec<RecordId> =
             self.batches.records().filter(|r| lost.forgets(r)).map(|r| RecordId::of(r)).collect();
-        let Lost { forgotten, mut displaced, .. } = lost;
+        let LocalOnly { forgotten, mut displaced, .. } = lost;
         displaced.extend(tombstones.values().map(|key| Displaced {
             key: key.clone(),
-            how: How::Deleted,
+            how: DisplacedKind::Deleted,
             object: nameplate(key),
         }));
         // An object whose deletion is pending on a discarded tombstone must be restored.
@@ -105,7 +105,7 @@ impl Store {
         self.news.forget(forgotten);
         let gone = self.batches.unfound(batches);
         self.held.remove_all(&gone);
-        self.waiting = Waiting::default();
+        self.waiting = WaitQueue::default();
         self.quarantine.forget();
         for uid in affected {
             if let Some(tombstone) = self.tombstones.forget(*uid) {
@@ -143,7 +143,7 @@ impl Store {
         for (uid, value) in seen {
             self.observe(uid, value);
         }
-        keys.iter().for_each(|key| self.then_show_merged(key, What::Reveal));
+        keys.iter().for_each(|key| self.then_show_merged(key, PublishAction::Reveal));
     }
 
     /// Returns the number of the run that this node writes under.
@@ -153,7 +153,7 @@ impl Store {
 }
 
 /// Collects the records that this node holds and the cluster does not.
-struct Lost<'a> {
+struct LocalOnly<'a> {
     keep: &'a BTreeSet<RecordId>,
     /// The cluster's epoch for each compacted object.
     epochs: BTreeMap<Uid, Epoch>,
@@ -161,7 +161,7 @@ struct Lost<'a> {
     displaced: Vec<Displaced>,
 }
 
-impl Lost<'_> {
+impl LocalOnly<'_> {
     fn forgets(&mut self, record: &[u8]) -> bool {
         let id = RecordId::of(record);
         let forgets = !self.keep.contains(&id);
@@ -175,7 +175,7 @@ impl Lost<'_> {
         let (mut born, mut asked) = (false, false);
         visit_documents(object, &mut |record| {
             let Ok(read) = Record::read(Arc::clone(record)) else { return };
-            let counts = |epoch: &Epoch| epoch.judge(Serial::of(&read)) == Judged::Decided;
+            let counts = |epoch: &Epoch| epoch.judge(Serial::of(&read)) == Coverage::Decided;
             if self.forgets(record) && !self.epochs.get(&uid).is_some_and(counts) {
                 asked |= !matches!(read.body, Body::Epoch { .. });
                 born |= matches!(read.body, Body::Change { birth: Some(_), .. });
@@ -190,7 +190,7 @@ impl Lost<'_> {
         }
         if asked && !object.working.gone {
             let key = object.working.birth.key.clone();
-            let how = if born { How::Made } else { How::Changed };
+            let how = if born { DisplacedKind::Made } else { DisplacedKind::Changed };
             let object = plain(&key, store.opened(&object.working, render(uid, &object.working, observation(object))));
             self.displaced.push(Displaced { key, how, object });
         }

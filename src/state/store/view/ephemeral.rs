@@ -81,7 +81,7 @@ impl Ephemerals {
 }
 
 /// The planned effect of a change on an ephemeral object.
-enum Passing {
+enum EphemeralAction {
     Same,
     Put(Value),
     Drop,
@@ -91,13 +91,13 @@ impl Store {
     pub(in crate::store) fn commit_ephemeral(&mut self, fresh: Uid, change: Change) -> Result<Receipt, Rejected> {
         let (key, uid, passing) = self.plan_ephemeral(fresh, change)?;
         match passing {
-            Passing::Same => {
+            EphemeralAction::Same => {
                 let entry = self.snapshot.get(&key).cloned();
                 let entry = entry.ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
                 return Ok(Receipt::Unchanged(Committed { entry, removed: false }));
             }
-            Passing::Put(object) => self.say_ephemeral(&key, uid, Some(to_json(&object))),
-            Passing::Drop => {
+            EphemeralAction::Put(object) => self.say_ephemeral(&key, uid, Some(to_json(&object))),
+            EphemeralAction::Drop => {
                 let last = self.snapshot.get(&key).cloned();
                 self.say_ephemeral(&key, uid, None);
                 self.reveal_or_follow(&key);
@@ -157,16 +157,16 @@ impl Store {
         let (key, _, passing) = self.plan_ephemeral(fresh, change)?;
         let old = self.snapshot.get(&key);
         let entry = match passing {
-            Passing::Put(object) => {
+            EphemeralAction::Put(object) => {
                 let revision = old.map_or(self.snapshot.revision(), |entry| entry.revision);
                 return Ok(Committed { entry: entry_of(&key, revision, object), removed: false });
             }
-            Passing::Same | Passing::Drop => old.cloned().ok_or(Rejected::NotFound { key })?,
+            EphemeralAction::Same | EphemeralAction::Drop => old.cloned().ok_or(Rejected::NotFound { key })?,
         };
-        Ok(Committed { entry, removed: matches!(passing, Passing::Drop) })
+        Ok(Committed { entry, removed: matches!(passing, EphemeralAction::Drop) })
     }
 
-    fn plan_ephemeral(&self, fresh: Uid, change: Change) -> Result<(Key, Uid, Passing), Rejected> {
+    fn plan_ephemeral(&self, fresh: Uid, change: Change) -> Result<(Key, Uid, EphemeralAction), Rejected> {
         let not_found = |key: &Key| Rejected::NotFound { key: key.clone() };
         match change {
             Change::Create { key, object } => {
@@ -176,7 +176,7 @@ impl Store {
                 }
                 crate::store::change::check_size(&key, &object)?;
                 let object = dressed(&key, fresh, self.now.wall, object);
-                Ok((key, fresh, Passing::Put(object)))
+                Ok((key, fresh, EphemeralAction::Put(object)))
             }
             Change::Update { key, object, when } => {
                 let (uid, old) = self.ephemerals.get(&key).ok_or_else(|| not_found(&key))?;
@@ -184,18 +184,18 @@ impl Store {
                 crate::store::change::check_size(&key, &object)?;
                 let mut object = dressed(&key, uid, self.now.wall, object);
                 object["metadata"]["creationTimestamp"] = old["metadata"]["creationTimestamp"].clone();
-                let passing = if object == old { Passing::Same } else { Passing::Put(object) };
+                let passing = if object == old { EphemeralAction::Same } else { EphemeralAction::Put(object) };
                 Ok((key, uid, passing))
             }
             Change::Delete { key, options } => {
                 let (uid, _) = self.ephemerals.get(&key).ok_or_else(|| not_found(&key))?;
                 self.check(&key, uid, false, &options.when)?;
-                Ok((key, uid, Passing::Drop))
+                Ok((key, uid, EphemeralAction::Drop))
             }
             Change::Remove { key, when } => {
                 let (uid, _) = self.ephemerals.get(&key).ok_or_else(|| not_found(&key))?;
                 self.check(&key, uid, false, &when)?;
-                Ok((key, uid, Passing::Drop))
+                Ok((key, uid, EphemeralAction::Drop))
             }
             Change::Status { key, .. } | Change::Whole { key, .. } | Change::Bind { key, .. } => {
                 Err(Rejected::Forbidden { message: format!("{} have no status", key.kind), key })

@@ -47,7 +47,7 @@ pub enum Reach {
 
 /// The state of a node that is not [`Reach::Reachable`].
 #[derive(Clone, Copy, Debug)]
-struct Sight {
+struct ReachState {
     reach: Reach,
     /// The time at which the node entered this state.
     since: Wall,
@@ -55,7 +55,7 @@ struct Sight {
     dark: Wall,
 }
 
-impl Sight {
+impl ReachState {
     fn next(last: Option<&Self>, reach: Reach, now: Wall) -> Self {
         let was_dark = last.filter(|last| last.is_dark());
         Self { reach, since: now, dark: was_dark.map_or(now, |last| last.dark) }
@@ -81,16 +81,16 @@ impl Sight {
 
 /// The nodes that are not [`Reach::Reachable`], by name.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Sights(BTreeMap<String, Sight>);
+pub(in crate::store) struct Reachability(BTreeMap<String, ReachState>);
 
-impl Sights {
+impl Reachability {
     /// Sets a node's reachability. Returns whether it changed.
     fn set(&mut self, node: &str, reach: Reach, now: Wall) -> bool {
         let last = self.0.get(node);
         if last.map_or(Reach::Reachable, |last| last.reach) == reach {
             return false;
         }
-        let next = Sight::next(last, reach, now);
+        let next = ReachState::next(last, reach, now);
         if reach == Reach::Reachable {
             self.0.remove(node);
         } else {
@@ -134,7 +134,7 @@ impl Store {
     }
 }
 
-fn project_node(sight: &Sight, object: &mut Value) {
+fn project_node(sight: &ReachState, object: &mut Value) {
     let own = object["spec"]["taints"].as_array().cloned().unwrap_or_default();
     let place = |taint: &Value| (taint["key"].clone(), taint["effect"].clone());
     let mut taints = sight.taints();
@@ -166,7 +166,7 @@ fn project_node(sight: &Sight, object: &mut Value) {
     }
 }
 
-fn project_pod(sight: &Sight, node: &str, pod: &str, object: &mut Value) {
+fn project_pod(sight: &ReachState, node: &str, pod: &str, object: &mut Value) {
     // A terminated pod does not depend on its node.
     if matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
         return;

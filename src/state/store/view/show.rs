@@ -14,7 +14,7 @@ use crate::store::record::Draft;
 use crate::store::state::{Batch, Receipt, Store, Ticket, entry_of};
 
 use super::snapshot::Entry;
-use super::steps::{Step, What};
+use super::steps::{Publication, PublishAction};
 
 impl Store {
     /// Takes the records added since the last call, or returns `None` if there is nothing to write. The caller must
@@ -48,11 +48,11 @@ impl Store {
 
     /// Executes a queued publication. Returns the response for its ticket, which exists whatever happened to the
     /// object.
-    fn take_step(&mut self, step: &Step) -> Option<Committed> {
+    fn take_step(&mut self, step: &Publication) -> Option<Committed> {
         let last = self.snapshot.get(&step.key).cloned();
         let gone = |entry| Committed { entry, removed: true };
         match &step.what {
-            What::Parts { uid, parts, asks } => {
+            PublishAction::Parts { uid, parts, asks } => {
                 let hidden = parts.gone.then(|| self.committed(&step.key, *uid)).flatten();
                 self.settle(*uid, parts, *asks);
                 self.reveal(&step.key);
@@ -64,18 +64,18 @@ impl Store {
                     Some(gone(entry.unwrap_or_else(|| entry_of(&step.key, self.snapshot.revision(), value))))
                 })
             }
-            What::Current { uid, last: before } => {
+            PublishAction::Current { uid, last: before } => {
                 self.reveal(&step.key);
                 let last = last.filter(|last| last.uid == *uid).or_else(|| before.clone());
                 self.committed(&step.key, *uid).or_else(|| last.map(gone))
             }
-            What::Passing(before) => {
+            PublishAction::Passing(before) => {
                 self.reveal(&step.key);
                 let shown = self.snapshot.get(&step.key).cloned();
                 let shown = shown.map(|entry| Committed { entry, removed: false });
                 shown.or_else(|| Some(gone(last.unwrap_or_else(|| Arc::clone(before)))))
             }
-            What::Reveal => {
+            PublishAction::Reveal => {
                 self.reveal(&step.key);
                 None
             }
@@ -107,24 +107,24 @@ impl Store {
     }
 
     /// Queues a change for publication once it is durable.
-    pub(in crate::store) fn then_show(&mut self, key: &Key, what: What) -> Ticket {
+    pub(in crate::store) fn then_show(&mut self, key: &Key, what: PublishAction) -> Ticket {
         self.steps.push(self.outbox.last(), key, what)
     }
 
     /// Queues a merged record for publication once it is durable, without a waiting caller.
-    pub(in crate::store) fn then_show_merged(&mut self, key: &Key, what: What) {
+    pub(in crate::store) fn then_show_merged(&mut self, key: &Key, what: PublishAction) {
         self.steps.push_unasked(self.outbox.last(), key, what);
     }
 
     /// Defers the response until all pending writes are durable.
     pub(in crate::store) fn follow(&mut self, key: &Key, uid: Uid) -> Receipt {
         let last = self.committed(key, uid).map(|committed| committed.entry);
-        Receipt::Pending(self.then_show(key, What::Current { uid, last }))
+        Receipt::Pending(self.then_show(key, PublishAction::Current { uid, last }))
     }
 
     /// Defers the response for an ephemeral object until revisions are available again.
     pub(super) fn follow_passing(&mut self, key: &Key, fallback: Arc<Entry>) -> Receipt {
-        Receipt::Pending(self.then_show(key, What::Passing(fallback)))
+        Receipt::Pending(self.then_show(key, PublishAction::Passing(fallback)))
     }
 
     /// Publishes the current state of `key`: immediately if revisions are available, otherwise with the next batch.
@@ -132,7 +132,7 @@ impl Store {
         if self.revisions.has(2) {
             self.reveal(key);
         } else {
-            self.then_show_merged(key, What::Reveal);
+            self.then_show_merged(key, PublishAction::Reveal);
         }
     }
 

@@ -13,19 +13,19 @@ use super::snapshot::Entry;
 
 /// A publication that waits for a batch to become durable.
 #[derive(Debug)]
-pub struct Step {
+pub struct Publication {
     batch: PersistId,
     /// The key to publish.
     pub key: Key,
     /// The action to perform.
-    pub what: What,
+    pub what: PublishAction,
     /// The ticket of the waiting caller, if any.
     pub ticket: Option<Ticket>,
 }
 
 /// The action of a queued [`Publication`].
 #[derive(Debug)]
-pub enum What {
+pub enum PublishAction {
     /// Publishes an object's state after a change.
     Parts {
         /// The object.
@@ -48,32 +48,32 @@ pub enum What {
     Reveal,
 }
 
-impl Step {
+impl Publication {
     fn is_about(&self, uid: Uid) -> bool {
-        matches!(&self.what, What::Parts { uid: u, .. } | What::Current { uid: u, .. } if *u == uid)
+        matches!(&self.what, PublishAction::Parts { uid: u, .. } | PublishAction::Current { uid: u, .. } if *u == uid)
     }
 }
 
 /// The publications that wait for their batches, in FIFO order.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Steps {
-    queue: VecDeque<Step>,
+pub(in crate::store) struct PublishQueue {
+    queue: VecDeque<Publication>,
     /// The number of tickets issued.
     tickets: u64,
 }
 
-impl Steps {
+impl PublishQueue {
     /// Queues an action until `batch` is durable, and returns the ticket that is answered then.
-    pub fn push(&mut self, batch: PersistId, key: &Key, what: What) -> Ticket {
+    pub fn push(&mut self, batch: PersistId, key: &Key, what: PublishAction) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        self.queue.push_back(Step { batch, key: key.clone(), what, ticket: Some(ticket) });
+        self.queue.push_back(Publication { batch, key: key.clone(), what, ticket: Some(ticket) });
         ticket
     }
 
     /// Queues an action until `batch` is durable, without a ticket.
-    pub fn push_unasked(&mut self, batch: PersistId, key: &Key, what: What) {
-        self.queue.push_back(Step { batch, key: key.clone(), what, ticket: None });
+    pub fn push_unasked(&mut self, batch: PersistId, key: &Key, what: PublishAction) {
+        self.queue.push_back(Publication { batch, key: key.clone(), what, ticket: None });
     }
 
     /// Removes `ticket` from the most recent publication, if it has that ticket.
@@ -84,7 +84,7 @@ impl Steps {
     }
 
     /// Takes the next publication whose batch is durable.
-    pub fn pop(&mut self, durable: PersistId) -> Option<Step> {
+    pub fn pop(&mut self, durable: PersistId) -> Option<Publication> {
         self.queue.pop_front_if(|step| step.batch <= durable)
     }
 
@@ -95,7 +95,7 @@ impl Steps {
 
     /// Lists the objects with queued changes, once per change.
     pub fn changed_objects(&self) -> impl Iterator<Item = Uid> {
-        self.queue.iter().filter_map(|step| if let What::Parts { uid, .. } = step.what { Some(uid) } else { None })
+        self.queue.iter().filter_map(|step| if let PublishAction::Parts { uid, .. } = step.what { Some(uid) } else { None })
     }
 
     /// Returns whether an object has a queued publication.
@@ -107,14 +107,14 @@ impl Steps {
     /// with `last`.
     pub fn take_away(&mut self, uid: Uid, last: Option<&Arc<Entry>>) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.what = What::Current { uid, last: last.cloned() };
+            step.what = PublishAction::Current { uid, last: last.cloned() };
         }
     }
 
     /// Discards an object's queued states. Waiting callers get its state at the time of publication.
     pub fn forget_parts(&mut self, uid: Uid) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.what = if step.ticket.is_some() { What::Current { uid, last: None } } else { What::Reveal };
+            step.what = if step.ticket.is_some() { PublishAction::Current { uid, last: None } } else { PublishAction::Reveal };
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The optimizations that shorten the freeze miss no change.
 
 use super::super::index::key;
-use super::super::item::{Item, Stamp};
+use super::super::item::{IndexEntry, Stamp};
 use super::*;
 
 /// Longer than the ctime granularity, after which a stamp is trusted.
@@ -39,7 +39,7 @@ fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
     std::thread::sleep(SETTLE_TIME);
 
     let (root, index) = (skein_io::safe_fs::enter(&pair.from).unwrap(), Index::passing(pair.top.path()).unwrap());
-    let calm = index.with(|rows| Scan::new(rows, &mut io::sink(), Mode::Live).run(&root)).unwrap().calm;
+    let calm = index.with(|rows| Scan::new(rows, &mut io::sink(), ScanMode::Live).run(&root)).unwrap().calm;
     assert_eq!(calm.unchanged(&root).len(), 1 + 2 * (changes.len() + 2), "all but the two with a file of two names");
     let freeze = || {
         changes.iter().enumerate().try_for_each(|(n, change)| change(&pair.from.join(n.to_string())))?;
@@ -77,7 +77,7 @@ fn a_write_that_goes_on_after_it_has_set_the_time_is_copied_to_its_end() {
     // Set the index to what a pass would record after reading the file in the middle of that write.
     let (key, stamp) = (key(b".", b"file"), Some(Stamp::of(&pair.from.join("file").metadata().unwrap())));
     pair.index
-        .with(|rows| rows.item(&key).and_then(|item| rows.set_item(&key, &Item { stamp, ..item.unwrap() })))
+        .with(|rows| rows.item(&key).and_then(|item| rows.set_item(&key, &IndexEntry { stamp, ..item.unwrap() })))
         .unwrap();
     pair.sync();
 }

@@ -1,7 +1,7 @@
 //! Compatibility with format 1, whose frames and journals must keep their meaning. The golden files are in
 //! `tests/golden/copies-1`.
 
-use super::super::item::{Attributes, Item, Stamp};
+use super::super::item::{Attributes, IndexEntry, Stamp};
 use super::*;
 
 fn golden(name: &str) -> Vec<u8> {
@@ -16,23 +16,23 @@ fn attributes(mode: u32) -> Attributes {
 /// The contents of the golden file `journal`: every kind of operation.
 fn journal() -> Vec<Message> {
     let steps = [
-        ("./gone", Step::Remove),
-        ("./folder", Step::Make(Shape::Dir)),
-        ("./folder/file", Step::Make(Shape::File(4))),
-        ("./folder/file", Step::Resize(100)),
-        ("./folder/file", Step::Write(1, vec![b'a'; 99].into())),
-        ("./folder/file", Step::Clear(3, 96)),
-        ("./folder/file", Step::Finish(attributes(0o640))),
-        ("./link", Step::Make(Shape::Symlink(b"folder".to_vec().into()))),
-        ("./pipe", Step::Make(Shape::Special(0o010_000, 0))),
-        ("./second", Step::Make(Shape::Link(b"./folder/file".to_vec().into()))),
+        ("./gone", FileOp::Remove),
+        ("./folder", FileOp::Make(EntryKind::Dir)),
+        ("./folder/file", FileOp::Make(EntryKind::File(4))),
+        ("./folder/file", FileOp::Resize(100)),
+        ("./folder/file", FileOp::Write(1, vec![b'a'; 99].into())),
+        ("./folder/file", FileOp::Clear(3, 96)),
+        ("./folder/file", FileOp::Finish(attributes(0o640))),
+        ("./link", FileOp::Make(EntryKind::Symlink(b"folder".to_vec().into()))),
+        ("./pipe", FileOp::Make(EntryKind::Special(0o010_000, 0))),
+        ("./second", FileOp::Make(EntryKind::Link(b"./folder/file".to_vec().into()))),
     ];
     steps.map(|(path, step)| Message::Step(path.as_bytes().to_vec().into(), step)).into()
 }
 
 /// The contents of the golden file `talk`: all other messages.
 fn talk() -> Vec<Message> {
-    let item = Item { shape: Shape::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
+    let item = IndexEntry { shape: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
     let has = [None, Some(7)].map(|job| Message::Has(job, None));
     has.into_iter()

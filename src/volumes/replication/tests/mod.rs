@@ -18,9 +18,9 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rustix::fs::XattrFlags;
 
 use super::apply::Tree;
-use super::item::Shape;
-use super::scan::{Mode, Scan};
-use super::wire::{Message, Step};
+use super::item::EntryKind;
+use super::scan::{ScanMode, Scan};
+use super::wire::{Message, FileOp};
 use super::*;
 
 struct Pair {
@@ -38,11 +38,11 @@ impl Pair {
         Self { from, to, index: Index::passing(top.path()).unwrap(), top }
     }
 
-    fn run(&self, freeze: Freeze<'_>) -> io::Result<Report> {
+    fn run(&self, freeze: Freeze<'_>) -> io::Result<SyncReport> {
         SyncJob { dir: &self.from, spool: self.top.path(), index: &self.index, freeze }.copy(&self.to)
     }
 
-    fn sync(&self) -> Report {
+    fn sync(&self) -> SyncReport {
         let report = self.run(&nobody_writes).unwrap();
         assert_eq!(listing(&self.to.data()), listing(&self.from));
         report
@@ -148,7 +148,7 @@ fn a_journal_that_was_applied_in_part_is_applied_again() {
         stir(&mut random, &pair.from);
         let mut journal = Vec::new();
         pair.index
-            .with(|rows| Scan::new(rows, &mut journal, Mode::Live).run(&skein_io::safe_fs::enter(&pair.from)?))
+            .with(|rows| Scan::new(rows, &mut journal, ScanMode::Live).run(&skein_io::safe_fs::enter(&pair.from)?))
             .unwrap();
         fs::create_dir(pair.to.0.join("committed")).unwrap();
         fs::write(pair.to.0.join("committed/1"), &journal).unwrap();
@@ -228,19 +228,19 @@ fn no_step_leaves_the_copy() {
     symlink(pair.from.join("own"), pair.to.data().join("file")).unwrap();
     let (before, mut tree) = (listing(&pair.from), Tree::open(&pair.to.data()).unwrap());
     for path in ["./../../from/own", "./folder/own", pair.from.join("own").to_str().unwrap(), "./..", "own"] {
-        for step in [Step::Remove, Step::Resize(0), Step::Make(Shape::Dir), Step::Finish(Default::default())] {
+        for step in [FileOp::Remove, FileOp::Resize(0), FileOp::Make(EntryKind::Dir), FileOp::Finish(Default::default())] {
             tree.apply(path.as_bytes(), &step).unwrap_err();
         }
-        tree.apply(b"./link", &Step::Make(Shape::Link(path.as_bytes().to_vec().into()))).unwrap_err();
+        tree.apply(b"./link", &FileOp::Make(EntryKind::Link(path.as_bytes().to_vec().into()))).unwrap_err();
     }
-    tree.apply(b"./file", &Step::Resize(0)).unwrap_err();
-    tree.apply(b"./file", &Step::Finish(Default::default())).unwrap();
+    tree.apply(b"./file", &FileOp::Resize(0)).unwrap_err();
+    tree.apply(b"./file", &FileOp::Finish(Default::default())).unwrap();
     assert_eq!(listing(&pair.from), before);
 }
 
 #[test]
 fn a_damaged_frame_is_refused_and_its_sender_told() {
-    let frame = Message::Step(b"./a".to_vec().into(), Step::Write(1, b"text".to_vec().into())).frame();
+    let frame = Message::Step(b"./a".to_vec().into(), FileOp::Write(1, b"text".to_vec().into())).frame();
     for bit in 0..frame.len() * 8 {
         let mut damaged = frame.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);

@@ -4,17 +4,17 @@ use serde_json::Value;
 
 use skein_auth::trust::grant::{self, GrantMessage};
 use skein_auth::trust::recovery::Recovery;
-use skein_auth::trust::ring::Private;
-use skein_auth::trust::{Credential, Declined, Member, Removal, Ring};
+use skein_auth::trust::ring::PrivateKeyPem;
+use skein_auth::trust::{Credential, Declined, Member, Removal, KeyRing};
 use skein_base::ids::Term;
 use skein_base::time::Wall;
 use skein_consensus::election::{self, Register, Registers, Stamp, AckedState, Voters};
 use skein_consensus::membership::{self, Rumour};
 use skein_node::leases::record;
-use skein_node::message::{Ask, Heartbeat, Held, LeaseWrite, Leased, Message, Refusal, Said};
-use skein_node::{ForwardedWrite, Succession};
+use skein_node::message::{LeaderRequest, Heartbeat, SlotReport, LeaseWrite, RunLease, Message, Refusal, ProgressReport};
+use skein_node::{ForwardedWrite, CaRotation};
 use skein_object::hold::Slot;
-use skein_state::gossip::{self, Numbers, Origin, Part, Records, SessionId, Step};
+use skein_state::gossip::{self, VersionVector, Origin, Part, Records, SessionId, SessionStep};
 use skein_state::store::{WatermarkProgress, Range};
 
 use crate::guard::forging::batch;
@@ -56,15 +56,15 @@ impl Attacker {
             MessageKind::Standing => {
                 let standing =
                     WatermarkProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
-                let lie = Message::Standing { said: Said { standing, blank: self.chance(0.3) }, ask: self.chance(0.5) };
+                let lie = Message::Standing { said: ProgressReport { standing, blank: self.chance(0.3) }, ask: self.chance(0.5) };
                 // A high floor would block the worker's own records, so usually follow up with the truth.
-                let truth = self.chance(0.9).then_some(Message::Standing { said: Said::default(), ask: false });
+                let truth = self.chance(0.9).then_some(Message::Standing { said: ProgressReport::default(), ask: false });
                 [lie].into_iter().chain(truth).collect()
             }
             MessageKind::Ask => {
                 let request =
                     json!({"token": "", "id": self.member(world), "name": "n99", "level": skein_base::features::LEVEL});
-                vec![Message::Ask { id, ask: Ask::Join(serde_json::from_value(request).expect("a request")) }]
+                vec![Message::Ask { id, ask: LeaderRequest::Join(serde_json::from_value(request).expect("a request")) }]
             }
             MessageKind::Answer => vec![Message::Answer { id: number, answer: Err(Declined::for_good("no")) }],
             MessageKind::LeaseAsk => vec![Message::LeaseAsk { id, write: self.lease_write(world) }],
@@ -75,7 +75,7 @@ impl Attacker {
             MessageKind::Order => (0..4).map(|_| Message::Order { id, order: Box::new(self.order(world)) }).collect(),
             MessageKind::Done => vec![Message::Done { id: number, done: Ok(String::new()) }],
             MessageKind::Grant => {
-                let forged = grant::encrypt(&Ring::default(), &Default::default(), &worker.key, &self.member(world));
+                let forged = grant::encrypt(&KeyRing::default(), &Default::default(), &worker.key, &self.member(world));
                 let message = forged.filter(|_| self.chance(0.5)).map(GrantMessage::Grant);
                 vec![Message::Grant(message.unwrap_or_else(|| GrantMessage::Stored(Some(number.to_string()))))]
             }
@@ -84,11 +84,11 @@ impl Attacker {
             MessageKind::Clock => vec![Message::Clock(Wall(self.pick(&[0, i64::MIN, i64::MAX])))],
             MessageKind::Members => vec![Message::Members(self.member_records(world))],
             MessageKind::Held => {
-                let held = Held { number, complete: self.chance(0.5), slots: vec![(slot, self.uid(world))] };
+                let held = SlotReport { number, complete: self.chance(0.5), slots: vec![(slot, self.uid(world))] };
                 vec![Message::Held { run: self.number(), held }]
             }
             MessageKind::Leased => {
-                let leased = vec![Leased { slot, pod: self.uid(world), millis: self.number() }];
+                let leased = vec![RunLease { slot, pod: self.uid(world), millis: self.number() }];
                 vec![Message::Leased { term, run: 1, number, leased }]
             }
             MessageKind::Vouch => vec![Message::Vouch { term, at: number }],
@@ -112,7 +112,7 @@ impl Attacker {
         Term(self.pick(&[0, now, now, now + 1, 1 << 60]))
     }
 
-    fn numbers(&mut self, world: &World) -> Numbers {
+    fn numbers(&mut self, world: &World) -> VersionVector {
         let count = usize::from(self.chance(0.1));
         (0..count).map(|_| (self.member(world), (self.pick(&[1, 1, 1, u64::MAX]), self.number()))).collect()
     }
@@ -189,10 +189,10 @@ impl Attacker {
                 let (ranges, ids) =
                     (records.iter().map(range_of).collect::<BTreeSet<_>>(), records.iter().map(Verified::id));
                 let steps = [
-                    Step::Begin { fingerprint: Default::default(), numbers: self.numbers(world) },
-                    Step::Listed { part, rest: false, ranges: ranges.into_iter().collect(), ids: ids.collect() },
-                    Step::Records { part, gone: false, records: Records::Verified { records, left_out: 0 } },
-                    Step::Ack { number: 0 },
+                    SessionStep::Begin { fingerprint: Default::default(), numbers: self.numbers(world) },
+                    SessionStep::Listed { part, rest: false, ranges: ranges.into_iter().collect(), ids: ids.collect() },
+                    SessionStep::Records { part, gone: false, records: Records::Verified { records, left_out: 0 } },
+                    SessionStep::Ack { number: 0 },
                 ];
                 steps.map(|step| gossip::Message::Exchange { session, step }).into()
             }
@@ -202,9 +202,9 @@ impl Attacker {
     }
 
     fn order(&mut self, world: &World) -> Order {
-        let key = Private("key".into());
+        let key = PrivateKeyPem("key".into());
         let succession =
-            Succession { after: "first".into(), certificate: "own".into(), key: key.clone(), bridge: String::new() };
+            CaRotation { after: "first".into(), certificate: "own".into(), key: key.clone(), bridge: String::new() };
         let kind = if self.chance(0.5) { OrderKind::ForwardedWrite } else { self.pick(OrderKind::ALL) };
         let order = match kind {
             // The worker may remove itself, which the scenario does separately.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use skein_state::store::epoch::{Clock, Decision, Serial};
+use skein_state::store::epoch::{VectorClock, EpochDecision, Serial};
 use skein_state::store::record::{Body, Draft, RecordWriter};
-use skein_state::store::{Author, Birth, Change, DeleteOptions, Watermark, Mark, Precondition, RecordId, Slot};
+use skein_state::store::{Author, Birth, Change, DeleteOptions, Watermark, DeletionMark, Precondition, RecordId, Slot};
 
 use crate::guard::forging::{admin_binding, forge, record_writer_of, verified};
 use crate::guard::hostile::*;
@@ -84,10 +84,10 @@ impl Attacker {
                 })
             }
             RecordKind::Epoch => {
-                let mut clock = Clock::default();
+                let mut clock = VectorClock::default();
                 clock.raise(change, 0);
                 let decision =
-                    Decision { number: 2, former: None, heads: vec![change], clock, generation: 1, chunk: 0..0 };
+                    EpochDecision { number: 2, former: None, heads: vec![change], clock, generation: 1, chunk: 0..0 };
                 record_writer.write(Draft::Epoch(uid, &birth, &decision, &chunk))
             }
             RecordKind::Register => {
@@ -98,7 +98,7 @@ impl Attacker {
                 record_writer.write(Draft::Told(uid, number, &[("field/phase".into(), Some(b"\"Failed\"".as_slice().into()))]))
             }
             RecordKind::Mark => {
-                record_writer.write(Draft::Mark(uid, &Mark { at: 0, grace: Some(0), finalizers: BTreeSet::new() }))
+                record_writer.write(Draft::Mark(uid, &DeletionMark { at: 0, grace: Some(0), finalizers: BTreeSet::new() }))
             }
             RecordKind::Tombstone if self.chance(0.5) => record_writer.write(Draft::Tombstone(uid, &birth)),
             RecordKind::Tombstone => record_writer.write(Draft::Displaced(uid, &birth)),

@@ -37,7 +37,7 @@ pub struct Bounds {
 
 /// An invariant violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Harm {
+pub enum Violation {
     TwoLeaders,
     TwoValues,
     DecisionLost,
@@ -45,11 +45,11 @@ pub enum Harm {
 }
 
 /// The name of each invariant, with its violation.
-pub const INVARIANTS: [(&str, Harm); 4] = [
-    ("one leader a term", Harm::TwoLeaders),
-    ("one value of a decision", Harm::TwoValues),
-    ("a leader has what was decided", Harm::DecisionLost),
-    ("what is in effect stays", Harm::WentBack),
+pub const INVARIANTS: [(&str, Violation); 4] = [
+    ("one leader a term", Violation::TwoLeaders),
+    ("one value of a decision", Violation::TwoValues),
+    ("a leader has what was decided", Violation::DecisionLost),
+    ("what is in effect stays", Violation::WentBack),
 ];
 
 /// A cluster state, as indexes into [`Memo`].
@@ -65,7 +65,7 @@ pub struct State {
     /// The register's committed value, or 0 for none.
     value: u8,
     crashes: u8,
-    harm: Option<Harm>,
+    harm: Option<Violation>,
 }
 
 /// An action: a node, numbered from 0, and the event that happens to it.
@@ -74,12 +74,12 @@ pub type Action = (u8, Event);
 /// The model.
 pub struct Cluster {
     bounds: Bounds,
-    memory: RwLock<Memory>,
+    memory: RwLock<Memo>,
 }
 
 /// All node states and messages seen so far, and the memoized transitions.
 #[derive(Default)]
-struct Memory {
+struct Memo {
     locals: Vec<Arc<Local>>,
     /// For each node state, the term in memory and the term on disk.
     terms: Vec<(u8, u8)>,
@@ -139,7 +139,7 @@ impl Cluster {
     }
 }
 
-impl Memory {
+impl Memo {
     fn compute(&mut self, local: u32, event: Event, bounds: &Bounds) -> Option<Outcome> {
         let message = match event {
             Event::Hears(number) => {
@@ -199,21 +199,21 @@ impl State {
         if let Some(term) = outcome.leads {
             let known = &mut self.leaders[usize::from(term)];
             if *known != 0 && *known != n + 1 {
-                self.harm = Some(Harm::TwoLeaders);
+                self.harm = Some(Violation::TwoLeaders);
             }
             *known = n + 1;
         }
         for value in &outcome.shown {
             if self.value != 0 && self.value != *value {
-                self.harm = Some(Harm::TwoValues);
+                self.harm = Some(Violation::TwoValues);
             }
             self.value = *value;
         }
         if outcome.established.is_some_and(|known| self.value != 0 && known != Some(self.value)) {
-            self.harm = self.harm.or(Some(Harm::DecisionLost));
+            self.harm = self.harm.or(Some(Violation::DecisionLost));
         }
         if outcome.regressed {
-            self.harm = self.harm.or(Some(Harm::WentBack));
+            self.harm = self.harm.or(Some(Violation::WentBack));
         }
     }
 }

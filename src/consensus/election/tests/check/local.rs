@@ -12,8 +12,8 @@ use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
 
 use crate::election::lead::Leader;
-use crate::election::machine::{Follower, Part};
-use crate::election::pace::Pace;
+use crate::election::machine::{Follower, RoleState};
+use crate::election::pace::AdaptiveTimeout;
 use crate::election::recall::Recall;
 use crate::election::tests::world::{node, nodes};
 use crate::election::{
@@ -61,7 +61,7 @@ pub struct Local {
 
 /// The observable effects of an event.
 #[derive(Debug, Default)]
-pub struct Step {
+pub struct Effects {
     /// The messages sent.
     pub sent: Vec<(NodeId, Message)>,
     /// The register values reported as committed.
@@ -83,12 +83,12 @@ impl Local {
     }
 
     /// Starts a node from the contents of its disk.
-    fn start(n: u8, bounds: &Bounds, ballot: Ballot, registers: Registers) -> (Self, Step) {
+    fn start(n: u8, bounds: &Bounds, ballot: Ballot, registers: Registers) -> (Self, Effects) {
         let mut machine = Election::new(node(n), 0, Timing::default(), ballot.clone(), registers.clone());
         machine.broken = bounds.broken;
         machine.recall = recalled();
         let mut local = Self { machine, ballot, registers, saving: None };
-        let mut step = Step::default();
+        let mut step = Effects::default();
         let all: BTreeSet<NodeId> = nodes(1..=bounds.members);
         local.input(
             NOW,
@@ -130,8 +130,8 @@ impl Local {
     }
 
     /// Applies an event. Returns `None` if the event is impossible or has no effect.
-    pub fn step(mut self, event: Event, message: Option<(NodeId, Message)>, bounds: &Bounds) -> Option<(Self, Step)> {
-        let mut step = Step::default();
+    pub fn step(mut self, event: Event, message: Option<(NodeId, Message)>, bounds: &Bounds) -> Option<(Self, Effects)> {
+        let mut step = Effects::default();
         match event {
             Event::Hears(_) => {
                 let (from, message) = message?;
@@ -167,7 +167,7 @@ impl Local {
         Some((self, step))
     }
 
-    fn timeout(&mut self, bounds: &Bounds, step: &mut Step) -> Option<()> {
+    fn timeout(&mut self, bounds: &Bounds, step: &mut Effects) -> Option<()> {
         if self.leader().is_none() {
             if !self.machine.votes() || self.term() > bounds.elections {
                 return None;
@@ -184,7 +184,7 @@ impl Local {
     }
 
     /// Completes the save in flight.
-    fn save(&mut self, step: &mut Step) -> Option<()> {
+    fn save(&mut self, step: &mut Effects) -> Option<()> {
         let (ballot, registers) = self.saving.take()?;
         self.ballot = ballot.unwrap_or_else(|| self.ballot.clone());
         self.registers = registers.unwrap_or_else(|| self.registers.clone());
@@ -193,7 +193,7 @@ impl Local {
         Some(())
     }
 
-    fn crash(self, part: u8, bounds: &Bounds) -> Option<(Self, Step)> {
+    fn crash(self, part: u8, bounds: &Bounds) -> Option<(Self, Effects)> {
         let (ballot, registers) = self.saving.unwrap_or_default();
         let needless = (ballot.is_none() && part == 1) || (registers.is_none() && part == 2);
         if needless {
@@ -204,7 +204,7 @@ impl Local {
         Some(Self::start(self.machine.me.0[0], bounds, ballot, registers))
     }
 
-    fn input(&mut self, now: Mono, input: Input, step: &mut Step) {
+    fn input(&mut self, now: Mono, input: Input, step: &mut Effects) {
         let before = self.machine.committed().clone();
         for output in self.machine.handle(now, input) {
             match output {
@@ -227,17 +227,17 @@ impl Local {
         machine.now = NOW;
         machine.rng = StdRng::seed_from_u64(0);
         machine.peer_acks.clear();
-        machine.pace = Pace::default();
+        machine.pace = AdaptiveTimeout::default();
         machine.recall = recalled();
         machine.saver.renumber();
         match &mut machine.part {
             // A recent heartbeat prevents no vote, because the request could just as well arrive later.
-            Part::Follower(follower) => {
+            RoleState::Follower(follower) => {
                 *follower = Follower { leader: follower.leader, heard: None, gone: false, deadline: Some(LATE) };
             }
-            Part::Asking { again, .. } => *again = LATE,
-            Part::Candidate { again, deadline, .. } => (*again, *deadline) = (LATE, LATE),
-            Part::Leader(leader) => {
+            RoleState::Asking { again, .. } => *again = LATE,
+            RoleState::Candidate { again, deadline, .. } => (*again, *deadline) = (LATE, LATE),
+            RoleState::Leader(leader) => {
                 leader.next_heartbeat = HEARTBEAT;
                 leader.peers.values_mut().for_each(|peer| (peer.heard, peer.gone) = (NOW, false));
             }
@@ -262,7 +262,7 @@ impl Local {
 
     pub fn leader(&self) -> Option<&Leader> {
         match &self.machine.part {
-            Part::Leader(leader) => Some(leader),
+            RoleState::Leader(leader) => Some(leader),
             _ => None,
         }
     }

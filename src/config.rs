@@ -266,7 +266,7 @@ pub enum ConfigError {
     },
     /// A value is invalid.
     #[error("{setting} {value:?}: {reason}")]
-    Bad {
+    Invalid {
         /// The setting's name.
         setting: &'static str,
         /// The invalid value.
@@ -371,7 +371,7 @@ impl Settings {
     }
 
     fn kubelet(&self) -> Result<kubelet::Options, ConfigError> {
-        let bad = |setting, value: &str, reason| ConfigError::Bad { setting, value: value.to_owned(), reason };
+        let bad = |setting, value: &str, reason| ConfigError::Invalid { setting, value: value.to_owned(), reason };
         let sysctls = self.allowed_unsafe_sysctls.clone().unwrap_or_default();
         if let Some(name) = sysctls.iter().find(|name| sysctl::namespace(name).is_none()) {
             return Err(bad("allowed-unsafe-sysctls", name, "not a namespaced sysctl: set it on the host"));
@@ -392,7 +392,7 @@ impl Settings {
 
 impl Config {
     fn check(&self) -> Result<(), ConfigError> {
-        let bad = |setting, value: String, reason| Err(ConfigError::Bad { setting, value, reason });
+        let bad = |setting, value: String, reason| Err(ConfigError::Invalid { setting, value, reason });
         if !is_node_name(&self.node_name) {
             let reason =
                 "a node name must consist of lower-case letters, digits, '-' and '.', and begin and end with a \
@@ -462,7 +462,7 @@ impl Config {
 
 fn size(setting: &'static str, text: &str) -> Result<u64, ConfigError> {
     let size = text.parse::<Quantity>().ok().filter(|size| size.is_whole());
-    let bad = ConfigError::Bad { setting, value: text.to_owned(), reason: "a size is written like 500Mi or 2Gi" };
+    let bad = ConfigError::Invalid { setting, value: text.to_owned(), reason: "a size is written like 500Mi or 2Gi" };
     size.and_then(|size| size.value().try_into().ok()).ok_or(bad)
 }
 

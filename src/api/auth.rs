@@ -38,13 +38,13 @@ impl Verifier {
     /// Verifies the chain of a completed handshake. Returns the result and, if it is valid, the credential.
     pub fn shown(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> (ClientCert, Option<Credential>) {
         if chain.is_empty() {
-            return (ClientCert::Nothing, None);
+            return (ClientCert::Absent, None);
         }
         match self.check(chain, trust_state, now) {
-            Ok((user, credential)) => (ClientCert::Proven(user), Some(credential)),
+            Ok((user, credential)) => (ClientCert::Valid(user), Some(credential)),
             Err(why) => {
                 tracing::debug!(why, "client certificate rejected");
-                (ClientCert::Worthless, None)
+                (ClientCert::Invalid, None)
             }
         }
     }
@@ -139,7 +139,7 @@ mod tests {
 
     fn holds((ca, certificate): &(Ca, String), trust_state: &TrustState, on: u64) -> bool {
         let verifier = Verifier::new(ca.pem(), Arc::new(rustls::crypto::ring::default_provider())).unwrap();
-        matches!(verifier.shown(&certificates(certificate).unwrap(), trust_state, day(on)).0, ClientCert::Proven(_))
+        matches!(verifier.shown(&certificates(certificate).unwrap(), trust_state, day(on)).0, ClientCert::Valid(_))
     }
 
     fn noting(entry: CredentialEntry) -> TrustState {

@@ -21,11 +21,11 @@ use super::status::Status;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientCert {
     /// No certificate.
-    Nothing,
+    Absent,
     /// An invalid certificate.
-    Worthless,
+    Invalid,
     /// A valid certificate of this user.
-    Proven(User),
+    Valid(User),
 }
 
 /// Signs and verifies service account tokens. Cheap to clone.
@@ -112,7 +112,7 @@ pub fn user(
     view: &Snapshot,
     now: Wall,
 ) -> Result<User, Status> {
-    if let ClientCert::Proven(user) = shown {
+    if let ClientCert::Valid(user) = shown {
         return Ok(user.clone().authenticated());
     }
     if let Some(token) = bearer(headers) {
@@ -126,7 +126,7 @@ pub fn user(
         }
         return Ok(claims.user());
     }
-    if *shown == ClientCert::Worthless { Err(Status::unauthorized()) } else { Ok(User::anonymous()) }
+    if *shown == ClientCert::Invalid { Err(Status::unauthorized()) } else { Ok(User::anonymous()) }
 }
 
 /// Reads `Authorization: Bearer ...`. Other schemes are ignored, as upstream.

@@ -141,14 +141,14 @@ struct LocalState {
 /// The reason why a ledger write did not succeed.
 enum LedgerError {
     /// A concurrent write won, or the outcome is unknown. Retry.
-    Before,
+    Retry,
     /// The batch does not fit in the ledger.
     TooMany,
     /// The namespace's budget for Leases has no room for the ledger; the message names the limit.
     OverBudget(String),
     /// There is no leader.
     NoLeader,
-    Not(Status),
+    Failed(Status),
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
@@ -226,7 +226,7 @@ impl NamespaceQueue {
                     notes.own.extend(granted);
                     return answer(waiting, judged);
                 }
-                Err(LedgerError::Not(status)) => {
+                Err(LedgerError::Failed(status)) => {
                     let judged = judged.into_iter().map(|answer| answer.and(Err(status.clone()))).collect();
                     return answer(waiting, judged);
                 }
@@ -310,9 +310,9 @@ async fn write(
             | Rejected::NotFound { .. }
             | Rejected::Unknown { .. }
             | Rejected::NotYet { .. },
-        ) => Err(LedgerError::Before),
+        ) => Err(LedgerError::Retry),
         Err(Rejected::NoSpace { message, .. }) => Err(LedgerError::OverBudget(message)),
-        Err(other) => Err(LedgerError::Not(other.into())),
+        Err(other) => Err(LedgerError::Failed(other.into())),
     }
 }
 

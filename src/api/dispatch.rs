@@ -32,7 +32,7 @@ use super::{adapters, body, discovery, forward, impersonate, logs, metrics, prox
 impl Api {
     /// Handles a request from `user`, or an anonymous one.
     pub async fn answer(&self, request: Request<Body>, user: Option<&User>) -> Response<Body> {
-        self.answer_to(request, &user.map_or(ClientCert::Nothing, |user| ClientCert::Proven(user.clone()))).await
+        self.answer_to(request, &user.map_or(ClientCert::Absent, |user| ClientCert::Valid(user.clone()))).await
     }
 
     /// Handles a request on a connection with the given client certificate. The client's address may be in the

@@ -40,7 +40,7 @@ impl ClientTracker {
         if all.len() == all.capacity() {
             all.retain(|(place, _)| place.strong_count() > 0);
         }
-        all.push((Arc::downgrade(place), if shown == ClientCert::Worthless { Chain::new() } else { chain }));
+        all.push((Arc::downgrade(place), if shown == ClientCert::Invalid { Chain::new() } else { chain }));
         shown
     }
 
@@ -62,7 +62,7 @@ impl ClientTracker {
             let tokens_end = std::mem::replace(&mut removed, trust_state.members.removed().count()) != removed;
             let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
             for (place, chain) in all.iter().filter_map(|(place, chain)| Some((place.upgrade()?, chain))) {
-                if if chain.is_empty() { tokens_end } else { self.judge(chain, &trust_state) == ClientCert::Worthless } {
+                if if chain.is_empty() { tokens_end } else { self.judge(chain, &trust_state) == ClientCert::Invalid } {
                     place.ended.cancel();
                 }
             }

@@ -18,7 +18,7 @@ pub enum Form {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
     /// The full object.
-    Whole,
+    Full,
     /// Columns, as `kubectl get` prints them.
     Table,
     /// Metadata only.
@@ -38,17 +38,17 @@ pub struct Negotiated {
 
 impl Negotiated {
     /// Full objects in JSON: the default without an `Accept` header.
-    pub const PLAIN: Self = Self { form: Form::Json, view: View::Whole };
+    pub const PLAIN: Self = Self { form: Form::Json, view: View::Full };
 }
 
 /// The views offered for objects.
-pub const OBJECTS: &[View] = &[View::Whole, View::Table, View::Metadata];
+pub const OBJECTS: &[View] = &[View::Full, View::Table, View::Metadata];
 
 /// The views offered for discovery.
-pub const DISCOVERY: &[View] = &[View::Whole, View::Aggregated];
+pub const DISCOVERY: &[View] = &[View::Full, View::Aggregated];
 
 /// The views offered for everything else.
-pub const FULL_ONLY: &[View] = &[View::Whole];
+pub const FULL_ONLY: &[View] = &[View::Full];
 
 /// Picks the client's most preferred format whose view is among `offered`.
 ///
@@ -101,7 +101,7 @@ impl<'a> Range<'a> {
             _ => return None,
         };
         let view = match (self.convert, self.group, self.version) {
-            (None, ..) => View::Whole,
+            (None, ..) => View::Full,
             (Some("Table"), "meta.k8s.io", "v1") => View::Table,
             (Some("PartialObjectMetadata" | "PartialObjectMetadataList"), "meta.k8s.io", "v1") => View::Metadata,
             (Some("APIGroupDiscoveryList"), "apidiscovery.k8s.io", "v2") => View::Aggregated,
@@ -132,24 +132,24 @@ mod tests {
     fn what_clients_send() {
         use Form::{Json, Yaml};
         for (accept, answer) in [
-            ("", Some((Json, View::Whole))),
-            ("*/*", Some((Json, View::Whole))),
-            ("application/json", Some((Json, View::Whole))),
-            ("application/json, */*", Some((Json, View::Whole))),
+            ("", Some((Json, View::Full))),
+            ("*/*", Some((Json, View::Full))),
+            ("application/json", Some((Json, View::Full))),
+            ("application/json, */*", Some((Json, View::Full))),
             (
                 "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,\
                  application/json",
                 Some((Json, View::Table)),
             ),
             ("application/json;g=meta.k8s.io;v=v1;as=Table", Some((Json, View::Table))),
-            ("application/vnd.kubernetes.protobuf,application/json", Some((Json, View::Whole))),
+            ("application/vnd.kubernetes.protobuf,application/json", Some((Json, View::Full))),
             (
                 "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
                  application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
                 Some((Json, View::Metadata)),
             ),
-            ("application/yaml", Some((Yaml, View::Whole))),
-            ("application/json;q=0.5, application/yaml;q=0.9", Some((Yaml, View::Whole))),
+            ("application/yaml", Some((Yaml, View::Full))),
+            ("application/json;q=0.5, application/yaml;q=0.9", Some((Yaml, View::Full))),
             ("application/json;as=Table;v=v1;g=other.group", None),
             ("application/vnd.kubernetes.protobuf", None),
             ("text/html", None),
@@ -169,13 +169,13 @@ mod tests {
             assert_eq!(wanted(accept, DISCOVERY), Some((Form::Json, View::Aggregated)));
         }
         let old = "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
-        assert_eq!(wanted(old, DISCOVERY), Some((Form::Json, View::Whole)));
+        assert_eq!(wanted(old, DISCOVERY), Some((Form::Json, View::Full)));
     }
 
     #[test]
     fn a_view_that_is_not_offered_is_passed_over() {
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
         assert_eq!(wanted(table, FULL_ONLY), None);
-        assert_eq!(wanted(&format!("{table},application/json"), FULL_ONLY), Some((Form::Json, View::Whole)));
+        assert_eq!(wanted(&format!("{table},application/json"), FULL_ONLY), Some((Form::Json, View::Full)));
     }
 }

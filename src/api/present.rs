@@ -140,11 +140,11 @@ impl Renderer {
                     out.extend(json::write(&table::partial_metadata(&e.value())));
                 });
             }
-            View::Whole | View::Aggregated if let Some(version) = &self.version => {
+            View::Full | View::Aggregated if let Some(version) = &self.version => {
                 write_list_head(&mut body, &version.list_kind, &self.kind.api_version(), meta);
                 write_items(&mut body, entries, |out, e| self.write_version(version, out, e));
             }
-            View::Whole | View::Aggregated if self.kind.is_view() => {
+            View::Full | View::Aggregated if self.kind.is_view() => {
                 let kind = format!("{}List", self.kind.kind);
                 write_list_head(&mut body, &kind, &self.kind.api_version(), meta);
                 let head = json::head(self.kind);
@@ -152,7 +152,7 @@ impl Renderer {
                     json::write_item(out, &head, &json::write(&view::show(self.kind, e.value())));
                 });
             }
-            View::Whole | View::Aggregated => {
+            View::Full | View::Aggregated => {
                 let kind = format!("{}List", self.kind.kind);
                 write_list_head(&mut body, &kind, &self.kind.api_version(), meta);
                 let head = json::head(self.kind);
@@ -167,8 +167,8 @@ impl Renderer {
     /// Appends one object as JSON. `columns` is whether a table includes its column definitions.
     pub fn write_entry(&self, out: &mut Vec<u8>, entry: &Entry, columns: bool) {
         match &self.version {
-            Some(version) if self.wanted.view == View::Whole => self.write_version(version, out, entry),
-            None if self.wanted.view == View::Whole && !self.kind.is_view() => out.extend_from_slice(&entry.json),
+            Some(version) if self.wanted.view == View::Full => self.write_version(version, out, entry),
+            None if self.wanted.view == View::Full && !self.kind.is_view() => out.extend_from_slice(&entry.json),
             _ => self.write_object(out, &self.value(entry), columns),
         }
     }
@@ -176,8 +176,8 @@ impl Renderer {
     /// Appends one object that needs conversion or a different view.
     pub fn write_object(&self, out: &mut Vec<u8>, object: &Value, columns: bool) {
         out.extend(match self.wanted.view {
-            View::Whole if self.kind.is_view() => json::write(&view::show(self.kind, object.clone())),
-            View::Whole => json::write(object),
+            View::Full if self.kind.is_view() => json::write(&view::show(self.kind, object.clone())),
+            View::Full => json::write(object),
             View::Table => {
                 let meta = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
                 json::write(&self.table(&meta, &[self.row(object)], columns))

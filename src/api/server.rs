@@ -172,7 +172,7 @@ impl Server {
         };
         let shown =
             Arc::new(self.guests.greet(&place, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
-        if matches!(*shown, ClientCert::Proven(_)) {
+        if matches!(*shown, ClientCert::Valid(_)) {
             place.keep();
         }
         let socket = Socket::new(stream, Arc::clone(&place));

@@ -50,16 +50,16 @@ pub struct Review {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReviewType {
     /// Returns the requester's identity.
-    Who,
+    SelfSubject,
     /// Authenticates a token.
-    Whose,
+    Token,
     /// Checks a permission of the requester or of a named subject.
-    May {
+    Access {
         /// Whether the object names the subject.
         named: bool,
     },
     /// Lists the requester's permissions.
-    What,
+    Rules,
 }
 
 /// All review kinds.
@@ -72,7 +72,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectreview",
         namespaced: false,
         definition: "io.k8s.api.authentication.v1.SelfSubjectReview",
-        question: ReviewType::Who,
+        question: ReviewType::SelfSubject,
     },
     Review {
         group: "authentication.k8s.io",
@@ -82,7 +82,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "tokenreview",
         namespaced: false,
         definition: "io.k8s.api.authentication.v1.TokenReview",
-        question: ReviewType::Whose,
+        question: ReviewType::Token,
     },
     Review {
         group: "authorization.k8s.io",
@@ -92,7 +92,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "localsubjectaccessreview",
         namespaced: true,
         definition: "io.k8s.api.authorization.v1.LocalSubjectAccessReview",
-        question: ReviewType::May { named: true },
+        question: ReviewType::Access { named: true },
     },
     Review {
         group: "authorization.k8s.io",
@@ -102,7 +102,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectaccessreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SelfSubjectAccessReview",
-        question: ReviewType::May { named: false },
+        question: ReviewType::Access { named: false },
     },
     Review {
         group: "authorization.k8s.io",
@@ -112,7 +112,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectrulesreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SelfSubjectRulesReview",
-        question: ReviewType::What,
+        question: ReviewType::Rules,
     },
     Review {
         group: "authorization.k8s.io",
@@ -122,6 +122,6 @@ pub static REVIEWS: &[Review] = &[
         singular: "subjectaccessreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SubjectAccessReview",
-        question: ReviewType::May { named: true },
+        question: ReviewType::Access { named: true },
     },
 ];

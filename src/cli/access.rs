@@ -52,9 +52,9 @@ impl From<Command> for AdminCommand {
     fn from(command: Command) -> Self {
         match command {
             Command::Ls => Self::List,
-            Command::Revoke { user: Some(user), .. } => Self::Bar(user),
+            Command::Revoke { user: Some(user), .. } => Self::RevokeUser(user),
             Command::Revoke { serial, .. } => Self::Revoke(serial.unwrap_or_default()),
-            Command::Rotate { overlap } => Self::Rotate(overlap),
+            Command::Rotate { overlap } => Self::RotateCa(overlap),
             Command::Turn => Self::RotateSecretKey,
         }
     }

@@ -50,7 +50,7 @@ struct Contents {
 /// A change to a directory entry.
 #[derive(Clone, Debug)]
 enum NameChange {
-    Made(String, u64),
+    Created(String, u64),
     Moved(String, String, u64),
     Removed(String),
 }
@@ -185,7 +185,7 @@ impl Contents {
 impl NameChange {
     fn apply(self, names: &mut BTreeMap<String, u64>) {
         match self {
-            Self::Made(name, inode) => drop(names.insert(name, inode)),
+            Self::Created(name, inode) => drop(names.insert(name, inode)),
             Self::Moved(from, to, inode) => {
                 if names.get(&from) == Some(&inode) {
                     names.remove(&from);
@@ -249,7 +249,7 @@ impl Files for MemoryFiles {
             let inode = disk.next;
             disk.next += 1;
             disk.files.insert(inode, Contents::default());
-            disk.rename(NameChange::Made(name.to_owned(), inode));
+            disk.rename(NameChange::Created(name.to_owned(), inode));
         }
         let written = if spent.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
         disk.written += written.len() as u64;

@@ -58,7 +58,7 @@ pub enum DiskReport {
     /// All saves of the ballot and registers up to this one are durable.
     Saved(SaveId),
     /// Requests a compaction, because the WAL has grown far beyond its live records or the backlog was dropped.
-    Grown,
+    CompactionNeeded,
     /// A write failed, and the writer keeps retrying. Sent once for each distinct error message.
     Failed(WriterKind, String),
     /// The disk works again.
@@ -240,7 +240,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         }
         self.log.probe()?;
         (self.asked, self.due) = (true, None);
-        (self.report)(DiskReport::Grown);
+        (self.report)(DiskReport::CompactionNeeded);
         Ok(())
     }
 
@@ -256,7 +256,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         }
         if self.log.bytes() > self.limit && !self.asked {
             self.asked = true;
-            (self.report)(DiskReport::Grown);
+            (self.report)(DiskReport::CompactionNeeded);
         }
         Ok(())
     }
@@ -345,7 +345,7 @@ mod tests {
         files.repair();
         state.hurry();
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(DiskReport::Grown));
+        assert_eq!(seen.try_recv(), Ok(DiskReport::CompactionNeeded));
         let alive = || WalJob::Compact(vec![b"all".as_slice().into(), b"alive".as_slice().into()]);
         files.fail_after(0);
         state.take(alive());
@@ -354,7 +354,7 @@ mod tests {
         files.repair();
         state.hurry();
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(DiskReport::Grown), "requested again");
+        assert_eq!(seen.try_recv(), Ok(DiskReport::CompactionNeeded), "requested again");
         state.take(alive());
         state.flush();
         assert_eq!(seen.try_recv(), Ok(DiskReport::Persisted(PersistId(99))));

@@ -192,7 +192,7 @@ impl Handle {
 
     /// Tells users in an Event of a call that a worker may not make.
     pub fn note_overstep(&self, worker: NodeId, what: &'static str) {
-        self.notes.try_send(Input::Overstepped { worker, what }).ok();
+        self.notes.try_send(Input::CallDenied { worker, what }).ok();
     }
 
     /// Makes this node the first voter of a new generation of the cluster. Returns what has been done and what is given up.

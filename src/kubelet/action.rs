@@ -82,7 +82,7 @@ pub enum PodStep {
     },
     /// Removes the sandbox, address, network and volumes of a finished pod, but keeps its containers and their logs.
     /// Response: `SandboxRemoved`, even if there was no sandbox.
-    EndSandbox,
+    RemoveSandbox,
     /// Rewrites the files of ConfigMap, Secret and downward API volumes. Response: `VolumesWritten` or `SandboxFailed`.
     WriteVolumes(Vec<VolumeSpec>),
     /// Kills and removes the pod's containers, sandbox, address and volumes. Response: `PodRemoved`, even if nothing
@@ -172,7 +172,7 @@ pub enum VolumeSource {
         secret: bool,
     },
     /// Data that outlives the pod.
-    Lasting {
+    Persistent {
         /// The location of the data.
         place: PersistentSource,
         /// Whether to skip the recursive ownership change if the root directory already has the group
@@ -408,7 +408,7 @@ pub enum Observation {
     /// The host's available resources.
     Gauged(Gauges),
     /// Measured resource usage of pods.
-    Weighed(PodUsage),
+    Measured(PodUsage),
     /// An event for one pod.
     Pod {
         /// The pod.
@@ -538,7 +538,7 @@ pub enum PodEvent {
     /// The sandbox died unexpectedly.
     SandboxDied,
     /// The sandbox of a finished pod was removed; only its containers remain.
-    SandboxEnded,
+    SandboxRemoved,
     /// The image is present.
     ImageReady {
         /// The reference.

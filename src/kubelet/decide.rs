@@ -95,7 +95,7 @@ impl Worker {
     /// Returns the restart mode for a container that the kubelet kills: restart with backoff, unless the policy is
     /// `Never`.
     pub fn paced(&self) -> RestartMode {
-        if self.policy() == Policy::Never { RestartMode::ByPolicy } else { RestartMode::Paced }
+        if self.policy() == Policy::Never { RestartMode::ByPolicy } else { RestartMode::WithBackoff }
     }
 
     /// Marks all running containers to be killed. Returns whether any was newly marked.
@@ -116,7 +116,7 @@ impl Worker {
             let slot = &mut self.slots[i];
             let other = slot.running().is_some_and(|run| !run.hash.is_empty() && run.hash != slot.hash);
             if other && slot.kill.is_none() {
-                slot.kill = Some(Kill { deadline, revive: RestartMode::AtOnce });
+                slot.kill = Some(Kill { deadline, revive: RestartMode::Immediate });
                 let name = slot.name().to_owned();
                 let message = format!("Container {name} definition changed, will be restarted");
                 self.note_on(cx, &name, Normal, "Killing", message);
@@ -151,7 +151,7 @@ impl Worker {
             // Remove an evicted pod's containers too, to reclaim their disk space.
             return Some((PendingStep::RemovePod { deadline: Mono::default() }, PodStep::RemovePod { grace: Duration::ZERO }));
         }
-        (self.over && self.sandboxed && !runs).then_some((PendingStep::EndSandbox, PodStep::EndSandbox))
+        (self.over && self.sandboxed && !runs).then_some((PendingStep::RemoveSandbox, PodStep::RemoveSandbox))
     }
 
     fn make_sandbox(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> NextStep {

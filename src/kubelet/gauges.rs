@@ -47,9 +47,9 @@ pub struct Image {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostAction {
     /// Measures the memory usage of these pods. Response: `Measured`.
-    WeighMemory(Vec<PodRef>),
+    MeasureMemory(Vec<PodRef>),
     /// Measures the disk usage of these pods, which walks all their files. Response: `Measured`.
-    WeighFiles(Vec<PodRef>),
+    MeasureDisk(Vec<PodRef>),
     /// Removes images by ID, skipping any that are now in use. The next [`Gauges`] show the result.
     RemoveImages(Vec<String>),
     /// Kills the processes of a pod's containers, given by ID, without the runtime's daemon. Response: the pod event
@@ -63,7 +63,7 @@ pub enum PodUsage {
     /// Bytes of memory.
     Memory(BTreeMap<Uid, u64>),
     /// Disk usage.
-    Files(BTreeMap<Uid, DiskUsage>),
+    Disk(BTreeMap<Uid, DiskUsage>),
 }
 
 /// Disk usage of one pod, in bytes.

@@ -117,7 +117,7 @@ impl Worker {
 
     /// Stops the containers of a pod without a run-lease, and starts none.
     pub(super) fn wait_for_lease(&mut self, cx: &mut Context<'_>) -> NextStep {
-        if self.condemn_all(cx.now.mono + MIN_GRACE, RestartMode::AtOnce) {
+        if self.condemn_all(cx.now.mono + MIN_GRACE, RestartMode::Immediate) {
             self.note(
                 cx,
                 NoteType::Warning,

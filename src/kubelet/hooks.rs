@@ -91,7 +91,7 @@ impl Worker {
             // The probe was redirected to another host, so its success says little about this container.
             self.note_on(cx, &name, Warning, "ProbeWarning", format!("{} probe warning: {message}", word(kind)));
         }
-        if let ProbeOutcome::Condemned(own) = verdict {
+        if let ProbeOutcome::Restart(own) = verdict {
             let grace = own.and_then(|secs| u64::try_from(secs).ok()).map_or(pod_grace, Duration::from_secs);
             let revive = self.paced();
             self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, revive });

@@ -182,7 +182,7 @@ impl Finder<'_> {
         let trusts_root =
             context.and_then(|context| context.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
         let group = fs_group(self.pod).filter(|_| owned && !is_read_only(self.volume));
-        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Lasting { place, trusts_root }, group }
+        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Persistent { place, trusts_root }, group }
     }
 
     fn csi(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {

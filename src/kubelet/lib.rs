@@ -329,7 +329,7 @@ impl Kubelet {
                 out.extend(volume_actions.into_iter().map(Output::Host));
                 self.report.gauged(gauges, self.pressure.shown());
             }
-            Observation::Weighed(weights) => {
+            Observation::Measured(weights) => {
                 let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
                 for (uid, message) in self.pressure.weighed(now.mono, &weights, &self.workers) {
                     let Some(worker) = self.workers.get_mut(&uid) else { continue };

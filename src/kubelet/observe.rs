@@ -40,8 +40,8 @@ impl Worker {
                     self.note(cx, Normal, "SandboxChanged", message);
                 }
             }
-            PodEvent::SandboxEnded => {
-                if self.settle(|d| *d == PendingStep::EndSandbox).is_some() {
+            PodEvent::SandboxRemoved => {
+                if self.settle(|d| *d == PendingStep::RemoveSandbox).is_some() {
                     cx.addresses.release(self.pod.uid);
                     (self.sandbox, self.sandboxed) = (None, false);
                 }

@@ -126,7 +126,7 @@ pub(super) enum PendingStep {
     Stop { id: String, deadline: Mono },
     Resize { id: String },
     RemoveContainer { id: String },
-    EndSandbox,
+    RemoveSandbox,
     Volumes(Vec<VolumeSpec>),
     RemovePod { deadline: Mono },
 }

@@ -78,7 +78,7 @@ impl Pressure {
         let mut actions = Vec::new();
         if self.memory.lack.is_some() && now.mono >= self.next[0] {
             self.next[0] = now.mono + MEASURE_TIMEOUT;
-            actions.push(HostAction::WeighMemory(running().map(|worker| worker.pod.clone()).collect()));
+            actions.push(HostAction::MeasureMemory(running().map(|worker| worker.pod.clone()).collect()));
         }
         let images = self.needless_images(now, options, gauges);
         if !images.is_empty() {
@@ -89,7 +89,7 @@ impl Pressure {
             let pods: Vec<_> = weighed.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
                 self.next[1] = now.mono + MEASURE_TIMEOUT;
-                actions.push(HostAction::WeighFiles(pods));
+                actions.push(HostAction::MeasureDisk(pods));
             }
         }
         actions
@@ -120,7 +120,7 @@ impl Pressure {
     /// Handles measured pod usage. Returns the pods to evict, each with its message.
     pub fn weighed(&mut self, now: Mono, weights: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
         let files = match weights {
-            PodUsage::Files(files) => files,
+            PodUsage::Disk(files) => files,
             PodUsage::Memory(used) => {
                 self.next[0] = now;
                 return Vec::from_iter(self.memory.relieve(now, "memory", used, workers));

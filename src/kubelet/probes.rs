@@ -45,7 +45,7 @@ pub(super) enum ProbeOutcome {
     /// `started` or `ready` changed.
     Changed,
     /// The container must be restarted. Holds the probe's own grace period in seconds, if set.
-    Condemned(Option<i64>),
+    Restart(Option<i64>),
 }
 
 impl Probes {
@@ -136,7 +136,7 @@ impl Probes {
             (ProbeKind::Startup, true) => self.begun(now),
             (ProbeKind::Startup | ProbeKind::Liveness, false) if up => {
                 self.condemned = true;
-                ProbeOutcome::Condemned(grace)
+                ProbeOutcome::Restart(grace)
             }
             (ProbeKind::Readiness, ok) if ok != self.ready => {
                 self.ready = ok;
@@ -314,7 +314,7 @@ mod tests {
     fn three_failures_of_liveness_condemn_the_container_once() {
         let web = container(&json!({"livenessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
-        for (t, verdict) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Condemned(None))] {
+        for (t, verdict) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Restart(None))] {
             assert_eq!(questions(&mut probes, &web, t), [ProbeKind::Liveness]);
             assert_eq!(probes.answered(at(t), ProbeKind::Liveness, false, true), verdict);
         }
@@ -337,7 +337,7 @@ mod tests {
             assert_eq!(kinds.collect::<Vec<_>>(), [ProbeKind::Liveness]);
         }
         assert_eq!(questions(&mut probes, &web, 23), [ProbeKind::Readiness]);
-        assert_eq!(probes.answered(at(23), ProbeKind::Liveness, false, true), ProbeOutcome::Condemned(None));
+        assert_eq!(probes.answered(at(23), ProbeKind::Liveness, false, true), ProbeOutcome::Restart(None));
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl Worker {
                 "Killing",
                 format!("Container {} resize requires restart", slot.name()),
             );
-            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + self.grace(), revive: RestartMode::AtOnce });
+            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + self.grace(), revive: RestartMode::Immediate });
             return self.kill_next(cx);
         }
         if let Some(at) = self.resize.retry.pending(cx.now.mono) {

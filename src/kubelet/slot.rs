@@ -115,9 +115,9 @@ pub(super) enum RestartMode {
     #[default]
     ByPolicy,
     /// Restart regardless of the exit code, with crash loop backoff.
-    Paced,
+    WithBackoff,
     /// Restart immediately.
-    AtOnce,
+    Immediate,
 }
 
 /// Progress of a lifecycle hook.
@@ -252,7 +252,7 @@ impl ContainerSlot {
                 let at = self.crash.next(end.at);
                 let by_policy = self.policy(pod).restarts(end.state.exit_code);
                 match (by_policy || again, self.revive) {
-                    (_, RestartMode::AtOnce) => NextStart::Now,
+                    (_, RestartMode::Immediate) => NextStart::Now,
                     (false, RestartMode::ByPolicy) => NextStart::Never,
                     _ if at > now => NextStart::At(at),
                     _ => NextStart::Now,

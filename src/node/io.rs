@@ -105,7 +105,7 @@ pub enum Input {
     /// An Event to record.
     Note(Note),
     /// A call from a worker was denied because it lacks the permission.
-    Overstepped {
+    CallDenied {
         /// The worker.
         worker: NodeId,
         /// The attempted action, phrased to complete "a worker may not".

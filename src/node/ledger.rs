@@ -94,7 +94,7 @@ impl Ledger {
                 self.waiting.insert(ticket, waiter);
                 Ok(None)
             }
-            Receipt::Unchanged(committed) | Receipt::Shown(committed) => Ok(Some((waiter, committed))),
+            Receipt::Unchanged(committed) | Receipt::Published(committed) => Ok(Some((waiter, committed))),
         }
     }
 

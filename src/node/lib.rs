@@ -209,7 +209,7 @@ impl Node {
             Input::Refused(peer) => self.watch_peers(now, membership::Input::Refused(peer)),
             Input::Saved(id) => self.elect(now, election::Input::Saved(id)),
             Input::GrantSaved { is_durable } => self.grant_saved(now, is_durable),
-            Input::Join { id, request } => self.asked_to_join(now, JoinRequester::Here(id), request),
+            Input::Join { id, request } => self.asked_to_join(now, JoinRequester::Local(id), request),
             Input::Address(address) => self.moved(now, address),
             Input::Resolver(dns) => self.host.set_resolver(dns),
             Input::Observed(observation) => self.host.observed(now, &mut self.ledger, observation),
@@ -223,7 +223,7 @@ impl Node {
             Input::Reviewed { id, result } => self.reviewed(now, id, result),
             Input::Measured(measured) => self.measured(now, measured),
             Input::Note(note) => self.ledger.note(now, &note),
-            Input::Overstepped { worker, what } => self.cluster.overstepped(now, &mut self.ledger, worker, what),
+            Input::CallDenied { worker, what } => self.cluster.overstepped(now, &mut self.ledger, worker, what),
             Input::Continue => {}
         }
         self.merge_arrivals(now);

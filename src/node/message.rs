@@ -41,21 +41,21 @@ pub enum Message {
     Gossip(gossip::Message),
     /// The sender's GC watermark progress. Sent on the same lane as records, so that the receiver knows which records
     /// precede it.
-    Standing {
+    Progress {
         /// The report.
         said: ProgressReport,
         /// Whether the sender wants the receiver's report in return.
         ask: bool,
     },
     /// A request to the leader. Answered, if at all, by a [`Message::Response`] with the same ID.
-    Ask {
+    Request {
         /// The request ID.
         id: u64,
         /// The request.
         ask: LeaderRequest,
     },
     /// The response to a [`Message::Request`].
-    Answer {
+    Response {
         /// The request ID.
         id: u64,
         /// The response.
@@ -63,14 +63,14 @@ pub enum Message {
     },
     /// A Lease write for the leader. Answered, if at all, by a [`Message::LeaseResponse`] with the same ID. Requires
     /// [`skein_base::features::Feature::Leases`].
-    LeaseAsk {
+    LeaseRequest {
         /// The request ID.
         id: u64,
         /// The write.
         write: LeaseWrite,
     },
     /// The response to a [`Message::LeaseRequest`].
-    LeaseAnswer {
+    LeaseResponse {
         /// The request ID.
         id: u64,
         /// The stamp at which the write was committed, or the reason it was not.
@@ -184,7 +184,7 @@ impl Message {
     /// Returns the lane on which the message is sent.
     pub fn lane(&self) -> Lane {
         match self {
-            Self::Gossip(_) | Self::Standing { .. } | Self::Grant(_) => Lane::Bulk,
+            Self::Gossip(_) | Self::Progress { .. } | Self::Grant(_) => Lane::Bulk,
             _ => Lane::Control,
         }
     }
@@ -357,15 +357,15 @@ impl Message {
             Self::Leased { term, run, number, leased } => (LEASED, run_leases::leased(*term, *run, *number, leased)),
             Self::Vouch { term, at } => (VOUCH, run_leases::moment(*term, *at)),
             Self::Vouched { term, at } => (VOUCHED, run_leases::moment(*term, *at)),
-            Self::Standing { said, ask } => (PROGRESS, standing(*said, *ask)),
-            Self::LeaseAsk { id, write } => (LEASE_ASK, record::write_asked(*id, write)),
-            Self::LeaseAnswer { id, answer } => (LEASE_ANSWER, record::write_answered(*id, answer)),
+            Self::Progress { said, ask } => (PROGRESS, standing(*said, *ask)),
+            Self::LeaseRequest { id, write } => (LEASE_ASK, record::write_asked(*id, write)),
+            Self::LeaseResponse { id, answer } => (LEASE_ANSWER, record::write_answered(*id, answer)),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
             Self::Grant(message) => (GRANT, skein_auth::trust::ring::json(message)),
-            Self::Ask { id, ask: LeaderRequest::Join(request) } => (ASK_JOIN, numbered(*id, request)),
-            Self::Answer { id, answer: Ok(admission) } => (ANSWER, numbered(*id, admission)),
-            Self::Answer { id, answer: Err(declined) } => (REFUSAL, numbered(*id, declined)),
+            Self::Request { id, ask: LeaderRequest::Join(request) } => (ASK_JOIN, numbered(*id, request)),
+            Self::Response { id, answer: Ok(admission) } => (ANSWER, numbered(*id, admission)),
+            Self::Response { id, answer: Err(declined) } => (REFUSAL, numbered(*id, declined)),
         }
     }
 
@@ -399,15 +399,15 @@ impl Message {
             }
             PROGRESS => {
                 let (said, ask) = read_standing(bytes).map_err(bad)?;
-                Self::Standing { said, ask }
+                Self::Progress { said, ask }
             }
             LEASE_ASK => {
                 let (id, write) = record::read_asked(bytes).map_err(bad)?;
-                Self::LeaseAsk { id, write }
+                Self::LeaseRequest { id, write }
             }
             LEASE_ANSWER => {
                 let (id, answer) = record::read_answered(bytes).map_err(bad)?;
-                Self::LeaseAnswer { id, answer }
+                Self::LeaseResponse { id, answer }
             }
             HELD => {
                 let (run, held) = run_leases::read_held(bytes).map_err(bad)?;
@@ -430,15 +430,15 @@ impl Message {
             GRANT => Self::Grant(serde_json::from_slice(bytes).map_err(bad)?),
             ASK_JOIN => {
                 let (id, request) = read_numbered(bytes)?;
-                Self::Ask { id, ask: LeaderRequest::Join(request) }
+                Self::Request { id, ask: LeaderRequest::Join(request) }
             }
             ANSWER => {
                 let (id, admission) = read_numbered(bytes)?;
-                Self::Answer { id, answer: Ok(admission) }
+                Self::Response { id, answer: Ok(admission) }
             }
             REFUSAL => {
                 let (id, declined) = read_numbered(bytes)?;
-                Self::Answer { id, answer: Err(declined) }
+                Self::Response { id, answer: Err(declined) }
             }
             _ => return Err(BadFrame(format!("message of unknown kind {kind}"))),
         })

@@ -76,13 +76,13 @@ fn one_of_each() -> Vec<Message> {
         Message::Election(election::Message::Newer { term: Term(3) }),
         Message::ElectionOf(1 << 24, election::Message::Newer { term: Term(3) }),
         Message::Recovery(vec![1, 2, 3]),
-        Message::Standing {
+        Message::Progress {
             said: ProgressReport { standing: WatermarkProgress { acked: 9, floor: 8, cleared: 7 }, blank: true },
             ask: true,
         },
-        Message::Ask { id: u64::MAX, ask: LeaderRequest::Join(request) },
-        Message::Answer { id: 1, answer: Ok(admission) },
-        Message::Answer { id: 2, answer: Err(Declined::for_good("the token is spent")) },
+        Message::Request { id: u64::MAX, ask: LeaderRequest::Join(request) },
+        Message::Response { id: 1, answer: Ok(admission) },
+        Message::Response { id: 2, answer: Err(Declined::for_good("the token is spent")) },
         Message::Held {
             run: 3,
             held: SlotReport { number: 7, complete: true, slots: vec![(Slot("d/0".into()), Uid([4; 16]))] },

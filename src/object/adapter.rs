@@ -22,7 +22,7 @@ pub enum Server {
     /// An adapter behind this Service.
     Adapter(Key),
     /// No backend: requests for other API groups are not proxied.
-    Nobody,
+    Unsupported,
 }
 
 /// Message reported for [`Server::Unsupported`].
@@ -36,6 +36,6 @@ pub fn server(object: &Value) -> Server {
         (Some(CUSTOM | EXTERNAL), Some((namespace, name))) => {
             Server::Adapter(Key::new(&kinds::SERVICE, namespace, name))
         }
-        _ => Server::Nobody,
+        _ => Server::Unsupported,
     }
 }

@@ -80,7 +80,7 @@ pub enum Answer {
         additional: Vec<Record>,
     },
     /// A CNAME chain that leaves the cluster. The server appends the upstream answer for `target`.
-    Elsewhere {
+    External {
         /// The CNAME records that lead to `target`.
         records: Vec<Record>,
         /// A name outside the cluster.
@@ -177,7 +177,7 @@ fn service(routes: &Routes, domain: &str, mut name: String, kind: Kind) -> Answe
             return found(records);
         }
         if labels_within(target, domain).is_none() {
-            return Answer::Elsewhere { records, target: target.clone() };
+            return Answer::External { records, target: target.clone() };
         }
         name = target.clone();
     }

@@ -131,13 +131,13 @@ fn aliases_are_followed_to_where_the_cluster_ends() {
     assert_eq!(ask(&within, Kind::A), records(vec![cname(&within, &web), a(&web, [10, 96, 7, 7])]));
     assert_eq!(ask(&within, Kind::Aaaa), records(vec![cname(&within, &web)]));
     for kind in [Kind::A, Kind::Aaaa] {
-        let want = Answer::Elsewhere { records: vec![cname(&out, "example.com")], target: "example.com".into() };
+        let want = Answer::External { records: vec![cname(&out, "example.com")], target: "example.com".into() };
         assert_eq!(ask(&out, kind), want);
     }
     assert_eq!(ask(&out, Kind::Cname), records(vec![cname(&out, "example.com")]));
     let twice = name("twice");
     let chain = vec![cname(&twice, &out), cname(&out, "example.com")];
-    assert_eq!(ask(&twice, Kind::A), Answer::Elsewhere { records: chain, target: "example.com".into() });
+    assert_eq!(ask(&twice, Kind::A), Answer::External { records: chain, target: "example.com".into() });
     let lost = name("lost");
     assert_eq!(ask(&lost, Kind::A), records(vec![cname(&lost, &name("gone"))]));
     let Answer::Found { records, .. } = ask(&name("loop"), Kind::A) else { panic!("a CNAME loop should terminate") };

@@ -65,7 +65,7 @@ impl Fitness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LanEvent {
     /// Another node is probing for the address.
-    Ask,
+    Probe,
     /// A heartbeat or announcement from a holder.
     Holder(Claim),
     /// A holder's claim, relayed by a node that has just heard it.
@@ -93,7 +93,7 @@ pub struct Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LanAction {
     /// Asks who has the address.
-    Ask,
+    Probe,
     /// Confirms the claim without changing any ARP cache.
     Heartbeat(Claim),
     /// Announces the claim and redirects all clients to this node.
@@ -123,7 +123,8 @@ pub struct AddressElection {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Stage {
     Waiting,
-    Asking,
+    #[serde(rename = "Asking")]
+Probing,
     Holding { announcements: u8 },
 }
 
@@ -161,10 +162,10 @@ impl AddressElection {
         self.claim.missing = missing;
         let announcements = match self.stage {
             Stage::Waiting => {
-                (self.stage, self.due) = (Stage::Asking, now.0 + PROBE_TIMEOUT);
-                return Some(LanAction::Ask);
+                (self.stage, self.due) = (Stage::Probing, now.0 + PROBE_TIMEOUT);
+                return Some(LanAction::Probe);
             }
-            Stage::Asking => {
+            Stage::Probing => {
                 self.claim = Claim { company, term: self.claim.term.wrapping_add(1), ..self.claim };
                 ANNOUNCEMENTS
             }
@@ -181,7 +182,7 @@ impl AddressElection {
         let is_fresh = |(station, _, at): &(MacAddress, Claim, Mono)| *station != from && now.since(*at) < RELAY_MAX_AGE;
         let other_holder = self.last_heartbeat.filter(is_fresh).filter(|_| self.holds().is_none());
         match heard {
-            LanEvent::Ask => return other_holder.map(|(_, claim, _)| (from, claim)).into_iter().collect(),
+            LanEvent::Probe => return other_holder.map(|(_, claim, _)| (from, claim)).into_iter().collect(),
             LanEvent::Relayed(claim) => self.heard(now, Some(claim)),
             LanEvent::Device => self.heard(now, None),
             LanEvent::Holder(claim) => {
@@ -204,7 +205,7 @@ impl AddressElection {
         let since = self.better_since.filter(|_| was_heard).unwrap_or(now);
         self.better_since = Some(since).filter(|_| is_better && self.holds().is_none());
         if self.better_since.is_some() && (holder.missing == OUTDATED || now.since(since) >= TAKEOVER_DELAY) {
-            (self.stage, self.due, self.company, self.better_since) = (Stage::Asking, now.0, company, None);
+            (self.stage, self.due, self.company, self.better_since) = (Stage::Probing, now.0, company, None);
         }
     }
 

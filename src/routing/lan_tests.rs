@@ -36,7 +36,7 @@ impl Segment {
                     self.moves += 1;
                 }
                 let heard = said.map(|said| match said {
-                    LanAction::Ask => LanEvent::Ask,
+                    LanAction::Probe => LanEvent::Probe,
                     LanAction::Heartbeat(claim) | LanAction::Announce(claim) => LanEvent::Holder(claim),
                 });
                 heard.into_iter().for_each(|heard| (0..self.seats.len()).for_each(|to| self.send(from, to, heard)));
@@ -48,7 +48,7 @@ impl Segment {
         if from == to || self.broken.iter().any(|link| link.contains(&from) && link.contains(&to)) {
             return;
         }
-        if let (LanEvent::Ask, Some(claim)) = (heard, self.seats[to].holds()) {
+        if let (LanEvent::Probe, Some(claim)) = (heard, self.seats[to].holds()) {
             return self.send(to, from, LanEvent::Holder(claim));
         }
         for (station, claim) in self.seats[to].receive(self.now, [from as u8; 6], heard) {
@@ -88,7 +88,7 @@ fn a_device_that_has_the_address_keeps_it() {
     let mut seat = AddressElection::new(Mono::default(), 0);
     for _ in 0..5 {
         let now = seat.due();
-        assert_eq!(seat.tick(now, Fitness::new(1, 0, Freshness::Current)), Some(LanAction::Ask));
+        assert_eq!(seat.tick(now, Fitness::new(1, 0, Freshness::Current)), Some(LanAction::Probe));
         seat.receive(now, [9; 6], LanEvent::Device);
     }
 }

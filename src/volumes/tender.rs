@@ -98,32 +98,32 @@ impl VolumeWorker {
             Err(_) => (chores::LocalState::default(), true),
         };
         let volume_action = chores::next(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node, &self.name, &held);
-        if !matches!(volume_action, Some(VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Miss(_))) {
+        if !matches!(volume_action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::ReportMissing(_))) {
             self.runtime_down_since = None;
             self.volume_manager.set_damaged(&self.name, false).await;
         }
         let Some(volume_action) = volume_action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
-        if held.may_be_foreign && matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..) | VolumeAction::Promote(_)) {
+        if held.may_be_foreign && matches!(volume_action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::Promote(_)) {
             let volume_dir = self.volume_dir.clone();
             tokio::task::spawn_blocking(move || volume_dir.assign_to(cluster)).await.ok();
         }
         let reason = match volume_action {
-            VolumeAction::Make(..) => "ProvisioningFailed",
+            VolumeAction::Provision(..) => "ProvisioningFailed",
             VolumeAction::Erase(..) | VolumeAction::Discard => "VolumeFailedDelete",
-            VolumeAction::Tend(..) | VolumeAction::Miss(_) => "VolumeFailed",
+            VolumeAction::Maintain(..) | VolumeAction::ReportMissing(_) => "VolumeFailed",
             _ => "MoveFailed",
         };
         self.carry_out(volume_action).await.map(Some).map_err(|error| (reason, error))
     }
 
     async fn carry_out(&mut self, volume_action: VolumeAction) -> io::Result<Duration> {
-        if let VolumeAction::Give(binding, _) = &volume_action
+        if let VolumeAction::HandOver(binding, _) = &volume_action
             && !self.is_sound(binding).await?
         {
             return Ok(POLL_INTERVAL);
         }
         let given_up = match &volume_action {
-            VolumeAction::Give(binding, _) | VolumeAction::Erase(binding, _) => Some(binding.generation),
+            VolumeAction::HandOver(binding, _) | VolumeAction::Erase(binding, _) => Some(binding.generation),
             VolumeAction::Demote(generation) | VolumeAction::SetAside(generation) => Some(*generation),
             _ => None,
         };
@@ -132,15 +132,15 @@ impl VolumeWorker {
         {
             return Ok(SHORT_POLL_INTERVAL);
         }
-        if !matches!(volume_action, VolumeAction::Tend(..) | VolumeAction::Give(..)) {
+        if !matches!(volume_action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..)) {
             self.replicator = Replicator::default();
         }
         match volume_action {
-            VolumeAction::Tend(binding, volume) => return self.tend(&binding, &volume).await,
-            VolumeAction::Miss(binding) => return self.is_sound(&binding).await.map(|_| POLL_INTERVAL),
-            VolumeAction::Make(binding, claim) => self.make(&binding, &claim).await?,
-            VolumeAction::Give(binding, to) => self.give(&binding, &to).await?,
-            VolumeAction::Take(binding) => self.take(&binding).await?,
+            VolumeAction::Maintain(binding, volume) => return self.tend(&binding, &volume).await,
+            VolumeAction::ReportMissing(binding) => return self.is_sound(&binding).await.map(|_| POLL_INTERVAL),
+            VolumeAction::Provision(binding, claim) => self.make(&binding, &claim).await?,
+            VolumeAction::HandOver(binding, to) => self.give(&binding, &to).await?,
+            VolumeAction::TakeOver(binding) => self.take(&binding).await?,
             VolumeAction::Decline => return self.decline().await.map(|()| POLL_INTERVAL),
             VolumeAction::Promote(generation) => self.with_dir(move |volume_dir| volume_dir.promote(&volume_dir.replica(), generation)).await?,
             VolumeAction::Demote(generation) => self.demote(generation).await?,

@@ -174,7 +174,7 @@ async fn a_job_may_ignore_that_its_pod_was_evicted() {
     let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
     let patient = json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}});
     // A container that exits with 0 on SIGTERM would count as succeeded.
-    cluster.machine().docker.set_image("deaf:1", Image { life: Life::Stubborn, ..Image::default() });
+    cluster.machine().docker.set_image("deaf:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     let mut long = job("long", "deaf:1", &patient);
     long["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 1.into();
     cluster.create(JOBS, &long).await;

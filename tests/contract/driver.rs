@@ -162,7 +162,7 @@ impl Driver for DockerDriver {
                 shell(&format!("printf %s '{message}' > /dev/termination-log; exit {code}"))
             }
             Behaviour::Run => shell(stops),
-            Behaviour::Stubborn => shell("trap '' TERM; while :; do sleep 1; done"),
+            Behaviour::IgnoreTerm => shell("trap '' TERM; while :; do sleep 1; done"),
             Behaviour::Serve { port } => shell(&format!("httpd -p {port} -h /www; {stops}")),
             Behaviour::AwaitFile { path, content } => {
                 shell(&format!("until [ \"$(cat {path})\" = '{content}' ]; do sleep 0.1; done"))

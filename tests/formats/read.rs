@@ -41,9 +41,9 @@ pub fn record_name(record: &Record) -> String {
 pub fn message_name(message: &Message) -> String {
     let text = format!("{message:?}");
     match message {
-        Message::LeaseAsk { .. } => "LeaseAsk".into(),
-        Message::LeaseAnswer { answer: Ok(_), .. } => "LeaseAnswer".into(),
-        Message::LeaseAnswer { answer: Err(_), .. } => "LeaseRefusal".into(),
+        Message::LeaseRequest { .. } => "LeaseAsk".into(),
+        Message::LeaseResponse { answer: Ok(_), .. } => "LeaseAnswer".into(),
+        Message::LeaseResponse { answer: Err(_), .. } => "LeaseRefusal".into(),
         Message::Membership(message, _) => first_word(&format!("{message:?}")),
         Message::ElectionOf(_, message) => format!("ElectionOf{}", first_word(&format!("{message:?}"))),
         Message::Recovery(_) => "Recovery".into(),
@@ -52,13 +52,13 @@ pub fn message_name(message: &Message) -> String {
             let inner = text.strip_prefix("Gossip(").unwrap_or(&text);
             inner.split_once("step: ").map_or_else(|| first_word(inner), |(_, step)| first_word(step))
         }
-        Message::Ask { .. } => "AskJoin".into(),
-        Message::Answer { answer, .. } => if answer.is_ok() { "Answer" } else { "Refusal" }.into(),
+        Message::Request { .. } => "AskJoin".into(),
+        Message::Response { answer, .. } => if answer.is_ok() { "Answer" } else { "Refusal" }.into(),
         Message::Level(_) => "Level".into(),
         Message::Heartbeat(_) => "Beat".into(),
         Message::Clock(_) => "Clock".into(),
         Message::Members(_) => "Members".into(),
-        Message::Standing { .. } => "Standing".into(),
+        Message::Progress { .. } => "Standing".into(),
         Message::Held { .. } => "Held".into(),
         Message::Leased { .. } => "Leased".into(),
         Message::Order { .. } => "Order".into(),
@@ -229,9 +229,9 @@ fn a_message_of_each_kind_and_level_is_read_as_what_it_was() {
             panic!("a write")
         };
         assert_eq!((*term, registers.len()), (Term(3), if level == 1 { 2 } else { 3 + usize::from(level >= 7) }));
-        let Message::Ask { id: 1, ask: LeaderRequest::Join(request) } = &read("AskJoin")[0] else { panic!("a request") };
+        let Message::Request { id: 1, ask: LeaderRequest::Join(request) } = &read("AskJoin")[0] else { panic!("a request") };
         assert!(Token::parse(&request.token).is_ok() && request.name == "n2");
-        let Message::Answer { answer: Ok(admission), .. } = &read("Answer")[0] else { panic!("an answer") };
+        let Message::Response { answer: Ok(admission), .. } = &read("Answer")[0] else { panic!("an answer") };
         assert!(Member::read(&admission.member).is_ok() && admission.members.len() == 2);
     }
 }
@@ -264,7 +264,7 @@ fn what_members_tell_since_the_third_level_is_read() {
         let read = |name: &str| decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
         assert!(matches!(read("Level")[..], [Message::Level(7)]));
         assert!(matches!(read("Beat")[..], [Message::Heartbeat(heartbeat)] if (heartbeat.term, heartbeat.count) == (Term(3), 40)));
-        let Message::Standing { said, ask: true } = read("Standing")[0] else { panic!("a standing") };
+        let Message::Progress { said, ask: true } = read("Standing")[0] else { panic!("a standing") };
         let standing = said.standing;
         assert_eq!((standing.acked, standing.floor, standing.cleared, said.blank), (3, 2, 1, false));
         let Message::Members(records) = &read("Members")[0] else { panic!("records") };
@@ -283,9 +283,9 @@ fn what_members_tell_since_the_fourth_level_is_read() {
         assert_eq!(leased[..], [RunLease { slot, pod, millis: 14_900 }]);
         assert!(matches!(read("Vouch")[..], [Message::Vouch { term: Term(3), at: 1_234_567 }]));
         assert!(matches!(read("Vouched")[..], [Message::Vouched { term: Term(3), at: 1_234_567 }]));
-        let Message::LeaseAsk { id: 5, write } = &read("LeaseAsk")[0] else { panic!("a write of a Lease") };
+        let Message::LeaseRequest { id: 5, write } = &read("LeaseAsk")[0] else { panic!("a write of a Lease") };
         assert_eq!((write.register.as_str(), write.expected.is_some()), ("lease/shop/operator", true));
-        assert!(matches!(read("LeaseAnswer")[..], [Message::LeaseAnswer { id: 5, answer: Ok(Stamp { seq: 9, .. }) }]));
+        assert!(matches!(read("LeaseAnswer")[..], [Message::LeaseResponse { id: 5, answer: Ok(Stamp { seq: 9, .. }) }]));
         let Message::ElectionOf(generation, _) = read("ElectionOfNewer")[0] else { panic!("of a generation") };
         assert_eq!(generation, 1 << 24);
         let Message::Recovery(raw) = &read("Recovery")[0] else { panic!("a recovery") };

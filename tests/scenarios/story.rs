@@ -308,7 +308,7 @@ fn image(how: &[&str]) -> Image {
             let life = Life::Exit { after: duration(after), code, message: String::new() };
             Image { life, ..Image::default() }
         }
-        ["stubborn"] => Image { life: Life::Stubborn, ..Image::default() },
+        ["stubborn"] => Image { life: Life::IgnoreTerm, ..Image::default() },
         ["missing"] => Image { life: Life::Missing, ..Image::default() },
         ["absent"] => Image { local: false, ..Image::default() },
         error => Image { local: false, pull_error: Some(error.join(" ")), ..Image::default() },

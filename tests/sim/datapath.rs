@@ -26,7 +26,7 @@ pub const LAN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 240), 8
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     /// A data path learns of promotions only from its own agent.
-    NobodyIsAsked,
+    NoFenceQueries,
     /// A pod whose agent is unreachable gets no traffic from other nodes.
     NoStandby,
     /// No node relays the holder's claim.
@@ -66,7 +66,7 @@ impl DataPaths {
     pub fn step(&mut self, world: &World) {
         let hosts = 0..self.paths.len();
         hosts.clone().filter(|host| has_agent(world, *host)).for_each(|host| self.feed(world, host));
-        for host in hosts.clone().filter(|_| self.bug != Some(Bug::NobodyIsAsked)) {
+        for host in hosts.clone().filter(|_| self.bug != Some(Bug::NoFenceQueries)) {
             let path = &self.paths[host];
             let query = path.fence.query(Mono(world.now), &path.routes, self.agent_away(world, host));
             // A member can only be dialled while its agent is up, since the agent owns the port.
@@ -124,7 +124,7 @@ impl DataPaths {
         let said = path.seat.get_or_insert_with(|| AddressElection::new(now, 100 * host as u32)).tick(now, fitness);
         let heard = match said {
             None => return,
-            Some(LanAction::Ask) => LanEvent::Ask,
+            Some(LanAction::Probe) => LanEvent::Probe,
             Some(LanAction::Heartbeat(claim)) => LanEvent::Holder(claim),
             Some(LanAction::Announce(claim)) => {
                 self.holder = Some(host);
@@ -136,7 +136,7 @@ impl DataPaths {
 
     fn send(&mut self, world: &World, from: usize, to: usize, heard: LanEvent) {
         let Some(seat) = self.paths[to].seat.as_mut().filter(|_| linked(world, from, to)) else { return };
-        if let (LanEvent::Ask, Some(claim)) = (heard, seat.holds()) {
+        if let (LanEvent::Probe, Some(claim)) = (heard, seat.holds()) {
             return self.send(world, to, from, LanEvent::Holder(claim));
         }
         let relays = seat.receive(Mono(world.now), [from as u8; 6], heard);

@@ -91,7 +91,7 @@ impl World {
         self.line(format!("{what}: {ways:?}"));
         let cut = self.network.cut(ways.iter().copied().collect());
         let pause = self.pause(200, longest);
-        self.at(pause, SimEvent::Mend(cut));
+        self.at(pause, SimEvent::Heal(cut));
     }
 
     fn partition(&mut self) {
@@ -119,7 +119,7 @@ impl World {
             self.network.twice = chance;
         }
         let pause = self.pause(500, 10_000);
-        self.at(pause, SimEvent::CleanAir);
+        self.at(pause, SimEvent::EndLoss);
     }
 
     /// Crashes all agents at once.

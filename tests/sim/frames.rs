@@ -51,7 +51,7 @@ impl World {
             return Ok(());
         }
         for message in &mut frame.messages {
-            if let (true, Message::LeaseAsk { write, .. }) = (self.agreeable, &mut *message) {
+            if let (true, Message::LeaseRequest { write, .. }) = (self.agreeable, &mut *message) {
                 crate::leases::agree(write, &self.hosts[frame.way.1].disk.registers);
             }
             if let Message::Gossip(message) = message {

@@ -253,7 +253,7 @@ impl Scenario {
                 Some(Bug::LostEvents) if random.random_ratio(1, 50) => Delivery::Lost,
                 Some(Bug::RepeatedEvents) if random.random_ratio(1, 50) => Delivery::Twice,
                 Some(Bug::SwappedEvents) if random.random_ratio(1, 50) => Delivery::Late,
-                _ => Delivery::Whole,
+                _ => Delivery::Intact,
             });
             let lines = lines.await.map_err(|broken| format!("{broken}, on n{}", host + 1))?;
             *self.counts.entry("events").or_default() += lines;

@@ -102,8 +102,8 @@ pub enum SimEvent {
     Restart(usize),
     DockerBack(usize),
     FastDisk(usize),
-    Mend(u64),
-    CleanAir,
+    Heal(u64),
+    EndLoss,
     /// Webhooks have reviewed an object that a host's controller wants to create.
     Reviewed(usize, u64, Box<Review>),
     /// Metrics adapters have answered a host.
@@ -366,7 +366,7 @@ impl World {
             SimEvent::Restart(host) => return self.start_agent(host),
             SimEvent::DockerBack(host) => self.docker_back(host),
             SimEvent::FastDisk(host) => self.hosts[host].disk.slow = false,
-            SimEvent::Mend(cut) => {
+            SimEvent::Heal(cut) => {
                 if self.network.mend(cut) {
                     self.line(format!("partition {cut} is healed"));
                 }
@@ -383,7 +383,7 @@ impl World {
                 let answers = questions.into_iter().map(|question| (question, answer.clone())).collect();
                 return self.give(host, Input::Measured(CollectedMetrics { answers, rivals, ..CollectedMetrics::default() }));
             }
-            SimEvent::CleanAir => (self.network.loss, self.network.twice) = (0, 0),
+            SimEvent::EndLoss => (self.network.loss, self.network.twice) = (0, 0),
         }
         Ok(())
     }

@@ -45,9 +45,11 @@ pub enum AdminCommand {
     /// Revokes a certificate by its serial number.
     Revoke(String),
     /// Revokes all certificates of a user.
-    Bar(String),
+    #[serde(rename = "Bar")]
+RevokeUser(String),
     /// Rotates the CA, with the given overlap.
-    Rotate(Duration),
+    #[serde(rename = "Rotate")]
+RotateCa(Duration),
     /// Rotates the encryption key for Secrets.
     #[serde(rename = "Turn")]
 RotateSecretKey,
@@ -157,8 +159,8 @@ impl AdminServer {
                 self.give(&|| Ok(Order::Remove { node: node.clone(), lost: lost.then(succession).transpose()? })).await
             }
             AdminCommand::Revoke(serial) => self.give(&|| Ok(Order::Revoke(serial.clone()))).await,
-            AdminCommand::Bar(user) => self.give(&|| Ok(Order::Bar(user.clone()))).await,
-            AdminCommand::Rotate(overlap) => self.give(&|| Ok(Order::Succeed { succession: succession()?, overlap })).await,
+            AdminCommand::RevokeUser(user) => self.give(&|| Ok(Order::RevokeUser(user.clone()))).await,
+            AdminCommand::RotateCa(overlap) => self.give(&|| Ok(Order::RotateCa { succession: succession()?, overlap })).await,
             AdminCommand::RotateSecretKey => self.give(&|| Ok(Order::RotateKey)).await,
         };
         wire::write(&mut stream, &answer).await

@@ -116,7 +116,7 @@ pub enum BootstrapError {
         "the data directory belongs to a node with {what} {there}, not {here}: restore its {what} setting, or use \
          another directory"
     )]
-    Other {
+    SettingMismatch {
         /// The name of the setting.
         what: &'static str,
         /// The value in the data directory.
@@ -141,7 +141,7 @@ pub fn cluster_in(files: &dyn Files) -> Result<Option<ClusterId>, BootstrapError
 /// read.
 pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), BootstrapError> {
     let Some(identity) = sealed::read::<Identity>(files, IDENTITY)? else { return Ok(()) };
-    let differ = |what, there: String, here: String| Err(BootstrapError::Other { what, there, here });
+    let differ = |what, there: String, here: String| Err(BootstrapError::SettingMismatch { what, there, here });
     if let Some(given) = &config.given.node_name
         && !is_name_for(&identity.name, given)
     {

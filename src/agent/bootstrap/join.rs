@@ -120,8 +120,8 @@ async fn ask_around(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) ->
         for address in addresses {
             match apply_at(mesh, applicant, *address, check_settings).await {
                 Ok(admitted) => return Ok(admitted),
-                Err(JoinError::Final(reason)) => return Err(anyhow!(reason)),
-                Err(JoinError::Passing(reason)) => {
+                Err(JoinError::Permanent(reason)) => return Err(anyhow!(reason)),
+                Err(JoinError::Transient(reason)) => {
                     if failures.insert(*address, reason.clone()).as_ref() != Some(&reason) {
                         tracing::info!(%address, reason, "not admitted yet");
                     }
@@ -145,10 +145,10 @@ async fn apply_at(
     let called = mesh.call_address(&[address], None, Call::Join, DIAL_TIMEOUT).await;
     let (member, stream) = called.map_err(|reason| {
         // Strip the address, which the caller adds again.
-        JoinError::Passing(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
+        JoinError::Transient(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
     })?;
     let applied = tokio::time::timeout(RESPONSE_TIMEOUT, applicant.apply(member, stream, check_settings)).await;
-    applied.unwrap_or_else(|_| Err(JoinError::Passing("timed out waiting for an answer".into())))
+    applied.unwrap_or_else(|_| Err(JoinError::Transient("timed out waiting for an answer".into())))
 }
 
 #[cfg(test)]

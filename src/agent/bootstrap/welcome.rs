@@ -172,14 +172,14 @@ impl JoinServer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinError {
     /// Another member, or the same one later, may succeed.
-    Passing(String),
+    Transient(String),
     /// Retrying cannot help.
-    Final(String),
+    Permanent(String),
 }
 
 impl From<io::Error> for JoinError {
     fn from(error: io::Error) -> Self {
-        Self::Passing(error.to_string())
+        Self::Transient(error.to_string())
     }
 }
 
@@ -208,17 +208,17 @@ impl JoinClient<'_> {
         let hello: serde_json::Value = wire::read(&mut stream).await?;
         let hello = read_hello(hello, self.invitation.token.cluster, member)?;
         if !self.invitation.accepts(&member) {
-            return Err(JoinError::Passing("it is not one of the members that the token names".into()));
+            return Err(JoinError::Transient("it is not one of the members that the token names".into()));
         }
         hello.time.into_iter().for_each(clock::hear);
-        check_settings(&hello.settings).map_err(JoinError::Final)?;
+        check_settings(&hello.settings).map_err(JoinError::Permanent)?;
         let (token, name) = (self.invitation.present(&self.id, &member), self.name.to_owned());
         let level = features::LEVEL;
         wire::write(&mut stream, &Application { protocol: PROTOCOL, token, name, level }).await?;
         match wire::read(&mut stream).await? {
             JoinResponse::Admitted(admitted) => Ok(*admitted),
-            JoinResponse::Refused(Declined { reason, passing: true }) => Err(JoinError::Passing(reason)),
-            JoinResponse::Refused(Declined { reason, passing: false }) => Err(JoinError::Final(reason)),
+            JoinResponse::Refused(Declined { reason, passing: true }) => Err(JoinError::Transient(reason)),
+            JoinResponse::Refused(Declined { reason, passing: false }) => Err(JoinError::Permanent(reason)),
         }
     }
 }
@@ -239,21 +239,21 @@ fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> R
     if let Some(theirs) = protocol
         && theirs != PROTOCOL
     {
-        return Err(JoinError::Final(other_version(theirs, PROTOCOL)));
+        return Err(JoinError::Permanent(other_version(theirs, PROTOCOL)));
     }
-    let malformed = |e: serde_json::Error| JoinError::Passing(format!("it sent a malformed hello: {e}"));
+    let malformed = |e: serde_json::Error| JoinError::Transient(format!("it sent a malformed hello: {e}"));
     let hello: Hello = serde_json::from_value(hello).map_err(malformed)?;
     let records: Vec<Vec<u8>> = hello.chain.iter().filter_map(|text| hex::decode(text).ok()).collect();
     let members = Members::of(cluster, records.iter().map(Vec::as_slice));
     if members.get(&member).is_some_and(|member| member.role == Role::Worker) {
         // A worker could use the token itself.
-        return Err(JoinError::Passing("it is a worker, so the token was not sent to it".into()));
+        return Err(JoinError::Transient("it is a worker, so the token was not sent to it".into()));
     }
     if members.get(&member).is_none() {
         let there = records.iter().find_map(|raw| Some(Member::read(raw).ok()?.cluster));
         let there = there.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {}", &id.to_string()[..16]));
         let here = &cluster.to_string()[..16];
-        return Err(JoinError::Passing(format!("it is a member of {there}, the token is for cluster {here}")));
+        return Err(JoinError::Transient(format!("it is a member of {there}, the token is for cluster {here}")));
     }
     Ok(hello)
 }

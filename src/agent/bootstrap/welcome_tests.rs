@@ -110,7 +110,7 @@ async fn a_large_cluster_keeps_its_key() {
 #[tokio::test]
 async fn another_cluster_never_sees_the_token() {
     let (result, asked) = apply(2, |_, _| panic!("the node must not be asked"), |_| Ok(())).await;
-    let Err(JoinError::Passing(why)) = result else { panic!("the other cluster was trusted") };
+    let Err(JoinError::Transient(why)) = result else { panic!("the other cluster was trusted") };
     let ids = [1, 2].map(|n| ClusterId::founded_by(id(n)).to_string()[..16].to_owned());
     assert!(ids.iter().all(|id| why.contains(id)) && !asked, "{why}");
 }
@@ -118,22 +118,22 @@ async fn another_cluster_never_sees_the_token() {
 #[tokio::test]
 async fn ranges_that_do_not_fit_end_it_before_the_token_is_shown() {
     let (result, asked) = apply(1, |_, _| panic!("the node must not be asked"), |_| Err("overlaps".into())).await;
-    assert_eq!(result.err(), Some(JoinError::Final("overlaps".into())));
+    assert_eq!(result.err(), Some(JoinError::Permanent("overlaps".into())));
     assert!(!asked);
 }
 
 #[tokio::test]
 async fn refusals_are_told_and_those_that_pass_are_told_apart() {
     let refused = apply(1, |_, _| Err(Declined::for_good("the token is used")), |_| Ok(())).await.0;
-    assert_eq!(refused.err(), Some(JoinError::Final("the token is used".into())));
+    assert_eq!(refused.err(), Some(JoinError::Permanent("the token is used".into())));
     let passing = apply(1, |_, _| Err(Declined::for_now("no leader: try again")), |_| Ok(())).await.0;
-    assert_eq!(passing.err(), Some(JoinError::Passing("no leader: try again".into())));
+    assert_eq!(passing.err(), Some(JoinError::Transient("no leader: try again".into())));
 }
 
 #[test]
 fn another_version_is_named_whatever_else_it_says() {
     let hello = serde_json::json!({"protocol": 7, "novelty": true});
     let why = read_hello(hello, ClusterId([0; 32]), id(1)).unwrap_err();
-    assert!(matches!(why, JoinError::Final(text) if text.contains("version 7") && text.contains("version 1")));
-    assert!(matches!(read_hello(serde_json::json!([]), ClusterId([0; 32]), id(1)), Err(JoinError::Passing(_))));
+    assert!(matches!(why, JoinError::Permanent(text) if text.contains("version 7") && text.contains("version 1")));
+    assert!(matches!(read_hello(serde_json::json!([]), ClusterId([0; 32]), id(1)), Err(JoinError::Transient(_))));
 }

@@ -241,7 +241,7 @@ impl Driver {
         match report {
             DiskReport::Persisted(id) => return Some(Input::Persisted(id)),
             DiskReport::Saved(id) => return Some(Input::Saved(id)),
-            DiskReport::Grown => self.writer.write(WalJob::Compact(self.node.records())),
+            DiskReport::CompactionNeeded => self.writer.write(WalJob::Compact(self.node.records())),
             DiskReport::Failed(place, message) => {
                 tracing::error!("{message}: going on from memory, and refusing writes");
                 self.disk_errors.insert(place, message);

@@ -52,7 +52,7 @@ fn run(iterations: &AtomicU64, shutdown: &CancellationToken) {
     while !shutdown.is_cancelled() {
         match count.check(iterations.load(Ordering::Relaxed)) {
             CheckOutcome::Ping => notify(NotifyState::Watchdog),
-            CheckOutcome::Nothing => {}
+            CheckOutcome::Wait => {}
             CheckOutcome::Stuck => restart(),
         }
         std::thread::sleep(CHECK_INTERVAL);
@@ -87,7 +87,7 @@ fn restart() {
 enum CheckOutcome {
     /// The loop has progressed, and a systemd ping is due.
     Ping,
-    Nothing,
+    Wait,
     Stuck,
 }
 
@@ -106,11 +106,11 @@ impl StallDetector {
         self.untold += 1;
         if iterations == self.iterations {
             self.still += 1;
-            return if self.still >= MAX_STALLED_CHECKS { CheckOutcome::Stuck } else { CheckOutcome::Nothing };
+            return if self.still >= MAX_STALLED_CHECKS { CheckOutcome::Stuck } else { CheckOutcome::Wait };
         }
         (self.iterations, self.still) = (iterations, 0);
         if self.untold < self.every {
-            return CheckOutcome::Nothing;
+            return CheckOutcome::Wait;
         }
         self.untold = 0;
         CheckOutcome::Ping
@@ -126,7 +126,7 @@ mod tests {
         let mut count = StallDetector { every: 15, ..StallDetector::default() };
         let pings = |count: &mut StallDetector, iterations: u64| (0..60).filter(|n| count.check(iterations + n) == CheckOutcome::Ping).count();
         assert_eq!(pings(&mut count, 1), 4);
-        assert!((0..10).all(|_| count.check(60) == CheckOutcome::Nothing), "no ping while the loop is stalled");
+        assert!((0..10).all(|_| count.check(60) == CheckOutcome::Wait), "no ping while the loop is stalled");
         assert_eq!(pings(&mut count, 61), 4);
         let stuck = (1..=60).find(|_| count.check(120) == CheckOutcome::Stuck);
         assert_eq!(stuck, Some(MAX_STALLED_CHECKS));

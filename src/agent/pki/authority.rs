@@ -112,7 +112,7 @@ pub(crate) async fn keep(handle: Handle, mut files: DirFiles, mut identity: Iden
     loop {
         let (trust_state, mut again) = (handle.trust_state(), false);
         if let (Some(key), Some(_), None) = (&ca_key, &trust_state.ring, trust_state.authorities()) {
-            let order = Order::Entrust { certificate: identity.authority.clone(), key: PrivateKeyPem(key.clone()) };
+            let order = Order::ImportCa { certificate: identity.authority.clone(), key: PrivateKeyPem(key.clone()) };
             again = handle.order(order).await.is_err();
         }
         if let Some((ring, key_envelope)) = &trust_state.ring {

@@ -47,7 +47,7 @@ pub enum ClientFrame {
     /// A ping, to be echoed.
     Ping(u32),
     /// The client is closing the session (`GOAWAY`).
-    Away,
+    GoAway,
 }
 
 /// A fatal SPDY protocol error.
@@ -117,7 +117,7 @@ impl Reader {
             }
             RST_STREAM => Some(ClientFrame::Reset(number(0)? & 0x7fff_ffff)),
             PING => Some(ClientFrame::Ping(number(0)?)),
-            GOAWAY => Some(ClientFrame::Away),
+            GOAWAY => Some(ClientFrame::GoAway),
             // Settings, window updates and further headers are not needed.
             _ => None,
         })
@@ -263,7 +263,7 @@ mod tests {
         let ClientFrame::Open { stream: 3, headers, fin: false } = &expected[2] else { panic!("{expected:?}") };
         assert_eq!((headers["streamtype"].as_str(), headers["port"].as_str()), ("data", "80"));
         assert_eq!(expected[3], ClientFrame::Data { stream: 3, bytes: "hello".into(), fin: false });
-        assert_eq!(expected[4..], [ClientFrame::Ping(7), ClientFrame::Reset(3), ClientFrame::Away]);
+        assert_eq!(expected[4..], [ClientFrame::Ping(7), ClientFrame::Reset(3), ClientFrame::GoAway]);
         for at in 1..bytes.len() {
             let mut reader = Reader::new();
             reader.push(&bytes[..at]);

@@ -113,7 +113,7 @@ impl Session<'_> {
                 true
             }
             ClientFrame::Ping(id) => self.out.send(spdy::pong(id)).await.is_ok(),
-            ClientFrame::Away => false,
+            ClientFrame::GoAway => false,
         }
     }
 

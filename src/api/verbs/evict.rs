@@ -61,8 +61,8 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
                 return Ok(answer::warn(created, &[admitted.warnings, warnings].concat()));
             }
             // A concurrent eviction used this budget.
-            Err(SpendError::Before) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
-            Err(SpendError::Not(status)) => return Err(status),
+            Err(SpendError::Retry) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
+            Err(SpendError::Failed(status)) => return Err(status),
         }
     }
     Err(Status::modified(key))
@@ -129,15 +129,15 @@ fn may_go_unasked(pod: &Entry, budget: &Entry) -> bool {
 /// The reason why the budget could not be spent.
 enum SpendError {
     /// The ledger changed concurrently. Retry.
-    Before,
-    Not(Status),
+    Retry,
+    Failed(Status),
 }
 
 impl From<Rejected> for SpendError {
     fn from(rejected: Rejected) -> Self {
         match rejected {
-            Rejected::Stale { .. } | Rejected::AlreadyExists { .. } => Self::Before,
-            other => Self::Not(other.into()),
+            Rejected::Stale { .. } | Rejected::AlreadyExists { .. } => Self::Retry,
+            other => Self::Failed(other.into()),
         }
     }
 }
@@ -149,7 +149,7 @@ async fn spend(api: &Api, snapshot: &Snapshot, pod: &Entry, budget: &Entry, dry_
     let mut ledger = lease.map(|lease| disruption::entries(&lease.value(), now())).unwrap_or_default();
     let object = budget.value();
     if let Some(why) = why_not(&object, &ledger) {
-        return Err(SpendError::Not(Status::too_many_requests(REFUSED, "DisruptionBudget", why)));
+        return Err(SpendError::Failed(Status::too_many_requests(REFUSED, "DisruptionBudget", why)));
     }
     ledger.insert(pod.key.name.clone(), now().to_string());
     let object = disruption::written(&object, &at, lease.map(|lease| lease.value()), &ledger);

@@ -64,10 +64,10 @@ pub(super) async fn read(target: &Target, options: &Options, call: Call) -> Resu
 fn answer(api: &Api, user: &User, review: &Review, namespace: Option<&str>, object: &Value) -> Result<Value, Status> {
     let spec = &object["spec"];
     match review.question {
-        ReviewType::Who => Ok(json!({"userInfo": info(user)})),
-        ReviewType::Whose => whose(api, spec),
-        ReviewType::What => Ok(what(api, user, spec["namespace"].as_str().unwrap_or_default())),
-        ReviewType::May { named } => {
+        ReviewType::SelfSubject => Ok(json!({"userInfo": info(user)})),
+        ReviewType::Token => whose(api, spec),
+        ReviewType::Rules => Ok(what(api, user, spec["namespace"].as_str().unwrap_or_default())),
+        ReviewType::Access { named } => {
             check(review, namespace, spec, named)?;
             let user = if named { &subject(spec) } else { user };
             let decision = api.decide(user, &asked(spec));

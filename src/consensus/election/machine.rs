@@ -72,7 +72,7 @@ pub struct Election {
 pub(super) enum RoleState {
     Follower(Follower),
     /// Runs a pre-vote: asks whether the voters would vote for it.
-    Asking {
+    PreCandidate {
         granted: BTreeSet<NodeId>,
         again: Mono,
     },
@@ -158,7 +158,7 @@ impl Election {
             }
             Input::Retire => self.retiring = matches!(self.part, RoleState::Leader(_)),
             Input::Propose { id, key, value } => self.propose(id, key, value),
-            Input::Able(able) => self.able = able,
+            Input::Eligible(able) => self.able = able,
             Input::Resign => self.resign(),
             Input::NewTerm => self.stand_again(),
             Input::Begin(generation) => self.begin_generation(generation),
@@ -319,7 +319,7 @@ impl Election {
                 self.follower_waits();
             }
             RoleState::Follower(_) => self.follower_waits(),
-            RoleState::Asking { again, .. } if self.now >= *again => self.ask(),
+            RoleState::PreCandidate { again, .. } if self.now >= *again => self.ask(),
             RoleState::Candidate { deadline, .. } if self.now >= *deadline => self.ask(),
             RoleState::Candidate { again, .. } if self.now >= *again => self.ask_for_votes(),
             RoleState::Leader(_) => self.leader_waits(),

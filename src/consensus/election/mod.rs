@@ -125,7 +125,7 @@ pub enum Input {
     },
     /// Sets whether this node could do a leader's work. If not, it declines leadership transfers and lets others
     /// campaign first.
-    Able(bool),
+    Eligible(bool),
     /// Transfers leadership because this node is stuck or about to stop. If no other voter is ready, it stays the
     /// leader.
     Resign,

@@ -17,7 +17,7 @@ impl Election {
             return self.campaign();
         }
         let again = self.now + RESEND_INTERVAL + self.chance();
-        self.part = RoleState::Asking { granted: BTreeSet::from([self.me]), again };
+        self.part = RoleState::PreCandidate { granted: BTreeSet::from([self.me]), again };
         let question = Message::PreVote { term: self.ballot.term.next(), voters: self.ballot.voters.clone() };
         self.send_to_voters(&question);
     }
@@ -36,14 +36,14 @@ impl Election {
     fn give_way(&mut self) {
         let later = self.now + PRE_VOTE_HOLDOFF;
         match &mut self.part {
-            RoleState::Asking { again, .. } => *again = later.max(*again),
+            RoleState::PreCandidate { again, .. } => *again = later.max(*again),
             RoleState::Follower(Follower { deadline: Some(deadline), .. }) => *deadline = later.max(*deadline),
             _ => {}
         }
     }
 
     pub(super) fn on_pre_voted(&mut self, from: NodeId, term: Term) {
-        let RoleState::Asking { granted, .. } = &mut self.part else { return };
+        let RoleState::PreCandidate { granted, .. } = &mut self.part else { return };
         if term != self.ballot.term.next() {
             return;
         }

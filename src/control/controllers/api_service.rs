@@ -21,7 +21,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let object = entry.value();
     let (status, reason, message) = match adapter::server(&object) {
         Server::Local => ("True", "Local", "Local APIServices are always available".to_owned()),
-        Server::Nobody => ("False", "NotServed", NOT_SERVED.to_owned()),
+        Server::Unsupported => ("False", "NotServed", NOT_SERVED.to_owned()),
         Server::Adapter(service) => {
             let missing = needed().into_iter().filter(|(key, _)| view.get(key).is_none());
             plan.changes.extend(missing.map(|(key, object)| Change::Create { key, object }));

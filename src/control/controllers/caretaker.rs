@@ -24,9 +24,9 @@ pub enum CaretakerPolicy {
     /// Everything that a leader does.
     All,
     /// Only those of the leader's changes that the predicate allows.
-    Within(fn(&Snapshot, &Change) -> bool),
+    Filtered(fn(&Snapshot, &Change) -> bool),
     /// A separate reconcile function, used instead of the leader's.
-    Other(Reconcile),
+    Custom(Reconcile),
     /// No changes.
     Nothing,
 }
@@ -36,8 +36,8 @@ pub fn reconcile_as_caretaker(controller: Controller, view: &Snapshot, key: &Key
     let row = controller.row();
     match row.caretaker {
         CaretakerPolicy::All => (row.reconcile)(view, key, now),
-        CaretakerPolicy::Within(may) => (row.reconcile)(view, key, now).only(|change| may(view, change)),
-        CaretakerPolicy::Other(look_after) => look_after(view, key, now),
+        CaretakerPolicy::Filtered(may) => (row.reconcile)(view, key, now).only(|change| may(view, change)),
+        CaretakerPolicy::Custom(look_after) => look_after(view, key, now),
         // The requeue delay still applies.
         CaretakerPolicy::Nothing => Plan { again: (row.reconcile)(view, key, now).again, ..Plan::default() },
     }

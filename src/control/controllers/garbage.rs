@@ -120,7 +120,7 @@ fn displaced(view: &Snapshot, reference: &Value) -> bool {
 enum OwnerState {
     Gone,
     /// In foreground deletion, and blocked by this dependent.
-    Waits,
+    WaitingForDependents,
     /// Displaced by an older object of the same name. Its dependents are kept and can be adopted.
     Displaced,
     Solid,
@@ -135,7 +135,7 @@ fn owner(view: &Snapshot, namespace: &str, reference: &Value) -> OwnerState {
     }
     let owner = reference["uid"].as_str().and_then(|u| u.parse().ok()).and_then(|uid| view.by_uid(uid));
     let blocks = reference["blockOwnerDeletion"] == true;
-    if blocks && owner.is_some_and(|o| waits(o)) { OwnerState::Waits } else { OwnerState::Solid }
+    if blocks && owner.is_some_and(|o| waits(o)) { OwnerState::WaitingForDependents } else { OwnerState::Solid }
 }
 
 /// Deletes an object that has no live owner. If it has one, removes its references to the other owners instead, which
@@ -148,7 +148,7 @@ fn as_dependant(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<C
     }
     if owners.contains(&OwnerState::Displaced) {
         edit::retain_owners(&mut object, |r| {
-            matches!(owner(view, &entry.key.namespace, r), OwnerState::Solid | OwnerState::Waits)
+            matches!(owner(view, &entry.key.namespace, r), OwnerState::Solid | OwnerState::WaitingForDependents)
         });
         return vec![edit::update(entry, object)];
     }
@@ -157,7 +157,7 @@ fn as_dependant(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<C
         return vec![edit::update(entry, object)];
     }
     let mut dependants = view.owned_by(entry.uid).filter(|d| !computed(d)).peekable();
-    if owners.contains(&OwnerState::Waits) && dependants.peek().is_some() {
+    if owners.contains(&OwnerState::WaitingForDependents) && dependants.peek().is_some() {
         let circle = dependants.any(|d| waits(d));
         return foreground(entry, object, circle);
     }

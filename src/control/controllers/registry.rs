@@ -167,7 +167,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: deployment::reconcile,
         refused: Some(deployment::refused),
-        caretaker: CaretakerPolicy::Other(deployment::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Custom(deployment::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::ReplicaSet,
@@ -177,7 +177,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: replica_set::reconcile,
         refused: Some(replica_set::refused),
-        caretaker: CaretakerPolicy::Other(replica_set::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Custom(replica_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::StatefulSet,
@@ -191,7 +191,7 @@ pub const ROWS: &[Row] = &[
         reconcile: stateful_set::reconcile,
         refused: Some(stateful_set::refused),
         // The other side of a partition may have a pod with any ordinal.
-        caretaker: CaretakerPolicy::Other(stateful_set::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Custom(stateful_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::Namespace,
@@ -201,7 +201,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: namespace::terminating_namespace }],
         reconcile: namespace::reconcile,
         refused: None,
-        caretaker: CaretakerPolicy::Within(namespace::may_without_leader),
+        caretaker: CaretakerPolicy::Filtered(namespace::may_without_leader),
     },
     Row {
         controller: Controller::Garbage,
@@ -211,7 +211,7 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, wakes: garbage::relatives }],
         reconcile: garbage::reconcile,
         refused: None,
-        caretaker: CaretakerPolicy::Within(garbage::may_without_leader),
+        caretaker: CaretakerPolicy::Filtered(garbage::may_without_leader),
     },
     Row {
         controller: Controller::CustomResources,
@@ -224,7 +224,7 @@ pub const ROWS: &[Row] = &[
         ],
         reconcile: custom_resources::reconcile,
         refused: None,
-        caretaker: CaretakerPolicy::Within(custom_resources::may_without_leader),
+        caretaker: CaretakerPolicy::Filtered(custom_resources::may_without_leader),
     },
     Row {
         controller: Controller::ServiceAccount,
@@ -288,7 +288,7 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: replication_controller::reconcile,
         refused: Some(replication_controller::refused),
-        caretaker: CaretakerPolicy::Other(replication_controller::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Custom(replication_controller::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::DaemonSet,
@@ -302,7 +302,7 @@ pub const ROWS: &[Row] = &[
         ],
         reconcile: daemon_set::reconcile,
         refused: Some(daemon_set::refused),
-        caretaker: CaretakerPolicy::Other(daemon_set::reconcile_as_caretaker),
+        caretaker: CaretakerPolicy::Custom(daemon_set::reconcile_as_caretaker),
     },
     Row {
         controller: Controller::Disruption,

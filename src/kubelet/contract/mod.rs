@@ -58,7 +58,7 @@ pub enum Behaviour {
     /// Runs until signalled to stop, then exits with 0 immediately.
     Run,
     /// Runs and ignores every signal except SIGKILL.
-    Stubborn,
+    IgnoreTerm,
     /// Serves HTTP on a port: 200 for `/ok`, otherwise 404. Exits with 0 when signalled to stop.
     Serve {
         /// The port.
@@ -144,7 +144,7 @@ fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
 fn a_deaf_container_is_killed_after_its_grace(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "deaf");
     pod.sandbox();
-    let (id, _) = pod.start("deaf", 0, &Behaviour::Stubborn);
+    let (id, _) = pod.start("deaf", 0, &Behaviour::IgnoreTerm);
     pod.act(PodStep::StopContainer { id: id.clone(), name: "deaf".into(), grace: Duration::from_secs(1) });
     let exit = pod.exited(&id);
     assert_eq!(exit.code, 137);
@@ -240,8 +240,8 @@ fn a_finished_pod_leaves_its_address_and_keeps_its_containers(driver: &mut dyn D
     let (id, _) = pod.start("work", 0, &Behaviour::Exit { code: 0, message: "all done".into() });
     let exit = pod.exited(&id);
     for _ in 0..2 {
-        pod.act(PodStep::EndSandbox);
-        pod.expect("SandboxEnded", |e| (*e == PodEvent::SandboxEnded).then_some(()));
+        pod.act(PodStep::RemoveSandbox);
+        pod.expect("SandboxEnded", |e| (*e == PodEvent::SandboxRemoved).then_some(()));
     }
     let finished = pod.plan.clone();
 

@@ -121,7 +121,7 @@ pub enum Life {
     /// Runs until signalled to stop, then exits with 0 immediately.
     Run,
     /// Runs and ignores every signal except SIGKILL.
-    Stubborn,
+    IgnoreTerm,
     /// Exits by itself.
     Exit {
         /// Time until the exit.

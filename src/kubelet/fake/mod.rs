@@ -83,7 +83,7 @@ enum Scheduled {
         id: String,
     },
     /// Retries a step that had to wait for the daemon.
-    Again(Uid),
+    Retry(Uid),
 }
 
 impl Scheduled {
@@ -232,7 +232,7 @@ impl FakeRuntime {
     fn happen(&mut self, due: Scheduled, seq: u64) {
         match due {
             Scheduled::Step(uid) => self.step_done(uid, seq),
-            Scheduled::Again(uid) => self.begin(uid),
+            Scheduled::Retry(uid) => self.begin(uid),
             Scheduled::Probe(pod, probe) => self.probed(pod, probe),
             Scheduled::Deliver(observation) => self.ready.push_back(observation),
             Scheduled::Exit { id, code, message } => self.exits(&id, code, &message),

@@ -36,13 +36,13 @@ impl FakeRuntime {
                 self.soon(self.knobs.pull)
             }
             PodStep::StopContainer { id, grace, .. } => {
-                let deaf = self.daemon.container(id).is_some_and(|(_, c)| c.is_running() && c.life == Life::Stubborn);
+                let deaf = self.daemon.container(id).is_some_and(|(_, c)| c.is_running() && c.life == Life::IgnoreTerm);
                 let quick = self.soon(self.knobs.quick);
                 if deaf { self.wait(*grace) } else { quick }
             }
             PodStep::RemovePod { grace } => {
                 let containers = self.daemon.pods.get(&uid).into_iter().flat_map(|p| &p.containers);
-                let deaf = containers.into_iter().any(|c| c.is_running() && c.life == Life::Stubborn);
+                let deaf = containers.into_iter().any(|c| c.is_running() && c.life == Life::IgnoreTerm);
                 let quick = self.soon(self.knobs.quick);
                 if deaf { self.wait(*grace) } else { quick }
             }
@@ -90,11 +90,11 @@ impl FakeRuntime {
         let (Some((pod, step)), hanging) = (queue.steps.front().cloned(), queue.hanging) else { return };
         let must = matches!(
             step,
-            PodStep::StopContainer { .. } | PodStep::RemoveContainer { .. } | PodStep::EndSandbox | PodStep::RemovePod { .. }
+            PodStep::StopContainer { .. } | PodStep::RemoveContainer { .. } | PodStep::RemoveSandbox | PodStep::RemovePod { .. }
         );
         if !self.up && must {
             let at = self.wait(RETRY_INTERVAL);
-            return self.at(at, Scheduled::Again(uid));
+            return self.at(at, Scheduled::Retry(uid));
         }
         let cut_short = matches!(step, PodStep::PullImage { .. }) && self.queues[&uid].steps.len() > 1;
         let events = if hanging {
@@ -139,11 +139,11 @@ impl FakeRuntime {
                 self.check_awaited_files(pod);
                 vec![PodEvent::VolumesWritten]
             }
-            PodStep::EndSandbox => {
+            PodStep::RemoveSandbox => {
                 let known = self.daemon.pod(pod);
                 (known.sandbox, known.sandboxed) = (None, false);
                 known.volumes.clear();
-                vec![PodEvent::SandboxEnded]
+                vec![PodEvent::SandboxRemoved]
             }
             PodStep::RemovePod { .. } => self.remove_pod(pod),
             PodStep::Probe(_) => Vec::new(),
@@ -276,7 +276,7 @@ impl FakeRuntime {
     }
 
     fn stop_container(&mut self, id: String, name: String) -> PodEvent {
-        let deaf = self.daemon.container(&id).is_some_and(|(_, c)| c.life == Life::Stubborn);
+        let deaf = self.daemon.container(&id).is_some_and(|(_, c)| c.life == Life::IgnoreTerm);
         let code = if deaf { 137 } else { 0 };
         let exit = match self.daemon.exit(&id, code, "", self.now.wall) {
             Some((_, _, exit)) => exit,

@@ -53,7 +53,7 @@ impl Driver for FakeDriver {
         let life = match behaviour.clone() {
             Behaviour::Exit { code, message } => Life::Exit { after: Duration::from_millis(5), code, message },
             Behaviour::Run => Life::Run,
-            Behaviour::Stubborn => Life::Stubborn,
+            Behaviour::IgnoreTerm => Life::IgnoreTerm,
             Behaviour::Serve { port } => Life::Serve { port },
             Behaviour::AwaitFile { path, content } => Life::AwaitFile { path, content },
             Behaviour::Missing => Life::Missing,

@@ -11,7 +11,7 @@ use super::drive::{Harness, web};
 #[test]
 fn a_deleted_pod_is_not_ready_at_once_and_gone_after_its_grace() {
     let mut drive = Harness::new();
-    drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
+    drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
     drive.delete("web", 5);
@@ -42,7 +42,7 @@ fn a_pod_deleted_before_it_began_is_finished_at_once() {
 #[test]
 fn a_pod_deleted_by_force_is_removed_at_once() {
     let mut drive = Harness::new();
-    drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
+    drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
     drive.force("web");
@@ -57,7 +57,7 @@ fn a_pod_deleted_by_force_is_removed_at_once() {
 #[test]
 fn a_pod_that_is_bound_elsewhere_now_is_ended_here_and_its_object_left_alone() {
     let mut drive = Harness::new();
-    drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
+    drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
     drive.forget();
@@ -106,7 +106,7 @@ fn a_pod_that_is_bound_here_again_runs_again() {
 #[test]
 fn force_overtakes_a_graceful_end() {
     let mut drive = Harness::new();
-    drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
+    drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
     drive.delete("web", 600);
@@ -119,7 +119,7 @@ fn force_overtakes_a_graceful_end() {
 #[test]
 fn a_shorter_grace_overtakes_a_longer_one() {
     let mut drive = Harness::new();
-    drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
+    drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
     drive.delete("web", 600);
@@ -143,7 +143,7 @@ fn a_finalizer_keeps_the_object_but_not_the_containers() {
 #[test]
 fn the_agent_that_comes_back_goes_on_ending_a_pod() {
     let mut drive = Harness::new();
-    drive.fake.set_image("web:1", Image { life: Life::Stubborn, ..Image::default() });
+    drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
     drive.delete("web", 20);

@@ -127,7 +127,7 @@ fn a_pod_between_two_runs_keeps_its_sandbox() {
         assert_eq!(drive.fake.listed()[0].sandbox, sandbox);
     }
     assert!(drive.fake.starts().len() > 3, "it did run again");
-    assert!(!drive.steps().contains(&&PodStep::EndSandbox));
+    assert!(!drive.steps().contains(&&PodStep::RemoveSandbox));
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn evicted(drive: &Harness) -> Vec<&str> {
 fn written(name: &str, container: u64, volume: u64) -> Observation {
     let files =
         DiskUsage { containers: [("web".into(), container * MI)].into(), volumes: [("v".into(), volume * MI)].into() };
-    Observation::Weighed(PodUsage::Files([(world::uid(&key(name)), files)].into()))
+    Observation::Measured(PodUsage::Disk([(world::uid(&key(name)), files)].into()))
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
         drive.secs(5);
         drive.say(left(50));
         assert_eq!(drive.host_actions.len(), round);
-        (0..2).for_each(|_| drive.say(Observation::Weighed(used.clone())));
+        (0..2).for_each(|_| drive.say(Observation::Measured(used.clone())));
         assert_eq!(evicted(&drive), ["far-over", "over", "important"][..round.min(3)]);
     }
     let status = drive.status("over");
@@ -86,7 +86,7 @@ fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
     assert_eq!(left(&mut drive, 1_400), [HostAction::RemoveImages(vec!["oldest".into()])]);
     assert_eq!(condition(&drive, 1), "False");
     assert_eq!(left(&mut drive, 400), [HostAction::RemoveImages(vec!["old".into()])]);
-    assert!(matches!(left(&mut drive, 400)[..], [HostAction::WeighFiles(_)]));
+    assert!(matches!(left(&mut drive, 400)[..], [HostAction::MeasureDisk(_)]));
     assert_eq!(condition(&drive, 1), "True");
     drive.say(written("web", 1, 500));
     assert_eq!(evicted(&drive), [""; 0], "its volume is on another disk");
@@ -108,7 +108,7 @@ fn a_pod_is_held_to_what_it_said_it_would_write() {
         drive.pod("unlimited", web());
         drive.secs(5);
         drive.say(Observation::Gauged(Gauges::default()));
-        assert!(matches!(&drive.host_actions[..], [HostAction::WeighFiles(pods)] if pods.len() == 1));
+        assert!(matches!(&drive.host_actions[..], [HostAction::MeasureDisk(pods)] if pods.len() == 1));
         drive.say(written("web", container, volume));
         drive.secs(5);
         assert_eq!(drive.status("web")["message"], why);

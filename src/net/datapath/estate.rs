@@ -43,7 +43,8 @@ pub(super) enum HandoverReply {
     Refused,
     /// File descriptors follow: the control socket, the namespace, the tunnel if there is one, and one socket per
     /// listener. The successor sends one byte once it is serving.
-    Bequeathed {
+    #[serde(rename = "Bequeathed")]
+Granted {
         tunnel: bool,
         places: Vec<Listen>,
         seats: BTreeMap<Ipv4Addr, AddressElection>,
@@ -56,12 +57,12 @@ impl HostResources {
     /// Takes over from a predecessor, whose connection is returned too, or creates all resources.
     pub async fn acquire(setup: &Setup) -> io::Result<(Self, Option<UnixStream>)> {
         if let Ok(mut other) = UnixStream::connect(&setup.socket).await {
-            send(&mut other, &Hello::Succeed(setup.namespace.clone())).await.ok();
+            send(&mut other, &Hello::TakeOver(setup.namespace.clone())).await.ok();
             match timeout(HANDOVER_TIMEOUT, receive(&mut other)).await {
                 Ok(Ok(HandoverReply::Refused)) => {
                     return Err(io::Error::other(NamespaceError::RangeTaken(setup.namespace.service_range)));
                 }
-                Ok(Ok(HandoverReply::Bequeathed { tunnel, places, seats, fence })) => {
+                Ok(Ok(HandoverReply::Granted { tunnel, places, seats, fence })) => {
                     return Ok((
                         Self::inherit(setup, &other, tunnel, places, Lan::of(seats), fence).await?,
                         Some(other),
@@ -108,7 +109,7 @@ impl HostResources {
         let sockets = self.sockets.all();
         let (tunnel, places) = (self.tunnel.is_some(), sockets.keys().copied().collect());
         let fence = self.fencer.state().clone();
-        send(&mut heir, &HandoverReply::Bequeathed { tunnel, places, seats: self.lan.seats(), fence }).await?;
+        send(&mut heir, &HandoverReply::Granted { tunnel, places, seats: self.lan.seats(), fence }).await?;
         send_file(&heir, &self.control).await?;
         send_file(&heir, &self.namespace.file().await?).await?;
         if let Some(tunnel) = &self.tunnel {

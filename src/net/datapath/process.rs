@@ -192,13 +192,13 @@ impl Process {
                     process.serving.cancelled().await;
                     process.answer(&weak, from, &call, Box::new(stream));
                 })),
-                Hello::Succeed(_) if self.session.voice.is_heard() => drop(send(&mut stream, &HandoverReply::Refused).await),
-                Hello::Succeed(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
+                Hello::TakeOver(_) if self.session.voice.is_heard() => drop(send(&mut stream, &HandoverReply::Refused).await),
+                Hello::TakeOver(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
                     if host_resources.bequeath(stream).await.is_ok() {
                         return Ok(true);
                     }
                 }
-                Hello::Succeed(links) => {
+                Hello::TakeOver(links) => {
                     if links != self.setup.namespace {
                         host_resources.clear(&self.setup).await;
                     }

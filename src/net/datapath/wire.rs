@@ -74,7 +74,8 @@ pub(super) enum Hello {
     /// follow.
     Attach(String),
     /// A new data path requests a handover, naming the namespace settings that it wants.
-    Succeed(NamespaceConfig),
+    #[serde(rename = "Succeed")]
+TakeOver(NamespaceConfig),
     /// A socket accepted on the mesh port follows.
     #[serde(rename = "Trunk")]
 TunnelConn,

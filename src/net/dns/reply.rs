@@ -64,7 +64,7 @@ pub(super) fn decide(routes: &Routes, domain: &str, packet: &[u8], stream: bool)
         Answer::Found { records, additional } => zone.add(&mut reply.message, &records, &additional),
         Answer::Empty => zone.add_head(&mut reply.message, ResponseCode::NoError),
         Answer::Unknown => zone.add_head(&mut reply.message, ResponseCode::NXDomain),
-        Answer::Elsewhere { records, target } => {
+        Answer::External { records, target } => {
             let target = Name::from_ascii(&target).map(|mut name| {
                 name.set_fqdn(true);
                 Query::query(name, question.query_type())

@@ -113,7 +113,7 @@ impl Lan {
             let held = seat.holds().is_some();
             match seat.tick(now, wire.fitness[&address]) {
                 None => {}
-                Some(LanAction::Ask) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
+                Some(LanAction::Probe) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
                 Some(LanAction::Heartbeat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
                 Some(LanAction::Announce(claim)) => wire.send(address, address, None, Some(claim)),
             }
@@ -141,7 +141,7 @@ impl Lan {
             if let Some(claim) = seat.holds() {
                 wire.send(frame.target, frame.target, Some(frame), Some(claim));
             } else if frame.sender.is_unspecified() {
-                wire.relay(frame.target, &seat.receive(now(), frame.mac, LanEvent::Ask));
+                wire.relay(frame.target, &seat.receive(now(), frame.mac, LanEvent::Probe));
             }
         }
     }

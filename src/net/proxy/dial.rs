@@ -33,25 +33,25 @@ const WAKE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A connection to an endpoint.
 pub(super) enum Server {
     /// A local pod or an address outside the cluster.
-    Near(TcpStream),
+    Local(TcpStream),
     /// A pod on another node, reached through that node.
-    Far(Stream),
+    Remote(Stream),
 }
 
 impl Server {
     /// Copies in both directions until both sides have finished.
     pub async fn carry(self, client: &mut TcpStream) -> io::Result<()> {
         match self {
-            Self::Near(mut server) => relay(client, &mut server).await,
-            Self::Far(stream) => tunnel(client, stream).await,
+            Self::Local(mut server) => relay(client, &mut server).await,
+            Self::Remote(stream) => tunnel(client, stream).await,
         }
     }
 
     /// Sends `bytes` before forwarding starts.
     pub async fn say(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
-            Self::Near(server) => server.write_all(bytes).await,
-            Self::Far(stream) => {
+            Self::Local(server) => server.write_all(bytes).await,
+            Self::Remote(stream) => {
                 let mut stream = ChunkedStream::new(stream);
                 stream.write_all(bytes).await?;
                 stream.flush().await
@@ -61,8 +61,8 @@ impl Server {
 
     pub fn into_stream(self) -> Stream {
         match self {
-            Self::Near(server) => Box::new(server),
-            Self::Far(stream) => Box::new(ChunkedStream::new(stream)),
+            Self::Local(server) => Box::new(server),
+            Self::Remote(stream) => Box::new(ChunkedStream::new(stream)),
         }
     }
 }
@@ -154,8 +154,8 @@ async fn race(
 
 async fn attempt(pick: Pick, who: Ipv4Addr, shared: &Shared) -> (Pick, io::Result<Server>) {
     let server = match shared.far(&pick) {
-        Some(node) => call(shared, node, Protocol::Tcp, who, pick.address).await.map(Server::Far),
-        None => shared.access.tcp(who, pick.address).await.inspect(prepare).map(Server::Near),
+        Some(node) => call(shared, node, Protocol::Tcp, who, pick.address).await.map(Server::Remote),
+        None => shared.access.tcp(who, pick.address).await.inspect(prepare).map(Server::Local),
     };
     (pick, server)
 }

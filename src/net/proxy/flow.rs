@@ -19,17 +19,17 @@ use super::target::Pick;
 /// The destination of a client's datagrams.
 pub(super) enum FlowSender {
     /// A socket connected to the endpoint.
-    Near(Arc<UdpSocket>),
+    Local(Arc<UdpSocket>),
     /// A channel to the task that owns the stream to the endpoint's node.
-    Far(mpsc::Sender<Vec<u8>>),
+    Remote(mpsc::Sender<Vec<u8>>),
 }
 
 impl FlowSender {
     /// Sends a datagram and returns `false` if the endpoint is gone. A full queue drops the datagram, as UDP allows.
     pub(super) fn send(&self, datagram: &[u8]) -> bool {
         match self {
-            Self::Near(server) => is_sent(&server.try_send(datagram)),
-            Self::Far(inbox) => !matches!(inbox.try_send(datagram.to_vec()), Err(TrySendError::Closed(_))),
+            Self::Local(server) => is_sent(&server.try_send(datagram)),
+            Self::Remote(inbox) => !matches!(inbox.try_send(datagram.to_vec()), Err(TrySendError::Closed(_))),
         }
     }
 }

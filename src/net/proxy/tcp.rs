@@ -105,7 +105,7 @@ async fn to_pod(who: std::net::Ipv4Addr, to: SocketAddrV4, shared: &Shared) -> i
     // Traffic for a local pod arrives here only while the bridge is missing. Dialling it would loop back here.
     let node = node.filter(|node| *node != shared.config.node && !shared.config.own_pods.contains(to.ip()));
     let node = node.ok_or_else(|| io::Error::other(format!("{to} is not a pod on another node")))?;
-    timeout(shared.config.give_up, call(shared, &node, Protocol::Tcp, who, to)).await?.map(Server::Far)
+    timeout(shared.config.give_up, call(shared, &node, Protocol::Tcp, who, to)).await?.map(Server::Remote)
 }
 
 /// Enables `TCP_NODELAY` and keepalive on a socket.

@@ -98,7 +98,7 @@ impl Listener {
                 return flow.silence.broken();
             } else {
                 // The channel to a remote flow closes when the flow has just ended, which is not a failure.
-                if let FlowSender::Near(_) = flow.way {
+                if let FlowSender::Local(_) = flow.way {
                     // An earlier datagram was answered with `port unreachable`.
                     flow.target.failed(flow.address);
                     tried.push(flow.address);
@@ -149,7 +149,7 @@ impl Listener {
             near.carry().await;
             FlowEnd { client, number, undelivered: Vec::new(), tried: Vec::new() }
         });
-        let flow = Flow { number, target, address, way: FlowSender::Near(server), silence, task, _permit: permit };
+        let flow = Flow { number, target, address, way: FlowSender::Local(server), silence, task, _permit: permit };
         self.flows.insert(client, flow);
     }
 
@@ -162,7 +162,7 @@ impl Listener {
         permit: OwnedSemaphorePermit,
     ) {
         let (inbox_in, inbox) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
-        let way = FlowSender::Far(inbox_in);
+        let way = FlowSender::Remote(inbox_in);
         way.send(datagram);
         let (address, answers) = (pick.address, self.answers(Client { who, ..client }, pick));
         let (silence, target) = (Arc::clone(&answers.silence), Arc::clone(&answers.pick.target));

@@ -248,7 +248,7 @@ impl Cluster {
             return None;
         }
         let verdict = match conduct::judge(&ledger.store, member, record) {
-            RecordVerdict::Taken if is_removed && members.named(&member.name).is_some() => {
+            RecordVerdict::Accepted if is_removed && members.named(&member.name).is_some() => {
                 RecordVerdict::Forbidden("another member has its author's name now".into())
             }
             verdict => verdict,
@@ -257,7 +257,7 @@ impl Cluster {
             self.peers.conduct.charge(now.mono, author, 1);
         }
         match verdict {
-            RecordVerdict::Taken => return None,
+            RecordVerdict::Accepted => return None,
             RecordVerdict::Late => return Some(Outcome::Accepted),
             RecordVerdict::Early => self.exchange_soon(now, ledger, from),
             RecordVerdict::Misplaced(why) if from == author => self.blame(now, ledger, author, &why),

@@ -53,7 +53,7 @@ impl WorkerLimiter {
 
 /// The result of validating a record signed by a worker.
 pub(super) enum RecordVerdict {
-    Taken,
+    Accepted,
     /// The record concerns a deleted object.
     Late,
     /// The object, or the pod's binding, has not reached this node yet.
@@ -74,7 +74,7 @@ pub(super) fn may_sign(body: &Body) -> bool {
 
 pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> RecordVerdict {
     let (uid, value) = match &record.body {
-        Body::Event { object: None, .. } => return RecordVerdict::Taken,
+        Body::Event { object: None, .. } => return RecordVerdict::Accepted,
         Body::Event { object: Some(object), .. } => {
             return judge_types(&kinds::EVENT, None, &record.raw[object.clone()]);
         }
@@ -111,7 +111,7 @@ pub(crate) fn check_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Resu
 }
 
 fn judge_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> RecordVerdict {
-    check_types(kind, field, json).map_or_else(RecordVerdict::Forbidden, |()| RecordVerdict::Taken)
+    check_types(kind, field, json).map_or_else(RecordVerdict::Forbidden, |()| RecordVerdict::Accepted)
 }
 
 impl Cluster {
@@ -120,11 +120,11 @@ impl Cluster {
         self.peers.conduct.charge(now.mono, from, 1);
         let why = match message {
             // Membership treats a worker's rumors only as a reason to probe, and records are validated one by one.
-            Message::Membership(..) | Message::Level(_) | Message::Gossip(_) | Message::Standing { .. } => {
+            Message::Membership(..) | Message::Level(_) | Message::Gossip(_) | Message::Progress { .. } => {
                 return Some(message);
             }
             // These are authorized by their handlers.
-            Message::Held { .. } | Message::LeaseAsk { .. } | Message::Order { .. } | Message::Recovery(_) => {
+            Message::Held { .. } | Message::LeaseRequest { .. } | Message::Order { .. } | Message::Recovery(_) => {
                 return Some(message);
             }
             Message::Grant(_) => return Some(message),
@@ -134,8 +134,8 @@ impl Cluster {
             Message::ElectionOf(generation, said) => {
                 return self.sift_election(now, ledger, from, said).map(|said| Message::ElectionOf(generation, said));
             }
-            Message::Ask { .. } => "a worker may not forward join requests",
-            Message::Answer { .. } | Message::LeaseAnswer { .. } | Message::Done { .. } => {
+            Message::Request { .. } => "a worker may not forward join requests",
+            Message::Response { .. } | Message::LeaseResponse { .. } | Message::Done { .. } => {
                 "a worker may not answer for the leader"
             }
             Message::Leased { .. } | Message::Vouch { .. } | Message::Vouched { .. } => {

@@ -125,7 +125,7 @@ impl Watermarks {
         }
         self.said = (said, now.mono);
         for peer in &self.connected {
-            ledger.out.say(*peer, Message::Standing { said, ask: false });
+            ledger.out.say(*peer, Message::Progress { said, ask: false });
         }
     }
 
@@ -138,7 +138,7 @@ impl Watermarks {
         };
         self.reported.insert(from, peer_state);
         if ask {
-            ledger.out.say(from, Message::Standing { said: self.own_standing(&ledger.store), ask: false });
+            ledger.out.say(from, Message::Progress { said: self.own_standing(&ledger.store), ask: false });
         }
     }
 
@@ -168,7 +168,7 @@ impl Watermarks {
         let quiet = self.asked.get(&from).is_none_or(|at| now.mono.since(*at) >= QUERY_INTERVAL);
         if !listens && quiet {
             self.asked.insert(from, now.mono);
-            ledger.out.say(from, Message::Standing { said: self.own_standing(&ledger.store), ask: true });
+            ledger.out.say(from, Message::Progress { said: self.own_standing(&ledger.store), ask: true });
         }
         listens
     }
@@ -224,7 +224,7 @@ impl Cluster {
         self.watermarks.connected.insert(peer);
         self.set_connected(now, ledger, peer, Some(now.mono));
         self.leading.send_members(&mut ledger.out, peer);
-        ledger.out.say(peer, Message::Standing { said: self.watermarks.own_standing(&ledger.store), ask: false });
+        ledger.out.say(peer, Message::Progress { said: self.watermarks.own_standing(&ledger.store), ask: false });
         self.gossip(now, ledger, gossip::Input::Connected(peer));
     }
 
@@ -244,7 +244,7 @@ impl Cluster {
             None if nobody_is_too_old => 0,
             // A blank peer's actual state is unknown.
             None => {
-                ledger.out.say(peer, Message::Standing { said: self.watermarks.own_standing(&ledger.store), ask: true });
+                ledger.out.say(peer, Message::Progress { said: self.watermarks.own_standing(&ledger.store), ask: true });
                 return false;
             }
         };

@@ -27,9 +27,9 @@ const MAX_QUEUED_JOINS: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum JoinRequester {
     /// A joining node connected to this node.
-    Here(RequestId),
+    Local(RequestId),
     /// Another member, on behalf of a joining node connected to it.
-    There(NodeId, u64),
+    Remote(NodeId, u64),
 }
 
 /// The response to a join request.
@@ -60,7 +60,7 @@ impl JoinQueue {
     /// Handles the leader's response to a forwarded request.
     pub fn answered(&mut self, out: &mut Outbox, id: u64, result: JoinResponse) {
         if let Some((request, _)) = self.asked.remove(&id) {
-            answer(out, JoinRequester::Here(request), result);
+            answer(out, JoinRequester::Local(request), result);
         }
     }
 
@@ -113,11 +113,11 @@ impl Cluster {
                 self.joining.queue.push_back((asker, request));
                 return true;
             }
-            (JoinRequester::Here(id), Some(leader)) => {
+            (JoinRequester::Local(id), Some(leader)) => {
                 self.joining.asks += 1;
                 let ask = self.joining.asks;
                 self.joining.asked.insert(ask, (id, now.mono + JOIN_TIMEOUT));
-                ledger.out.say(leader, Message::Ask { id: ask, ask: LeaderRequest::Join(request) });
+                ledger.out.say(leader, Message::Request { id: ask, ask: LeaderRequest::Join(request) });
             }
             _ => answer(&mut ledger.out, asker, Err(no_leader())),
         }
@@ -128,9 +128,9 @@ impl Cluster {
     pub(super) fn asked_as_leader(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, id: u64, ask: LeaderRequest) -> bool {
         let LeaderRequest::Join(request) = ask;
         if self.leading.is_leader() {
-            return self.asked_to_join(now, ledger, JoinRequester::There(from, id), request);
+            return self.asked_to_join(now, ledger, JoinRequester::Remote(from, id), request);
         }
-        answer(&mut ledger.out, JoinRequester::There(from, id), Err(no_leader()));
+        answer(&mut ledger.out, JoinRequester::Remote(from, id), Err(no_leader()));
         false
     }
 
@@ -200,8 +200,8 @@ impl Cluster {
 /// Sends the response to the requester.
 pub(super) fn answer(out: &mut Outbox, asker: JoinRequester, result: JoinResponse) {
     match asker {
-        JoinRequester::Here(id) => out.push(Effect::Admit { id, result }),
-        JoinRequester::There(to, id) => out.say(to, Message::Answer { id, answer: result }),
+        JoinRequester::Local(id) => out.push(Effect::Admit { id, result }),
+        JoinRequester::Remote(to, id) => out.say(to, Message::Response { id, answer: result }),
     }
 }
 

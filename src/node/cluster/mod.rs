@@ -204,17 +204,17 @@ impl Node {
                         self.cluster.gossip(now, &mut self.ledger, gossip::Input::Received { from, message });
                     }
                 }
-                Message::Standing { said, ask } => {
+                Message::Progress { said, ask } => {
                     self.cluster.watermarks.on_progress(now, &mut self.ledger, from, said, ask);
                 }
-                Message::Ask { id, ask } => {
+                Message::Request { id, ask } => {
                     if self.cluster.asked_as_leader(now, &mut self.ledger, from, id, ask) {
                         self.have_next_join(now);
                     }
                 }
-                Message::Answer { id, answer } => self.cluster.joining.answered(&mut self.ledger.out, id, answer),
-                Message::LeaseAsk { id, write } => self.lease_asked(now, from, id, write),
-                Message::LeaseAnswer { id, answer } => self.lease_answered(now, from, id, answer),
+                Message::Response { id, answer } => self.cluster.joining.answered(&mut self.ledger.out, id, answer),
+                Message::LeaseRequest { id, write } => self.lease_asked(now, from, id, write),
+                Message::LeaseResponse { id, answer } => self.lease_answered(now, from, id, answer),
                 Message::Order { id, order } => self.ordered(now, from, id, *order),
                 Message::Done { id, done } => self.order_answered(now, id, done),
                 Message::Grant(message) => self.grant_message(now, from, message),

@@ -102,7 +102,7 @@ impl RecordEffect {
     /// Extracts a record's effect on the desired state. Observations and decisions are ignored.
     fn of(record: &Record) -> Option<Self> {
         let (uid, kind, key) = match &record.body {
-            Body::Change { uid, birth: Some(birth), .. } => (*uid, ChangeKind::Made, Some(birth.key.clone())),
+            Body::Change { uid, birth: Some(birth), .. } => (*uid, ChangeKind::Created, Some(birth.key.clone())),
             Body::Change { uid, .. } => (*uid, ChangeKind::Changed, None),
             Body::Mark { uid, .. } => (*uid, ChangeKind::Deleted, None),
             Body::Tombstone { uid, birth, displaced: false } => (*uid, ChangeKind::Deleted, Some(birth.key.clone())),
@@ -189,7 +189,7 @@ impl PartitionHistory {
             return;
         }
         if *key.kind == kinds::POD {
-            if act.kind == ChangeKind::Made && open.pods.len() < MAX_TRACKED_OBJECTS {
+            if act.kind == ChangeKind::Created && open.pods.len() < MAX_TRACKED_OBJECTS {
                 open.pods.insert(act.uid, there);
             }
             return;
@@ -199,7 +199,7 @@ impl PartitionHistory {
             return;
         }
         let done = open.changes.entry((there, act.uid)).or_insert(ObjectChanges { key, made: false, deleted: false });
-        done.made |= act.kind == ChangeKind::Made;
+        done.made |= act.kind == ChangeKind::Created;
         done.deleted |= act.kind == ChangeKind::Deleted;
     }
 
@@ -314,7 +314,7 @@ impl OpenPartition {
             let kind = match (done.made, done.deleted) {
                 // Created and deleted during the partition.
                 (true, true) => continue,
-                (true, false) => ChangeKind::Made,
+                (true, false) => ChangeKind::Created,
                 (false, true) => ChangeKind::Deleted,
                 (false, false) => ChangeKind::Changed,
             };

@@ -91,7 +91,7 @@ impl Names {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
     /// The object was created.
-    Made,
+    Created,
     /// The object was changed.
     Changed,
     /// The object was deleted.
@@ -102,7 +102,7 @@ impl ChangeCounts {
     /// Counts one change.
     pub fn add(&mut self, kind: ChangeKind, name: String) {
         match kind {
-            ChangeKind::Made => self.made += 1,
+            ChangeKind::Created => self.made += 1,
             ChangeKind::Changed => self.changed += 1,
             ChangeKind::Deleted => self.deleted += 1,
         }
@@ -209,7 +209,7 @@ mod tests {
             caretaker: "n1".into(),
             ..Partition::default()
         };
-        partition.done_here.add(ChangeKind::Made, "configmap default/a".into());
+        partition.done_here.add(ChangeKind::Created, "configmap default/a".into());
         assert_eq!(
             partition.lines(),
             [

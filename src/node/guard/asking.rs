@@ -21,9 +21,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OrderRequester {
     /// A client of this node.
-    Here(RequestId),
+    Local(RequestId),
     /// Another member.
-    There(NodeId, u64),
+    Remote(NodeId, u64),
 }
 
 /// The orders that this node has forwarded to the leader.
@@ -49,20 +49,20 @@ impl Node {
     pub(crate) fn order(&mut self, now: Now, request: RequestId, order: Order) {
         let me = self.ledger.store.node_id();
         match self.cluster.leading.leader(me) {
-            Some(leader) if leader == me => self.take_order(now, OrderRequester::Here(request), order),
+            Some(leader) if leader == me => self.take_order(now, OrderRequester::Local(request), order),
             Some(leader) => {
                 let id = self.guard.asking.number();
                 self.guard.asking.open.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
                 self.ledger.out.say(leader, Message::Order { id, order: Box::new(order) });
             }
-            None => self.answer_order(OrderRequester::Here(request), Err(no_leader())),
+            None => self.answer_order(OrderRequester::Local(request), Err(no_leader())),
         }
     }
 
     /// Handles an order from another member.
     pub(crate) fn ordered(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
         let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
-        let asker = OrderRequester::There(from, id);
+        let asker = OrderRequester::Remote(from, id);
         match order {
             _ if !self.cluster.leading.is_leader() => self.answer_order(asker, Err(no_leader())),
             Order::ForwardedWrite(forwarded_write) => {
@@ -116,15 +116,15 @@ impl Node {
 
     pub(super) fn answer_order(&mut self, asker: OrderRequester, done: OrderResult) {
         match asker {
-            OrderRequester::Here(id) => self.ledger.out.push(Effect::Done { id, done }),
-            OrderRequester::There(to, id) => self.ledger.out.say(to, Message::Done { id, done }),
+            OrderRequester::Local(id) => self.ledger.out.push(Effect::Done { id, done }),
+            OrderRequester::Remote(to, id) => self.ledger.out.say(to, Message::Done { id, done }),
         }
     }
 
     /// Handles the leader's response to an order from this node.
     pub(crate) fn order_answered(&mut self, now: Now, id: u64, done: OrderResult) {
         match self.guard.asking.open.remove(&id) {
-            Some((request, _)) => self.answer_order(OrderRequester::Here(request), done),
+            Some((request, _)) => self.answer_order(OrderRequester::Local(request), done),
             None => self.on_forwarded_response(now, id, done),
         }
     }
@@ -132,7 +132,7 @@ impl Node {
     pub(super) fn give_up_on_orders(&mut self, now: Now) {
         let late: Vec<_> = self.guard.asking.open.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
         for (_, (request, _)) in late {
-            self.answer_order(OrderRequester::Here(request), Err(Declined::for_now("the leader does not answer")));
+            self.answer_order(OrderRequester::Local(request), Err(Declined::for_now("the leader does not answer")));
         }
     }
 }

@@ -143,19 +143,19 @@ impl Node {
         let text = match order {
             Order::Remove { node, lost } => return self.remove(now, ring, &node, lost),
             Order::Revoke(serial) => return self.revoke(now, &serial),
-            Order::Bar(user) => return self.bar(now, user),
+            Order::RevokeUser(user) => return self.bar(now, user),
             Order::Seen(credential) => return Ok((self.seen(now, credential), String::new())),
             Order::ForwardedWrite(_) => return Err(Declined::for_good("only workers forward writes")),
             Order::Pace { slow } => {
                 let (value, text) = if slow { ("slow", "slow") } else { ("", "quick") };
                 return Ok((vec![(PACE_REGISTER.into(), value.into())], format!("the cluster's pace is {text}")));
             }
-            Order::Entrust { .. } if ring.authority.is_some() => return Ok(Default::default()),
-            Order::Entrust { certificate, key } => {
+            Order::ImportCa { .. } if ring.authority.is_some() => return Ok(Default::default()),
+            Order::ImportCa { certificate, key } => {
                 ring.authority = Some((CaBundle::first(certificate), key));
                 String::new()
             }
-            Order::Succeed { succession, overlap } => {
+            Order::RotateCa { succession, overlap } => {
                 succeed(&mut ring, succession, overlap, now)?;
                 format!(
                     "the cluster has a new CA; certificates issued by former CAs are valid until {}",

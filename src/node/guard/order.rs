@@ -26,18 +26,21 @@ pub enum Order {
     /// Revokes the certificate whose serial number starts with this prefix.
     Revoke(String),
     /// Revokes all certificates of a user.
-    Bar(String),
+    #[serde(rename = "bar")]
+RevokeUser(String),
     /// Records that a certificate is in use.
     Seen(Credential),
     /// Moves the first CA, whose key was kept in the identity files so far, into the key ring.
-    Entrust {
+    #[serde(rename = "entrust")]
+ImportCa {
         /// The CA certificate.
         certificate: String,
         /// The CA's private key.
         key: PrivateKeyPem,
     },
     /// Replaces the CA.
-    Succeed {
+    #[serde(rename = "succeed")]
+RotateCa {
         /// The new CA.
         succession: CaRotation,
         /// The time for which client certificates from former CAs stay valid.

@@ -100,7 +100,7 @@ impl Node {
             match self.ledger.store.want_of(uid) {
                 None => continue,
                 // The write-ahead logs are rewritten only when a key is dropped.
-                Some(SecretTask::Sealing | SecretTask::Cutting) if !is_turning => {
+                Some(SecretTask::Encrypt | SecretTask::Compact) if !is_turning => {
                     self.guard.add_key(&mut ring, now);
                     return Some(ring);
                 }

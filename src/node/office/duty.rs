@@ -132,7 +132,7 @@ impl Node {
     /// Passes this node's fitness to lead to the election. A witness leads only if no other node does.
     pub(crate) fn say_whether_able(&mut self, now: Now) {
         let able = !self.leader_tasks.self_check.hindered && !self.host.machine.is_witness();
-        self.elect(now, election::Input::Able(able));
+        self.elect(now, election::Input::Eligible(able));
     }
 
     fn leave_for_the_disk(&mut self, now: Now) {

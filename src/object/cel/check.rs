@@ -39,9 +39,9 @@ impl StaticType<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckError {
     /// The expression is invalid. Holds the character offset and the message.
-    Wrong(usize, String),
+    Invalid(usize, String),
     /// The expression uses a Kubernetes CEL function that is not implemented.
-    Missing(String),
+    Unsupported(String),
 }
 
 /// Information collected while checking a valid expression.
@@ -64,7 +64,7 @@ pub fn check<'s>(expr: &mut Expr, names: &[(&str, StaticType<'s>)], wanted: Opti
     let found = checker.shape(expr)?;
     if let Some(wanted) = wanted.filter(|wanted| found.kind().is_some_and(|kind| kind != *wanted)) {
         let wanted = if wanted == Type::Boolean { "bool" } else { wanted.name() };
-        return Err(CheckError::Wrong(0, format!("must evaluate to a {wanted}")));
+        return Err(CheckError::Invalid(0, format!("must evaluate to a {wanted}")));
     }
     Ok(checker.facts)
 }
@@ -114,7 +114,7 @@ impl<'s> Checker<'s> {
                 Ok(yes.kind().filter(|kind| no.kind() == Some(*kind)).map_or(StaticType::Any, StaticType::Is))
             }
             Expr::Minus(inner) => self.shape(inner).map(|_| StaticType::Any),
-            Expr::Pair(op, parts) => {
+            Expr::Binary(op, parts) => {
                 parts.iter_mut().try_for_each(|part| self.shape(part).map(drop))?;
                 let adds = matches!(op, Op::Add | Op::Subtract | Op::Multiply | Op::Divide | Op::Modulo);
                 Ok(if adds { StaticType::Any } else { StaticType::Is(Type::Boolean) })
@@ -137,7 +137,7 @@ impl<'s> Checker<'s> {
         let kind = self.shape(expr)?.kind();
         match kind.filter(|kind| *kind != Type::Boolean) {
             None => Ok(()),
-            Some(kind) => Err(CheckError::Wrong(0, format!("expected type 'bool' but found '{}'", kind.name()))),
+            Some(kind) => Err(CheckError::Invalid(0, format!("expected type 'bool' but found '{}'", kind.name()))),
         }
     }
 
@@ -152,7 +152,7 @@ impl<'s> Checker<'s> {
             return Ok(StaticType::Any);
         }
         if functions::is_missing_family(&name.name) {
-            return Err(CheckError::Missing(name.name.clone()));
+            return Err(CheckError::Unsupported(name.name.clone()));
         }
         Err(undeclared(name.at, &name.name))
     }
@@ -180,16 +180,16 @@ impl<'s> Checker<'s> {
         }
         call.args.iter_mut().try_for_each(|arg| self.shape(arg).map(drop))?;
         match functions::known(&call.name, call.target.is_some(), call.args.len()) {
-            FunctionSupport::Yes => {}
-            FunctionSupport::Missing => return Err(CheckError::Missing(call.name.clone())),
-            FunctionSupport::No => return Err(undeclared(call.at, &call.name)),
+            FunctionSupport::Supported => {}
+            FunctionSupport::Unsupported => return Err(CheckError::Unsupported(call.name.clone())),
+            FunctionSupport::Undeclared => return Err(undeclared(call.at, &call.name)),
         }
         // The pattern follows the string, which is either the receiver or the first argument.
         let form = call.args.get(usize::from(call.target.is_none()));
         if let ("matches" | "find" | "findAll", Some(Expr::Literal(Literal::Text(form)))) = (&*call.name, form) {
             let pattern = Pattern::of(form);
             if pattern.regex().is_none() {
-                return Err(CheckError::Wrong(call.at, format!("invalid {} argument", call.name)));
+                return Err(CheckError::Invalid(call.at, format!("invalid {} argument", call.name)));
             }
             self.facts.patterns.insert(form.clone(), pattern);
         }
@@ -207,7 +207,7 @@ impl<'s> Checker<'s> {
         if let Some(filter) = &mut inner.filter {
             self.condition(filter)?;
         }
-        if matches!(inner.sort, ComprehensionKind::Map | ComprehensionKind::MapOfKeys) {
+        if matches!(inner.sort, ComprehensionKind::Map | ComprehensionKind::TransformMap) {
             self.shape(&mut inner.body)?;
         } else {
             self.condition(&mut inner.body)?;
@@ -217,13 +217,13 @@ impl<'s> Checker<'s> {
             ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => StaticType::Is(Type::Boolean),
             ComprehensionKind::Filter if over.kind() == Some(Type::Array) => over,
             ComprehensionKind::Filter | ComprehensionKind::Map => StaticType::Is(Type::Array),
-            ComprehensionKind::MapOfKeys => StaticType::Is(Type::Object),
+            ComprehensionKind::TransformMap => StaticType::Is(Type::Object),
         })
     }
 }
 
 fn undeclared(at: usize, name: &str) -> CheckError {
-    CheckError::Wrong(at, format!("undeclared reference to '{name}' (in container '')"))
+    CheckError::Invalid(at, format!("undeclared reference to '{name}' (in container '')"))
 }
 
 fn written<'s>(literal: &Literal) -> StaticType<'s> {
@@ -266,10 +266,10 @@ fn member<'s>(of: StaticType<'s>, select: &Select) -> Result<StaticType<'s>, Che
     match found {
         Some(found) => Ok(StaticType::Of(found)),
         None if schema.preserves => Ok(StaticType::Any),
-        None => Err(CheckError::Wrong(select.at, format!("undefined field '{}'", select.field))),
+        None => Err(CheckError::Invalid(select.at, format!("undefined field '{}'", select.field))),
     }
 }
 
 fn unselectable(select: &Select, kind: Type) -> CheckError {
-    CheckError::Wrong(select.at, format!("type '{}' does not support field selection", kind.name()))
+    CheckError::Invalid(select.at, format!("type '{}' does not support field selection", kind.name()))
 }

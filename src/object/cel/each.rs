@@ -69,7 +69,7 @@ impl<'a> Evaluator<'a, '_> {
                 let value = self.value(&inner.body)?;
                 state.items.push(value);
             }
-            ComprehensionKind::MapOfKeys => {
+            ComprehensionKind::TransformMap => {
                 let value = self.value(&inner.body)?;
                 self.insert(&mut state.entries, key, value)?;
             }
@@ -115,7 +115,7 @@ impl<'a> Accumulator<'a> {
             ComprehensionKind::Exists => Val::Bool(false),
             ComprehensionKind::ExistsOne => Val::Bool(self.count == 1),
             ComprehensionKind::Map | ComprehensionKind::Filter => Val::list(self.items),
-            ComprehensionKind::MapOfKeys => Val::map(self.entries),
+            ComprehensionKind::TransformMap => Val::map(self.entries),
         })
     }
 }

@@ -26,7 +26,7 @@ pub enum Expr {
     /// Arithmetic negation: `-a`.
     Minus(Box<Expr>),
     /// A binary operation.
-    Pair(Op, Box<[Expr; 2]>),
+    Binary(Op, Box<[Expr; 2]>),
     /// A function call.
     Call(Box<Call>),
     /// A comprehension over a list or map.
@@ -101,11 +101,11 @@ pub enum Op {
     Divide,
     Modulo,
     Equal,
-    Unequal,
+    NotEqual,
     Less,
     LessOrEqual,
-    More,
-    MoreOrEqual,
+    Greater,
+    GreaterOrEqual,
     In,
 }
 
@@ -146,7 +146,7 @@ pub enum ComprehensionKind {
     /// A list of the elements for which the predicate holds.
     Filter,
     /// A map of the transformed values under their original keys.
-    MapOfKeys,
+    TransformMap,
 }
 
 /// A local variable binding and the expression in its scope.

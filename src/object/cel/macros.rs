@@ -21,7 +21,7 @@ pub fn expanded(mut call: Call) -> Result<Expr, SyntaxError> {
         ("map", 2 | 3) => (ComprehensionKind::Map, 1, count == 3),
         ("filter", 2) => (ComprehensionKind::Filter, 1, false),
         ("transformList", 3 | 4) => (ComprehensionKind::Map, 2, count == 4),
-        ("transformMap", 3 | 4) => (ComprehensionKind::MapOfKeys, 2, count == 4),
+        ("transformMap", 3 | 4) => (ComprehensionKind::TransformMap, 2, count == 4),
         _ => {
             call.target = Some(target);
             return Ok(Expr::Call(Box::new(call)));

@@ -45,16 +45,16 @@ pub struct Program {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompileError {
     /// The expression is invalid. The message uses upstream's wording and includes the position.
-    Wrong(String),
+    Invalid(String),
     /// The expression uses a Kubernetes CEL function that is not implemented.
-    Missing(String),
+    Unsupported(String),
 }
 
 impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Wrong(why) => f.write_str(why),
-            Self::Missing(name) => write!(f, "'{name}' is not supported by this server"),
+            Self::Invalid(why) => f.write_str(why),
+            Self::Unsupported(name) => write!(f, "'{name}' is not supported by this server"),
         }
     }
 }
@@ -66,13 +66,13 @@ impl Program {
     /// [`CompileError`] if the expression is invalid or uses an unsupported function.
     pub fn compile(text: &str, names: &[(&str, StaticType<'_>)], wanted: Option<Type>) -> Result<Self, CompileError> {
         if text.len() > MAX_EXPRESSION_BYTES {
-            return Err(CompileError::Wrong(format!("an expression may not be longer than {MAX_EXPRESSION_BYTES} bytes")));
+            return Err(CompileError::Invalid(format!("an expression may not be longer than {MAX_EXPRESSION_BYTES} bytes")));
         }
-        let mut expr = parse::parse(text).map_err(|(at, why)| CompileError::Wrong(placed(text, at, &why)))?;
+        let mut expr = parse::parse(text).map_err(|(at, why)| CompileError::Invalid(placed(text, at, &why)))?;
         match check::check(&mut expr, names, wanted) {
             Ok(facts) => Ok(Self { expr, reads: facts.reads, patterns: facts.patterns }),
-            Err(CheckError::Wrong(at, why)) => Err(CompileError::Wrong(placed(text, at, &why))),
-            Err(CheckError::Missing(name)) => Err(CompileError::Missing(name)),
+            Err(CheckError::Invalid(at, why)) => Err(CompileError::Invalid(placed(text, at, &why))),
+            Err(CheckError::Unsupported(name)) => Err(CompileError::Unsupported(name)),
         }
     }
 

@@ -12,11 +12,11 @@ const MAX_DEPTH: usize = 100;
 const PRECEDENCE: &[&[(&str, Op)]] = &[
     &[
         ("==", Op::Equal),
-        ("!=", Op::Unequal),
+        ("!=", Op::NotEqual),
         ("<=", Op::LessOrEqual),
-        (">=", Op::MoreOrEqual),
+        (">=", Op::GreaterOrEqual),
         ("<", Op::Less),
-        (">", Op::More),
+        (">", Op::Greater),
         ("in", Op::In),
     ],
     &[("+", Op::Add), ("-", Op::Subtract)],
@@ -78,7 +78,7 @@ impl Parser {
     }
 
     fn takes(&mut self, sign: &str) -> bool {
-        let there = matches!(self.peek(), TokenKind::Sign(found) if *found == sign);
+        let there = matches!(self.peek(), TokenKind::Punct(found) if *found == sign);
         if there {
             self.next();
         }
@@ -92,7 +92,7 @@ impl Parser {
     fn unexpected(&self, wanted: &str) -> SyntaxError {
         let found = match self.peek() {
             TokenKind::Name(name) => name.clone(),
-            TokenKind::Sign(sign) => (*sign).to_owned(),
+            TokenKind::Punct(sign) => (*sign).to_owned(),
             TokenKind::End => "<EOF>".into(),
             TokenKind::Text(text) => format!("{text:?}"),
             other => format!("{other:?}"),
@@ -158,7 +158,7 @@ impl Parser {
         let mut left = self.pairs(level + 1)?;
         loop {
             let found = match self.peek() {
-                TokenKind::Sign(sign) => operators.iter().find(|(text, _)| text == sign),
+                TokenKind::Punct(sign) => operators.iter().find(|(text, _)| text == sign),
                 TokenKind::Name(name) => operators.iter().find(|(text, _)| text == name),
                 _ => None,
             };
@@ -166,7 +166,7 @@ impl Parser {
             self.next();
             let right = self.pairs(level + 1)?;
             let depths = [left.depth, right.depth];
-            left = self.above(depths, Expr::Pair(*op, Box::new([left.expr, right.expr])))?;
+            left = self.above(depths, Expr::Binary(*op, Box::new([left.expr, right.expr])))?;
         }
     }
 
@@ -209,13 +209,13 @@ impl Parser {
             TokenKind::Double(number) => literal(Literal::Double(number)),
             TokenKind::Text(text) => literal(Literal::Text(text)),
             TokenKind::Bytes(bytes) => literal(Literal::Bytes(bytes)),
-            TokenKind::Sign("(") => {
+            TokenKind::Punct("(") => {
                 let inner = self.expression()?;
                 self.expect(")")?;
                 Ok(inner)
             }
-            TokenKind::Sign("[") => self.list(),
-            TokenKind::Sign("{") => self.map(),
+            TokenKind::Punct("[") => self.list(),
+            TokenKind::Punct("{") => self.map(),
             TokenKind::Name(name) => match name.as_str() {
                 "null" => literal(Literal::Null),
                 "true" => literal(Literal::Bool(true)),
@@ -327,7 +327,7 @@ mod tests {
             Expr::If(parts) => format!("({} ? {} : {})", shape(&parts[0]), shape(&parts[1]), shape(&parts[2])),
             Expr::Not(inner) => format!("!{}", shape(inner)),
             Expr::Minus(inner) => format!("-{}", shape(inner)),
-            Expr::Pair(op, parts) => format!("({} {op:?} {})", shape(&parts[0]), shape(&parts[1])),
+            Expr::Binary(op, parts) => format!("({} {op:?} {})", shape(&parts[0]), shape(&parts[1])),
             Expr::Loop(inner) => format!(
                 "{:?}({} of {}: {})",
                 inner.sort,

@@ -38,7 +38,7 @@ impl<'a> Evaluator<'a, '_> {
             }
             Expr::Not(inner) => self.truth(inner).map(|holds| Val::Bool(!holds)),
             Expr::Minus(inner) => minus(&self.value(inner)?),
-            Expr::Pair(op, parts) => self.pair(*op, parts),
+            Expr::Binary(op, parts) => self.pair(*op, parts),
             Expr::Call(call) => functions::call(self, call),
             Expr::Loop(inner) => self.each(inner),
             Expr::Bind(bind) => self.bind(bind),
@@ -157,11 +157,11 @@ impl<'a> Evaluator<'a, '_> {
         };
         match op {
             Op::Equal => Ok(Val::Bool(same(&left, &right))),
-            Op::Unequal => Ok(Val::Bool(!same(&left, &right))),
+            Op::NotEqual => Ok(Val::Bool(!same(&left, &right))),
             Op::Less => ordered(std::cmp::Ordering::is_lt),
             Op::LessOrEqual => ordered(std::cmp::Ordering::is_le),
-            Op::More => ordered(std::cmp::Ordering::is_gt),
-            Op::MoreOrEqual => ordered(std::cmp::Ordering::is_ge),
+            Op::Greater => ordered(std::cmp::Ordering::is_gt),
+            Op::GreaterOrEqual => ordered(std::cmp::Ordering::is_ge),
             Op::In => self.within(&left, &right),
             _ => functions::arithmetic(op, &left, &right),
         }
@@ -214,7 +214,7 @@ fn effort(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
 
 /// Returns the cost of a key lookup in `map`.
 fn search(map: &Map<'_>) -> u64 {
-    if matches!(map, Map::Made(_)) { map.len() as u64 } else { 1 }
+    if matches!(map, Map::Owned(_)) { map.len() as u64 } else { 1 }
 }
 
 fn written(literal: &Literal) -> Val<'_> {
@@ -224,7 +224,7 @@ fn written(literal: &Literal) -> Val<'_> {
         Literal::Int(number) => Val::Int(*number),
         Literal::Uint(number) => Val::Uint(*number),
         Literal::Double(number) => Val::Double(*number),
-        Literal::Text(text) => Val::Text(Text::There(text)),
+        Literal::Text(text) => Val::Text(Text::Borrowed(text)),
         Literal::Bytes(bytes) => Val::Bytes(bytes.as_slice().into()),
     }
 }
@@ -232,7 +232,7 @@ fn written(literal: &Literal) -> Val<'_> {
 fn minus<'a>(value: &Val<'a>) -> EvalResult<'a> {
     match value {
         Val::Int(number) => number.checked_neg().map(Val::Int).ok_or("integer overflow".into()),
-        Val::Span(nanos) => nanos.checked_neg().map(Val::Span).ok_or("integer overflow".into()),
+        Val::Duration(nanos) => nanos.checked_neg().map(Val::Duration).ok_or("integer overflow".into()),
         Val::Double(number) => Ok(Val::Double(-number)),
         _ => no_overload(),
     }

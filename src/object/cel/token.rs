@@ -23,7 +23,7 @@ pub enum TokenKind {
     /// A bytes literal.
     Bytes(Vec<u8>),
     /// An operator or punctuation.
-    Sign(&'static str),
+    Punct(&'static str),
     /// The end of the input.
     End,
 }
@@ -96,7 +96,7 @@ impl Lexer {
         let begins = |sign: &&&str| sign.chars().enumerate().all(|(ahead, c)| self.peek(ahead) == Some(c));
         let sign = PUNCTUATION.iter().find(begins).ok_or_else(|| format!("token recognition error at: '{first}'"))?;
         self.at += sign.len();
-        Ok(TokenKind::Sign(sign))
+        Ok(TokenKind::Punct(sign))
     }
 
     /// Detects the start of a quoted literal. Returns whether it is raw, whether it is a bytes literal, and the length
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn words_are_told_apart() {
         let name = |text: &str| TokenKind::Name(text.into());
-        assert_eq!(words("a.b<=1 // c"), [name("a"), TokenKind::Sign("."), name("b"), TokenKind::Sign("<="), TokenKind::Int(1)]);
+        assert_eq!(words("a.b<=1 // c"), [name("a"), TokenKind::Punct("."), name("b"), TokenKind::Punct("<="), TokenKind::Int(1)]);
         assert_eq!(
             words("0x1F 2u 1.5 .5 2e3"),
             [TokenKind::Int(31), TokenKind::Uint(2), TokenKind::Double(1.5), TokenKind::Double(0.5), TokenKind::Double(2000.0)]

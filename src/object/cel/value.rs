@@ -42,7 +42,7 @@ pub enum Val<'a> {
     /// A timestamp.
     Time(Timestamp),
     /// A duration, in nanoseconds.
-    Span(i64),
+    Duration(i64),
     /// An optional value.
     Optional(Option<Rc<Val<'a>>>),
     /// A type, by name.
@@ -61,9 +61,9 @@ pub enum Val<'a> {
 #[derive(Clone, Debug)]
 pub enum Text<'a> {
     /// A string borrowed from the input or the expression.
-    There(&'a str),
+    Borrowed(&'a str),
     /// A computed string.
-    Made(Rc<str>),
+    Owned(Rc<str>),
 }
 
 impl Deref for Text<'_> {
@@ -71,8 +71,8 @@ impl Deref for Text<'_> {
 
     fn deref(&self) -> &str {
         match self {
-            Self::There(text) => text,
-            Self::Made(text) => text,
+            Self::Borrowed(text) => text,
+            Self::Owned(text) => text,
         }
     }
 }
@@ -81,27 +81,27 @@ impl Deref for Text<'_> {
 #[derive(Clone, Debug)]
 pub enum List<'a> {
     /// A list borrowed from the input, with its schema.
-    There(&'a [Value], Option<&'a Schema>),
+    Borrowed(&'a [Value], Option<&'a Schema>),
     /// A computed list.
-    Made(Rc<Vec<Val<'a>>>),
+    Owned(Rc<Vec<Val<'a>>>),
 }
 
 impl<'a> List<'a> {
     /// Returns the number of elements.
     pub fn len(&self) -> usize {
         match self {
-            Self::There(items, _) => items.len(),
-            Self::Made(items) => items.len(),
+            Self::Borrowed(items, _) => items.len(),
+            Self::Owned(items) => items.len(),
         }
     }
 
     /// Returns the element at `index`.
     pub fn at(&self, index: usize) -> Option<Val<'a>> {
         match self {
-            Self::There(items, schema) => {
+            Self::Borrowed(items, schema) => {
                 Some(Val::of(items.get(index)?, schema.and_then(|schema| schema.items.as_deref())))
             }
-            Self::Made(items) => items.get(index).cloned(),
+            Self::Owned(items) => items.get(index).cloned(),
         }
     }
 
@@ -113,7 +113,7 @@ impl<'a> List<'a> {
     /// Returns the elements if the list type is `set` or `map`, for which order is irrelevant.
     fn unordered(&self) -> Option<&'a [Value]> {
         match self {
-            Self::There(items, Some(schema)) if schema.list != ListType::Atomic => Some(items),
+            Self::Borrowed(items, Some(schema)) if schema.list != ListType::Atomic => Some(items),
             _ => None,
         }
     }
@@ -123,36 +123,36 @@ impl<'a> List<'a> {
 #[derive(Clone, Debug)]
 pub enum Map<'a> {
     /// An object borrowed from the input, with its schema.
-    There(&'a serde_json::Map<String, Value>, Option<&'a Schema>),
+    Borrowed(&'a serde_json::Map<String, Value>, Option<&'a Schema>),
     /// A computed map.
-    Made(Rc<Vec<(Val<'a>, Val<'a>)>>),
+    Owned(Rc<Vec<(Val<'a>, Val<'a>)>>),
 }
 
 impl<'a> Map<'a> {
     /// Returns the number of entries.
     pub fn len(&self) -> usize {
         match self {
-            Self::There(members, _) => members.len(),
-            Self::Made(entries) => entries.len(),
+            Self::Borrowed(members, _) => members.len(),
+            Self::Owned(entries) => entries.len(),
         }
     }
 
     /// Returns the value for `key`.
     pub fn at(&self, key: &Val<'_>) -> Option<Val<'a>> {
         match (self, key) {
-            (Self::There(..), Val::Text(name)) => self.member(name),
-            (Self::There(..), _) => None,
-            (Self::Made(entries), _) => entries.iter().find(|(k, _)| same(k, key)).map(|(_, value)| value.clone()),
+            (Self::Borrowed(..), Val::Text(name)) => self.member(name),
+            (Self::Borrowed(..), _) => None,
+            (Self::Owned(entries), _) => entries.iter().find(|(k, _)| same(k, key)).map(|(_, value)| value.clone()),
         }
     }
 
     /// Returns the value of the field `name`.
     pub fn member(&self, name: &str) -> Option<Val<'a>> {
         match self {
-            Self::There(members, schema) => {
+            Self::Borrowed(members, schema) => {
                 Some(Val::of(members.get(name)?, schema.and_then(|schema| schema.member(name))))
             }
-            Self::Made(entries) => {
+            Self::Owned(entries) => {
                 let found = entries.iter().find(|(key, _)| matches!(key, Val::Text(key) if **key == *name));
                 found.map(|(_, value)| value.clone())
             }
@@ -162,11 +162,11 @@ impl<'a> Map<'a> {
     /// Returns all keys and values.
     pub fn entries(&self) -> Vec<(Val<'a>, Val<'a>)> {
         match self {
-            Self::There(members, schema) => {
+            Self::Borrowed(members, schema) => {
                 let value = |name: &str, value| Val::of(value, schema.and_then(|schema| schema.member(name)));
-                members.iter().map(|(k, v)| (Val::Text(Text::There(k)), value(k, v))).collect()
+                members.iter().map(|(k, v)| (Val::Text(Text::Borrowed(k)), value(k, v))).collect()
             }
-            Self::Made(entries) => entries.to_vec(),
+            Self::Owned(entries) => entries.to_vec(),
         }
     }
 }
@@ -185,10 +185,10 @@ impl<'a> Val<'a> {
             },
             Value::String(text) => {
                 let format = schema.filter(|_| kind == Some(Type::String)).and_then(|s| s.rules.format.as_deref());
-                format.and_then(|format| Self::formatted(format, text)).unwrap_or(Self::Text(Text::There(text)))
+                format.and_then(|format| Self::formatted(format, text)).unwrap_or(Self::Text(Text::Borrowed(text)))
             }
-            Value::Array(items) => Self::List(List::There(items, schema)),
-            Value::Object(members) => Self::Map(Map::There(members, schema)),
+            Value::Array(items) => Self::List(List::Borrowed(items, schema)),
+            Value::Object(members) => Self::Map(Map::Borrowed(members, schema)),
         }
     }
 
@@ -198,24 +198,24 @@ impl<'a> Val<'a> {
             "byte" => STANDARD.decode(text).ok().map(|bytes| Self::Bytes(bytes.into())),
             "date-time" | "datetime" => text.parse().ok().map(Self::Time),
             "date" => format!("{text}T00:00:00Z").parse().ok().map(Self::Time),
-            "duration" => time::span(text).map(Self::Span),
+            "duration" => time::span(text).map(Self::Duration),
             _ => None,
         }
     }
 
     /// Creates a string.
     pub fn text(text: impl Into<Rc<str>>) -> Self {
-        Self::Text(Text::Made(text.into()))
+        Self::Text(Text::Owned(text.into()))
     }
 
     /// Creates a list.
     pub fn list(items: Vec<Self>) -> Self {
-        Self::List(List::Made(Rc::new(items)))
+        Self::List(List::Owned(Rc::new(items)))
     }
 
     /// Creates a map. The keys must be distinct.
     pub fn map(entries: Vec<(Self, Self)>) -> Self {
-        Self::Map(Map::Made(Rc::new(entries)))
+        Self::Map(Map::Owned(Rc::new(entries)))
     }
 
     /// Creates an optional.
@@ -236,7 +236,7 @@ impl<'a> Val<'a> {
             Self::List(_) => "list",
             Self::Map(_) => "map",
             Self::Time(_) => "google.protobuf.Timestamp",
-            Self::Span(_) => "google.protobuf.Duration",
+            Self::Duration(_) => "google.protobuf.Duration",
             Self::Optional(_) => "optional_type",
             Self::Type(_) => "type",
             Self::Quantity(_) => "kubernetes.Quantity",
@@ -251,10 +251,10 @@ impl<'a> Val<'a> {
         match self {
             Self::Text(text) => text.len() as u64 / 10,
             Self::Bytes(bytes) => bytes.len() as u64 / 10,
-            Self::List(List::There(items, _)) => items.iter().map(weight).sum(),
-            Self::List(List::Made(items)) => items.iter().map(|item| 1 + item.weight()).sum(),
-            Self::Map(Map::There(members, _)) => members.values().map(weight).sum(),
-            Self::Map(Map::Made(entries)) => entries.iter().map(|(k, v)| 1 + k.weight() + v.weight()).sum(),
+            Self::List(List::Borrowed(items, _)) => items.iter().map(weight).sum(),
+            Self::List(List::Owned(items)) => items.iter().map(|item| 1 + item.weight()).sum(),
+            Self::Map(Map::Borrowed(members, _)) => members.values().map(weight).sum(),
+            Self::Map(Map::Owned(entries)) => entries.iter().map(|(k, v)| 1 + k.weight() + v.weight()).sum(),
             Self::Optional(Some(inner)) => inner.weight(),
             _ => 0,
         }
@@ -319,7 +319,7 @@ pub fn compare(a: &Val<'_>, b: &Val<'_>) -> Option<Ordering> {
         (Val::Text(a), Val::Text(b)) => (**a).cmp(&**b),
         (Val::Bytes(a), Val::Bytes(b)) => a.cmp(b),
         (Val::Time(a), Val::Time(b)) => a.cmp(b),
-        (Val::Span(a), Val::Span(b)) => a.cmp(b),
+        (Val::Duration(a), Val::Duration(b)) => a.cmp(b),
         (Val::Quantity(a), Val::Quantity(b)) => a.cmp(b),
         _ => return None,
     })

@@ -15,17 +15,17 @@ enum PathSegment {
     /// An array index; a negative one counts from the end.
     Index(i64),
     All,
-    Where(Vec<PathSegment>, Option<(Compare, Value)>),
+    Filter(Vec<PathSegment>, Option<(Compare, Value)>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Compare {
     Equal,
-    Unequal,
+    NotEqual,
     Less,
     LessOrEqual,
-    More,
-    MoreOrEqual,
+    Greater,
+    GreaterOrEqual,
 }
 
 impl JsonPath {
@@ -64,7 +64,7 @@ fn walk<'a>(value: &'a Value, steps: &[PathSegment]) -> Option<&'a Value> {
             walk(items.get(at)?, rest)
         }
         PathSegment::All => children(value).find_map(|item| walk(item, rest)),
-        PathSegment::Where(path, condition) => {
+        PathSegment::Filter(path, condition) => {
             children(value).filter(|item| holds(item, path, condition.as_ref())).find_map(|item| walk(item, rest))
         }
     }
@@ -86,11 +86,11 @@ fn holds(item: &Value, path: &[PathSegment], condition: Option<&(Compare, Value)
     };
     order.is_some_and(|order| match compare {
         Compare::Equal => order.is_eq(),
-        Compare::Unequal => order.is_ne(),
+        Compare::NotEqual => order.is_ne(),
         Compare::Less => order.is_lt(),
         Compare::LessOrEqual => order.is_le(),
-        Compare::More => order.is_gt(),
-        Compare::MoreOrEqual => order.is_ge(),
+        Compare::Greater => order.is_gt(),
+        Compare::GreaterOrEqual => order.is_ge(),
     })
 }
 
@@ -169,7 +169,7 @@ impl Parser<'_> {
             if !self.take(")") {
                 return Err("unterminated filter".into());
             }
-            PathSegment::Where(path, condition)
+            PathSegment::Filter(path, condition)
         } else if self.rest.starts_with(['\'', '"']) {
             match self.literal()? {
                 Value::String(name) => PathSegment::Field(name),
@@ -191,11 +191,11 @@ impl Parser<'_> {
     fn compare(&mut self) -> Option<Compare> {
         let all = [
             ("==", Compare::Equal),
-            ("!=", Compare::Unequal),
+            ("!=", Compare::NotEqual),
             ("<=", Compare::LessOrEqual),
-            (">=", Compare::MoreOrEqual),
+            (">=", Compare::GreaterOrEqual),
             ("<", Compare::Less),
-            (">", Compare::More),
+            (">", Compare::Greater),
         ];
         all.into_iter().find(|(token, _)| self.take(token)).map(|(_, compare)| compare)
     }

@@ -94,7 +94,7 @@ fn depth(value: &Value) -> usize {
 
 fn unfit(operation: &PatchOperation, kind: &json_patch::PatchErrorKind) -> PatchError {
     let (name, path) = (name(operation), operation.path());
-    PatchError::Unfit(match kind {
+    PatchError::Inapplicable(match kind {
         json_patch::PatchErrorKind::TestFailed => format!("testing value {path} failed: test failed"),
         _ => format!("{name} operation does not apply: doc is missing path: {:?}: {kind}", path.as_str()),
     })

@@ -60,7 +60,7 @@ pub enum PatchError {
     Malformed(String),
     /// The patch does not apply to the object, for example because a test fails or a path is missing.
     #[error("{0}")]
-    Unfit(String),
+    Inapplicable(String),
     /// The patch has too many operations or would make the object too large.
     #[error("{0}")]
     TooLarge(String),

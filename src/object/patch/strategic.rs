@@ -280,5 +280,5 @@ fn bad(why: impl Into<String>) -> PatchError {
 }
 
 fn unfit(why: impl Into<String>) -> PatchError {
-    PatchError::Unfit(why.into())
+    PatchError::Inapplicable(why.into())
 }

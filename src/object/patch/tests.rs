@@ -75,7 +75,7 @@ fn json_patch_applies_its_operations_in_order_or_says_which_does_not_fit() {
     ];
     for (operation, why) in unfit {
         let result = patched(PatchType::Json, &current, &json!([operation]));
-        assert_eq!(result, Err(PatchError::Unfit(why.to_owned())));
+        assert_eq!(result, Err(PatchError::Inapplicable(why.to_owned())));
     }
     for malformed in [json!({}), json!([{"op": "jump", "path": "/a"}]), json!([{"op": "add", "path": "a", "value": 1}])]
     {
@@ -316,7 +316,7 @@ fn bad_strategic_patches_are_told_from_unfit_ones() {
         (pod(json!({"containers": [["x"]]})), "list element types are not identical: containers"),
     ];
     for (patch, why) in unfit {
-        assert_eq!(patched(PatchType::Strategic, &current, &patch), Err(PatchError::Unfit(why.into())), "{patch}");
+        assert_eq!(patched(PatchType::Strategic, &current, &patch), Err(PatchError::Inapplicable(why.into())), "{patch}");
     }
     assert!(patched(PatchType::Strategic, &current, &json!([])).is_err());
 }

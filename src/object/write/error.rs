@@ -84,7 +84,7 @@ impl From<PatchError> for WriteError {
     fn from(bad: PatchError) -> Self {
         match bad {
             PatchError::Malformed(why) => Self::BadRequest(why),
-            PatchError::Unfit(why) => Self::Unprocessable(why),
+            PatchError::Inapplicable(why) => Self::Unprocessable(why),
             PatchError::TooLarge(why) => Self::TooLarge(why),
         }
     }

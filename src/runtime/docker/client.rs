@@ -192,7 +192,7 @@ impl Client {
                 Ok(None) => return Ok(()),
                 Ok(Some(Ok(_))) => {}
                 Ok(Some(Err(error))) => return Err(Error::sort(&self.socket, error)),
-                Err(_) => return Err(Error::Late { what: "make progress on an image", limit: PULL_IDLE_TIMEOUT }),
+                Err(_) => return Err(Error::Timeout { what: "make progress on an image", limit: PULL_IDLE_TIMEOUT }),
             }
         }
     }
@@ -228,7 +228,7 @@ impl Client {
             }
         }
         let ended = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(&exec.id)).await?;
-        let code = ended.exit_code.ok_or_else(|| Error::Nonsense("a command exited without an exit code".into()))?;
+        let code = ended.exit_code.ok_or_else(|| Error::InvalidResponse("a command exited without an exit code".into()))?;
         Ok((code, written))
     }
 
@@ -265,7 +265,7 @@ impl Client {
     async fn hijack(&self, what: &'static str, path: &str, body: String) -> Result<Hijacked, Error> {
         match tokio::time::timeout(WRITE_TIMEOUT, hijack::open(&self.socket, &format!("{}{path}", self.version), body)).await {
             Ok(result) => result,
-            Err(_) => Err(Error::Late { what, limit: WRITE_TIMEOUT }),
+            Err(_) => Err(Error::Timeout { what, limit: WRITE_TIMEOUT }),
         }
     }
 
@@ -295,7 +295,7 @@ impl Client {
     ) -> Result<T, Error> {
         match tokio::time::timeout(limit, call).await {
             Ok(result) => result.map_err(|e| Error::sort(&self.socket, e)),
-            Err(_) => Err(Error::Late { what, limit }),
+            Err(_) => Err(Error::Timeout { what, limit }),
         }
     }
 }

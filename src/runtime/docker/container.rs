@@ -245,7 +245,7 @@ impl Engine {
                 other => other?,
             };
             let exited = self.exit_event(pod, &id, &found).await;
-            exited.ok_or_else(|| Error::Nonsense("a container is still running after it was stopped".into()))
+            exited.ok_or_else(|| Error::InvalidResponse("a container is still running after it was stopped".into()))
         })
         .await
     }

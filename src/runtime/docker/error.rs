@@ -20,7 +20,7 @@ pub enum Error {
     Disconnected(String),
     /// The call timed out, so its outcome is unknown.
     #[error("docker did not {what} within {} s", limit.as_secs())]
-    Late {
+    Timeout {
         /// The operation.
         what: &'static str,
         /// The timeout.
@@ -36,7 +36,7 @@ pub enum Error {
     },
     /// The daemon's response was invalid.
     #[error("invalid response from Docker: {0}")]
-    Nonsense(String),
+    InvalidResponse(String),
     /// Creating a pod's files or mounts failed.
     #[error("{0}")]
     Files(String),
@@ -57,9 +57,9 @@ impl Error {
             E::DockerStreamError { error } => Self::Refused { status: 500, message: one_line(&error) },
             E::SocketNotFoundError(_) => unreachable("no such file or directory".into()),
             E::RequestTimeoutError => unreachable("no answer".into()),
-            E::JsonDataError { message, .. } => Self::Nonsense(message),
-            E::JsonSerdeError { err } => Self::Nonsense(err.to_string()),
-            E::APIVersionParseError {} => Self::Nonsense("the API version cannot be parsed".into()),
+            E::JsonDataError { message, .. } => Self::InvalidResponse(message),
+            E::JsonSerdeError { err } => Self::InvalidResponse(err.to_string()),
+            E::APIVersionParseError {} => Self::InvalidResponse("the API version cannot be parsed".into()),
             other => unreachable(innermost(&other)),
         }
     }
@@ -76,7 +76,7 @@ impl Error {
 
     /// Returns whether the call's outcome is unknown.
     pub fn is_doubtful(&self) -> bool {
-        matches!(self, Self::Late { .. } | Self::Unreachable { .. })
+        matches!(self, Self::Timeout { .. } | Self::Unreachable { .. })
     }
 }
 

@@ -50,7 +50,7 @@ async fn follow_for_ever(engine: &Engine) {
             wait = MIN_BACKOFF;
         }
         // Reconnect once after a broken connection before reporting `Down`.
-        let broke = session.listed && !matches!(error, Error::Late { .. });
+        let broke = session.listed && !matches!(error, Error::Timeout { .. });
         if !broke && outage.goes_on(&message) {
             engine.reporter.send(Observation::Down { message }).await;
         }

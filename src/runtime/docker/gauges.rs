@@ -69,12 +69,12 @@ async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
 /// Executes a host action.
 pub async fn see_to(engine: Arc<Engine>, action: HostAction) {
     let weights = match action {
-        HostAction::WeighMemory(pods) => weigh::memory(&engine, pods).await,
-        HostAction::WeighFiles(pods) => weigh::files(&engine, pods).await,
+        HostAction::MeasureMemory(pods) => weigh::memory(&engine, pods).await,
+        HostAction::MeasureDisk(pods) => weigh::files(&engine, pods).await,
         HostAction::Kill(pod, containers) => return engine.kill(&pod, containers).await,
         HostAction::RemoveImages(ids) => return remove_images(&engine, ids).await,
     };
-    engine.reporter.send(Observation::Weighed(weights)).await;
+    engine.reporter.send(Observation::Measured(weights)).await;
 }
 
 async fn remove_images(engine: &Engine, ids: Vec<String>) {

@@ -55,7 +55,7 @@ pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Er
         .header(UPGRADE, "tcp")
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(body)))
-        .map_err(|e| Error::Nonsense(e.to_string()))?;
+        .map_err(|e| Error::InvalidResponse(e.to_string()))?;
     let answer = sender.send_request(request).await.map_err(|e| broken(e.to_string()))?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = answer.status().as_u16();

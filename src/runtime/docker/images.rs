@@ -109,7 +109,7 @@ async fn inspect(client: &Client, reference: &str) -> Result<ImageInfo, Error> {
 }
 
 fn found(image: ImageInspect) -> Result<ImageInfo, Error> {
-    let id = image.id.ok_or_else(|| Error::Nonsense("an image without an id".into()))?;
+    let id = image.id.ok_or_else(|| Error::InvalidResponse("an image without an id".into()))?;
     let size = image.size.and_then(|s| u64::try_from(s).ok()).unwrap_or_default();
     let user = image.config.and_then(|c| c.user).filter(|u| !u.is_empty());
     Ok(ImageInfo { id, size, user })

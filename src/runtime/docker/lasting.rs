@@ -19,7 +19,7 @@ impl Engine {
     }
 
     async fn mount_one(&self, pod: &PodRef, volume: &VolumeSpec) -> Result<(), Error> {
-        let VolumeSource::Lasting { place: data, trusts_root } = volume.source.clone() else { return Ok(()) };
+        let VolumeSource::Persistent { place: data, trusts_root } = volume.source.clone() else { return Ok(()) };
         let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
         let dir = self.dir(pod.uid);
         mounts.mount(pod.uid, &data, &dir.lasting_place(&volume.name)?).await.map_err(Error::Files)?;

@@ -44,7 +44,7 @@ impl Engine {
         let result = self.with_pod(pod.uid, |known| {
             known.starting = None;
             if std::mem::take(&mut known.died_early) {
-                return Err(Error::Nonsense("the sandbox died immediately after it was created".into()));
+                return Err(Error::InvalidResponse("the sandbox died immediately after it was created".into()));
             }
             known.sandbox = connected.is_ok().then(|| id.clone());
             connected

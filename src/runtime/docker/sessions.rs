@@ -78,14 +78,14 @@ enum Process {
     /// An exec instance, by ID.
     Command(Client, String),
     /// A container's main process. `once` is `stdinOnce`: its stdin may be closed.
-    First { client: Client, container: String, once: bool },
+    Main { client: Client, container: String, once: bool },
 }
 
 impl Process {
     async fn resize(&self, columns: u16, rows: u16) {
         let done = match self {
             Self::Command(client, id) => client.resize_command(id, columns, rows).await,
-            Self::First { client, container, .. } => client.resize(container, columns, rows).await,
+            Self::Main { client, container, .. } => client.resize(container, columns, rows).await,
         };
         // A process that has just exited has no terminal.
         if let Err(error) = done {
@@ -119,7 +119,7 @@ async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -
     let once = made.stdin_once.unwrap_or_default();
     let stream = client.attach(&container, streams).await?;
     let (here, there) = talk();
-    engine.spawn(converse(stream, streams, there, Process::First { client, container, once }));
+    engine.spawn(converse(stream, streams, there, Process::Main { client, container, once }));
     Ok(here)
 }
 
@@ -157,7 +157,7 @@ async fn feed(mut input: Option<OwnedWriteHalf>, mut hear: mpsc::Receiver<Frame>
             }
             // Without `stdinOnce`, stdin stays open for later clients, and the daemon would treat a half-close as the
             // end of the whole session.
-            Frame::InputEnd if matches!(process, Process::First { once: false, .. }) => {}
+            Frame::InputEnd if matches!(process, Process::Main { once: false, .. }) => {}
             Frame::InputEnd => {
                 if let Some(mut open) = input.take() {
                     let _ = open.shutdown().await;

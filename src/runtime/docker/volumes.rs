@@ -99,7 +99,7 @@ impl PodDir {
                         write_files(&path, files, volume.group)?;
                     }
                 }
-                VolumeSource::Lasting { .. } => {}
+                VolumeSource::Persistent { .. } => {}
                 VolumeSource::Host { path: target, kind } => {
                     host_paths::spare(Path::new(target), self.agents())?;
                     host_path(Path::new(target), kind)?;

@@ -31,7 +31,7 @@ pub async fn files(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
         let volumes = blocking(move || Ok(of_volumes(&dir))).await.unwrap_or_default();
         all.insert(pod.uid, DiskUsage { volumes, containers: of_containers(engine, &pod).await.unwrap_or_default() });
     }
-    PodUsage::Files(all)
+    PodUsage::Disk(all)
 }
 
 async fn of_containers(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<String, u64>, Error> {

@@ -126,9 +126,9 @@ async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
                 Err(error) => PodEvent::SandboxFailed { message: error.to_string() },
             }
         }
-        PodStep::EndSandbox => {
+        PodStep::RemoveSandbox => {
             engine.end_sandbox(pod).await;
-            PodEvent::SandboxEnded
+            PodEvent::SandboxRemoved
         }
         PodStep::RemovePod { grace } => {
             engine.remove_pod(pod, grace).await;

@@ -36,15 +36,15 @@ pub struct LocalReplica {
 #[derive(Clone, Debug)]
 pub enum VolumeAction {
     /// Create the directory, then create the PersistentVolume with [`Volume::provisioned`].
-    Make(VolumeBinding, Claim),
+    Provision(VolumeBinding, Claim),
     /// The volume is on this node: maintain its quota, snapshots and replicas.
-    Tend(VolumeBinding, Volume),
+    Maintain(VolumeBinding, Volume),
     /// This node is the primary, but the data is missing.
-    Miss(VolumeBinding),
+    ReportMissing(VolumeBinding),
     /// Once no container uses the volume, send a final sync to the given node, then call [`VolumeBinding::hand_over`].
-    Give(VolumeBinding, String),
+    HandOver(VolumeBinding, String),
     /// Become the primary with [`VolumeBinding::take_over`].
-    Take(VolumeBinding),
+    TakeOver(VolumeBinding),
     /// A failover targets this node, but it has no complete replica: report that with
     /// [`replicas::missing`](super::replicas::missing).
     Decline,
@@ -82,13 +82,13 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
     let replica = held.replica.filter(|replica| replica.is_whole);
     if binding.primary != me {
         let is_asked = binding.forced && binding.to.as_deref() == Some(me);
-        let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::Take(binding));
+        let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::TakeOver(binding));
         return taken.or(is_asked.then_some(VolumeAction::Decline));
     }
     let claim = binding.claim.and_then(|uid| Claim::with(view, uid));
     let Some(volume) = Volume::named(view, name) else {
         let waits = |claim: &Claim| binding.generation == 0 && claim.volume_name().is_none() && !claim.entry.terminating;
-        return claim.filter(waits).map(|claim| VolumeAction::Make(binding, claim));
+        return claim.filter(waits).map(|claim| VolumeAction::Provision(binding, claim));
     };
     if binding.claim.is_none() && volume.is_doomed(view) {
         return Some(VolumeAction::Erase(binding, volume));
@@ -97,12 +97,12 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
         return None;
     }
     if !held.generations.contains(&binding.generation) {
-        return Some(if replica.is_some() { VolumeAction::Promote(binding.generation) } else { VolumeAction::Miss(binding) });
+        return Some(if replica.is_some() { VolumeAction::Promote(binding.generation) } else { VolumeAction::ReportMissing(binding) });
     }
     let is_idle = claim.is_some_and(|claim| claim.users(view).all(|(_, node)| node != me));
     Some(match binding.to.clone().filter(|_| is_idle && !binding.forced) {
-        Some(to) => VolumeAction::Give(binding, to),
-        None => VolumeAction::Tend(binding, volume),
+        Some(to) => VolumeAction::HandOver(binding, to),
+        None => VolumeAction::Maintain(binding, volume),
     })
 }
 

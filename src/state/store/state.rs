@@ -63,7 +63,7 @@ pub enum Receipt {
     /// The change was accepted. [`Store::persisted`] returns its response.
     Pending(Ticket),
     /// The change was published immediately, because it is an observation or is never persisted.
-    Shown(Committed),
+    Published(Committed),
 }
 
 /// A batch of records to append to the WAL.

@@ -72,9 +72,9 @@ impl Tree {
             FileOp::Resize(size) => self.file(path)?.set_len(*size),
             FileOp::Write(offset, bytes) => self.file(path)?.write_all_at(bytes, *offset),
             FileOp::Clear(offset, length) => clear(self.file(path)?, *offset, *length),
-            FileOp::Finish(attributes) => attributes.write(&self.find(path)?.1),
+            FileOp::SetAttributes(attributes) => attributes.write(&self.find(path)?.1),
             FileOp::Remove => self.remove(&self.find(path)?.1),
-            FileOp::Make(shape) => self.make(&self.find(path)?.1, shape),
+            FileOp::Create(shape) => self.make(&self.find(path)?.1, shape),
         }
     }
 

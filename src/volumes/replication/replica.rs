@@ -136,7 +136,7 @@ impl Replica {
     fn replay(&self, pass: &Path) -> io::Result<()> {
         let (mut tree, mut steps) = (Tree::open(&self.data())?, BufReader::new(File::open(pass)?));
         while !steps.fill_buf()?.is_empty() {
-            let (Message::Step(path, step), _) = Message::read(&mut steps)? else { return Err(nonsense()) };
+            let (Message::Op(path, step), _) = Message::read(&mut steps)? else { return Err(nonsense()) };
             tree.apply(&path, &step)?;
         }
         tree.sync()
@@ -159,11 +159,11 @@ impl Replica {
         self.settle()?;
         let (state, mut coming, mut tree) = (self.state(), IncomingSync::default(), Tree::open(&self.data())?);
         let had = state.and_then(|state| state.sync_id);
-        out.write_all(&Message::Has(had, Some(VERSION)).frame())?;
+        out.write_all(&Message::Hello(had, Some(VERSION)).frame())?;
         let sync_id = loop {
             match Message::read(input)? {
                 (Message::Describe, _) => self.describe(BufWriter::new(out))?,
-                (Message::Step(path, step), frame) => {
+                (Message::Op(path, step), frame) => {
                     self.check_space(&mut coming, &step, state.is_some())?;
                     if state.is_some() {
                         self.rehearse(&step).map_err(at(&path))?;
@@ -172,7 +172,7 @@ impl Replica {
                         tree.apply(&path, &step)?;
                     }
                 }
-                (Message::Pass, _) => coming.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())?,
+                (Message::EndPass, _) => coming.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())?,
                 (Message::Commit(sync_id), _) if coming.pass.is_none() => break Some(sync_id),
                 _ => return Err(nonsense()),
             }
@@ -203,7 +203,7 @@ impl Replica {
     fn check_space(&self, coming: &mut IncomingSync, step: &FileOp, is_deferred: bool) -> io::Result<()> {
         coming.bytes += match step {
             FileOp::Write(_, bytes) => bytes.len() as u64,
-            FileOp::Make(_) => PAGE,
+            FileOp::Create(_) => PAGE,
             _ => 0,
         };
         if coming.bytes == coming.looked || coming.looked > 0 && coming.bytes < coming.looked + SPACE_CHECK_BYTES {
@@ -228,8 +228,8 @@ impl Replica {
     /// any file is touched.
     fn rehearse(&self, step: &FileOp) -> io::Result<()> {
         let tried = match step {
-            FileOp::Resize(size) | FileOp::Make(EntryKind::File(size)) if *size >= HUGE_FILE_BYTES => nameless(&self.0)?.set_len(*size),
-            FileOp::Finish(attributes) if !attributes.extended.is_empty() => {
+            FileOp::Resize(size) | FileOp::Create(EntryKind::File(size)) if *size >= HUGE_FILE_BYTES => nameless(&self.0)?.set_len(*size),
+            FileOp::SetAttributes(attributes) if !attributes.extended.is_empty() => {
                 let stage = self.0.join("stage");
                 fs::create_dir_all(&stage)?;
                 attributes.write(&stage).and(fs::remove_dir(&stage))

@@ -91,7 +91,7 @@ impl SyncJob<'_> {
             report.of = Instant::now();
             let found = Scan::new(rows, &mut out, ScanMode::Live).run(&root)?;
             report.changed |= found.steps > 0;
-            out.write_all(&Message::Pass.frame())?;
+            out.write_all(&Message::EndPass.frame())?;
             if !found.touched {
                 break;
             }
@@ -129,14 +129,14 @@ impl SyncJob<'_> {
         spool.rewind()?;
         io::copy(&mut spool, out)?;
         report.changed |= Scan::new(rows, out, ScanMode::Live).finish(found)? > 0;
-        out.write_all(&Message::Pass.frame())
+        out.write_all(&Message::EndPass.frame())
     }
 }
 
 /// Ensures that the index matches the replica, rebuilding it if needed. Returns the replica's sync ID.
 fn learn(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>> {
     let mut input = BufReader::new(stream);
-    let (Message::Has(had, version), _) = Message::read(&mut input)? else { return Err(nonsense()) };
+    let (Message::Hello(had, version), _) = Message::read(&mut input)? else { return Err(nonsense()) };
     check_version(version)?;
     if had.map(|sync_id| sync_id.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
         return Ok(had);

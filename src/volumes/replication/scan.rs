@@ -94,7 +94,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     pub fn finish(mut self, before: ScanResult) -> io::Result<u64> {
         for (path, file, attributes) in before.clones {
             self.content(&path, &file, file.metadata()?.len())?;
-            self.send(&path, FileOp::Finish(attributes))?;
+            self.send(&path, FileOp::SetAttributes(attributes))?;
         }
         Ok(before.steps + self.found.steps)
     }
@@ -149,7 +149,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         }
         let (stamp, attributes) = (self.stamp(&found), Attributes::read(&place, &found)?);
         if is_changed || known.and_then(|known| known.attributes).as_ref() != Some(&attributes) {
-            self.send(&[path, b"/."].concat(), FileOp::Finish(attributes.clone()))?;
+            self.send(&[path, b"/."].concat(), FileOp::SetAttributes(attributes.clone()))?;
         }
         self.note(&key, &IndexEntry { shape: EntryKind::Dir, attributes: Some(attributes), stamp })?;
         Ok(stamp.map(|_| found))
@@ -211,7 +211,7 @@ impl<'a, 'r> Scan<'a, 'r> {
             }
         }
         if self.found.steps > before || known.and_then(|known| known.attributes.as_ref()) != Some(&attributes) {
-            self.send(path, FileOp::Finish(attributes.clone()))?;
+            self.send(path, FileOp::SetAttributes(attributes.clone()))?;
         }
         Ok(IndexEntry { shape, attributes: Some(attributes), stamp })
     }
@@ -223,7 +223,7 @@ impl<'a, 'r> Scan<'a, 'r> {
             (Some(_), _) => self.rows.empty(path)?,
             (None, _) => {}
         }
-        self.send(path, FileOp::Make(shape.clone()))
+        self.send(path, FileOp::Create(shape.clone()))
     }
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
@@ -260,7 +260,7 @@ impl<'a, 'r> Scan<'a, 'r> {
 
 fn send(out: &mut dyn Write, mode: ScanMode<'_>, found: &mut ScanResult, path: &[u8], step: FileOp) -> io::Result<()> {
     (found.touched, found.steps) = (true, found.steps + 1);
-    if mode == ScanMode::Describe { Ok(()) } else { out.write_all(&Message::Step(path.to_vec().into(), step).frame()) }
+    if mode == ScanMode::Describe { Ok(()) } else { out.write_all(&Message::Op(path.to_vec().into(), step).frame()) }
 }
 
 /// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.

@@ -22,7 +22,7 @@ pub const VERSION: u32 = 1;
 pub enum Message {
     /// The receiver's greeting: its last sync ID, if known, and its format version.
     #[n(0)]
-    Has(#[n(0)] Option<u64>, #[n(1)] Option<u32>),
+    Hello(#[n(0)] Option<u64>, #[n(1)] Option<u32>),
     /// Asks the receiver for its contents. It responds with index rows, then `Done`.
     #[n(1)]
     Describe,
@@ -30,10 +30,10 @@ pub enum Message {
     Row(#[n(0)] ByteVec, #[n(1)] ByteVec),
     /// An operation at a path, which starts with `./`.
     #[n(3)]
-    Step(#[n(0)] ByteVec, #[n(1)] FileOp),
+    Op(#[n(0)] ByteVec, #[n(1)] FileOp),
     /// Ends a pass. The operations of one pass can be replayed from its start; those of several passes together cannot.
     #[n(4)]
-    Pass,
+    EndPass,
     /// Ends the sync and gives its ID. The receiver responds with `Done` once everything is on disk.
     #[n(5)]
     Commit(#[n(0)] u64),
@@ -51,7 +51,7 @@ pub enum FileOp {
     Remove,
     /// Creates the entry, replacing whatever is there. A file starts as all zeros.
     #[n(1)]
-    Make(#[n(0)] EntryKind),
+    Create(#[n(0)] EntryKind),
     #[n(2)]
     Resize(#[n(0)] u64),
     #[n(3)]
@@ -60,7 +60,7 @@ pub enum FileOp {
     #[n(4)]
     Clear(#[n(0)] u64, #[n(1)] u32),
     #[n(5)]
-    Finish(#[n(0)] Attributes),
+    SetAttributes(#[n(0)] Attributes),
 }
 
 impl Message {

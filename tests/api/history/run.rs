@@ -279,7 +279,7 @@ impl Run {
                 Some(Bug::LostEvents) if random.random_ratio(1, 50) => Delivery::Lost,
                 Some(Bug::RepeatedEvents) if random.random_ratio(1, 50) => Delivery::Twice,
                 Some(Bug::SwappedEvents) if random.random_ratio(1, 50) => Delivery::Late,
-                _ => Delivery::Whole,
+                _ => Delivery::Intact,
             });
             *self.counts.entry("lines").or_default() += lines.await?;
         }

@@ -50,7 +50,7 @@ impl Scope {
 /// The fault injected into a watch event on its way to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    Whole,
+    Intact,
     Lost,
     Twice,
     /// Delivered after the next event.
@@ -184,14 +184,14 @@ impl Watcher {
                 let line: Value = serde_json::from_slice(&line).map_err(|e| format!("a line is no JSON: {e}"))?;
                 count += 1;
                 let is_event = line["type"] != "ERROR" && line["type"] != "BOOKMARK";
-                match if is_event { way() } else { Delivery::Whole } {
+                match if is_event { way() } else { Delivery::Intact } {
                     Delivery::Lost => continue,
                     Delivery::Twice => self.take(truth, &line)?,
                     Delivery::Late if late.is_none() => {
                         late = Some(line);
                         continue;
                     }
-                    Delivery::Late | Delivery::Whole => {}
+                    Delivery::Late | Delivery::Intact => {}
                 }
                 self.take(truth, &line)?;
                 late.take().map_or(Ok(()), |late| self.take(truth, &late))?;

@@ -110,11 +110,11 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
         (forwarded_write(ForwardedWrite::Delete(uid(&pod("other")))), "may not delete"),
         (forwarded_write(ForwardedWrite::Report(uid(&another), String::new(), json!({}))), "may not report on"),
         (ordered(Order::Remove { node: "n2".into(), lost: None }), "may not change members"),
-        (ordered(Order::Bar("skein-admin".into())), "may not change members"),
-        (Message::Ask { id: 1, ask: LeaderRequest::Join(request) }, "may not forward join requests"),
+        (ordered(Order::RevokeUser("skein-admin".into())), "may not change members"),
+        (Message::Request { id: 1, ask: LeaderRequest::Join(request) }, "may not forward join requests"),
         (Message::Election(election::Message::Vote { term, voters }), "may not vote or lead"),
         (Message::Election(election::Message::Write { term, after: 0, upto: 1, registers }), "may not vote or lead"),
-        (Message::LeaseAsk { id: 1, write: lease }, "may write no Lease"),
+        (Message::LeaseRequest { id: 1, write: lease }, "may write no Lease"),
         (Message::Vouched { term, at: 1 }, "may not grant or confirm run-leases"),
     ]
 }
@@ -192,7 +192,7 @@ fn calls_that_it_may_not_make_are_told_of_a_few_times_and_do_not_cut_it_off() {
     let mut world = world(4);
     let (worker, what) = (world.hosts[WORKER].id(), "upgrade other nodes");
     for _ in 0..100 {
-        world.give(0, Input::Overstepped { worker, what }).expect("invariants hold");
+        world.give(0, Input::CallDenied { worker, what }).expect("invariants hold");
     }
     pass(&mut world, 30);
     assert!((1..=10).contains(&event_count(&world, "a worker may not upgrade other nodes")));

@@ -17,7 +17,7 @@ const STEPS: usize = 150;
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Bug {
     BindingsMerge,
-    NobodyWaitsForContainers,
+    NoWaitForContainers,
 }
 
 /// One version of an object.
@@ -99,7 +99,7 @@ impl<'a> Run<'a> {
 
     fn keep(&mut self, host: usize, other: usize) -> Result<(), String> {
         let Self { answers, views, volumes, .. } = self;
-        let hasty = views[host][BINDING].filter(|_| self.bug == Some(Bug::NobodyWaitsForContainers));
+        let hasty = views[host][BINDING].filter(|_| self.bug == Some(Bug::NoWaitForContainers));
         let hasty = hasty.map(|binding| answers.binding(binding.text).generation);
         let runs = self.running[host].is_some_and(|(_, generation)| hasty != Some(generation));
         let task = answers.task(sight(&views[host]), host, &volumes.held(host), volumes.fault(host));
@@ -136,7 +136,7 @@ fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: boo
         }
         if disks_fail && step > 40 && random.random_bool(0.1) {
             run.volumes.disks = Default::default();
-            run.volumes.disks[host] = [DiskState::Sound, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
+            run.volumes.disks[host] = [DiskState::Healthy, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
         }
         if run.volumes.disks[host] == DiskState::Failed && random.random_bool(0.5) {
             let claim = run.truth[CLAIM].map(|claim| run.answers.with_word(claim.text));
@@ -183,7 +183,7 @@ fn a_volume_never_has_two_writers() {
     let mut answers = Memo::new(true);
     all_keep_the_volume(&mut answers, number("SKEIN_SEEDS").unwrap_or(100));
     nothing_that_is_left_out_is_read(&mut answers, 20);
-    let planted = [(Bug::BindingsMerge, "two primaries"), (Bug::NobodyWaitsForContainers, "writes of generation")];
+    let planted = [(Bug::BindingsMerge, "two primaries"), (Bug::NoWaitForContainers, "writes of generation")];
     planted_bugs_are_caught(&planted, |seed, bug| run(&mut answers, seed, Some(bug)).map(drop));
 }
 

@@ -23,7 +23,7 @@ struct Content {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum DiskState {
     #[default]
-    Sound,
+    Healthy,
     /// Readable, but rejects writes and syncs.
     Full,
     /// Rejects all operations.
@@ -56,7 +56,7 @@ impl<C> Task<C> {
     ) -> Self {
         let (Some(claim), me) = (claim(view), NODES[host]) else { return Self::Rest };
         let volume_action = chores::next(view, me, &format!("pvc-{}", claim.entry.uid), held);
-        if matches!(volume_action, Some(VolumeAction::Tend(..) | VolumeAction::Give(..))) {
+        if matches!(volume_action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..))) {
             match damage::report(&claim, me, fault.map(|cause| (cause, "it fails")), now) {
                 Some(change) => return Self::Ask(keep(change)),
                 None if fault == Some(Cause::Volume) => return Self::Rest,
@@ -66,27 +66,27 @@ impl<C> Task<C> {
         let behind = |node: &str| copies::behind(&claim, node, copies::BEHIND, "its disk takes nothing", Wall(0));
         match volume_action {
             None => Self::Rest,
-            Some(VolumeAction::Make(binding, claim)) => {
+            Some(VolumeAction::Provision(binding, claim)) => {
                 Self::Make(claim.class(view).map(|class| keep(Volume::made(&binding, &claim, &class))))
             }
-            Some(VolumeAction::Tend(binding, _)) => Self::Tend {
+            Some(VolumeAction::Maintain(binding, _)) => Self::Tend {
                 generation: binding.generation,
                 dropped: copies::dropped(&claim, me).map(&mut keep),
                 copied: NODES
                     .map(|node| (node != me).then(|| copies::copied(&claim, node, Wall(0), ""))?.map(&mut keep)),
                 behind: NODES.map(|node| (node != me).then(|| behind(node))?.map(&mut keep)),
             },
-            Some(VolumeAction::Give(binding, to)) => {
+            Some(VolumeAction::HandOver(binding, to)) => {
                 let (given, to) =
                     (keep(binding.give(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
                 Self::Give { generation: binding.generation, to, given, behind: behind(NODES[to]).map(keep) }
             }
-            Some(VolumeAction::Take(binding)) => Self::Ask(keep(binding.take(me))),
+            Some(VolumeAction::TakeOver(binding)) => Self::Ask(keep(binding.take(me))),
             Some(VolumeAction::Decline) => copies::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask),
             Some(VolumeAction::Promote(generation)) => Self::Promote(generation),
             Some(VolumeAction::Demote(generation)) => Self::Demote(generation),
             Some(VolumeAction::SetAside(generation)) => Self::SetAside(generation),
-            Some(VolumeAction::Miss(_) | VolumeAction::Erase(..) | VolumeAction::Discard) => Self::Lose,
+            Some(VolumeAction::ReportMissing(_) | VolumeAction::Erase(..) | VolumeAction::Discard) => Self::Lose,
         }
     }
 }
@@ -117,7 +117,7 @@ pub struct FakeVolumes {
 
 impl FakeVolumes {
     pub fn write(&mut self, host: usize) {
-        if self.disks[host] != DiskState::Sound {
+        if self.disks[host] != DiskState::Healthy {
             return;
         }
         self.writes += 1;
@@ -184,7 +184,7 @@ impl FakeVolumes {
             is_taken
         };
         let disks = self.disks;
-        let refuses = |to: &usize| disks[*to] != DiskState::Sound;
+        let refuses = |to: &usize| disks[*to] != DiskState::Healthy;
         match task {
             Task::Tend { mut behind, dropped: None, .. } if other.as_ref().is_some_and(refuses) => {
                 self.refused += 1;

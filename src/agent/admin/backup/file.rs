@@ -78,7 +78,7 @@ pub enum BackupError {
     Version(char),
     /// The file is truncated.
     #[error("the file is truncated within {0}")]
-    Cut(String),
+    Truncated(String),
     /// The file's contents are corrupt.
     #[error("the file is damaged: {0}")]
     Damaged(String),
@@ -142,7 +142,7 @@ pub fn read(path: &Path) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
 /// See [`read`].
 pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(BackupError::Foreign)?;
-    let (version, mut rest) = rest.split_first().ok_or_else(|| BackupError::Cut("its first line".into()))?;
+    let (version, mut rest) = rest.split_first().ok_or_else(|| BackupError::Truncated("its first line".into()))?;
     if *version != VERSION {
         return Err(BackupError::Version(char::from(*version)));
     }
@@ -156,7 +156,7 @@ pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
     }
     match rest.len() {
         CHECKSUM_BYTES => {}
-        0..CHECKSUM_BYTES => return Err(BackupError::Cut("its checksum".into())),
+        0..CHECKSUM_BYTES => return Err(BackupError::Truncated("its checksum".into())),
         more => return Err(BackupError::Damaged(format!("{} bytes follow its end", more - CHECKSUM_BYTES))),
     }
     if Sha256::digest(&bytes[..bytes.len() - CHECKSUM_BYTES]).as_slice() != rest {
@@ -166,9 +166,9 @@ pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
 }
 
 fn piece<'a>(rest: &mut &'a [u8], what: impl Fn() -> String) -> Result<&'a [u8], BackupError> {
-    let (length, after) = rest.split_first_chunk().ok_or_else(|| BackupError::Cut(what()))?;
+    let (length, after) = rest.split_first_chunk().ok_or_else(|| BackupError::Truncated(what()))?;
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    let (piece, after) = after.split_at_checked(length).ok_or_else(|| BackupError::Cut(what()))?;
+    let (piece, after) = after.split_at_checked(length).ok_or_else(|| BackupError::Truncated(what()))?;
     *rest = after;
     Ok(piece)
 }

@@ -35,8 +35,8 @@ pub fn roll(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
         match stage(step, site) {
             Stage::Done => {}
             Stage::Busy => busy += 1,
-            Stage::Broken(old) => broken.push((name, site, old)),
-            Stage::Sound(old) => sound.push((name, site, old)),
+            Stage::OldUnavailable(old) => broken.push((name, site, old)),
+            Stage::OldAvailable(old) => sound.push((name, site, old)),
         }
     }
     let remaining = most.saturating_sub(busy);
@@ -56,17 +56,17 @@ enum Stage<'a> {
     /// The node has no available pod or too many pods, and the necessary changes are already in progress.
     Busy,
     /// The pod is outdated and unavailable.
-    Broken(&'a DaemonPod),
+    OldUnavailable(&'a DaemonPod),
     /// The pod is outdated and available.
-    Sound(&'a DaemonPod),
+    OldAvailable(&'a DaemonPod),
 }
 
 fn stage<'a>(step: &DaemonSetSync<'_>, site: &'a NodePods) -> Stage<'a> {
     let live: Vec<&DaemonPod> = site.pods.iter().filter(|daemon| !daemon.entry.terminating).collect();
     match live[..] {
         [only] if pod::finished(&only.entry) => Stage::Busy,
-        [only] if !step.is_current(only) && step.is_available(only) => Stage::Sound(only),
-        [only] if !step.is_current(only) => Stage::Broken(only),
+        [only] if !step.is_current(only) && step.is_available(only) => Stage::OldAvailable(only),
+        [only] if !step.is_current(only) => Stage::OldUnavailable(only),
         [only] if step.is_available(only) => Stage::Done,
         // With surge, a new pod that has no old pod beside it uses no budget.
         [_] | [] if step.surges => Stage::Done,

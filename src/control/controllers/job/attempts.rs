@@ -25,7 +25,7 @@ pub enum State {
     /// On a lost node, so the outcome is unknown.
     Lost,
     /// Terminating, and replaced only once it has stopped.
-    Ending,
+    Terminating,
     Succeeded,
     Failed,
 }
@@ -56,7 +56,7 @@ impl Attempt {
         let state = match entry.phase.as_deref() {
             Some("Succeeded") => State::Succeeded,
             Some("Failed") => State::Failed,
-            _ if entry.terminating && waits && !is_ended => State::Ending,
+            _ if entry.terminating && waits && !is_ended => State::Terminating,
             // A deleted pod counts as failed, since its outcome may never be reported.
             _ if entry.terminating => State::Failed,
             _ if lost => State::Lost,

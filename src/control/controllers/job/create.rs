@@ -31,7 +31,7 @@ pub fn manage(sync: &mut Sync<'_>) {
     }
     let active = sync.attempts.iter().filter(|a| a.state == State::Active).count();
     // With `podReplacementPolicy: Failed`, a terminating pod is replaced only once it has stopped.
-    let ending = sync.attempts.iter().filter(|a| a.state == State::Ending).count();
+    let ending = sync.attempts.iter().filter(|a| a.state == State::Terminating).count();
     let missing = wanted(sync, active).saturating_sub(active + ending).min(BURST);
     if missing == 0 || !open(sync.view, &sync.entry.key.namespace) {
         return;
@@ -95,7 +95,7 @@ fn surplus(sync: &Sync<'_>) -> Vec<Arc<Entry>> {
 
 /// Returns the unfinished indexes that have no pod, in ascending order.
 pub fn free_indexes<'a>(sync: &'a Sync<'_>) -> impl Iterator<Item = i32> + 'a {
-    let works = |a: &&Attempt| matches!(a.state, State::Active | State::Ending);
+    let works = |a: &&Attempt| matches!(a.state, State::Active | State::Terminating);
     let held: BTreeSet<i32> = sync.attempts.iter().filter(works).filter_map(|a| a.index_of(sync.spec)).collect();
     let all = 0..sync.spec.completions.unwrap_or_default();
     all.filter(move |index| !held.contains(index) && !sync.is_done(*index))

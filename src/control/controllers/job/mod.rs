@@ -117,7 +117,7 @@ impl Sync<'_> {
         let failed_before = self.count();
         let verdict = verdict::of(self, failed_before);
         match &verdict {
-            Verdict::Going => {
+            Verdict::Undecided => {
                 self.follow_suspension();
                 if self.is_suspended() {
                     self.stop_all();
@@ -258,7 +258,7 @@ impl Sync<'_> {
 
     fn update_counts(&mut self, verdict: &Verdict) {
         let count = |of: &dyn Fn(&&Attempt) -> bool| number(self.attempts.iter().filter(of).count());
-        let going = *verdict == Verdict::Going;
+        let going = *verdict == Verdict::Undecided;
         let active = if going { count(&|a| a.state == State::Active) } else { 0 };
         let ready = if going { count(&|a| a.state == State::Active && a.is_ready()) } else { 0 };
         let terminating = count(&|a| a.is_ending());

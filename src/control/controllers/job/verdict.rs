@@ -25,7 +25,7 @@ const FAILED: &str = "Failed";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Not decided yet.
-    Going,
+    Undecided,
     Succeeded {
         reason: String,
         message: String,
@@ -75,7 +75,7 @@ pub fn of(sync: &mut Sync<'_>, failures: i32) -> Verdict {
     if enough && !active {
         return succeeded("CompletionsReached", "Reached expected number of succeeded pods");
     }
-    Verdict::Going
+    Verdict::Undecided
 }
 
 /// Returns the outcome already recorded in the conditions.
@@ -130,7 +130,7 @@ fn is_late(sync: &mut Sync<'_>) -> bool {
 pub fn conclude(sync: &mut Sync<'_>, verdict: &Verdict) {
     let now = sync.now;
     let (target, end, reason, message) = match verdict {
-        Verdict::Going => return,
+        Verdict::Undecided => return,
         Verdict::Succeeded { reason, message } => (SUCCESS, COMPLETE, reason, message),
         Verdict::Failed { reason, message } => (FAILURE, FAILED, reason, message),
     };

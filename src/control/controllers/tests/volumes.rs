@@ -84,7 +84,7 @@ fn with_made(mut c: Cluster, class: &str) -> (Cluster, Key, String) {
     let key = claim(&mut c, "data", "1Gi", json!({"storageClassName": class}));
     pod(&mut c, "db", "n1");
     let name = VolumeBinding::of_node(&c.view, "n1").next().unwrap().volume;
-    let Some(VolumeAction::Make(binding, claim)) = chores::next(&c.view, "n1", &name, &LocalState::default()) else {
+    let Some(VolumeAction::Provision(binding, claim)) = chores::next(&c.view, "n1", &name, &LocalState::default()) else {
         panic!("n1 should provision the volume")
     };
     c.apply(Volume::made(&binding, &claim, &claim.class(&c.view).unwrap())).unwrap();

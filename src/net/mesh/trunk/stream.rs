@@ -22,7 +22,7 @@ pub(super) struct H2Stream {
 
 enum Out {
     /// The response headers are sent on first use, in one packet with the first bytes.
-    Owed(SendResponse<Bytes>),
+    Pending(SendResponse<Bytes>),
     Open(SendStream<Bytes>),
 }
 
@@ -32,11 +32,11 @@ impl H2Stream {
     }
 
     pub fn of_callee(incoming: RecvStream, answer: SendResponse<Bytes>) -> Self {
-        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Owed(answer), finished: false }
+        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Pending(answer), finished: false }
     }
 
     fn out(&mut self) -> io::Result<&mut SendStream<Bytes>> {
-        if let Out::Owed(answer) = &mut self.out {
+        if let Out::Pending(answer) = &mut self.out {
             self.out = Out::Open(answer.send_response(hyper::Response::new(()), false).map_err(broken)?);
         }
         if let Out::Open(out) = &mut self.out { Ok(out) } else { Err(io::ErrorKind::NotConnected.into()) }

@@ -24,8 +24,8 @@ type Next = Poll<Option<io::Result<Frame<Bytes>>>>;
 /// A request body.
 pub(super) enum RequestBody {
     /// Fully buffered, so that it can be resent.
-    Whole(Bytes),
-    Coming(Box<StreamingBody>),
+    Buffered(Bytes),
+    Streaming(Box<StreamingBody>),
 }
 
 pub(super) struct StreamingBody {
@@ -50,9 +50,9 @@ pub(super) struct Progress {
 impl RequestBody {
     pub fn of(body: Incoming) -> Self {
         if body.is_end_stream() {
-            return Self::Whole(Bytes::new());
+            return Self::Buffered(Bytes::new());
         }
-        Self::Coming(Box::new(StreamingBody {
+        Self::Streaming(Box::new(StreamingBody {
             body,
             left: u64::MAX,
             progress: Arc::default(),
@@ -96,22 +96,22 @@ impl Body for RequestBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
         match self.get_mut() {
-            Self::Whole(bytes) => at_once(bytes),
-            Self::Coming(coming) => coming.next(cx),
+            Self::Buffered(bytes) => at_once(bytes),
+            Self::Streaming(coming) => coming.next(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Whole(bytes) => bytes.is_empty(),
-            Self::Coming(coming) => coming.body.is_end_stream(),
+            Self::Buffered(bytes) => bytes.is_empty(),
+            Self::Streaming(coming) => coming.body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Coming(coming) => coming.body.size_hint(),
+            Self::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming(coming) => coming.body.size_hint(),
         }
     }
 }

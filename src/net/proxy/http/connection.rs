@@ -98,11 +98,11 @@ async fn hand_on(greeted: TlsAccepted, name: &str, client: Client, listen: Liste
     let (target, upstream) = found.ok_or(io::ErrorKind::NotFound)?;
     let (_pick, mut server) = dial(&target, client, shared, None).await?;
     match greeted {
-        TlsAccepted::Untouched(mut stream, hello) => {
+        TlsAccepted::Passthrough(mut stream, hello) => {
             server.say(&hello).await?;
             server.carry(&mut stream).await
         }
-        TlsAccepted::Opened(mut stream) | TlsAccepted::Http(mut stream) => {
+        TlsAccepted::Terminated(mut stream) | TlsAccepted::Http(mut stream) => {
             let mut server =
                 shared.gateway.connectors.secure(server.into_stream(), &upstream, &shared.access.routes().web).await?;
             copy_bidirectional(&mut stream, &mut server).await.map(drop)

@@ -83,7 +83,7 @@ impl FilterChain<'_> {
     }
 
     fn limit(&mut self, most: u64) -> Result<(), u16> {
-        if let RequestBody::Coming(coming) = &mut self.body {
+        if let RequestBody::Streaming(coming) = &mut self.body {
             coming.left = most;
         }
         if self.body.size_hint().lower() > most { Err(413) } else { Ok(()) }
@@ -178,7 +178,7 @@ impl FilterChain<'_> {
             self.head.headers.remove(forged);
         }
         let refusals = &self.visit.connection.shared.gateway.refusals;
-        let verdict = upstream::ask(&self.visit.connection, &auth.to, &rule, head, RequestBody::Whole(Bytes::new()))
+        let verdict = upstream::ask(&self.visit.connection, &auth.to, &rule, head, RequestBody::Buffered(Bytes::new()))
             .await
             .map_err(|error| if refusals.record(&self.visit.route, &error) { 503_u16 } else { 500 })?;
         let said = verdict.headers();
@@ -223,12 +223,12 @@ impl FilterChain<'_> {
         let Ok(permit) = MIRRORS.try_acquire() else { return };
         let (whole, body) = oneshot::channel();
         match &mut self.body {
-            RequestBody::Whole(bytes) => drop(whole.send(bytes.clone())),
-            RequestBody::Coming(coming) => coming.mirrors.push(whole),
+            RequestBody::Buffered(bytes) => drop(whole.send(bytes.clone())),
+            RequestBody::Streaming(coming) => coming.mirrors.push(whole),
         }
         let (connection, head) = (Arc::clone(&self.visit.connection), self.head.clone());
         tokio::spawn(tokio::time::timeout(SUBREQUEST_TIMEOUT, async move {
-            let mut answer = upstream::ask(&connection, &to, &Rule::default(), head, RequestBody::Whole(body.await.ok()?))
+            let mut answer = upstream::ask(&connection, &to, &Rule::default(), head, RequestBody::Buffered(body.await.ok()?))
                 .await
                 .ok()?;
             while let Some(Ok(_)) = answer.frame().await {}

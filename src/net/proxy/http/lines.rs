@@ -38,9 +38,9 @@ const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_secs(1);
 const MAX_STREAMS: usize = 100;
 
 pub(super) enum BackendConn {
-    One(http1::SendRequest<RequestBody>, Option<BoxFuture<'static, ()>>),
+    Http1(http1::SendRequest<RequestBody>, Option<BoxFuture<'static, ()>>),
     /// The `Arc` counts the connection's users.
-    Two(http2::SendRequest<RequestBody>, Arc<()>),
+    Http2(http2::SendRequest<RequestBody>, Arc<()>),
 }
 
 impl BackendConn {
@@ -54,16 +54,16 @@ impl BackendConn {
             let (sender, connection) =
                 builder.max_header_list_size(BUFFER_BYTES as u32).handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection);
-            return Ok(Self::Two(sender, Arc::default()));
+            return Ok(Self::Http2(sender, Arc::default()));
         }
         let (sender, connection) =
             http1::Builder::new().title_case_headers(true).max_buf_size(BUFFER_BYTES).handshake(TokioIo::new(stream)).await?;
         // Connection errors are reported through the request.
-        Ok(Self::One(sender, Some(connection.with_upgrades().map(drop).boxed())))
+        Ok(Self::Http1(sender, Some(connection.with_upgrades().map(drop).boxed())))
     }
 
     fn drive(&mut self, cx: &mut Context<'_>) {
-        if let Self::One(_, connection) = self {
+        if let Self::Http1(_, connection) = self {
             connection.take_if(|connection| connection.poll_unpin(cx).is_ready());
         }
     }
@@ -73,8 +73,8 @@ impl BackendConn {
         let ready = poll_fn(|cx| {
             self.drive(cx);
             Poll::Ready(match self {
-                Self::One(sender, _) => sender.is_ready(),
-                Self::Two(sender, _) => sender.is_ready(),
+                Self::Http1(sender, _) => sender.is_ready(),
+                Self::Http2(sender, _) => sender.is_ready(),
             })
         });
         // A task that has exhausted its coop budget would see no data to read.
@@ -82,8 +82,8 @@ impl BackendConn {
     }
 
     fn share(&self) -> Option<Self> {
-        let Self::Two(sender, users) = self else { return None };
-        (sender.is_ready() && Arc::strong_count(users) <= MAX_STREAMS).then(|| Self::Two(sender.clone(), Arc::clone(users)))
+        let Self::Http2(sender, users) = self else { return None };
+        (sender.is_ready() && Arc::strong_count(users) <= MAX_STREAMS).then(|| Self::Http2(sender.clone(), Arc::clone(users)))
     }
 }
 
@@ -159,7 +159,7 @@ impl PooledConn {
     /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
     /// socket needs to wake the task.
     pub fn with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        let Some(line @ BackendConn::One(..)) = &mut self.line else { return poll(cx) };
+        let Some(line @ BackendConn::Http1(..)) = &mut self.line else { return poll(cx) };
         let mut quiet = || {
             std::pin::pin!(tokio::task::unconstrained(poll_fn(&mut poll))).poll(&mut Context::from_waker(Waker::noop()))
         };
@@ -173,8 +173,8 @@ impl PooledConn {
 
     pub fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = io::Result<Response<Incoming>>> + Unpin {
         let mut answer = match self.line.as_mut().expect("connection is present until drop") {
-            BackendConn::One(sender, _) => sender.send_request(request).boxed(),
-            BackendConn::Two(sender, _) => sender.send_request(request).boxed(),
+            BackendConn::Http1(sender, _) => sender.send_request(request).boxed(),
+            BackendConn::Http2(sender, _) => sender.send_request(request).boxed(),
         };
         poll_fn(move |cx| self.with(cx, |cx| answer.poll_unpin(cx)).map_err(io::Error::other))
     }

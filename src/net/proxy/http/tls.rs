@@ -29,9 +29,9 @@ const UNKNOWN_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
 pub(super) enum TlsAccepted {
     Http(Stream),
-    Opened(Stream),
+    Terminated(Stream),
     /// The raw stream and the bytes already read from it.
-    Untouched(TcpStream, Vec<u8>),
+    Passthrough(TcpStream, Vec<u8>),
 }
 
 /// Reads the ClientHello and returns the SNI name with the terminated or passthrough connection.
@@ -48,7 +48,7 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
     let sites = || web.entrance(listen).into_iter().flat_map(|entrance| entrance.sites(&name));
     let mode = sites().next().map(|site| site.mode).unwrap_or_default();
     if mode == Mode::Pass {
-        return Ok((name, TlsAccepted::Untouched(stream, read)));
+        return Ok((name, TlsAccepted::Passthrough(stream, read)));
     }
     let certificates = &shared.gateway.certificates;
     let default = || sites().any(|site| site.default_certificate).then(default_certificate).flatten();
@@ -62,7 +62,7 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
     };
     let config = Arc::clone(if mode == Mode::Http { &loaded.http } else { &loaded.other });
     let stream = Box::new(StartHandshake::from_parts(accepted, stream).into_stream(config).await?);
-    Ok((name, if mode == Mode::Http { TlsAccepted::Http(stream) } else { TlsAccepted::Opened(stream) }))
+    Ok((name, if mode == Mode::Http { TlsAccepted::Http(stream) } else { TlsAccepted::Terminated(stream) }))
 }
 
 async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {

@@ -57,14 +57,14 @@ pub(super) async fn ask(
     let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { DEFAULT_RETRIES } else { 0 });
     if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
         let until = deadline.into_iter().fold(Instant::now() + BODY_BUFFER_TIMEOUT, Instant::min);
-        body = RequestBody::Whole(
+        body = RequestBody::Buffered(
             Box::pin(timeout_at(until, body.collect())).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes(),
         );
     }
     address(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
     loop {
         let again =
-            if let (1.., RequestBody::Whole(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
+            if let (1.., RequestBody::Buffered(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
         let until = deadline.into_iter().chain(rule.attempt.map(|attempt| Instant::now() + attempt)).min();
         let connected = until.into_iter().chain(rule.connect.map(|connect| Instant::now() + connect)).min();
         // Dial errors are not retried: the dial has already tried all endpoints.
@@ -82,7 +82,7 @@ pub(super) async fn ask(
         };
         let pause = rule.backoff.unwrap_or_default();
         match again.filter(|_| has_failed && deadline.is_none_or(|deadline| Instant::now() + pause < deadline)) {
-            Some((same, bytes)) => (head, body, left) = (same, RequestBody::Whole(bytes), left - 1),
+            Some((same, bytes)) => (head, body, left) = (same, RequestBody::Buffered(bytes), left - 1),
             None => return outcome,
         }
         sleep(pause).await;
@@ -120,7 +120,7 @@ async fn attempt(
     silence: Option<Duration>,
 ) -> io::Result<Response<ResponseBody>> {
     let progress =
-        if let RequestBody::Coming(coming) = request.body() { Some(Arc::clone(&coming.progress)) } else { None };
+        if let RequestBody::Streaming(coming) = request.body() { Some(Arc::clone(&coming.progress)) } else { None };
     let is = |flag: fn(&Progress) -> &AtomicBool| {
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };

@@ -22,11 +22,11 @@ const MAX_RECENT_IDS: usize = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRequester {
     /// This node, with the request ID.
-    Here(u64),
+    Local(u64),
     /// Another member.
-    There(NodeId, u64),
+    Remote(NodeId, u64),
     /// The leader's own migration or cleanup, which needs no response because it runs again later.
-    Nobody,
+    Internal,
 }
 
 impl Node {
@@ -40,9 +40,9 @@ impl Node {
             taken.pop_first();
         }
         if self.cluster.leading.is_leader() && !self.may_ask_for(now, from, &write) {
-            return self.answer_lease(now, LeaseRequester::There(from, id), Err(Refusal::Stale));
+            return self.answer_lease(now, LeaseRequester::Remote(from, id), Err(Refusal::Stale));
         }
-        self.decide_lease(now, LeaseRequester::There(from, id), write);
+        self.decide_lease(now, LeaseRequester::Remote(from, id), write);
     }
 
     /// Proposes a write, or queues it behind those in flight for the same Lease.
@@ -113,9 +113,9 @@ impl Node {
 
     fn answer_lease(&mut self, now: Now, asker: LeaseRequester, answer: Result<Stamp, Refusal>) {
         match asker {
-            LeaseRequester::Here(id) => self.lease_answered(now, self.ledger.store.node_id(), id, answer),
-            LeaseRequester::There(to, id) => self.ledger.out.say(to, Message::LeaseAnswer { id, answer }),
-            LeaseRequester::Nobody => {}
+            LeaseRequester::Local(id) => self.lease_answered(now, self.ledger.store.node_id(), id, answer),
+            LeaseRequester::Remote(to, id) => self.ledger.out.say(to, Message::LeaseResponse { id, answer }),
+            LeaseRequester::Internal => {}
         }
     }
 }

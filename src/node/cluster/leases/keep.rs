@@ -95,7 +95,7 @@ impl Node {
                 continue;
             }
             let write = LeaseWrite { register, expected: None, record: Some(record.to_bytes()) };
-            self.decide_lease(now, LeaseRequester::Nobody, write);
+            self.decide_lease(now, LeaseRequester::Internal, write);
         }
     }
 
@@ -112,7 +112,7 @@ impl Node {
         let homeless = leases.filter(|(_, register)| homeless(&register.value));
         let homeless: Vec<_> = homeless.map(|(key, register)| (key.clone(), version_of(&register.value))).collect();
         for (register, expected) in homeless {
-            self.decide_lease(now, LeaseRequester::Nobody, LeaseWrite { register, expected, record: None });
+            self.decide_lease(now, LeaseRequester::Internal, LeaseWrite { register, expected, record: None });
         }
     }
 }

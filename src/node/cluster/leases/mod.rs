@@ -112,7 +112,7 @@ impl Cluster {
         let decision = ledger.store.plan_decided(now, change)?;
         let outcome = ledger.store.preview_decided(&key, &decision);
         if decision.after == QuorumEffect::Same {
-            return Ok(PreparedWrite::Same(outcome));
+            return Ok(PreparedWrite::Unchanged(outcome));
         }
         let register = register_of(&key);
         let expected = self.leases.shown.get(&register).map(|(_, version)| *version);
@@ -127,7 +127,7 @@ impl Cluster {
         };
         let makes = record.is_some().then_some(Version { uid: decision.uid, number });
         let write = LeaseWrite { register, expected, record };
-        Ok(PreparedWrite::Ask(Box::new(OutgoingWrite { key, creates, leader, outcome, makes, write })))
+        Ok(PreparedWrite::Send(Box::new(OutgoingWrite { key, creates, leader, outcome, makes, write })))
     }
 }
 
@@ -135,8 +135,8 @@ impl Node {
     /// Sends a Lease change to the leader. `waiter` is notified when the change is visible or has failed.
     pub(crate) fn ask_for_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         match self.cluster.prepare(now, &mut self.ledger, change)? {
-            PreparedWrite::Same(committed) => self.notify_committed(now, waiter, committed),
-            PreparedWrite::Ask(ask) => {
+            PreparedWrite::Unchanged(committed) => self.notify_committed(now, waiter, committed),
+            PreparedWrite::Send(ask) => {
                 let OutgoingWrite { key, creates, leader, outcome, makes, write } = *ask;
                 // Rejecting synchronously makes a controller back off before it retries.
                 if let Some(value) = write.record.as_deref().filter(|_| creates && self.cluster.leading.is_leader())
@@ -150,9 +150,9 @@ impl Node {
                 let asked = PendingLeaseWrite { key, creates, leader, until, waiter, outcome, makes, decided: None };
                 self.cluster.leases.asked.insert(id, asked);
                 if leader == self.ledger.store.node_id() {
-                    self.decide_lease(now, LeaseRequester::Here(id), write);
+                    self.decide_lease(now, LeaseRequester::Local(id), write);
                 } else {
-                    self.ledger.out.say(leader, Message::LeaseAsk { id, write });
+                    self.ledger.out.say(leader, Message::LeaseRequest { id, write });
                 }
             }
         }
@@ -247,8 +247,8 @@ pub(crate) fn try_on(now: Now, store: &mut Store, change: Change) -> Result<Comm
 
 /// A planned Lease change: a no-op, or a write for the leader.
 enum PreparedWrite {
-    Same(Committed),
-    Ask(Box<OutgoingWrite>),
+    Unchanged(Committed),
+    Send(Box<OutgoingWrite>),
 }
 
 /// A write that is ready to be sent to the leader.

@@ -104,7 +104,7 @@ fn query<'a>(query: &str) -> Val<'a> {
         }
     }
     let entries = found.into_iter().map(|(name, values)| (Val::text(name), Val::list(values)));
-    Val::Map(super::super::value::Map::Made(Rc::new(entries.collect())))
+    Val::Map(super::super::value::Map::Owned(Rc::new(entries.collect())))
 }
 
 fn of_address<'a>(name: &str, address: IpAddr) -> EvalResult<'a> {

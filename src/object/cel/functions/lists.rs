@@ -66,7 +66,7 @@ fn sum<'a>(list: &List<'a>) -> EvalResult<'a> {
     let mut items = list.iter();
     let Some(first) = items.next() else { return Ok(Val::Int(0)) };
     items.try_fold(first, |total, item| match (&total, &item) {
-        (Val::Int(_) | Val::Uint(_) | Val::Double(_) | Val::Span(_), _) => arithmetic(Op::Add, &total, &item),
+        (Val::Int(_) | Val::Uint(_) | Val::Double(_) | Val::Duration(_), _) => arithmetic(Op::Add, &total, &item),
         _ => no_overload(),
     })
 }

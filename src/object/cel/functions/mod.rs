@@ -147,11 +147,11 @@ const NAMESPACES: &[&str] = &["ip", "optional", "sets"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FunctionSupport {
     /// The function is implemented with this signature.
-    Yes,
+    Supported,
     /// The function exists in Kubernetes but is not implemented.
-    Missing,
+    Unsupported,
     /// No function has this signature.
-    No,
+    Undeclared,
 }
 
 /// Looks up a function by name, call style and number of arguments.
@@ -160,9 +160,9 @@ pub fn known(name: &str, method: bool, args: usize) -> FunctionSupport {
         *n == name && *m == method && (*least..=*most).contains(&args)
     };
     match () {
-        () if FUNCTIONS.iter().any(fits) => FunctionSupport::Yes,
-        () if UNSUPPORTED.contains(&name) => FunctionSupport::Missing,
-        () => FunctionSupport::No,
+        () if FUNCTIONS.iter().any(fits) => FunctionSupport::Supported,
+        () if UNSUPPORTED.contains(&name) => FunctionSupport::Unsupported,
+        () => FunctionSupport::Undeclared,
     }
 }
 
@@ -222,14 +222,14 @@ fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, Eval
         ("size", [Val::Bytes(bytes)]) => count(bytes.len()),
         ("size", [Val::Map(map)]) => count(map.len()),
         ("timestamp", [Val::Time(time)]) => Val::Time(*time),
-        ("duration", [Val::Span(nanos)]) => Val::Span(*nanos),
+        ("duration", [Val::Duration(nanos)]) => Val::Duration(*nanos),
         (part, [Val::Time(at)]) if part.starts_with("get") => {
             Val::Int(time::part(*at, part, None).map_err(EvalError::Error)?)
         }
         (part, [Val::Time(at), Val::Text(zone)]) if part.starts_with("get") => {
             Val::Int(time::part(*at, part, Some(zone)).map_err(EvalError::Error)?)
         }
-        ("getHours" | "getMinutes" | "getSeconds" | "getMilliseconds", [Val::Span(nanos)]) => {
+        ("getHours" | "getMinutes" | "getSeconds" | "getMilliseconds", [Val::Duration(nanos)]) => {
             Val::Int(time::whole(*nanos, name))
         }
         _ => return Ok(None),

@@ -23,7 +23,7 @@ pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a>
         (Val::Text(a), Val::Text(b)) if op == Op::Add => Ok(Val::text(format!("{}{}", &**a, &**b))),
         (Val::Bytes(a), Val::Bytes(b)) if op == Op::Add => Ok(Val::Bytes([&**a, &**b].concat().into())),
         (Val::List(a), Val::List(b)) if op == Op::Add => {
-            Ok(Val::List(List::Made(Rc::new(a.iter().chain(b.iter()).collect()))))
+            Ok(Val::List(List::Owned(Rc::new(a.iter().chain(b.iter()).collect()))))
         }
         _ => moments(op, left, right),
     }
@@ -62,15 +62,15 @@ fn moments<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a> {
         let moved = time.checked_add(SignedDuration::from_nanos(nanos)).ok();
         moved.map(Val::Time).ok_or("timestamp overflow".into())
     };
-    let span = |nanos: Option<i64>| nanos.map(Val::Span).ok_or("duration overflow".into());
+    let span = |nanos: Option<i64>| nanos.map(Val::Duration).ok_or("duration overflow".into());
     match (op, left, right) {
-        (Op::Add, Val::Time(time), Val::Span(nanos)) | (Op::Add, Val::Span(nanos), Val::Time(time)) => {
+        (Op::Add, Val::Time(time), Val::Duration(nanos)) | (Op::Add, Val::Duration(nanos), Val::Time(time)) => {
             moved(time, *nanos)
         }
-        (Op::Subtract, Val::Time(time), Val::Span(nanos)) => moved(time, nanos.saturating_neg()),
+        (Op::Subtract, Val::Time(time), Val::Duration(nanos)) => moved(time, nanos.saturating_neg()),
         (Op::Subtract, Val::Time(a), Val::Time(b)) => span(i64::try_from(a.duration_since(*b).as_nanos()).ok()),
-        (Op::Add, Val::Span(a), Val::Span(b)) => span(a.checked_add(*b)),
-        (Op::Subtract, Val::Span(a), Val::Span(b)) => span(a.checked_sub(*b)),
+        (Op::Add, Val::Duration(a), Val::Duration(b)) => span(a.checked_add(*b)),
+        (Op::Subtract, Val::Duration(a), Val::Duration(b)) => span(a.checked_sub(*b)),
         _ => no_overload(),
     }
 }

@@ -32,7 +32,7 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
             text.parse().map(Val::Time).map_err(|_| EvalError::Error(format!("invalid timestamp {:?}", &**text)))
         }
         ("duration", []) => {
-            time::span(text).map(Val::Span).ok_or_else(|| EvalError::Error(format!("invalid duration {:?}", &**text)))
+            time::span(text).map(Val::Duration).ok_or_else(|| EvalError::Error(format!("invalid duration {:?}", &**text)))
         }
         ("isURL", []) => Ok(Val::Bool(Url::of(text).is_some())),
         ("charAt", [Val::Int(at)]) => part(text, *at, at.saturating_add(1).min(length(text))),
@@ -159,7 +159,7 @@ pub fn string(value: &Val<'_>) -> Result<String, EvalError> {
         Val::Double(number) => number.to_string(),
         Val::Bytes(bytes) => String::from_utf8(bytes.to_vec()).map_err(|_| EvalError::from("invalid UTF-8 in bytes"))?,
         Val::Time(time) => time.to_string(),
-        Val::Span(nanos) => time::written(*nanos),
+        Val::Duration(nanos) => time::written(*nanos),
         Val::Address(address) => address.to_string(),
         Val::Network(network) => network.to_string(),
         _ => return no_overload(),

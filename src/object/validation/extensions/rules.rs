@@ -43,10 +43,10 @@ impl Checker<'_> {
                         self.causes.invalid(&field.child("rule"), &why);
                     }
                 }
-                Err((name, CompileError::Wrong(why))) => {
+                Err((name, CompileError::Invalid(why))) => {
                     self.causes.invalid(&field.child(name), &format!("compilation failed: {why}"));
                 }
-                Err((_, CompileError::Missing(name))) => self.missing.push(name),
+                Err((_, CompileError::Unsupported(name))) => self.missing.push(name),
             }
         }
         for (name, property) in place.child("properties").entries() {

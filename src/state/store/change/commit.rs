@@ -44,7 +44,7 @@ impl Store {
         self.advance(now);
         self.record_writer.set_credit(Attribution { at: Some(now.wall), author: Some(author), user, node: None });
         if let Some((key, when)) = self.renewal(&change) {
-            return self.renew(key, when).map(Receipt::Shown);
+            return self.renew(key, when).map(Receipt::Published);
         }
         let fresh = match &change {
             Change::Create { object, .. } => self.fresh_uid(object),
@@ -139,7 +139,7 @@ impl Store {
         }
         self.reveal(key);
         let committed = self.committed(key, uid).expect("the object exists");
-        Receipt::Shown(committed)
+        Receipt::Published(committed)
     }
 
     /// Executes a plan without a waiting caller.

@@ -31,7 +31,7 @@ pub enum DocumentError {
     Refused(String),
     /// The author used the same sequence number for a different change, which has this hash.
     #[error("its author reused a sequence number")]
-    Twice(Hash),
+    Equivocation(Hash),
 }
 
 /// An Automerge actor id. Unique to one run of one node, because a reused sequence number is rejected permanently.

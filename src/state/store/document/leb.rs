@@ -80,7 +80,7 @@ fn rle<'a, T: Clone>(
         let run = column.signed()?;
         let length = usize::try_from(run.unsigned_abs()).unwrap_or(usize::MAX);
         if length > most - rows.len() {
-            return Err(ScanError::TooMuch { most });
+            return Err(ScanError::TooManyRows { most });
         }
         match run {
             0 => return Err(ScanError::Malformed),
@@ -122,7 +122,7 @@ pub fn deltas(column: &[u8], most: usize) -> Result<Vec<u64>, ScanError> {
 pub fn falses(column: &[u8]) -> Result<u64, ScanError> {
     let mut column = Reader(column);
     let rows = if column.0.is_empty() { 0 } else { column.unsigned()? };
-    if column.0.is_empty() { Ok(rows) } else { Err(ScanError::NotOurs("an insertion")) }
+    if column.0.is_empty() { Ok(rows) } else { Err(ScanError::Unsupported("an insertion")) }
 }
 
 #[cfg(test)]
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn columns_unfold_to_their_rows_and_no_further_than_the_bound() {
         assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 5), Ok(vec![7, 7, 7, 1, 2]));
-        assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 4), Err(ScanError::TooMuch { most: 4 }));
+        assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 4), Err(ScanError::TooManyRows { most: 4 }));
         assert_eq!(deltas(&[2, 3, 1, 0x7f], 9), Ok(vec![3, 6, 5]));
         assert_eq!(deltas(&[1, 0x7f], 9), Err(ScanError::Malformed), "below zero");
         assert_eq!(texts(&[0x7e, 1, b'a', 0], 9), Ok(vec!["a", ""]));

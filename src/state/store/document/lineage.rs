@@ -15,9 +15,9 @@ use super::chunk::Hash;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LineageError {
     /// The author used the same sequence number for a different change, which has this hash.
-    Twice(Hash),
+    Equivocation(Hash),
     /// The change is invalid in itself.
-    Wrong(&'static str),
+    Invalid(&'static str),
 }
 
 /// The dependency graph of a document's changes. Cheap to clone.
@@ -73,23 +73,23 @@ impl Lineage {
     pub fn check(&self, change: &Change) -> Result<(), LineageError> {
         let parents: Vec<Hash> = change.deps().iter().map(|parent| parent.0).collect();
         if parents.iter().collect::<BTreeSet<_>>().len() != parents.len() {
-            return Err(LineageError::Wrong("a parent is named twice"));
+            return Err(LineageError::Invalid("a parent is named twice"));
         }
         // A parent's last operation number is higher than those of all its ancestors.
         let mut last = 0;
         for parent in &parents {
-            let place = self.places.get(parent).ok_or(LineageError::Wrong("a parent is missing"))?;
+            let place = self.places.get(parent).ok_or(LineageError::Invalid("a parent is missing"))?;
             last = last.max(place.last_op);
         }
         if change.start_op().get() != last.saturating_add(1) {
-            return Err(LineageError::Wrong("its operations are not numbered from one above the highest"));
+            return Err(LineageError::Invalid("its operations are not numbered from one above the highest"));
         }
         let former = change.seq().saturating_sub(1);
         if former != self.last_of(change.actor_id(), parents, former) {
-            return Err(LineageError::Wrong("it does not build on its author's previous change"));
+            return Err(LineageError::Invalid("it does not build on its author's previous change"));
         }
         match self.by_number.get(&(change.actor_id().clone(), change.seq())) {
-            Some(other) if *other != change.hash().0 => Err(LineageError::Twice(*other)),
+            Some(other) if *other != change.hash().0 => Err(LineageError::Equivocation(*other)),
             _ => Ok(()),
         }
     }

@@ -72,8 +72,8 @@ impl Document {
     pub fn merged(&self, chunk: Chunk) -> Result<Self, DocumentError> {
         let refused = |reason: &str| DocumentError::Refused(reason.to_owned());
         self.lineage.check(&chunk.change).map_err(|misfit| match misfit {
-            LineageError::Twice(other) => DocumentError::Twice(other),
-            LineageError::Wrong(reason) => refused(reason),
+            LineageError::Equivocation(other) => DocumentError::Equivocation(other),
+            LineageError::Invalid(reason) => refused(reason),
         })?;
         guarded(|| self.check_preds(&chunk.change)).map_err(DocumentError::Refused)??;
         let mut copy = self.clone();

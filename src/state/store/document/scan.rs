@@ -34,10 +34,10 @@ pub enum ScanError {
     Malformed,
     /// The chunk is well-formed but uses a feature that Skein never writes.
     #[error("unsupported change chunk with {0}")]
-    NotOurs(&'static str),
+    Unsupported(&'static str),
     /// A column expands to too many rows.
     #[error("change expands to more than {most} rows")]
-    TooMuch {
+    TooManyRows {
         /// The row limit.
         most: usize,
     },
@@ -97,7 +97,7 @@ pub fn scan(bytes: &[u8]) -> Result<Scanned<'_>, ScanError> {
     let actors = header(&mut input)?;
     let columns = columns(&mut input)?;
     if !input.0.is_empty() {
-        return Err(ScanError::NotOurs("bytes behind its columns"));
+        return Err(ScanError::Unsupported("bytes behind its columns"));
     }
     let ops = columns.ops(actors.len())?;
     Ok(Scanned { actors, ops })
@@ -111,7 +111,7 @@ fn header<'a>(input: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, ScanError> {
     let mut actors = vec![input.prefixed()?];
     for number in [input.unsigned()?, input.unsigned()?] {
         if number == 0 || number > MAX_NUMBER {
-            return Err(ScanError::NotOurs("a number out of bounds"));
+            return Err(ScanError::Unsupported("a number out of bounds"));
         }
     }
     input.signed()?; // time
@@ -148,7 +148,7 @@ fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, ScanError> {
             0x71 => &mut columns.pred_actor,
             0x73 => &mut columns.pred_number,
             spec if spec & 0b1000 != 0 => return Err(ScanError::NotAChange),
-            _ => return Err(ScanError::NotOurs("a column")),
+            _ => return Err(ScanError::Unsupported("a column")),
         };
         *place = input.take(length)?;
     }
@@ -162,7 +162,7 @@ impl<'a> Columns<'a> {
             return Err(ScanError::TooLong("keys"));
         }
         if keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
-            return Err(ScanError::NotOurs("a key twice"));
+            return Err(ScanError::Unsupported("a key twice"));
         }
         if falses(self.insert)? != keys.len() as u64 {
             return Err(ScanError::Malformed);
@@ -190,7 +190,7 @@ impl<'a> Columns<'a> {
                     Some((kind, value))
                 }
                 DELETE if kind == 0 && value.is_empty() => None,
-                _ => return Err(ScanError::NotOurs("an action")),
+                _ => return Err(ScanError::Unsupported("an action")),
             });
         }
         if values.0.is_empty() { Ok(read) } else { Err(ScanError::Malformed) }
@@ -223,7 +223,7 @@ fn check_value(kind: u64, value: &[u8]) -> Result<(), ScanError> {
         5 => input.take(8).map(|_| ())?,
         6 => std::str::from_utf8(input.take(value.len() as u64)?).map(|_| ()).map_err(|_| ScanError::Malformed)?,
         7 => input.take(value.len() as u64).map(|_| ())?,
-        _ => return Err(ScanError::NotOurs("a value")),
+        _ => return Err(ScanError::Unsupported("a value")),
     }
     if input.0.is_empty() { Ok(()) } else { Err(ScanError::Malformed) }
 }
@@ -250,9 +250,9 @@ mod tests {
     #[test]
     fn a_short_chunk_that_unfolds_to_millions_is_refused() {
         const MILLIONS: [u8; 6] = [0x80, 0xa8, 0xd6, 0xb9, 0x07, 0x00];
-        assert_eq!(refusal(&[(0x15, &MILLIONS)]), Some(ScanError::TooMuch { most: MAX_ROWS }));
+        assert_eq!(refusal(&[(0x15, &MILLIONS)]), Some(ScanError::TooManyRows { most: MAX_ROWS }));
         let one: [(u8, &[u8]); 2] = [(0x15, &[1, 1, b'a']), (0x34, &[1])];
-        assert_eq!(refusal(&[one[0], one[1], (0x42, &MILLIONS)]), Some(ScanError::TooMuch { most: 1 }));
+        assert_eq!(refusal(&[one[0], one[1], (0x42, &MILLIONS)]), Some(ScanError::TooManyRows { most: 1 }));
     }
 
     #[test]
@@ -262,13 +262,13 @@ mod tests {
         };
         assert_eq!(columns(1, 0), None);
         assert_eq!(columns(3, 0), None);
-        assert_eq!(columns(0, 0), Some(ScanError::NotOurs("an action")), "a map");
-        assert_eq!(columns(5, 0), Some(ScanError::NotOurs("an action")), "an increment");
-        assert_eq!(columns(1, 8), Some(ScanError::NotOurs("a value")), "a counter");
+        assert_eq!(columns(0, 0), Some(ScanError::Unsupported("an action")), "a map");
+        assert_eq!(columns(5, 0), Some(ScanError::Unsupported("an action")), "an increment");
+        assert_eq!(columns(1, 8), Some(ScanError::Unsupported("a value")), "a counter");
         assert_eq!(columns(1, 0x16), Some(ScanError::Malformed), "missing string bytes");
-        assert_eq!(refusal(&[(0x01, &[1, 0])]), Some(ScanError::NotOurs("a column")), "a nested object");
+        assert_eq!(refusal(&[(0x01, &[1, 0])]), Some(ScanError::Unsupported("a column")), "a nested object");
         assert_eq!(refusal(&[(0x15 | 8, &[])]), Some(ScanError::NotAChange), "compressed");
-        assert_eq!(refusal(&[(0x15, &[2, 1, b'a'])]), Some(ScanError::NotOurs("a key twice")));
+        assert_eq!(refusal(&[(0x15, &[2, 1, b'a'])]), Some(ScanError::Unsupported("a key twice")));
         assert_eq!(refusal(&[(0x34, &[1]), (0x15, &[])]), Some(ScanError::Malformed), "columns out of order");
         assert_eq!(refusal(&[]), None, "an empty change");
     }

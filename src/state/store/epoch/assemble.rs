@@ -98,8 +98,8 @@ impl Assembled {
                     self.left.push((*at, ImageError::TooLate));
                     false
                 }
-                Coverage::Decided => {
-                    if before.is_none_or(|before| before.judge(change.serial) != Coverage::Decided) {
+                Coverage::Covered => {
+                    if before.is_none_or(|before| before.judge(change.serial) != Coverage::Covered) {
                         self.former.push(Arc::clone(&change.record));
                     }
                     false

@@ -54,7 +54,7 @@ pub struct EpochName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coverage {
     /// The base change includes the change.
-    Decided,
+    Covered,
     /// The base change does not include the change.
     Late,
     /// The change's run has been pruned from the clock, so its coverage is unknown.
@@ -74,7 +74,7 @@ impl VectorClock {
     /// Returns whether the clock covers a record.
     pub fn judge(&self, serial: Serial) -> Coverage {
         match self.runs.get(&(serial.author, serial.incarnation)) {
-            Some((seq, _)) if serial.seq <= *seq => Coverage::Decided,
+            Some((seq, _)) if serial.seq <= *seq => Coverage::Covered,
             Some(_) => Coverage::Late,
             None if self.ended.get(&serial.author).is_some_and(|run| serial.incarnation <= *run) => Coverage::TooLate,
             None => Coverage::Late,
@@ -168,7 +168,7 @@ impl Epoch {
         if chunk.actor() != actor {
             return refused("wrong actor for a base change");
         }
-        if decision.heads.iter().map(|head| decision.clock.judge(*head)).ne([Coverage::Decided]) {
+        if decision.heads.iter().map(|head| decision.clock.judge(*head)).ne([Coverage::Covered]) {
             return refused("a decision must have exactly one covered head");
         }
         let name = EpochName { number: decision.number, hash: chunk.hash() };
@@ -213,7 +213,7 @@ mod tests {
         let mut clock = VectorClock::default();
         clock.raise(serial(1, 1, 5), 0);
         clock.raise(serial(1, 1, 3), 0);
-        assert_eq!(clock.judge(serial(1, 1, 5)), Coverage::Decided);
+        assert_eq!(clock.judge(serial(1, 1, 5)), Coverage::Covered);
         assert_eq!(clock.judge(serial(1, 1, 6)), Coverage::Late);
         assert_eq!(clock.judge(serial(1, 2, 1)), Coverage::Late);
         assert_eq!(clock.judge(serial(2, 1, 1)), Coverage::Late);
@@ -228,7 +228,7 @@ mod tests {
         }
         assert_eq!(clock.runs.len(), 31);
         assert_eq!(clock.judge(serial(1, 69, 9)), Coverage::TooLate);
-        assert_eq!(clock.judge(serial(1, 70, 9)), Coverage::Decided);
+        assert_eq!(clock.judge(serial(1, 70, 9)), Coverage::Covered);
         clock.forget(10_000);
         assert_eq!(clock.runs.len(), 1);
         assert_eq!(clock.judge(serial(1, 100, 10)), Coverage::Late, "the latest run is still tracked");

@@ -152,7 +152,7 @@ impl ImageBuilder {
         let mut hashes = Vec::new();
         for parent in parents {
             match (self.epoch.judge(*parent), self.by_serial.get(parent)) {
-                (Coverage::Decided, _) => {}
+                (Coverage::Covered, _) => {}
                 (_, Some(hash)) => hashes.push(*hash),
                 (Coverage::Late, None) => return Err(ImageError::Missing),
                 (Coverage::TooLate, None) => return Err(ImageError::TooLate),

@@ -26,9 +26,9 @@ pub(in crate::store) enum Placement {
     /// A dependency has not arrived yet.
     Waits,
     /// The document already has this change from a different record. Both records are stored.
-    Again,
+    Duplicate,
     /// The change belongs to the current epoch and applies as it is.
-    Own,
+    Current,
     /// The change is late and applies as this image.
     Late(Box<Chunk>),
 }
@@ -46,7 +46,7 @@ impl Store {
         let Some(object) = self.objects.get(&uid) else {
             // The object is unknown, so only its first change can be applied.
             let first = found.base.is_none() && found.chunk.parents().next().is_none();
-            return Ok(if first { Placement::Own } else { Placement::Waits });
+            return Ok(if first { Placement::Current } else { Placement::Waits });
         };
         let epoch = object.epoch.clone();
         if found.base == epoch.as_ref().map(|epoch| epoch.name) {
@@ -54,7 +54,7 @@ impl Store {
         }
         let Some(epoch) = epoch.filter(|epoch| found.base < Some(epoch.name)) else { return Ok(Placement::Waits) };
         match epoch.judge(found.serial) {
-            Coverage::Decided => return Ok(Placement::Known),
+            Coverage::Covered => return Ok(Placement::Known),
             Coverage::TooLate => return Err(self.too_late(uid, found.serial.author)),
             Coverage::Late => {}
         }
@@ -121,7 +121,7 @@ impl Store {
         }
         let held: BTreeSet<Serial> = object.changes.iter().map(StoredChange::serial).collect();
         let counts = |serial: Serial| {
-            let before = object.epoch.as_ref().is_some_and(|e| e.judge(serial) == Coverage::Decided);
+            let before = object.epoch.as_ref().is_some_and(|e| e.judge(serial) == Coverage::Covered);
             before || held.contains(&serial)
         };
         let last = |((author, incarnation), (seq, _)): (&(NodeId, u64), &(u64, u64))| {
@@ -131,7 +131,7 @@ impl Store {
             return false;
         }
         let decided: Vec<StoredChange> =
-            object.changes.iter().filter(|k| epoch.judge(k.serial()) == Coverage::Decided).cloned().collect();
+            object.changes.iter().filter(|k| epoch.judge(k.serial()) == Coverage::Covered).cloned().collect();
         let Some(begun) = begin(uid, epoch.name.number, object.epoch.as_deref(), &decided) else { return true };
         begun.chunk != epoch.chunk.bytes()
             || begun.heads != epoch.decision.heads
@@ -235,7 +235,7 @@ impl Store {
 fn place_of_own(object: &Object, found: &ChangeRecord) -> Placement {
     let written = found.chunk.hash();
     if object.changes.iter().any(|kept| kept.hash == written) {
-        return Placement::Again;
+        return Placement::Duplicate;
     }
     let mut right: BTreeSet<Serial> = BTreeSet::new();
     for parent in found.chunk.parents() {
@@ -252,5 +252,5 @@ fn place_of_own(object: &Object, found: &ChangeRecord) -> Placement {
         right.extend(records);
     }
     let so = found.parents.iter().flatten().all(|parent| right.contains(parent));
-    if so { Placement::Own } else { Placement::Waits }
+    if so { Placement::Current } else { Placement::Waits }
 }

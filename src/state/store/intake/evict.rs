@@ -80,7 +80,7 @@ impl Store {
         let document = self.document(uid);
         let evicting = match document.merged(chunk.clone()) {
             Ok(merged) => return Ok((document, merged)),
-            Err(DocumentError::Twice(other)) if self.gives_way(uid, other, rank) => {
+            Err(DocumentError::Equivocation(other)) if self.gives_way(uid, other, rank) => {
                 let gone = document.descendants(other);
                 let before = self.document_without(uid, &gone);
                 before.merged(chunk).map(|merged| (gone, before, merged))

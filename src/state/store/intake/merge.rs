@@ -218,11 +218,11 @@ impl Store {
                 self.waiting.push(uid, record);
                 return Ok(Merged::Waiting { uid });
             }
-            Placement::Again => {
+            Placement::Duplicate => {
                 self.keep_again(uid, record);
                 return Ok(Merged::New);
             }
-            Placement::Own => None,
+            Placement::Current => None,
             Placement::Late(image) => Some(*image),
         };
         let (document, merged) = self.merged_document(uid, &found, image.as_ref()).map_err(refused)?;

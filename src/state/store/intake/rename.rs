@@ -95,7 +95,7 @@ impl Store {
         (object.shown, object.pending) = (None, 0);
         self.take_name(&former, uid);
         self.register_birth(uid, birth);
-        self.then_show_merged(&former, PublishAction::Reveal);
+        self.then_show_merged(&former, PublishAction::Refresh);
         for record in gone.into_iter().filter_map(|kept| Record::read(kept.record).ok()) {
             self.refuse_change(&record, "it or one of its dependencies gives the object the wrong name");
         }

@@ -22,7 +22,7 @@ type Fields = Map<String, Value>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StatusLayer {
     /// The status before any write.
-    First,
+    Initial,
     /// Status written by clients.
     Client,
     /// Status written by the leader or a caretaker.
@@ -46,13 +46,13 @@ pub fn compose(
             lay_over(status.get_or_insert_default(), over);
         }
     };
-    lay(StatusLayer::First, class::first_status(parts.birth.key.kind));
+    lay(StatusLayer::Initial, class::first_status(parts.birth.key.kind));
     if *parts.birth.key.kind == kinds::CUSTOM_RESOURCE_DEFINITION {
         // Assume that a CRD's names are accepted until a conflict is found, so that it is served immediately.
         let spec = intent.get("spec").unwrap_or(&Value::Null);
-        lay(StatusLayer::First, Some(custom::status(spec, &[], &parts.birth.created.to_string())));
+        lay(StatusLayer::Initial, Some(custom::status(spec, &[], &parts.birth.created.to_string())));
     }
-    lay(StatusLayer::First, intent.get("status").cloned());
+    lay(StatusLayer::Initial, intent.get("status").cloned());
     lay(StatusLayer::Client, (!parts.client_status.is_empty()).then(|| client_fields(&parts.client_status)));
     lay(StatusLayer::Decided, parts.decided_status().and_then(|json| serde_json::from_slice(&json).ok()));
     lay(StatusLayer::Bound, parts.binding(intent).and_then(|(_, at)| at).map(|at| scheduled(&at)));

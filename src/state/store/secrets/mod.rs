@@ -37,11 +37,11 @@ pub(super) use keys::ENCRYPTED_FIELD;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecretTask {
     /// The values are stored in plaintext.
-    Sealing,
+    Encrypt,
     /// The history still contains plaintext values.
-    Cutting,
+    Compact,
     /// Some values use an old key that is not wrapped with the current one.
-    Carrying,
+    WrapKeys,
 }
 
 impl Store {
@@ -85,12 +85,12 @@ impl Store {
             // A Secret that cannot be encrypted must not block a rotation or lose the values that are already
             // encrypted.
             if self.can_encrypt(uid, object) {
-                return Some(SecretTask::Sealing);
+                return Some(SecretTask::Encrypt);
             }
         } else if intent[ENCRYPTED_FIELD].as_u64().is_some_and(|clean_from| epoch_of(object) < clean_from) {
-            return Some(SecretTask::Cutting);
+            return Some(SecretTask::Compact);
         }
-        (!self.to_carry(parts, keys::in_use(&mut intent)).is_empty()).then_some(SecretTask::Carrying)
+        (!self.to_carry(parts, keys::in_use(&mut intent)).is_empty()).then_some(SecretTask::WrapKeys)
     }
 
     /// Returns whether this node can decrypt a Secret, and the fully encrypted result still fits into a record.
@@ -110,7 +110,7 @@ impl Store {
         let (Some(want), Some(object)) = (self.want_of(uid), self.objects.get(&uid)) else { return };
         let parts = object.working.clone();
         match want {
-            SecretTask::Sealing => {
+            SecretTask::Encrypt => {
                 let when = Precondition { uid: Some(uid), revision: None };
                 let object = self.opened(&parts, render(uid, &parts, None));
                 let change = Change::Update { key: parts.birth.key.clone(), object, when };
@@ -118,12 +118,12 @@ impl Store {
                     tracing::debug!(%rejected, "failed to encrypt a Secret");
                 }
             }
-            SecretTask::Cutting => match CompactionCandidate::of(uid, object) {
+            SecretTask::Compact => match CompactionCandidate::of(uid, object) {
                 Some(at) if at.changes == 0 => self.write_nothing(uid),
                 Some(at) => drop(self.cut(now, at) || self.join(uid)),
                 None => {}
             },
-            SecretTask::Carrying => {
+            SecretTask::WrapKeys => {
                 let mut plan = self.plan_for(parts.birth.key.clone(), uid, object);
                 let fields = self.to_carry(&parts, keys::in_use(&mut parts.intent()));
                 self.plan_client_fields(&mut plan, fields);

@@ -16,9 +16,9 @@ fn key(name: &str) -> Key {
 fn events_are_shown_at_once_and_never_written() {
     let mut rig = Rig::new(1);
     let before = rig.disk.len();
-    let Ok(Receipt::Shown(made)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
+    let Ok(Receipt::Published(made)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
     rig.wait(Duration::from_secs(5));
-    let Ok(Receipt::Shown(next)) = rig.try_as(Author::Leader, update(event("e", 2))) else { panic!() };
+    let Ok(Receipt::Published(next)) = rig.try_as(Author::Leader, update(event("e", 2))) else { panic!() };
     let (made, next) = (made.entry.value(), next.entry.value());
     assert_eq!(next["count"], 2);
     assert_eq!(next["metadata"]["uid"], made["metadata"]["uid"]);
@@ -28,7 +28,7 @@ fn events_are_shown_at_once_and_never_written() {
     assert!(matches!(rig.try_as(Author::Client, create(event("e", 2))), Err(Rejected::AlreadyExists { .. })));
     rig.flush();
     assert_eq!(rig.disk.len(), before);
-    let Ok(Receipt::Shown(gone)) = rig.try_as(Author::Client, delete(&key("e"))) else { panic!() };
+    let Ok(Receipt::Published(gone)) = rig.try_as(Author::Client, delete(&key("e"))) else { panic!() };
     assert!(gone.removed);
     assert_eq!(rig.get(&key("e")), None);
 }

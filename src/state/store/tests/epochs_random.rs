@@ -19,7 +19,7 @@ enum Step {
     /// A node syncs with a majority and records the length of the history.
     Note { node: usize, offset: usize },
     /// A node compacts the history up to the recorded length.
-    Cut { node: usize },
+    Compact { node: usize },
     /// A node crashes.
     Crash { node: usize },
 }
@@ -31,7 +31,7 @@ fn step(nodes: usize) -> impl Strategy<Value = Step> {
         2 => node.clone().prop_map(|node| Step::Drop { node }),
         6 => (node.clone(), node.clone(), any::<u64>()).prop_map(|(from, to, seed)| Step::Send { from, to, seed }),
         3 => (node.clone(), 0..nodes).prop_map(|(node, offset)| Step::Note { node, offset }),
-        3 => node.clone().prop_map(|node| Step::Cut { node }),
+        3 => node.clone().prop_map(|node| Step::Compact { node }),
         1 => node.prop_map(|node| Step::Crash { node }),
     ]
 }
@@ -97,7 +97,7 @@ impl World {
                 }
                 self.notes.insert(node, self.note(node));
             }
-            Step::Cut { node } => {
+            Step::Compact { node } => {
                 let free = (!self.by_the_rule).then(|| self.note(node));
                 if let Some(at) = self.notes.remove(&node).or(free) {
                     let rig = &mut self.nodes[node];
@@ -200,12 +200,12 @@ proptest! {
 /// change must not also cover the waiting one.
 #[test]
 fn what_waits_for_another_epoch_is_not_counted_with_what_its_author_writes_next() {
-    use Step::{Crash, Cut, Edit, Note};
+    use Step::{Crash, Compact, Edit, Note};
     let steps = vec![
         Edit { node: 2 },
-        Cut { node: 2 },
+        Compact { node: 2 },
         Edit { node: 2 },
-        Cut { node: 1 },
+        Compact { node: 1 },
         Note { node: 2, offset: 0 },
         Edit { node: 0 },
         Note { node: 0, offset: 0 },
@@ -214,11 +214,11 @@ fn what_waits_for_another_epoch_is_not_counted_with_what_its_author_writes_next(
         Edit { node: 0 },
         Note { node: 0, offset: 1 },
         Crash { node: 0 },
-        Cut { node: 0 },
+        Compact { node: 0 },
         Edit { node: 0 },
         Edit { node: 2 },
         Note { node: 2, offset: 0 },
-        Cut { node: 2 },
+        Compact { node: 2 },
         Edit { node: 0 },
         Edit { node: 0 },
     ];

@@ -407,11 +407,11 @@ pub enum Op {
     ClientStatus(u8, u8),
     Pod(u8),
     Bind(u8, u8),
-    See(u8, u8),
+    Observe(u8, u8),
     DeletePod(u8, i64),
     RemovePod(u8),
     Namespace,
-    EndNamespace,
+    RemoveNamespace,
 }
 
 pub fn any_op() -> impl Strategy<Value = Op> {
@@ -426,11 +426,11 @@ pub fn any_op() -> impl Strategy<Value = Op> {
         1 => (n(), 0..8_u8).prop_map(|(n, v)| Op::ClientStatus(n, v)),
         2 => n().prop_map(Op::Pod),
         1 => (n(), 0..2_u8).prop_map(|(n, v)| Op::Bind(n, v)),
-        1 => (n(), any::<u8>()).prop_map(|(n, v)| Op::See(n, v)),
+        1 => (n(), any::<u8>()).prop_map(|(n, v)| Op::Observe(n, v)),
         1 => (n(), 0..40_i64).prop_map(|(n, v)| Op::DeletePod(n, v)),
         1 => n().prop_map(Op::RemovePod),
         1 => Just(Op::Namespace),
-        1 => Just(Op::EndNamespace),
+        1 => Just(Op::RemoveNamespace),
     ]
 }
 
@@ -470,14 +470,14 @@ pub fn act(rig: &mut Rig, op: &Op) {
         }
         Op::Pod(n) => (Author::Client, Some(create(pod(&format!("p{n}"))))),
         Op::Bind(n, v) => (Author::Leader, Some(bind(&p(n), &format!("n{v}")))),
-        Op::See(n, v) => (Author::Kubelet, Some(status(&p(n), json!({"phase": "Running", "v": v})))),
+        Op::Observe(n, v) => (Author::Kubelet, Some(status(&p(n), json!({"phase": "Running", "v": v})))),
         Op::DeletePod(n, v) => {
             let options = DeleteOptions { grace_seconds: Some(*v), ..DeleteOptions::default() };
             (Author::Client, Some(Change::Delete { key: p(n), options }))
         }
         Op::RemovePod(n) => (Author::Kubelet, Some(remove(&p(n)))),
         Op::Namespace => (Author::Client, Some(create(namespace("extra")))),
-        Op::EndNamespace => (Author::Leader, Some(remove(&extra))),
+        Op::RemoveNamespace => (Author::Leader, Some(remove(&extra))),
     };
     if let Some(change) = change {
         // Some operations are expected to be rejected.

@@ -150,7 +150,7 @@ impl Rig {
     /// Commits a change, makes it durable and returns the response.
     pub fn done_as(&mut self, author: Author, change: Change) -> Result<Committed, Rejected> {
         match self.try_as(author, change)? {
-            Receipt::Unchanged(committed) | Receipt::Shown(committed) => Ok(committed),
+            Receipt::Unchanged(committed) | Receipt::Published(committed) => Ok(committed),
             Receipt::Pending(ticket) => {
                 let answers = self.flush();
                 Ok(answers.into_iter().find(|(t, _)| *t == ticket).expect("every ticket is answered").1)

@@ -144,9 +144,9 @@ enum NodeEvent {
     /// The node sets the reachability of n0 or n1.
     Reach(u8, Reach),
     /// The node receives up to this many of its in-flight records, in any order.
-    Hear(u8),
+    Receive(u8),
     /// Some of the node's in-flight records are lost.
-    Miss(u8),
+    Lose(u8),
     Crash,
 }
 
@@ -155,8 +155,8 @@ fn any_event() -> impl Strategy<Value = NodeEvent> {
     prop_oneof![
         8 => any_op().prop_map(NodeEvent::Act),
         2 => (0..2_u8, reach).prop_map(|(node, reach)| NodeEvent::Reach(node, reach)),
-        5 => any::<u8>().prop_map(NodeEvent::Hear),
-        2 => any::<u8>().prop_map(NodeEvent::Miss),
+        5 => any::<u8>().prop_map(NodeEvent::Receive),
+        2 => any::<u8>().prop_map(NodeEvent::Lose),
         1 => Just(NodeEvent::Crash),
     ]
 }
@@ -178,7 +178,7 @@ proptest! {
             match step {
                 NodeEvent::Act(op) => act(rig, op),
                 NodeEvent::Reach(node, reach) => rig.store.set_reach(rig.now, &format!("n{node}"), *reach),
-                NodeEvent::Hear(n) => {
+                NodeEvent::Receive(n) => {
                     for i in 0..*n {
                         let left = underway[*at].len();
                         if left == 0 { break; }
@@ -186,7 +186,7 @@ proptest! {
                         rig.store.merge(rig.now, record).unwrap();
                     }
                 }
-                NodeEvent::Miss(n) => underway[*at].truncate(usize::from(*n) / 2),
+                NodeEvent::Lose(n) => underway[*at].truncate(usize::from(*n) / 2),
                 NodeEvent::Crash => {
                     rig.crash();
                 }

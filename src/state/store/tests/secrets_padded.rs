@@ -116,7 +116,7 @@ fn a_secret_that_would_be_too_large_with_encrypted_annotations_does_not_hold_up_
     object["data"]["blob"] = STANDARD.encode(vec![1; 950_000]).into();
     rig.create(object);
     give_padding(&mut rig, &[FIRST, SECOND]);
-    assert_eq!(rig.store.want_of(rig.entry(&key("big")).uid), Some(crate::store::SecretTask::Carrying));
+    assert_eq!(rig.store.want_of(rig.entry(&key("big")).uid), Some(crate::store::SecretTask::WrapKeys));
     tend(&mut rig);
     assert_eq!(found(&live(&rig), keys(&[SECOND]), "big").unwrap(), "YQ==");
 }

@@ -12,7 +12,7 @@ fn what_a_kubelet_sees_is_shown_at_once_and_kept_lazily() {
     rig.create(pod("a"));
     let key = pod_key("a");
     let receipt = rig.try_as(Author::Kubelet, status(&key, json!({"phase": "Running"}))).unwrap();
-    let Receipt::Shown(committed) = receipt else { panic!("{receipt:?}") };
+    let Receipt::Published(committed) = receipt else { panic!("{receipt:?}") };
     assert_eq!(committed.entry.value()["status"], json!({"phase": "Running", "qosClass": "BestEffort"}));
     assert_eq!(rig.entry(&key).phase.as_deref(), Some("Running"));
     let again = rig.try_as(Author::Kubelet, status(&key, json!({"phase": "Running"}))).unwrap();

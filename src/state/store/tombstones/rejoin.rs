@@ -143,7 +143,7 @@ impl Store {
         for (uid, value) in seen {
             self.observe(uid, value);
         }
-        keys.iter().for_each(|key| self.then_show_merged(key, PublishAction::Reveal));
+        keys.iter().for_each(|key| self.then_show_merged(key, PublishAction::Refresh));
     }
 
     /// Returns the number of the run that this node writes under.
@@ -175,7 +175,7 @@ impl LocalOnly<'_> {
         let (mut born, mut asked) = (false, false);
         visit_documents(object, &mut |record| {
             let Ok(read) = Record::read(Arc::clone(record)) else { return };
-            let counts = |epoch: &Epoch| epoch.judge(Serial::of(&read)) == Coverage::Decided;
+            let counts = |epoch: &Epoch| epoch.judge(Serial::of(&read)) == Coverage::Covered;
             if self.forgets(record) && !self.epochs.get(&uid).is_some_and(counts) {
                 asked |= !matches!(read.body, Body::Epoch { .. });
                 born |= matches!(read.body, Body::Change { birth: Some(_), .. });

@@ -102,7 +102,7 @@ impl Store {
                 self.say_ephemeral(&key, uid, None);
                 self.reveal_or_follow(&key);
                 let entry = last.ok_or(Rejected::NotFound { key })?;
-                return Ok(Receipt::Shown(Committed { entry, removed: true }));
+                return Ok(Receipt::Published(Committed { entry, removed: true }));
             }
         }
         self.expire();
@@ -113,7 +113,7 @@ impl Store {
         }
         self.reveal(&key);
         let entry = self.snapshot.get(&key).cloned().ok_or(Rejected::NotFound { key })?;
-        Ok(Receipt::Shown(Committed { entry, removed: false }))
+        Ok(Receipt::Published(Committed { entry, removed: false }))
     }
 
     fn say_ephemeral(&mut self, key: &Key, uid: Uid, object: Option<Arc<[u8]>>) {

@@ -69,13 +69,13 @@ impl Store {
                 let last = last.filter(|last| last.uid == *uid).or_else(|| before.clone());
                 self.committed(&step.key, *uid).or_else(|| last.map(gone))
             }
-            PublishAction::Passing(before) => {
+            PublishAction::Ephemeral(before) => {
                 self.reveal(&step.key);
                 let shown = self.snapshot.get(&step.key).cloned();
                 let shown = shown.map(|entry| Committed { entry, removed: false });
                 shown.or_else(|| Some(gone(last.unwrap_or_else(|| Arc::clone(before)))))
             }
-            PublishAction::Reveal => {
+            PublishAction::Refresh => {
                 self.reveal(&step.key);
                 None
             }
@@ -124,7 +124,7 @@ impl Store {
 
     /// Defers the response for an ephemeral object until revisions are available again.
     pub(super) fn follow_passing(&mut self, key: &Key, fallback: Arc<Entry>) -> Receipt {
-        Receipt::Pending(self.then_show(key, PublishAction::Passing(fallback)))
+        Receipt::Pending(self.then_show(key, PublishAction::Ephemeral(fallback)))
     }
 
     /// Publishes the current state of `key`: immediately if revisions are available, otherwise with the next batch.
@@ -132,7 +132,7 @@ impl Store {
         if self.revisions.has(2) {
             self.reveal(key);
         } else {
-            self.then_show_merged(key, PublishAction::Reveal);
+            self.then_show_merged(key, PublishAction::Refresh);
         }
     }
 

@@ -43,9 +43,9 @@ pub enum PublishAction {
         last: Option<Arc<Entry>>,
     },
     /// Publishes an ephemeral object. The entry is its last state, in case it is removed in the meantime.
-    Passing(Arc<Entry>),
+    Ephemeral(Arc<Entry>),
     /// Publishes whatever is at the key at that time, without a response.
-    Reveal,
+    Refresh,
 }
 
 impl Publication {
@@ -114,7 +114,7 @@ impl PublishQueue {
     /// Discards an object's queued states. Waiting callers get its state at the time of publication.
     pub fn forget_parts(&mut self, uid: Uid) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.what = if step.ticket.is_some() { PublishAction::Current { uid, last: None } } else { PublishAction::Reveal };
+            step.what = if step.ticket.is_some() { PublishAction::Current { uid, last: None } } else { PublishAction::Refresh };
         }
     }
 }

@@ -11,10 +11,10 @@ fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
     fs::write(pair.from.join("file"), "one").unwrap();
     pair.sync();
     let extended = [(b"unheard.of".to_vec().into(), b"x".to_vec().into())].into();
-    for odd in [FileOp::Finish(Attributes { extended, ..Attributes::default() }), FileOp::Resize(u64::MAX)] {
+    for odd in [FileOp::SetAttributes(Attributes { extended, ..Attributes::default() }), FileOp::Resize(u64::MAX)] {
         let steps =
-            [FileOp::Write(0, b"two".to_vec().into()), odd].map(|step| Message::Step(b"./file".to_vec().into(), step));
-        let frames: Vec<_> = steps.iter().chain(&[Message::Pass, Message::Commit(1)]).flat_map(Message::frame).collect();
+            [FileOp::Write(0, b"two".to_vec().into()), odd].map(|step| Message::Op(b"./file".to_vec().into(), step));
+        let frames: Vec<_> = steps.iter().chain(&[Message::EndPass, Message::Commit(1)]).flat_map(Message::frame).collect();
         let said = receive(&pair.to, &frames).0.unwrap_err().to_string();
         assert!(said.starts_with("\"./file\": the replica's disk cannot hold"), "{said}");
         pair.to.settle().unwrap();
@@ -27,8 +27,8 @@ fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
 fn a_journal_that_can_never_be_applied_does_not_keep_out_later_rounds() {
     let pair = Pair::new();
     pair.sync();
-    let too_long = Message::Step([&b"./"[..], &[b'a'; 300]].concat().into(), FileOp::Make(EntryKind::Dir));
-    let frames: Vec<_> = [too_long, Message::Pass, Message::Commit(1)].iter().flat_map(Message::frame).collect();
+    let too_long = Message::Op([&b"./"[..], &[b'a'; 300]].concat().into(), FileOp::Create(EntryKind::Dir));
+    let frames: Vec<_> = [too_long, Message::EndPass, Message::Commit(1)].iter().flat_map(Message::frame).collect();
     receive(&pair.to, &frames).0.unwrap_err();
     assert_eq!(pair.to.state(), None);
     pair.sync();

@@ -17,30 +17,30 @@ fn attributes(mode: u32) -> Attributes {
 fn journal() -> Vec<Message> {
     let steps = [
         ("./gone", FileOp::Remove),
-        ("./folder", FileOp::Make(EntryKind::Dir)),
-        ("./folder/file", FileOp::Make(EntryKind::File(4))),
+        ("./folder", FileOp::Create(EntryKind::Dir)),
+        ("./folder/file", FileOp::Create(EntryKind::File(4))),
         ("./folder/file", FileOp::Resize(100)),
         ("./folder/file", FileOp::Write(1, vec![b'a'; 99].into())),
         ("./folder/file", FileOp::Clear(3, 96)),
-        ("./folder/file", FileOp::Finish(attributes(0o640))),
-        ("./link", FileOp::Make(EntryKind::Symlink(b"folder".to_vec().into()))),
-        ("./pipe", FileOp::Make(EntryKind::Special(0o010_000, 0))),
-        ("./second", FileOp::Make(EntryKind::Link(b"./folder/file".to_vec().into()))),
+        ("./folder/file", FileOp::SetAttributes(attributes(0o640))),
+        ("./link", FileOp::Create(EntryKind::Symlink(b"folder".to_vec().into()))),
+        ("./pipe", FileOp::Create(EntryKind::Special(0o010_000, 0))),
+        ("./second", FileOp::Create(EntryKind::Link(b"./folder/file".to_vec().into()))),
     ];
-    steps.map(|(path, step)| Message::Step(path.as_bytes().to_vec().into(), step)).into()
+    steps.map(|(path, step)| Message::Op(path.as_bytes().to_vec().into(), step)).into()
 }
 
 /// The contents of the golden file `talk`: all other messages.
 fn talk() -> Vec<Message> {
     let item = IndexEntry { shape: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
-    let has = [None, Some(7)].map(|job| Message::Has(job, None));
+    let has = [None, Some(7)].map(|job| Message::Hello(job, None));
     has.into_iter()
         .chain([
             Message::Describe,
             row,
             Message::Done,
-            Message::Pass,
+            Message::EndPass,
             Message::Commit(8),
             Message::Failed("why".into()),
         ])
@@ -82,7 +82,7 @@ fn a_build_that_knows_no_version_passes_over_it() {
         #[n(0)]
         Has(#[n(0)] Option<u64>),
     }
-    let said = minicbor::to_vec(Message::Has(Some(7), Some(1))).unwrap();
+    let said = minicbor::to_vec(Message::Hello(Some(7), Some(1))).unwrap();
     assert_eq!(minicbor::decode::<Former>(&said).unwrap(), Former::Has(Some(7)));
 }
 
@@ -107,7 +107,7 @@ fn a_later_format_is_refused_and_left_as_it_is() {
 
     let (here, mut there) = UnixStream::pair().unwrap();
     there
-        .write_all(&Message::Has(None, Some(2)).frame())
+        .write_all(&Message::Hello(None, Some(2)).frame())
         .and_then(|()| there.shutdown(std::net::Shutdown::Write))
         .unwrap();
     let job = SyncJob { dir: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &nobody_writes };

@@ -154,7 +154,7 @@ fn a_journal_that_was_applied_in_part_is_applied_again() {
         fs::write(pair.to.0.join("committed/1"), &journal).unwrap();
         let (mut tree, mut done) =
             (Tree::open(&pair.to.data()).unwrap(), &journal[..random.random_range(0..=journal.len())]);
-        while let Ok((Message::Step(path, step), _)) = Message::read(&mut done) {
+        while let Ok((Message::Op(path, step), _)) = Message::read(&mut done) {
             tree.apply(&path, &step).unwrap();
         }
         pair.to.settle().unwrap();
@@ -228,19 +228,19 @@ fn no_step_leaves_the_copy() {
     symlink(pair.from.join("own"), pair.to.data().join("file")).unwrap();
     let (before, mut tree) = (listing(&pair.from), Tree::open(&pair.to.data()).unwrap());
     for path in ["./../../from/own", "./folder/own", pair.from.join("own").to_str().unwrap(), "./..", "own"] {
-        for step in [FileOp::Remove, FileOp::Resize(0), FileOp::Make(EntryKind::Dir), FileOp::Finish(Default::default())] {
+        for step in [FileOp::Remove, FileOp::Resize(0), FileOp::Create(EntryKind::Dir), FileOp::SetAttributes(Default::default())] {
             tree.apply(path.as_bytes(), &step).unwrap_err();
         }
-        tree.apply(b"./link", &FileOp::Make(EntryKind::Link(path.as_bytes().to_vec().into()))).unwrap_err();
+        tree.apply(b"./link", &FileOp::Create(EntryKind::Link(path.as_bytes().to_vec().into()))).unwrap_err();
     }
     tree.apply(b"./file", &FileOp::Resize(0)).unwrap_err();
-    tree.apply(b"./file", &FileOp::Finish(Default::default())).unwrap();
+    tree.apply(b"./file", &FileOp::SetAttributes(Default::default())).unwrap();
     assert_eq!(listing(&pair.from), before);
 }
 
 #[test]
 fn a_damaged_frame_is_refused_and_its_sender_told() {
-    let frame = Message::Step(b"./a".to_vec().into(), FileOp::Write(1, b"text".to_vec().into())).frame();
+    let frame = Message::Op(b"./a".to_vec().into(), FileOp::Write(1, b"text".to_vec().into())).frame();
     for bit in 0..frame.len() * 8 {
         let mut damaged = frame.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
@@ -249,6 +249,6 @@ fn a_damaged_frame_is_refused_and_its_sender_told() {
     let (taken, here) = receive(&Pair::new().to, &[0xff; 8]);
     taken.unwrap_err();
     let mut said = BufReader::new(here);
-    assert_eq!(Message::read(&mut said).unwrap().0, Message::Has(None, Some(1)));
+    assert_eq!(Message::read(&mut said).unwrap().0, Message::Hello(None, Some(1)));
     assert_eq!(Message::read(&mut said).unwrap_err().to_string(), "a sync message is corrupt or unexpected");
 }

@@ -24,13 +24,13 @@ type ElectionMessage = election::Message;
 type MembershipMessage = membership::Message;
 type GossipMessage = gossip::Message;
 
-kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Gossip, Standing, Ask, Answer, LeaseAsk, LeaseAnswer,
+kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Gossip, Progress, Request, Response, LeaseRequest, LeaseResponse,
     Order, Done, Grant, Level, Heartbeat, Clock, Members, Held, Leased, Vouch, Vouched);
 kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Heartbeat, Ack, Read, Held, Write, Newer, HandOver, Recall,
     Recalled);
 kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, Ask, Told, News);
 kinds_of!(GossipMessage as GossipKind: Batches, Pull, Lacking, Exchange);
-kinds_of!(Order as OrderKind: Remove, Revoke, Bar, Seen, Entrust, Succeed, RotateKey, Pace, ForwardedWrite);
+kinds_of!(Order as OrderKind: Remove, Revoke, RevokeUser, Seen, ImportCa, RotateCa, RotateKey, Pace, ForwardedWrite);
 kinds_of!(ForwardedWrite as ForwardedWriteKind: Create, Edit, Report, Delete);
 
 impl Attacker {
@@ -56,21 +56,21 @@ impl Attacker {
             MessageKind::Standing => {
                 let standing =
                     WatermarkProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
-                let lie = Message::Standing { said: ProgressReport { standing, blank: self.chance(0.3) }, ask: self.chance(0.5) };
+                let lie = Message::Progress { said: ProgressReport { standing, blank: self.chance(0.3) }, ask: self.chance(0.5) };
                 // A high floor would block the worker's own records, so usually follow up with the truth.
-                let truth = self.chance(0.9).then_some(Message::Standing { said: ProgressReport::default(), ask: false });
+                let truth = self.chance(0.9).then_some(Message::Progress { said: ProgressReport::default(), ask: false });
                 [lie].into_iter().chain(truth).collect()
             }
             MessageKind::Ask => {
                 let request =
                     json!({"token": "", "id": self.member(world), "name": "n99", "level": skein_base::features::LEVEL});
-                vec![Message::Ask { id, ask: LeaderRequest::Join(serde_json::from_value(request).expect("a request")) }]
+                vec![Message::Request { id, ask: LeaderRequest::Join(serde_json::from_value(request).expect("a request")) }]
             }
-            MessageKind::Answer => vec![Message::Answer { id: number, answer: Err(Declined::for_good("no")) }],
-            MessageKind::LeaseAsk => vec![Message::LeaseAsk { id, write: self.lease_write(world) }],
+            MessageKind::Answer => vec![Message::Response { id: number, answer: Err(Declined::for_good("no")) }],
+            MessageKind::LeaseAsk => vec![Message::LeaseRequest { id, write: self.lease_write(world) }],
             MessageKind::LeaseAnswer => {
                 let answer = self.pick(&[Ok(Stamp { term, seq: number }), Err(Refusal::Stale)]);
-                vec![Message::LeaseAnswer { id: number, answer }]
+                vec![Message::LeaseResponse { id: number, answer }]
             }
             MessageKind::Order => (0..4).map(|_| Message::Order { id, order: Box::new(self.order(world)) }).collect(),
             MessageKind::Done => vec![Message::Done { id: number, done: Ok(String::new()) }],
@@ -213,13 +213,13 @@ impl Attacker {
                 lost: self.chance(0.5).then_some(succession),
             },
             OrderKind::Revoke => Order::Revoke("0".into()),
-            OrderKind::Bar => Order::Bar("skein-admin".into()),
+            OrderKind::Bar => Order::RevokeUser("skein-admin".into()),
             OrderKind::Seen => {
                 let (issued, expires) = (Wall(0), Wall(i64::MAX / 2));
                 Order::Seen(Credential { serial: "07".into(), user: "skein-admin".into(), node: None, issued, expires })
             }
-            OrderKind::Entrust => Order::Entrust { certificate: "own".into(), key },
-            OrderKind::Succeed => Order::Succeed { succession, overlap: Duration::ZERO },
+            OrderKind::Entrust => Order::ImportCa { certificate: "own".into(), key },
+            OrderKind::Succeed => Order::RotateCa { succession, overlap: Duration::ZERO },
             OrderKind::Turn => Order::RotateKey,
             OrderKind::Pace => Order::Pace { slow: true },
             OrderKind::ForwardedWrite => Order::ForwardedWrite(self.forwarded_write(world)),

@@ -98,7 +98,7 @@ impl Attacker {
         }
         if self.chance(0.05) {
             // The mesh rejects a call that a worker may not make, and only notifies the node.
-            let call = Input::Overstepped { worker: world.hosts[WORKER].id(), what: "read logs elsewhere" };
+            let call = Input::CallDenied { worker: world.hosts[WORKER].id(), what: "read logs elsewhere" };
             world.give(self.random.random_range(0..WORKER), call).expect("invariants hold");
         }
     }

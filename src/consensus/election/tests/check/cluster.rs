@@ -142,7 +142,7 @@ impl Cluster {
 impl Memo {
     fn compute(&mut self, local: u32, event: Event, bounds: &Bounds) -> Option<Outcome> {
         let message = match event {
-            Event::Hears(number) => {
+            Event::Receive(number) => {
                 self.messages.get(number as usize).map(|(from, _, message)| (*from, message.clone()))
             }
             _ => None,
@@ -233,7 +233,7 @@ impl Model for Cluster {
             return;
         }
         for n in 0..NODES {
-            actions.extend((0..NODES).filter(|other| *other != n).map(|other| (n, Event::Learns(other))));
+            actions.extend((0..NODES).filter(|other| *other != n).map(|other| (n, Event::LearnTerm(other))));
             actions.extend([Event::Saved, Event::Timeout, Event::Heartbeat, Event::Propose].map(|event| (n, event)));
             if state.crashes < self.bounds.crashes {
                 actions.extend((0..3).map(|part| (n, Event::Crash(part))));
@@ -241,12 +241,12 @@ impl Model for Cluster {
         }
         let memory = self.memory.read().expect("the lock is not poisoned");
         let to = |number: u32| memory.messages[number as usize].1.0[0] - 1;
-        actions.extend(state.sent.iter().map(|number| (to(*number), Event::Hears(*number))));
+        actions.extend(state.sent.iter().map(|number| (to(*number), Event::Receive(*number))));
     }
 
     fn next_state(&self, state: &State, (n, event): Action) -> Option<State> {
         let event = match event {
-            Event::Learns(from) => Event::Learns(self.term_of(state, from)),
+            Event::LearnTerm(from) => Event::LearnTerm(self.term_of(state, from)),
             event => event,
         };
         let outcome = self.outcome(state.nodes[usize::from(n)], event)?;

@@ -34,9 +34,9 @@ const NEVER: Mono = Mono(Duration::from_secs(1_000_000));
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
     /// The node receives the message with this index.
-    Hears(u32),
+    Receive(u32),
     /// The node learns the term of the given node, numbered from 0. Within a transition, the value is the term itself.
-    Learns(u8),
+    LearnTerm(u8),
     /// The node's save completes.
     Saved,
     /// The node's timeout fires.
@@ -133,11 +133,11 @@ impl Local {
     pub fn step(mut self, event: Event, message: Option<(NodeId, Message)>, bounds: &Bounds) -> Option<(Self, Effects)> {
         let mut step = Effects::default();
         match event {
-            Event::Hears(_) => {
+            Event::Receive(_) => {
                 let (from, message) = message?;
                 self.input(NOW, Input::Received { from, message }, &mut step);
             }
-            Event::Learns(term) => {
+            Event::LearnTerm(term) => {
                 if term <= self.term() {
                     return None;
                 }
@@ -235,7 +235,7 @@ impl Local {
             RoleState::Follower(follower) => {
                 *follower = Follower { leader: follower.leader, heard: None, gone: false, deadline: Some(LATE) };
             }
-            RoleState::Asking { again, .. } => *again = LATE,
+            RoleState::PreCandidate { again, .. } => *again = LATE,
             RoleState::Candidate { again, deadline, .. } => (*again, *deadline) = (LATE, LATE),
             RoleState::Leader(leader) => {
                 leader.next_heartbeat = HEARTBEAT;

@@ -290,7 +290,7 @@ impl Settings {
 
     /// Fills the unset values from `fallback`.
     #[must_use]
-    pub fn over(self, weaker: Settings) -> Settings {
+    pub fn with_fallback(self, weaker: Settings) -> Settings {
         Settings {
             data: self.data.or(weaker.data),
             node_name: self.node_name.or(weaker.node_name),
@@ -461,7 +461,7 @@ impl Config {
 }
 
 fn size(setting: &'static str, text: &str) -> Result<u64, ConfigError> {
-    let size = text.parse::<Quantity>().ok().filter(|size| size.is_whole());
+    let size = text.parse::<Quantity>().ok().filter(|size| size.is_integer());
     let bad = ConfigError::Invalid { setting, value: text.to_owned(), reason: "a size is written like 500Mi or 2Gi" };
     size.and_then(|size| size.value().try_into().ok()).ok_or(bad)
 }
@@ -504,7 +504,7 @@ mod tests {
     fn flags_beat_the_file() {
         let file = settings("api-port: 1000\nnode-name: file\npod-security: baseline");
         let flags = Settings { api_port: Some(2000), ..Settings::default() };
-        let config = flags.over(file).complete("host").expect("is valid");
+        let config = flags.with_fallback(file).complete("host").expect("is valid");
         assert_eq!((config.api_port, config.node_name.as_str()), (2000, "file"));
         assert_eq!(config.pod_security, Some(Level::Baseline));
     }

@@ -24,10 +24,10 @@ pub type Target = fn(&[u8]);
 /// All targets, by corpus name.
 pub const TARGETS: [(&str, Target); 23] = [
     ("frame", frame),
-    ("gossip", |bytes| again(gossip::Message::of_bytes(bytes).ok(), gossip::Message::to_bytes)),
-    ("numbers", |bytes| again(gossip::numbers_of_bytes(bytes).ok(), gossip::numbers_to_bytes)),
-    ("membership", |bytes| again(membership::Message::of_bytes(bytes).ok(), membership::Message::to_bytes)),
-    ("election", |bytes| again(election::Message::of_bytes(bytes).ok(), election::Message::to_bytes)),
+    ("gossip", |bytes| reencode(gossip::Message::of_bytes(bytes).ok(), gossip::Message::to_bytes)),
+    ("numbers", |bytes| reencode(gossip::numbers_of_bytes(bytes).ok(), gossip::numbers_to_bytes)),
+    ("membership", |bytes| reencode(membership::Message::of_bytes(bytes).ok(), membership::Message::to_bytes)),
+    ("election", |bytes| reencode(election::Message::of_bytes(bytes).ok(), election::Message::to_bytes)),
     ("record", |bytes| drop(store::record::Record::read(bytes))),
     ("change", store::fuzzing::change),
     ("merge", store::fuzzing::merge),
@@ -40,7 +40,7 @@ pub const TARGETS: [(&str, Target); 23] = [
     }),
     ("certificate", |bytes| drop(User::of_der(bytes))),
     ("log", log),
-    ("sealed", sealed_file),
+    ("sealed", checksummed_file),
     ("journal", |bytes| _ = registry::fuzz(bytes)),
     ("json", |bytes| create(bytes, "application/json")),
     ("yaml", |bytes| create(bytes, "application/yaml")),
@@ -63,7 +63,7 @@ pub fn run(target: &str, bytes: &[u8]) {
 }
 
 /// Checks that a decoded message can be encoded again.
-fn again<T>(message: Option<T>, to_bytes: impl Fn(&T) -> Vec<u8>) {
+fn reencode<T>(message: Option<T>, to_bytes: impl Fn(&T) -> Vec<u8>) {
     drop(message.map(|message| to_bytes(&message)));
 }
 
@@ -87,7 +87,7 @@ fn log(bytes: &[u8]) {
 }
 
 /// Reads the bytes as a checksummed file with a valid checksum. The first byte selects the file.
-fn sealed_file(bytes: &[u8]) {
+fn checksummed_file(bytes: &[u8]) {
     let Some((which, body)) = bytes.split_first() else { return };
     let name = [identity::IDENTITY, identity::VOTE, identity::REGISTERS, identity::JOINING][usize::from(which % 4)];
     let mut files = MemoryFiles::default();

@@ -54,7 +54,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// # Errors
 /// Fails if the agent cannot start, is refused by the cluster, or has been removed from it ([`Removed`]).
 pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Result<()> {
-    let dir = enter(&config, ticket.as_ref()).await?;
+    let dir = prepare(&config, ticket.as_ref()).await?;
     if let Some(why) = upgrade::trial::failure() {
         tracing::warn!("rolled back the new build: {why}");
     }
@@ -66,10 +66,10 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
         checked => checked?,
     }
     let now = clock::now().wall;
-    let genesis = genesis::load_traced(&mut dir.files()?, &config, now, &|me| damage::traces(&dir, me))?;
-    understands(&genesis)?;
+    let genesis = genesis::load_with_recovery(&mut dir.files()?, &config, now, &|me| damage::sole_author_evidence(&dir, me))?;
+    check_feature_level(&genesis)?;
     checks::role(&config, genesis::role_of(&genesis.identity))?;
-    routes::keep_in_main(&config, &genesis, true).await;
+    routes::set_main_table_rules(&config, &genesis, true).await;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
     let stop_signals = ShutdownSignals { grace: config.shutdown_grace, ..ShutdownSignals::default() };
     let site = StartupContext {
@@ -93,7 +93,7 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
     if let Some(message) = farewell::message(&handle.trust_state(), &genesis.node_id()) {
         skein_runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
         farewell::wipe(dir.path(), &message)?;
-        routes::keep_in_main(&config, &genesis, false).await;
+        routes::set_main_table_rules(&config, &genesis, false).await;
         bail!(Removed(message));
     }
     if stop_signals.trying.is_cancelled() {
@@ -112,12 +112,12 @@ pub struct Removed(String);
 ///
 /// # Errors
 /// See [`run`].
-pub async fn enter(config: &Config, ticket: Option<&JoinOptions>) -> anyhow::Result<DataDir> {
+pub async fn prepare(config: &Config, ticket: Option<&JoinOptions>) -> anyhow::Result<DataDir> {
     checks::root()?;
     // Check this first, so that a join token is not spent on a machine that cannot start.
     upgrade::required_keys(config)?;
     let dir = open_dir(&config.data).await?;
-    backup::whole(&dir)?;
+    backup::check_not_interrupted(&dir)?;
     if let Some(message) = farewell::read(dir.path()) {
         // Finish the cleanup, in case a crash interrupted it.
         farewell::wipe(dir.path(), &message)?;
@@ -127,9 +127,9 @@ pub async fn enter(config: &Config, ticket: Option<&JoinOptions>) -> anyhow::Res
     waiting::until(&format!("the address {} of --listen", config.listen), is_here).await;
     wait_for_clock(&dir, ticket.is_some()).await?;
     if let Some(ticket) = ticket {
-        ports_are_free(config)?;
+        check_ports_free(config)?;
         join::join(config, &dir, ticket).await?;
-        skein_io::safe_fs::unless_gone(std::fs::remove_file(dir.path().join(farewell::FILE)))?;
+        skein_io::safe_fs::ignore_not_found(std::fs::remove_file(dir.path().join(farewell::FILE)))?;
     }
     Ok(dir)
 }
@@ -157,7 +157,7 @@ async fn wait_for_clock(dir: &DataDir, joins: bool) -> anyhow::Result<()> {
     }
     let says = clock::now().wall;
     if genesis::cluster_in(&dir.files()?)?.is_some() {
-        let last = clock::go_on_from(dir.path());
+        let last = clock::resume_from_last_write(dir.path());
         tracing::warn!("the clock is not set (it reads {says}): resuming from {last} until a member or the network provides \
              the time");
     } else if joins {
@@ -169,19 +169,19 @@ async fn wait_for_clock(dir: &DataDir, joins: bool) -> anyhow::Result<()> {
 }
 
 async fn listen(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpListener> {
-    TcpListener::bind((address, port)).await.map_err(|error| cannot_listen(port, &error, "api-port"))
+    TcpListener::bind((address, port)).await.map_err(|error| listen_error(port, &error, "api-port"))
 }
 
 /// Checks that the API and mesh ports are free. Runs before joining, so that a token is not spent on a machine that
 /// cannot start.
-fn ports_are_free(config: &Config) -> anyhow::Result<()> {
+fn check_ports_free(config: &Config) -> anyhow::Result<()> {
     for (port, setting) in [(config.api_port, "api-port"), (config.mesh_port, "mesh-port")] {
-        std::net::TcpListener::bind((config.listen, port)).map_err(|error| cannot_listen(port, &error, setting))?;
+        std::net::TcpListener::bind((config.listen, port)).map_err(|error| listen_error(port, &error, setting))?;
     }
     Ok(())
 }
 
-fn cannot_listen(port: u16, error: &std::io::Error, setting: &str) -> anyhow::Error {
+fn listen_error(port: u16, error: &std::io::Error, setting: &str) -> anyhow::Error {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => {
             anyhow!("port {port} is taken by another program: stop it, or choose another port with --{setting}")
@@ -191,7 +191,7 @@ fn cannot_listen(port: u16, error: &std::io::Error, setting: &str) -> anyhow::Er
 }
 
 /// Fails if the cluster's feature level is higher than this build supports.
-fn understands(genesis: &BootState) -> anyhow::Result<()> {
+fn check_feature_level(genesis: &BootState) -> anyhow::Result<()> {
     let level = genesis.level();
     if level > features::LEVEL {
         bail!("this agent cannot be part of its cluster: {}", features::too_old(features::LEVEL, level));
@@ -199,7 +199,7 @@ fn understands(genesis: &BootState) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn announce(config: &Config, genesis: &BootState, address: Ipv4Addr) {
+fn log_startup(config: &Config, genesis: &BootState, address: Ipv4Addr) {
     let cluster = &genesis.identity.cluster[..16];
     let node = &config.node_name;
     let action = if genesis.fresh { "founded a cluster" } else { "resuming" };
@@ -229,7 +229,7 @@ fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 fn notify_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &CancellationToken) {
     let (handle, shutdown) = (handle.clone(), shutdown.clone());
     let work = async move {
-        let mut ready = std::pin::pin!(async { handle.until(|view| machine::is_ready(view, &name)).await.is_some() });
+        let mut ready = std::pin::pin!(async { handle.wait_until(|view| machine::is_ready(view, &name)).await.is_some() });
         let found = match tokio::time::timeout(READY_TIMEOUT, &mut ready).await {
             Ok(found) => found,
             Err(_) => {

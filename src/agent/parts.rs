@@ -54,10 +54,10 @@ use super::peer::relay;
 use super::pki::access::KubeconfigWriter;
 use super::pki::account_secrets::{self, TokenSecretWriter};
 use super::pki::authority::{self, CaProvider};
-use super::pki::certificates::{NodeCertManager, more_names};
+use super::pki::certificates::{NodeCertManager, extra_names};
 use super::pki::signer;
 use super::traffic::{RouteFeed, StatusWriter};
-use super::{announce, notify_systemd};
+use super::{log_startup, notify_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
 const OBSERVATION_QUEUE_CAPACITY: usize = 1_024;
@@ -98,7 +98,7 @@ type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<JoinResult>)>;
 /// Fails if a component cannot start.
 pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
     let (address, seeds) = site.find_addresses();
-    announce(site.config, site.boot, address);
+    log_startup(site.config, site.boot, address);
     let (node, log, damage) = site.open_node(address, seeds)?;
     let (handle, inbox) = handle::channel(node.snapshot().clone());
     inbox.trust_state.send_replace(node.trust_state());
@@ -137,9 +137,9 @@ pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::
     let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(site.config)?));
     let local =
         LocalServices { exit, containers: local, volume_manager, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
-    let callee = site.callee(local, keyholder.clone(), joins_in, &watched);
-    site.until_shutdown(farewell::ask(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
-    site.until_shutdown(authority::keep(handle.clone(), site.files()?, identity.clone(), ca_key));
+    let callee = site.call_server(local, keyholder.clone(), joins_in, &watched);
+    site.until_shutdown(farewell::poll(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
+    site.until_shutdown(authority::sync_identity(handle.clone(), site.files()?, identity.clone(), ca_key));
     let calls = Arc::new(mesh.clone());
     let admin_server = orders::AdminServer { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader, feed };
     site.until_shutdown(admin_server.serve(dir));
@@ -181,12 +181,12 @@ pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::
         directory,
         api,
         reviews: JoinSet::new(),
-        unsigned: site.start_filler(&handle, keyholder),
+        unsigned: site.start_token_writer(&handle, keyholder),
         watchdog: Watchdog::default(),
     };
     site.tasks.spawn(driver.run(site.stop_signals.clone(), site.shutdown.clone()));
     let (name, dir) = (site.config.node_name.clone(), site.config.static_pods.clone());
-    site.tasks.spawn(static_pods::keep(handle.clone(), name, dir, site.shutdown.clone()));
+    site.tasks.spawn(static_pods::reconcile(handle.clone(), name, dir, site.shutdown.clone()));
     notify_systemd(&handle, site.config.node_name.clone(), site.tasks, site.shutdown);
     Ok(handle)
 }
@@ -207,7 +207,7 @@ impl StartupContext<'_> {
         let seeds = self.seeds(&seen);
         let found = address::find(self.config.address, &seeds, last);
         if found.is_none() {
-            address::complain(self.config.api_port);
+            address::warn_no_address(self.config.api_port);
         }
         (found.unwrap_or(address::NO_ADDRESS), seeds)
     }
@@ -254,10 +254,10 @@ impl StartupContext<'_> {
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
         docker.wait_for(feed);
         self.tasks.spawn(Arc::clone(&docker).run());
-        self.tasks.spawn(Arc::clone(&docker).gauge());
+        self.tasks.spawn(Arc::clone(&docker).report_gauges());
         let config = settings::volumes_config(self.config);
         let mounter = Arc::new(Mounter::new(&config));
-        docker.mount_by(Arc::clone(&mounter) as _);
+        docker.set_mounter(Arc::clone(&mounter) as _);
         let volume_manager = Arc::new(VolumeManager::new(
             config,
             self.boot.cluster,
@@ -291,14 +291,14 @@ impl StartupContext<'_> {
         let (members, own_pods) = (watched.directory.subscribe(), self.boot.identity.pod_range);
         let feed = Arc::new(RouteFeed::new(handle.clone(), members, self.config, own_pods));
         let status_writer = Arc::new(StatusWriter::new(handle.clone(), self.config, self.is_trusted()));
-        self.until_shutdown(door.clone().lend(calls)?);
+        self.until_shutdown(door.clone().relay_calls(calls)?);
         self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&status_writer)));
         self.until_shutdown(status_writer.run());
         let (handle, node) = (handle.clone(), self.config.node_name.clone());
         if self.is_trusted() {
             let (given, name) = (self.config.api_names.clone(), node.clone());
             self.until_shutdown(publish_api_names(handle.clone(), node.clone(), move |view| {
-                more_names(&given, view, &name)
+                extra_names(&given, view, &name)
             }));
         }
         let authority = Box::new(move || keyholder.public_signer());
@@ -350,7 +350,7 @@ impl StartupContext<'_> {
     ) -> anyhow::Result<()> {
         let ca = &self.boot.identity.authority;
         let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
-        certificates.more = Box::new(move || more_names(&given, &seen.snapshot(), &name));
+        certificates.more = Box::new(move || extra_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
         self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
@@ -386,14 +386,14 @@ impl StartupContext<'_> {
     }
 
     /// Starts the task that fills service account token Secrets, and returns its request queue.
-    fn start_filler(&self, handle: &Handle, keyholder: CaProvider) -> mpsc::Sender<Unsigned> {
+    fn start_token_writer(&self, handle: &Handle, keyholder: CaProvider) -> mpsc::Sender<Unsigned> {
         let filler = TokenSecretWriter { handle: handle.clone(), issuer: Issuer::new(self.boot.key.clone()), keyholder };
         let (wanted_in, wanted) = mpsc::channel(account_secrets::QUEUE_CAPACITY);
         self.tasks.spawn(filler.run(wanted, self.shutdown.clone()));
         wanted_in
     }
 
-    fn callee(&self, local: LocalServices, keyholder: CaProvider, joins: Joins, watched: &Watched) -> CallServer {
+    fn call_server(&self, local: LocalServices, keyholder: CaProvider, joins: Joins, watched: &Watched) -> CallServer {
         let identity = &self.boot.identity;
         let join_server = JoinServer {
             chain: identity.chain.clone(),
@@ -414,7 +414,7 @@ impl StartupContext<'_> {
         let dir = self.dir.path().to_owned();
         let (here, directory) = (address.subscribe(), directory.subscribe());
         let own = (self.config.address, self.config.mesh_port);
-        self.tasks.spawn(places::keep(dir, own, here, directory, places, self.shutdown.clone()));
+        self.tasks.spawn(places::maintain(dir, own, here, directory, places, self.shutdown.clone()));
         let (given, api) = (self.config.address, self.config.api_port);
         self.tasks.spawn(address::follow(given, api, known, address, self.shutdown.clone()));
     }

@@ -24,7 +24,7 @@ use skein_object::{Key, Quantity};
 
 use super::asked::RequestInfo;
 use super::clock::now;
-use super::proxied::encrypted;
+use super::proxied::tls_unverified;
 use super::state::{Api, Call};
 use super::status::Status;
 use super::{answer, outbound};
@@ -35,16 +35,16 @@ const MAX_CONCURRENT_QUERIES: usize = 8;
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 
 /// Runs all metric queries of the autoscalers.
-pub async fn ask_all(api: &Api, questions: BTreeSet<MetricQuery>) -> BTreeMap<MetricQuery, MetricResult> {
+pub async fn query_all(api: &Api, questions: BTreeSet<MetricQuery>) -> BTreeMap<MetricQuery, MetricResult> {
     let until = Instant::now() + QUERY_TIMEOUT;
     let asked = stream::iter(questions).map(|question| async move {
-        let answer = timeout_at(until, ask(api, &question)).await;
+        let answer = timeout_at(until, query(api, &question)).await;
         (question, answer.unwrap_or_else(|_| Err("the adapter did not answer in time".into())))
     });
     asked.buffer_unordered(MAX_CONCURRENT_QUERIES).collect().await
 }
 
-async fn ask(api: &Api, MetricQuery { group, path }: &MetricQuery) -> MetricResult {
+async fn query(api: &Api, MetricQuery { group, path }: &MetricQuery) -> MetricResult {
     let found =
         ["v1beta2", "v1beta1"].into_iter().find_map(|version| Some((version, registered(api, group, version)?)));
     let (version, adapter) = found.ok_or_else(|| format!("no APIService for {group} is registered"))?;
@@ -61,7 +61,7 @@ async fn ask(api: &Api, MetricQuery { group, path }: &MetricQuery) -> MetricResu
 ///
 /// # Errors
 /// 404 unless an adapter serves the path; 403 unless the user may read the whole API group, as the autoscaler may.
-pub async fn pass(api: &Api, call: Call) -> Result<Response<Body>, Status> {
+pub async fn proxy(api: &Api, call: Call) -> Result<Response<Body>, Status> {
     let path = call.head.uri.path_and_query().map_or("", |path| path.as_str());
     let found = [CUSTOM, EXTERNAL].into_iter().find_map(|group| {
         let version = path.strip_prefix(&format!("/apis/{group}/"))?.split(['/', '?']).next()?;
@@ -88,7 +88,7 @@ async fn get(api: &Api, (service, spec): &(Key, Value), path: &str) -> Result<(S
     let stream = outbound::to_service(api, &service.namespace, &service.name, port).await?;
     let host = format!("{}.{}.svc", service.name, service.namespace);
     let stream = if spec["insecureSkipTLSVerify"] == true {
-        encrypted(stream).await.map_err(|e| e.to_string())?
+        tls_unverified(stream).await.map_err(|e| e.to_string())?
     } else {
         let ca_bundle = STANDARD.decode(spec["caBundle"].as_str().unwrap_or_default()).unwrap_or_default();
         outbound::verified(stream, &host, &ca_bundle).await?

@@ -32,11 +32,11 @@ impl Verifier {
     /// # Errors
     /// [`ApiError::Tls`] if `ca` is not a certificate.
     pub fn new(ca: &str, provider: Arc<CryptoProvider>) -> Result<Self, ApiError> {
-        Ok(Self { first: believing(ca, &provider)?, provider })
+        Ok(Self { first: verifier_for(ca, &provider)?, provider })
     }
 
     /// Verifies the chain of a completed handshake. Returns the result and, if it is valid, the credential.
-    pub fn shown(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> (ClientCert, Option<Credential>) {
+    pub fn authenticate(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> (ClientCert, Option<Credential>) {
         if chain.is_empty() {
             return (ClientCert::Absent, None);
         }
@@ -51,10 +51,10 @@ impl Verifier {
 
     fn check(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> Result<(User, Credential), String> {
         let credential = Credential::of_der(&chain[0]).ok_or("the certificate names no user")?;
-        if !trust_state.holds(&credential, now) {
+        if !trust_state.is_valid(&credential, now) {
             return Err("the certificate has expired or is revoked".into());
         }
-        let believed = trust_state.authorities().map(|all| believing(&all.believed(now), &self.provider));
+        let believed = trust_state.authorities().map(|all| verifier_for(&all.trusted_pem(now), &self.provider));
         let verifier = believed.transpose().map_err(|e| e.to_string())?.unwrap_or_else(|| Arc::clone(&self.first));
         // The trust state has already checked validity, which may extend past the certificate's expiry.
         let at = UnixTime::since_unix_epoch(now.min(credential.expires).since(Wall(0)));
@@ -63,7 +63,7 @@ impl Verifier {
     }
 }
 
-fn believing(ca_bundle: &str, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, ApiError> {
+fn verifier_for(ca_bundle: &str, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, ApiError> {
     let mut roots = RootCertStore::empty();
     for ca in certificates(ca_bundle)? {
         roots.add(ca).map_err(tls_error)?;
@@ -137,12 +137,12 @@ mod tests {
         (ca, admin)
     }
 
-    fn holds((ca, certificate): &(Ca, String), trust_state: &TrustState, on: u64) -> bool {
+    fn is_accepted((ca, certificate): &(Ca, String), trust_state: &TrustState, on: u64) -> bool {
         let verifier = Verifier::new(ca.pem(), Arc::new(rustls::crypto::ring::default_provider())).unwrap();
-        matches!(verifier.shown(&certificates(certificate).unwrap(), trust_state, day(on)).0, ClientCert::Valid(_))
+        matches!(verifier.authenticate(&certificates(certificate).unwrap(), trust_state, day(on)).0, ClientCert::Valid(_))
     }
 
-    fn noting(entry: CredentialEntry) -> TrustState {
+    fn trust_state_with(entry: CredentialEntry) -> TrustState {
         let mut trust_state = TrustState::default();
         trust_state.credentials.0.insert(entry.register(), entry);
         trust_state
@@ -151,21 +151,21 @@ mod tests {
     #[test]
     fn an_administrators_certificate_holds_for_thirty_days_from_its_last_use() {
         let admin = issued();
-        assert_eq!([29, 31].map(|on| holds(&admin, &TrustState::default(), on)), [true, false]);
+        assert_eq!([29, 31].map(|on| is_accepted(&admin, &TrustState::default(), on)), [true, false]);
         let seen = |revoked| CredentialEntry::Seen { credential: Credential::of_pem(&admin.1).unwrap(), used: day(100), revoked };
-        assert_eq!([129, 131].map(|on| holds(&admin, &noting(seen(false)), on)), [true, false]);
-        assert!(!holds(&admin, &noting(seen(true)), 1));
-        assert!(!holds(&(issued().0, admin.1.clone()), &noting(seen(false)), 101), "it is still verified");
+        assert_eq!([129, 131].map(|on| is_accepted(&admin, &trust_state_with(seen(false)), on)), [true, false]);
+        assert!(!is_accepted(&admin, &trust_state_with(seen(true)), 1));
+        assert!(!is_accepted(&(issued().0, admin.1.clone()), &trust_state_with(seen(false)), 101), "it is still verified");
     }
 
     #[test]
     fn it_ends_with_its_user_and_with_its_member() {
         let (admin, user) = (issued(), skein_auth::trust::authority::ADMIN);
-        assert!(!holds(&admin, &noting(CredentialEntry::Barred { user: user.into(), at: day(0) }), 1));
-        assert!(holds(&admin, &noting(CredentialEntry::Barred { user: user.into(), at: Wall(0) }), 1));
+        assert!(!is_accepted(&admin, &trust_state_with(CredentialEntry::Barred { user: user.into(), at: day(0) }), 1));
+        assert!(is_accepted(&admin, &trust_state_with(CredentialEntry::Barred { user: user.into(), at: Wall(0) }), 1));
         let removal = Removal { at: day(0), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));
         let members = Members::of(cluster(), [&signed_member(1, 1)[..], &removal]);
-        assert!(!holds(&admin, &TrustState { members, ..TrustState::default() }, 1));
+        assert!(!is_accepted(&admin, &TrustState { members, ..TrustState::default() }, 1));
     }
 
     #[test]
@@ -173,7 +173,7 @@ mod tests {
         let (admin, mut trust_state) = (issued(), TrustState::default());
         let (next, bridge) = admin.0.successor(KeyPair::generate().unwrap(), day(1)).unwrap();
         let first = CaBundle::first(admin.0.pem().into());
-        trust_state.summary.authorities = Some(first.followed_by(next.pem().into(), bridge, day(5), day(1)));
-        assert_eq!([4, 6].map(|on| holds(&admin, &trust_state, on)), [true, false]);
+        trust_state.summary.authorities = Some(first.rotated(next.pem().into(), bridge, day(5), day(1)));
+        assert_eq!([4, 6].map(|on| is_accepted(&admin, &trust_state, on)), [true, false]);
     }
 }

@@ -46,7 +46,7 @@ impl Tokens {
         let trust_state = Arc::clone(&self.trust_state.borrow());
         let is_member = |id: &NodeId| *id == self.issuer.id() || trust_state.members.get(id).is_some();
         let claims = service_account::read(token, is_member, now).map_err(|bad| bad.to_string())?;
-        lives(view, &claims)?;
+        check_bound_objects(view, &claims)?;
         let signer = service_account::signer_of(token).and_then(|id| trust_state.members.get(&id));
         if signer.is_some_and(|signer| signer.role == Role::Worker && !is_of_pod_on(view, &claims, &signer.name, now)) {
             return Err("the token is signed by a worker, but no pod on that worker mounts such a token".into());
@@ -78,7 +78,7 @@ fn is_of_pod_on(view: &Snapshot, claims: &Claims, node: &str, now: Wall) -> bool
 }
 
 /// Checks that the ServiceAccount and the bound objects still exist. A token is invalid once they are deleted.
-fn lives(view: &Snapshot, claims: &Claims) -> Result<(), String> {
+fn check_bound_objects(view: &Snapshot, claims: &Claims) -> Result<(), String> {
     let kubernetes = &claims.kubernetes;
     let is = |key: Key, bound: &BoundObject| match view.get(&key) {
         Some(entry) if entry.uid.to_string() == bound.uid => Ok(()),

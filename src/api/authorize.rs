@@ -141,7 +141,7 @@ pub(super) fn refused(user: &User, asked: &RequestInfo, reason: &str) -> Status 
         text = format!("{text}: {reason}");
     }
     if asked.path.is_some() {
-        return Status::may_not(format!("forbidden: {text}"), Details::default());
+        return Status::access_denied(format!("forbidden: {text}"), Details::default());
     }
     let dot = if asked.group.is_empty() { "" } else { "." };
     let mut what = format!("{}{dot}{}", asked.resource, asked.group);
@@ -149,5 +149,5 @@ pub(super) fn refused(user: &User, asked: &RequestInfo, reason: &str) -> Status 
         what = format!("{what} {:?}", asked.name);
     }
     let details = Details { name: asked.name.clone(), group: asked.group, kind: asked.resource, ..Details::default() };
-    Status::may_not(format!("{what} is forbidden: {text}"), details)
+    Status::access_denied(format!("{what} is forbidden: {text}"), details)
 }

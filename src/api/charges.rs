@@ -64,7 +64,7 @@ impl QuotaUsage {
         });
         let mut book = Self(quotas.collect());
         for charge in charges {
-            if let Some(open) = open(view, charge) {
+            if let Some(open) = outstanding(view, charge) {
                 book.add(&charge.cost, &open);
             }
         }
@@ -93,7 +93,7 @@ impl QuotaUsage {
 }
 
 /// Returns the part of a charge that the snapshot does not reflect yet.
-fn open(view: &Snapshot, charge: &Charge) -> Option<Resources> {
+fn outstanding(view: &Snapshot, charge: &Charge) -> Option<Resources> {
     let shown = match &charge.key {
         Some(key) => view.get(key),
         None => view.by_uid(charge.uid),
@@ -101,14 +101,14 @@ fn open(view: &Snapshot, charge: &Charge) -> Option<Resources> {
     if view.is_gone(charge.uid) || !charge.grows && shown.is_some() {
         return None;
     }
-    charge.open(shown.map(|entry| Cost::read(entry.key.kind, &entry.json)).as_ref())
+    charge.outstanding(shown.map(|entry| Cost::read(entry.key.kind, &entry.json)).as_ref())
 }
 
 /// Checks whether the request fits the quotas, without reserving anything.
 ///
 /// # Errors
 /// 403 with upstream's message.
-pub fn try_on(view: &Snapshot, request: &QuotaRequest) -> Result<(), Status> {
+pub fn check_quota(view: &Snapshot, request: &QuotaRequest) -> Result<(), Status> {
     let ledger = view.get(&ledger_of(&request.key.namespace)).map(|lease| Ledger::of(&lease.value(), now()));
     let others = ledger.iter().flat_map(|ledger| &ledger.0).filter(|charge| charge.uid != request.uid);
     QuotaUsage::of(view, &request.key.namespace, others).take(request)
@@ -169,7 +169,7 @@ impl Charges {
             // The previous lock holder may have processed this request too.
             match answer.try_recv() {
                 Ok(answer) => return answer,
-                Err(oneshot::error::TryRecvError::Empty) => queue.work(&mut notes, handle, &request.key.namespace).await,
+                Err(oneshot::error::TryRecvError::Empty) => queue.process(&mut notes, handle, &request.key.namespace).await,
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
             if let Ok(answer) = answer.try_recv() {
@@ -196,7 +196,7 @@ impl Charges {
 
 impl NamespaceQueue {
     /// Processes all pending requests as one batch. A request that gets no result has to be resubmitted.
-    async fn work(&self, notes: &mut LocalState, handle: &Handle, namespace: &str) {
+    async fn process(&self, notes: &mut LocalState, handle: &Handle, namespace: &str) {
         let mut waiting = std::mem::take(&mut *lock(&self.waiting));
         waiting.retain(|(_, sender)| !sender.is_closed());
         // A write that is retried after a conflict requests the same charge again, so do not count it twice.
@@ -221,14 +221,14 @@ impl NamespaceQueue {
                 false => write(handle, &view, namespace, &book, charges, &granted).await,
             };
             match written {
-                Ok(()) => return answer(waiting, judged),
+                Ok(()) => return send_results(waiting, judged),
                 Err(LedgerError::NoLeader) if has_caretaker(&view) => {
                     notes.own.extend(granted);
-                    return answer(waiting, judged);
+                    return send_results(waiting, judged);
                 }
                 Err(LedgerError::Failed(status)) => {
                     let judged = judged.into_iter().map(|answer| answer.and(Err(status.clone()))).collect();
-                    return answer(waiting, judged);
+                    return send_results(waiting, judged);
                 }
                 Err(LedgerError::TooMany | LedgerError::OverBudget(_)) if waiting.len() > 1 => {
                     waiting.truncate(waiting.len() / 2);
@@ -240,7 +240,7 @@ impl NamespaceQueue {
                     };
                     let judged =
                         judged.into_iter().map(|answer| answer.and(Err(Status::unavailable(&*text)))).collect();
-                    return answer(waiting, judged);
+                    return send_results(waiting, judged);
                 }
                 Err(_) => drop(tokio::time::timeout(RETRY_INTERVAL, snapshots.changed()).await),
             }
@@ -258,7 +258,7 @@ impl NamespaceQueue {
         notes.seen = all().map(|uid| (uid, notes.seen.get(&uid).copied().unwrap_or(at))).collect();
         let counts = |charge: &Charge| {
             let age = at.duration_since(notes.seen[&charge.uid]);
-            let is_open = || open(view, charge).is_some_and(|open| !open.is_empty());
+            let is_open = || outstanding(view, charge).is_some_and(|open| !open.is_empty());
             !void.contains(&charge.uid) && (age < REPLICATION_GRACE || age < CHARGE_TTL && is_open())
         };
         ledger.0.retain(counts);
@@ -267,7 +267,7 @@ impl NamespaceQueue {
     }
 }
 
-fn answer(waiting: Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>, judged: Vec<ReserveResult>) {
+fn send_results(waiting: Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>, judged: Vec<ReserveResult>) {
     for ((_, sender), answer) in waiting.into_iter().zip(judged) {
         // The requester may have disconnected.
         drop(sender.send(answer));
@@ -295,7 +295,7 @@ async fn write(
     let key = ledger_of(namespace);
     let lease = view.get(&key);
     let quotas: Vec<(String, Uid)> = book.0.iter().map(|(quota, uid, _)| (quota.name.clone(), *uid)).collect();
-    let object = ledger.written(&key, lease.map(|lease| lease.value()), &quotas).ok_or(LedgerError::TooMany)?;
+    let object = ledger.to_lease(&key, lease.map(|lease| lease.value()), &quotas).ok_or(LedgerError::TooMany)?;
     let change = match lease {
         Some(lease) => Change::Update { key, object, when: Precondition::unchanged(lease) },
         None => Change::Create { key, object },

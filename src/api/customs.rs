@@ -33,7 +33,7 @@ pub struct CachedCatalog {
 
 impl CrdCache {
     /// Returns the current catalog, rebuilding it if a CRD has changed.
-    pub fn now(&self, handle: &Handle) -> Arc<CachedCatalog> {
+    pub fn current(&self, handle: &Handle) -> Arc<CachedCatalog> {
         let snapshot = handle.snapshot();
         let revision = snapshot.last_change(&CUSTOM_RESOURCE_DEFINITION);
         let before = self.0.load_full();

@@ -31,13 +31,13 @@ use super::{adapters, body, discovery, forward, impersonate, logs, metrics, prox
 
 impl Api {
     /// Handles a request from `user`, or an anonymous one.
-    pub async fn answer(&self, request: Request<Body>, user: Option<&User>) -> Response<Body> {
-        self.answer_to(request, &user.map_or(ClientCert::Absent, |user| ClientCert::Valid(user.clone()))).await
+    pub async fn handle_as(&self, request: Request<Body>, user: Option<&User>) -> Response<Body> {
+        self.handle_request(request, &user.map_or(ClientCert::Absent, |user| ClientCert::Valid(user.clone()))).await
     }
 
     /// Handles a request on a connection with the given client certificate. The client's address may be in the
     /// request's extensions.
-    pub async fn answer_to(&self, request: Request<Body>, shown: &ClientCert) -> Response<Body> {
+    pub async fn handle_request(&self, request: Request<Body>, shown: &ClientCert) -> Response<Body> {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let from = request.extensions().get::<SocketAddr>().copied();
         let outside = self.audit.as_ref().map(|_| HttpInfo::of(request.uri(), request.headers(), from, now()));
@@ -66,17 +66,17 @@ impl Api {
             authenticate::user(shown, &head.headers, self.tokens.as_ref(), &self.handle.snapshot(), now())?
         } else {
             let asked = RequestInfo::of(route.as_ref(), &head.method, &path, &params);
-            trace.long = asked.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if goes_on(*sub, &params));
-            let entitled = self.entitled(&asked, &head, shown, trace);
+            trace.long = asked.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if is_long_running(*sub, &params));
+            let entitled = self.check_access(&asked, &head, shown, trace);
             trace.asked = Some(asked);
             entitled?
         };
         // Requests proxied to a pod must not carry credentials.
-        impersonate::forget(&mut head.headers);
+        impersonate::strip_credentials(&mut head.headers);
         head.extensions.insert(trace.notes.clone());
         let call = Call { head, params, body, user: who.name.clone(), who };
         let kind = route.as_ref().and_then(Route::kind);
-        let Some(route) = route else { return adapters::pass(self, call).await };
+        let Some(route) = route else { return adapters::proxy(self, call).await };
         let answer = self.dispatch(route, call).await?;
         Ok(self.warn_of_version(kind, answer))
     }
@@ -119,7 +119,7 @@ impl Api {
             Route::OpenApiDocument { group, version } if !is_builtin(group) => {
                 let crds = self.crds();
                 let document = self.documents.get(&self.handle, &crds.catalog, group, version)?;
-                document.answer(&call.head.headers, &call.params)
+                document.serve(&call.head.headers, &call.params)
             }
             Route::OpenApiDocument { group, version } => {
                 self.openapi.document(group, version, &call.head.headers, &call.params).await
@@ -129,14 +129,14 @@ impl Api {
     }
 
     /// Authenticates, applies impersonation and authorizes. Returns the effective user.
-    fn entitled(&self, asked: &RequestInfo, head: &Parts, shown: &ClientCert, trace: &mut Trace) -> Result<User, Status> {
+    fn check_access(&self, asked: &RequestInfo, head: &Parts, shown: &ClientCert, trace: &mut Trace) -> Result<User, Status> {
         let view = self.handle.snapshot();
         let user = authenticate::user(shown, &head.headers, self.tokens.as_ref(), &view, now())?;
         trace.user = Some(user.clone());
         if let Some(place) = head.extensions.get::<Arc<ConnPermit>>().filter(|_| !user.is_anonymous()) {
-            place.keep();
+            place.promote();
         }
-        let user = match impersonate::wanted(&head.headers)? {
+        let user = match impersonate::requested_user(&head.headers)? {
             None => user,
             Some(other) => {
                 let other = self.impersonate(&user, other)?;
@@ -151,7 +151,7 @@ impl Api {
 
     async fn recover(&self, params: &Params) -> Result<Response<Body>, Status> {
         let force = params.flag("force");
-        let done = self.handle.recover(force).await.map_err(Status::not_now)?;
+        let done = self.handle.recover(force).await.map_err(Status::state_conflict)?;
         Ok(answer::value(&serde_json::json!({"message": done})))
     }
 
@@ -196,7 +196,7 @@ impl Api {
 
     async fn subresource(&self, key: Key, subresource: Subresource, call: Call) -> Result<Response<Body>, Status> {
         match (subresource, &call.head.method) {
-            (Subresource::Proxy, _) => proxied::pass(self, &key, call.head, call.body).await,
+            (Subresource::Proxy, _) => proxied::proxy(self, &key, call.head, call.body).await,
             (
                 Subresource::Status | Subresource::Approval | Subresource::EphemeralContainers | Subresource::Resize,
                 &Method::GET,
@@ -231,7 +231,7 @@ impl Api {
 }
 
 /// Returns whether a request for `subresource` is long-running.
-fn goes_on(subresource: Subresource, params: &Params) -> bool {
+fn is_long_running(subresource: Subresource, params: &Params) -> bool {
     match subresource {
         Subresource::Log => params.flag("follow"),
         Subresource::Exec | Subresource::Attach | Subresource::PortForward => true,

@@ -50,13 +50,13 @@ impl Filter {
         kind: &'static Kind,
         namespace: Option<&'a str>,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + 'a {
-        let few = self.few(snapshot, kind, namespace);
+        let few = self.from_index(snapshot, kind, namespace);
         let all = few.is_none().then(|| snapshot.list(kind, namespace));
         few.into_iter().flatten().chain(all.into_iter().flatten()).filter(|entry| self.matches(entry))
     }
 
     /// Returns the candidates from an index, if one applies.
-    fn few<'a>(
+    fn from_index<'a>(
         &'a self,
         snapshot: &'a Snapshot,
         kind: &'static Kind,

@@ -33,10 +33,10 @@ impl ClientTracker {
     }
 
     /// Registers a new connection and verifies its certificate chain.
-    pub fn greet(&self, place: &Arc<ConnPermit>, chain: Chain) -> ClientCert {
+    pub fn register(&self, place: &Arc<ConnPermit>, chain: Chain) -> ClientCert {
         // Hold the lock while verifying, so that a concurrent revocation is seen either here or by `watch`.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        let shown = self.judge(&chain, &self.handle.trust_state());
+        let shown = self.verify(&chain, &self.handle.trust_state());
         if all.len() == all.capacity() {
             all.retain(|(place, _)| place.strong_count() > 0);
         }
@@ -44,10 +44,10 @@ impl ClientTracker {
         shown
     }
 
-    fn judge(&self, chain: &Chain, trust_state: &TrustState) -> ClientCert {
-        let (shown, credential) = self.verifier.shown(chain, trust_state, now());
-        if let Some(credential) = credential.filter(|credential| trust_state.credentials.is_news(credential, now())) {
-            self.handle.suggest(Order::Seen(credential));
+    fn verify(&self, chain: &Chain, trust_state: &TrustState) -> ClientCert {
+        let (shown, credential) = self.verifier.authenticate(chain, trust_state, now());
+        if let Some(credential) = credential.filter(|credential| trust_state.credentials.should_record_use(credential, now())) {
+            self.handle.try_order(Order::Seen(credential));
         }
         shown
     }
@@ -62,7 +62,7 @@ impl ClientTracker {
             let tokens_end = std::mem::replace(&mut removed, trust_state.members.removed().count()) != removed;
             let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
             for (place, chain) in all.iter().filter_map(|(place, chain)| Some((place.upgrade()?, chain))) {
-                if if chain.is_empty() { tokens_end } else { self.judge(chain, &trust_state) == ClientCert::Invalid } {
+                if if chain.is_empty() { tokens_end } else { self.verify(chain, &trust_state) == ClientCert::Invalid } {
                     place.ended.cancel();
                 }
             }

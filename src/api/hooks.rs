@@ -65,7 +65,7 @@ pub struct Hooks(ArcSwapOption<AdmissionConfig>);
 
 impl Hooks {
     /// Returns the current configuration, rebuilding it if it has changed.
-    pub fn now(&self, handle: &Handle) -> Arc<AdmissionConfig> {
+    pub fn current(&self, handle: &Handle) -> Arc<AdmissionConfig> {
         let view = handle.snapshot();
         let at = SOURCES.map(|kind| view.last_change(kind));
         if let Some(known) = self.0.load_full().filter(|known| known.at == at) {

@@ -23,7 +23,7 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 ///
 /// # Errors
 /// 400 if groups, a uid or extras are given without a user.
-pub fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
+pub fn requested_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
     let values = |name: &str| -> Vec<String> {
         headers.get_all(name).iter().map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()).collect()
     };
@@ -45,7 +45,7 @@ pub fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
 }
 
 /// Removes the `Authorization` and impersonation headers.
-pub fn forget(headers: &mut HeaderMap) {
+pub fn strip_credentials(headers: &mut HeaderMap) {
     headers.remove(header::AUTHORIZATION);
     let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
     for name in names {

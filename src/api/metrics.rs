@@ -54,7 +54,7 @@ pub async fn metrics(
     let entries: Vec<_> = filter.select(&snapshot, of, namespace).filter(named).cloned().collect();
     let nodes =
         entries.iter().filter_map(|entry| if *of == NODE { Some(entry.key.name.clone()) } else { entry.node.clone() });
-    let usages = measured(api, nodes.filter(|node| !node.is_empty()).collect()).await;
+    let usages = node_usage(api, nodes.filter(|node| !node.is_empty()).collect()).await;
     let objects: Vec<Value> = entries.iter().filter_map(|entry| object(kind, entry, &usages)).collect();
     let document = match (name, objects.first(), wanted.view) {
         (Some(name), None, _) => return Err(Status::not_found(&Key::new(kind, namespace.unwrap_or_default(), name))),
@@ -77,8 +77,8 @@ pub async fn metrics(
 
 impl Api {
     /// Collects the autoscalers' metrics from nodes and adapters. A node that does not respond is omitted.
-    pub async fn measure(&self, MetricsRequest { nodes, questions, rivals }: MetricsRequest) -> CollectedMetrics {
-        let (nodes, answers) = tokio::join!(measured(self, nodes), super::adapters::ask_all(self, questions));
+    pub async fn collect_metrics(&self, MetricsRequest { nodes, questions, rivals }: MetricsRequest) -> CollectedMetrics {
+        let (nodes, answers) = tokio::join!(node_usage(self, nodes), super::adapters::query_all(self, questions));
         let mut pods = BTreeMap::new();
         for usage in nodes.into_values() {
             let (at, window) = (usage.at, usage.window);
@@ -99,7 +99,7 @@ fn resources(amounts: ResourceUsage) -> Resources {
 }
 
 /// Queries the usage of `nodes` concurrently.
-async fn measured(api: &Api, nodes: BTreeSet<String>) -> BTreeMap<String, Usage> {
+async fn node_usage(api: &Api, nodes: BTreeSet<String>) -> BTreeMap<String, Usage> {
     let asked = nodes.into_iter().map(|node| async move {
         match api.containers.usage(&node).await {
             Ok(usage) => Some((node, usage)),

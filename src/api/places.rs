@@ -49,7 +49,7 @@ impl LimiterState {
     }
 
     /// Returns the oldest connection of the address that has the most.
-    fn next_to_go(&self) -> Option<(IpAddr, u64)> {
+    fn next_to_evict(&self) -> Option<(IpAddr, u64)> {
         let (from, of_one) = self.unauthenticated.iter().max_by_key(|(_, of_one)| of_one.len())?;
         Some((*from, *of_one.keys().next()?))
     }
@@ -65,16 +65,16 @@ impl ConnLimiter {
     }
 
     /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.
-    pub fn enter(self: &Arc<Self>, from: IpAddr) -> Arc<ConnPermit> {
+    pub fn admit(self: &Arc<Self>, from: IpAddr) -> Arc<ConnPermit> {
         let (from, ended) = (host(from), CancellationToken::new());
-        let mut taken = self.taken();
+        let mut taken = self.lock_state();
         taken.last_seq += 1;
         let seq = taken.last_seq;
         let of_one = taken.unauthenticated.entry(from).or_default();
         of_one.insert(seq, ended.clone());
         let oldest = of_one.keys().next().filter(|_| of_one.len() > self.max_unauthenticated.div_ceil(2)).copied();
         let full = taken.unauthenticated.values().map(BTreeMap::len).sum::<usize>() > self.max_unauthenticated;
-        let goes = oldest.map(|seq| (from, seq)).or_else(|| taken.next_to_go().filter(|_| full));
+        let goes = oldest.map(|seq| (from, seq)).or_else(|| taken.next_to_evict().filter(|_| full));
         if let Some(gone) = goes.and_then(|(from, seq)| taken.leave(from, seq)) {
             gone.cancel();
             taken.leaving += 1;
@@ -85,12 +85,12 @@ impl ConnLimiter {
 
     /// Waits until at most `MAX_CLOSING` evicted connections are still open.
     pub async fn settled(&self) {
-        while self.taken().leaving > MAX_CLOSING {
+        while self.lock_state().leaving > MAX_CLOSING {
             self.gone.notified().await;
         }
     }
 
-    fn taken(&self) -> MutexGuard<'_, LimiterState> {
+    fn lock_state(&self) -> MutexGuard<'_, LimiterState> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -116,8 +116,8 @@ pub struct ConnPermit {
 
 impl ConnPermit {
     /// Moves the connection to the authenticated pool, if that has room.
-    pub fn keep(&self) {
-        let mut taken = self.places.taken();
+    pub fn promote(&self) {
+        let mut taken = self.places.lock_state();
         if taken.known < self.places.known && taken.leave(self.from, self.seq).is_some() {
             taken.known += 1;
         }
@@ -126,7 +126,7 @@ impl ConnPermit {
 
 impl Drop for ConnPermit {
     fn drop(&mut self) {
-        let mut taken = self.places.taken();
+        let mut taken = self.places.lock_state();
         if self.ended.is_cancelled() {
             taken.leaving -= 1;
             self.places.gone.notify_one();
@@ -151,10 +151,10 @@ mod tests {
     #[test]
     fn strangers_give_way_the_oldest_of_the_most_first() {
         let places = ConnLimiter::new(200);
-        let first = places.enter(at("192.0.2.1"));
-        let many: Vec<_> = (0..1_400).map(|_| places.enter(at("192.0.2.2"))).collect();
+        let first = places.admit(at("192.0.2.1"));
+        let many: Vec<_> = (0..1_400).map(|_| places.admit(at("192.0.2.2"))).collect();
         assert_eq!((open(&many), many[1_399].ended.is_cancelled()), (50, false), "half of the shared pool");
-        let others: Vec<_> = (3..100).map(|n| places.enter(at(&format!("192.0.2.{n}")))).collect();
+        let others: Vec<_> = (3..100).map(|n| places.admit(at(&format!("192.0.2.{n}")))).collect();
         assert_eq!((open(&others), open(&many)), (97, 2), "the busiest address is evicted first");
         assert!(!first.ended.is_cancelled(), "one of one address stays");
     }
@@ -162,26 +162,26 @@ mod tests {
     #[test]
     fn the_known_are_not_pushed_out() {
         let places = ConnLimiter::new(200);
-        let known: Vec<_> = (0..100).map(|_| places.enter(at("192.0.2.1"))).inspect(|place| place.keep()).collect();
-        let more: Vec<_> = (0..100).map(|_| places.enter(at("192.0.2.1"))).inspect(|place| place.keep()).collect();
+        let known: Vec<_> = (0..100).map(|_| places.admit(at("192.0.2.1"))).inspect(|place| place.promote()).collect();
+        let more: Vec<_> = (0..100).map(|_| places.admit(at("192.0.2.1"))).inspect(|place| place.promote()).collect();
         assert_eq!((open(&known), open(&more)), (100, 50), "the overflow stays in the shared pool");
         drop(known);
-        let place = places.enter(at("192.0.2.1"));
-        place.keep();
-        place.keep();
-        let _strangers: Vec<_> = (0..200).map(|_| places.enter(at("192.0.2.1"))).collect();
+        let place = places.admit(at("192.0.2.1"));
+        place.promote();
+        place.promote();
+        let _strangers: Vec<_> = (0..200).map(|_| places.admit(at("192.0.2.1"))).collect();
         assert!(!place.ended.is_cancelled(), "released slots are reused");
-        assert_eq!(places.taken().known, 1);
+        assert_eq!(places.lock_state().known, 1);
     }
 
     #[test]
     fn nothing_is_left_behind() {
         let places = ConnLimiter::new(8);
         for round in 0..100 {
-            let some: Vec<_> = (0..10).map(|_| places.enter(at("::1"))).collect();
-            some.iter().filter(|_| round % 2 == 0).for_each(|place| place.keep());
+            let some: Vec<_> = (0..10).map(|_| places.admit(at("::1"))).collect();
+            some.iter().filter(|_| round % 2 == 0).for_each(|place| place.promote());
         }
-        let taken = places.taken();
+        let taken = places.lock_state();
         assert_eq!((taken.known, taken.unauthenticated.len(), taken.leaving), (0, 0, 0));
     }
 

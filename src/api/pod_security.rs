@@ -23,7 +23,7 @@ impl Api {
     ///
     /// # Errors
     /// 403 for a pod that violates its namespace's level, 422 for a namespace with invalid labels.
-    pub(super) fn secure(
+    pub(super) fn check_pod_security(
         &self,
         asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
@@ -31,7 +31,7 @@ impl Api {
     ) -> Result<Vec<String>, Status> {
         let kind = asked.key.kind.stored();
         let verdict = match asked.part {
-            Part::Spec if *kind == NAMESPACE => return self.secure_namespace(&asked.key.name, objects),
+            Part::Spec if *kind == NAMESPACE => return self.check_namespace(&asked.key.name, objects),
             Part::Spec | Part::EphemeralContainers if *kind == POD => {
                 self.rules_of(&asked.key.namespace)?.on_pod(objects.new, objects.old, &self.dir)
             }
@@ -56,7 +56,7 @@ impl Api {
         labels(namespace).ok_or_else(missing).map(|_| Rules::of(namespace, labels))
     }
 
-    fn secure_namespace(&self, name: &str, objects: Objects<'_>) -> Result<Vec<String>, Status> {
+    fn check_namespace(&self, name: &str, objects: Objects<'_>) -> Result<Vec<String>, Status> {
         let view = self.handle.snapshot();
         let system = view.get(&Key::cluster(&NAMESPACE, SYSTEM)).map(|entry| Arc::clone(&entry.labels));
         let default = system.as_ref().and_then(|labels| labels.get(DEFAULT)).map(String::as_str);
@@ -64,7 +64,7 @@ impl Api {
             let label = |label: &str| object["metadata"]["labels"][label].as_str();
             let rules = Rules::read(name, label, default);
             let default = if name == SYSTEM { pod_security::bad_default(label(DEFAULT)) } else { None };
-            let bad: Vec<_> = rules.bad().iter().cloned().chain(default).collect();
+            let bad: Vec<_> = rules.invalid_labels().iter().cloned().chain(default).collect();
             (rules, bad)
         });
         // Existing invalid labels do not block unrelated updates.

@@ -77,7 +77,7 @@ impl Renderer {
     pub fn value(&self, entry: &Entry) -> Value {
         let mut object = entry.value();
         if let Some(version) = &self.version {
-            version.show(&mut object);
+            version.convert(&mut object);
         }
         object
     }
@@ -98,7 +98,7 @@ impl Renderer {
 
     /// Appends a custom resource. Unless the version adds fields, only its type header is rewritten.
     fn write_version(&self, version: &Version, out: &mut Vec<u8>, entry: &Entry) {
-        if version.completes() {
+        if version.applies_defaults() {
             return out.extend(json::write(&self.value(entry)));
         }
         json::write_as(out, &json::head(self.kind), &entry.json);
@@ -149,7 +149,7 @@ impl Renderer {
                 write_list_head(&mut body, &kind, &self.kind.api_version(), meta);
                 let head = json::head(self.kind);
                 write_items(&mut body, entries, |out, e| {
-                    json::write_item(out, &head, &json::write(&view::show(self.kind, e.value())));
+                    json::write_item(out, &head, &json::write(&view::from_stored(self.kind, e.value())));
                 });
             }
             View::Full | View::Aggregated => {
@@ -176,7 +176,7 @@ impl Renderer {
     /// Appends one object that needs conversion or a different view.
     pub fn write_object(&self, out: &mut Vec<u8>, object: &Value, columns: bool) {
         out.extend(match self.wanted.view {
-            View::Full if self.kind.is_view() => json::write(&view::show(self.kind, object.clone())),
+            View::Full if self.kind.is_view() => json::write(&view::from_stored(self.kind, object.clone())),
             View::Full => json::write(object),
             View::Table => {
                 let meta = json!({"resourceVersion": object["metadata"]["resourceVersion"]});

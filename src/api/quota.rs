@@ -15,21 +15,21 @@ use skein_object::{Key, limits};
 use skein_state::store::has_random_uid;
 
 use super::admission::{Objects, ProposedWrite};
-use super::charges::{QuotaRequest, try_on};
+use super::charges::{QuotaRequest, check_quota};
 use super::state::Api;
 use super::status::Status;
 
 impl Api {
     /// Returns whether a LimitRange may apply defaults to the object.
-    pub(super) fn is_completed(&self, asked: &ProposedWrite<'_>) -> bool {
+    pub(super) fn has_limit_defaults(&self, asked: &ProposedWrite<'_>) -> bool {
         *asked.key.kind == POD && asked.operation == Operation::Create && !self.ranges(asked).is_empty()
     }
 
     /// Applies LimitRange defaults to a new pod.
-    pub(super) fn complete(&self, asked: &ProposedWrite<'_>, object: &mut Value) {
+    pub(super) fn apply_limit_defaults(&self, asked: &ProposedWrite<'_>, object: &mut Value) {
         if *asked.key.kind == POD && asked.operation == Operation::Create {
             for range in self.ranges(asked) {
-                limits::complete(&range, object);
+                limits::apply_defaults(&range, object);
             }
         }
     }
@@ -38,13 +38,13 @@ impl Api {
     ///
     /// # Errors
     /// 403 with upstream's message.
-    pub(super) fn limit(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<(), Status> {
-        if !matches!(asked.part, Part::Spec | Part::Resize) || !limits::concern(asked.key.kind) {
+    pub(super) fn check_limits(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<(), Status> {
+        if !matches!(asked.part, Part::Spec | Part::Resize) || !limits::applies_to(asked.key.kind) {
             return Ok(());
         }
         // A resized pod is validated like a new one.
         let old = if asked.part == Part::Resize { &Value::Null } else { objects.old };
-        let breach = |range: LimitRange| limits::breach(&range, asked.key.kind, objects.new, old);
+        let breach = |range: LimitRange| limits::violation(&range, asked.key.kind, objects.new, old);
         self.ranges(asked).into_iter().find_map(breach).map_or(Ok(()), |why| Err(Status::forbidden(asked.key, &why)))
     }
 
@@ -70,12 +70,12 @@ impl Api {
         }
         let (cost, before) =
             (Cost::of(kind, objects.new), if grows { Cost::of(kind, objects.old) } else { Cost::default() });
-        let more = cost.beyond(&before);
+        let more = cost.increase_over(&before);
         let quotas = view.list(&RESOURCE_QUOTA, Some(&asked.key.namespace));
         let quotas = quotas.filter_map(|entry| Some(Quota::of(entry.typed::<ResourceQuota>()?)));
         let concerned: Vec<Quota> = quotas.filter(|quota| quota.counts(cost.class.as_ref())).collect();
         if *kind == POD
-            && let Some(why) = concerned.iter().find_map(|quota| quota.unstated(objects.new))
+            && let Some(why) = concerned.iter().find_map(|quota| quota.missing_resources(objects.new))
         {
             return Err(Status::forbidden(asked.key, &why));
         }
@@ -96,7 +96,7 @@ impl Api {
         let uid = known.map_or_else(fresh, Ok)?;
         let request = QuotaRequest { key: asked.key.clone(), uid, by_key, cost, more, grows };
         if asked.dry_run {
-            return try_on(&view, &request).map(|()| None);
+            return check_quota(&view, &request).map(|()| None);
         }
         self.charges.charge(&self.handle, request).await?;
         Ok((!grows && !by_key).then_some(uid))

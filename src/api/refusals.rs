@@ -24,7 +24,7 @@ impl From<Rejected> for Status {
             ),
             Rejected::Projection { key } => {
                 let message = format!("{} {:?} is computed by the cluster and cannot be written", key.kind, key.name);
-                Self::new(405, "MethodNotAllowed", message).about(Details::of(&key))
+                Self::new(405, "MethodNotAllowed", message).with_details(Details::of(&key))
             }
             Rejected::NoNamespace { namespace, .. } => Self::not_found(&Key::cluster(&kinds::NAMESPACE, namespace)),
             Rejected::NamespaceTerminating { key, namespace } => terminating(&key, &namespace),
@@ -40,11 +40,11 @@ impl From<Rejected> for Status {
             }
             Rejected::Forbidden { key, message } => Self::forbidden(&key, &message),
             Rejected::NotYet { key, message } | Rejected::NoLeader { key, message } => {
-                later(Self::unavailable(message), &key)
+                with_retry(Self::unavailable(message), &key)
             }
-            Rejected::Unknown { key, message } => later(Self::timeout(&message), &key),
+            Rejected::Unknown { key, message } => with_retry(Self::timeout(&message), &key),
             Rejected::NoSpace { key, message } => {
-                Self::new(507, "InsufficientStorage", message).about(Details::of(&key))
+                Self::new(507, "InsufficientStorage", message).with_details(Details::of(&key))
             }
             Rejected::Unavailable { message } => Self::unavailable(message),
         }
@@ -52,8 +52,8 @@ impl From<Rejected> for Status {
 }
 
 /// Adds the object and a retry delay to `status`.
-fn later(status: Status, key: &Key) -> Status {
-    status.about(Details { retry_after_seconds: Some(1), ..Details::of(key) })
+fn with_retry(status: Status, key: &Key) -> Status {
+    status.with_details(Details { retry_after_seconds: Some(1), ..Details::of(key) })
 }
 
 fn terminating(key: &Key, namespace: &str) -> Status {

@@ -134,7 +134,7 @@ impl Server {
                 Ok((stream, from)) => {
                     let relay = server.relays.get(&from);
                     let from = relay.as_ref().and_then(|relay| relay.address).map_or(from, |ip| SocketAddr::new(ip, 0));
-                    let place = server.places.enter(from.ip());
+                    let place = server.places.admit(from.ip());
                     tasks.spawn(Arc::clone(&server).connection(stream, from, relay, place, shutdown.clone()));
                     // Evicted connections still hold file descriptors, so let them close before accepting many more.
                     let _ = tokio::time::timeout(ACCEPT_BACKOFF, server.places.settled()).await;
@@ -171,9 +171,9 @@ impl Server {
             },
         };
         let shown =
-            Arc::new(self.guests.greet(&place, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
+            Arc::new(self.guests.register(&place, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
         if matches!(*shown, ClientCert::Valid(_)) {
-            place.keep();
+            place.promote();
         }
         let socket = Socket::new(stream, Arc::clone(&place));
         let service = service_fn(|mut request: Request<Incoming>| {
@@ -185,7 +185,7 @@ impl Server {
             let (api, shown) = (Arc::clone(&self.api), Arc::clone(&shown));
             // Box the future so that it is freed once the response starts. Otherwise each of thousands of watches would
             // retain its full size.
-            async move { Ok::<_, Infallible>(Box::pin(api.answer_to(request.map(Body::new), &shown)).await) }
+            async move { Ok::<_, Infallible>(Box::pin(api.handle_request(request.map(Body::new), &shown)).await) }
         });
         let connection = self.connections.serve_connection_with_upgrades(TokioIo::new(socket), service);
         tokio::pin!(connection);

@@ -77,14 +77,14 @@ async fn open(
 ) -> Result<Response<Body>, Status> {
     // If the upgrade is rejected, kubectl retries with a protocol that is not supported here and shows that second
     // error. So check the pod before the upgrade, and report later errors within the session.
-    let (node, container) = place(api, key, params.text("container"))?;
+    let (node, container) = locate_container(api, key, params.text("container"))?;
     let permit = session_permit(api)?;
     let socket = upgrade(head, &PROTOCOLS).await?;
     let (shutdown, containers, session) = (api.shutdown.clone(), Arc::clone(&api.containers), session(container));
     Ok(socket.on_upgrade(async move |socket| {
         let session = async {
-            match containers.begin(&node, session).await {
-                Ok(talk) => converse(socket, talk, &node).await,
+            match containers.start_session(&node, session).await {
+                Ok(talk) => relay(socket, talk, &node).await,
                 Err(why) => {
                     let (mut sink, stream) = socket.split();
                     send_status(&mut sink, &SessionEnd::Failed(why)).await;
@@ -101,7 +101,7 @@ async fn open(
 ///
 /// # Errors
 /// 404 if the pod does not exist or the container is not running; 400 if the pod has no such container.
-fn place(api: &Api, key: &Key, named: Option<&str>) -> Result<(String, String), Status> {
+fn locate_container(api: &Api, key: &Key, named: Option<&str>) -> Result<(String, String), Status> {
     let pod = api.handle.snapshot().get(key).ok_or_else(|| Status::not_found(key))?.value();
     let name = container(&pod, named)?;
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
@@ -116,16 +116,16 @@ fn place(api: &Api, key: &Key, named: Option<&str>) -> Result<(String, String), 
 }
 
 /// Relays frames in both directions until either side closes.
-async fn converse(socket: WebSocket, talk: SessionChannel, node: &str) {
+async fn relay(socket: WebSocket, talk: SessionChannel, node: &str) {
     let (mut sink, mut stream) = socket.split();
     tokio::select! {
-        () = listen(&mut stream, talk.say) => {}
+        () = relay_input(&mut stream, talk.say) => {}
         () = relay_output(&mut sink, talk.hear, node) => {}
     }
     close(sink, stream).await;
 }
 
-async fn listen(stream: &mut SplitStream<WebSocket>, say: mpsc::Sender<Frame>) {
+async fn relay_input(stream: &mut SplitStream<WebSocket>, say: mpsc::Sender<Frame>) {
     while let Some(Ok(message)) = stream.next().await {
         let frame = match message {
             Message::Binary(bytes) => frame_of(&bytes),

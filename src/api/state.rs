@@ -142,14 +142,14 @@ impl Api {
 
     /// Returns the current CRD catalog.
     pub(super) fn crds(&self) -> Arc<CachedCatalog> {
-        self.crds.now(&self.handle)
+        self.crds.current(&self.handle)
     }
 
     /// Returns the renderer for `kind` in the format that the client requests.
     ///
     /// # Errors
     /// As [`Renderer::of`]; 404 if the kind's CRD has just been deleted.
-    pub(super) fn lens(&self, kind: &'static Kind, headers: &HeaderMap, params: &Params) -> Result<Renderer, Status> {
+    pub(super) fn renderer(&self, kind: &'static Kind, headers: &HeaderMap, params: &Params) -> Result<Renderer, Status> {
         let lens = Renderer::of(kind, headers, params, now())?;
         if !kind.is_custom() {
             return Ok(lens);

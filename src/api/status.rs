@@ -77,7 +77,7 @@ impl Status {
     }
 
     /// Sets the details.
-    pub(super) fn about(mut self, details: Details) -> Self {
+    pub(super) fn with_details(mut self, details: Details) -> Self {
         self.details = Some(Box::new(details));
         self
     }
@@ -95,7 +95,7 @@ impl Status {
     /// 403: the operation on `key` is forbidden.
     pub fn forbidden(key: &Key, message: &str) -> Self {
         let text = format!("{} {:?} is forbidden: {message}", key.kind, key.name);
-        Self::new(403, "Forbidden", text).about(Details::of(key))
+        Self::new(403, "Forbidden", text).with_details(Details::of(key))
     }
 
     /// A denial by an admission policy. The code follows from `reason` and defaults to 422.
@@ -108,12 +108,12 @@ impl Status {
             _ => (422, "Invalid"),
         };
         let cause = Cause { reason: String::new(), message: message.to_owned(), field: String::new() };
-        status.about(Details { causes: vec![cause], ..Details::of(key) })
+        status.with_details(Details { causes: vec![cause], ..Details::of(key) })
     }
 
     /// 403: authorization denied the request.
-    pub fn may_not(message: String, details: Details) -> Self {
-        Self::new(403, "Forbidden", message).about(details)
+    pub fn access_denied(message: String, details: Details) -> Self {
+        Self::new(403, "Forbidden", message).with_details(details)
     }
 
     /// 405: the kind's CRD is terminating.
@@ -155,24 +155,24 @@ impl Status {
     }
 
     /// 409: the operation is not possible in the current state.
-    pub fn not_now(why: String) -> Self {
+    pub fn state_conflict(why: String) -> Self {
         Self::new(409, "Conflict", why)
     }
 
     /// 404: no such object.
     pub fn not_found(key: &Key) -> Self {
-        Self::new(404, "NotFound", format!("{} {:?} not found", key.kind, key.name)).about(Details::of(key))
+        Self::new(404, "NotFound", format!("{} {:?} not found", key.kind, key.name)).with_details(Details::of(key))
     }
 
     /// 404: no such path.
     pub fn no_such_path() -> Self {
-        Self::new(404, "NotFound", "the server could not find the requested resource").about(Details::default())
+        Self::new(404, "NotFound", "the server could not find the requested resource").with_details(Details::default())
     }
 
     /// 405: the path is served, but not with this method.
     pub fn method_not_allowed() -> Self {
         Self::new(405, "MethodNotAllowed", "the server does not allow this method on the requested resource")
-            .about(Details::default())
+            .with_details(Details::default())
     }
 
     /// 406: the client accepts no supported media type.
@@ -183,13 +183,13 @@ impl Status {
 
     /// 409: the name is taken.
     pub fn already_exists(key: &Key) -> Self {
-        Self::new(409, "AlreadyExists", format!("{} {:?} already exists", key.kind, key.name)).about(Details::of(key))
+        Self::new(409, "AlreadyExists", format!("{} {:?} already exists", key.kind, key.name)).with_details(Details::of(key))
     }
 
     /// 409: a precondition failed.
     pub fn conflict(key: &Key, why: &str) -> Self {
         let message = format!("Operation cannot be fulfilled on {} {:?}: {why}", key.kind, key.name);
-        Self::new(409, "Conflict", message).about(Details::of(key))
+        Self::new(409, "Conflict", message).with_details(Details::of(key))
     }
 
     /// 409: the object was changed since the client read it.
@@ -200,7 +200,7 @@ impl Status {
 
     /// 409: a server-side apply would change fields that other managers own.
     pub fn field_conflicts(message: String, causes: Vec<Cause>) -> Self {
-        Self::new(409, "Conflict", message).about(Details { causes, ..Details::default() })
+        Self::new(409, "Conflict", message).with_details(Details { causes, ..Details::default() })
     }
 
     /// 410: the requested revision has been compacted; the client must relist.
@@ -229,7 +229,7 @@ impl Status {
         };
         let dot = if details.group.is_empty() { "" } else { "." };
         let (kind, group, name) = (details.kind, details.group, &details.name);
-        Self::new(422, "Invalid", format!("{kind}{dot}{group} {name:?} is invalid: {errors}")).about(details)
+        Self::new(422, "Invalid", format!("{kind}{dot}{group} {name:?} is invalid: {errors}")).with_details(details)
     }
 
     /// 422: the request's options (`ListOptions`, `CreateOptions`, ...) are invalid.
@@ -248,7 +248,7 @@ impl Status {
     pub fn unprocessable(why: String) -> Self {
         let cause = Cause { reason: "UnexpectedServerResponse".into(), message: why, field: "patch".into() };
         let details = Details { causes: vec![cause], ..Details::default() };
-        Self::new(422, "Invalid", "the server rejected our request due to an error in our request").about(details)
+        Self::new(422, "Invalid", "the server rejected our request due to an error in our request").with_details(details)
     }
 
     /// 413: a patch exceeds a limit.
@@ -259,7 +259,7 @@ impl Status {
     /// 429: the request may succeed later.
     pub fn too_many_requests(message: &str, cause: &str, why: String) -> Self {
         let cause = Cause { reason: cause.to_owned(), message: why, field: String::new() };
-        Self::new(429, "TooManyRequests", message).about(Details { causes: vec![cause], ..Details::default() })
+        Self::new(429, "TooManyRequests", message).with_details(Details { causes: vec![cause], ..Details::default() })
     }
 
     /// 500: the operation is not supported.
@@ -273,7 +273,7 @@ impl Status {
             causes: vec![Cause { reason: String::new(), message: message.to_string(), field: String::new() }],
             ..Details::default()
         };
-        Self::new(500, "InternalError", format!("Internal error occurred: {message}")).about(details)
+        Self::new(500, "InternalError", format!("Internal error occurred: {message}")).with_details(details)
     }
 
     /// 503: temporarily unavailable.
@@ -284,7 +284,7 @@ impl Status {
     /// 504: the request timed out.
     pub fn timeout(message: &str) -> Self {
         let details = Details { retry_after_seconds: Some(1), ..Details::default() };
-        Self::new(504, "Timeout", format!("Timeout: {message}")).about(details)
+        Self::new(504, "Timeout", format!("Timeout: {message}")).with_details(details)
     }
 
     /// 504: the requested revision is newer than the current one.

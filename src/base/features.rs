@@ -76,7 +76,7 @@ impl Feature {
     }
 
     /// Returns whether this feature may be used in a cluster at level `cluster`.
-    pub fn is_in(self, cluster: u32) -> bool {
+    pub fn is_enabled(self, cluster: u32) -> bool {
         cluster >= self.level()
     }
 }

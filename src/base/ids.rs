@@ -44,7 +44,7 @@ pub struct ClusterId(pub [u8; 32]);
 
 impl ClusterId {
     /// Returns the id of a cluster created by `node`.
-    pub fn founded_by(node: NodeId) -> Self {
+    pub fn created_by(node: NodeId) -> Self {
         Self(Sha256::digest(node.0).into())
     }
 }
@@ -78,15 +78,15 @@ impl Uid {
         let digest = hash.finalize();
         let mut bytes = [0; 16];
         bytes.copy_from_slice(&digest[..16]);
-        Self::stamped(bytes, 8)
+        Self::with_version(bytes, 8)
     }
 
     /// Creates a uid from 16 random bytes supplied by the caller (RFC 9562 version 4).
     pub fn random(bytes: [u8; 16]) -> Self {
-        Self::stamped(bytes, 4)
+        Self::with_version(bytes, 4)
     }
 
-    fn stamped(mut bytes: [u8; 16], version: u8) -> Self {
+    fn with_version(mut bytes: [u8; 16], version: u8) -> Self {
         bytes[6] = (bytes[6] & 0x0f) | (version << 4);
         bytes[8] = (bytes[8] & 0x3f) | 0x80;
         Self(bytes)

@@ -15,7 +15,7 @@ use skein_object::kinds;
 use skein_routing::certificates::Failure;
 use skein_routing::http::{TlsPair, data};
 
-use super::clerk::{CertIssuer, ours};
+use super::clerk::{CertIssuer, state_key};
 use super::client::{Client, Error};
 
 /// Time for a challenge to reach every node that the server may contact.
@@ -49,7 +49,7 @@ async fn new_order(
     client: impl HttpClient + Clone,
     names: &[Identifier],
 ) -> Result<Order, Error> {
-    let (key, name) = (ours(&kinds::SECRET), blake3::hash(server.as_bytes()).to_string());
+    let (key, name) = (state_key(&kinds::SECRET), blake3::hash(server.as_bytes()).to_string());
     let stored =
         cert_issuer.handle.snapshot().get(&key).and_then(|secret| serde_json::from_str(&data(&secret.value(), &name)).ok());
     if let Some(credentials) = stored {

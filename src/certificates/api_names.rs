@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(600);
 pub async fn publish_api_names(handle: Handle, node: String, names: impl Fn(&Snapshot) -> Vec<String>) -> Option<()> {
     let key = Key::cluster(&kinds::NODE, node);
     loop {
-        let view = handle.until(|view| view.get(&key).is_some()).await?;
+        let view = handle.wait_until(|view| view.get(&key).is_some()).await?;
         let entry = view.get(&key).cloned()?;
         let mut hosts = names(&view);
         drop(view);
@@ -32,7 +32,7 @@ pub async fn publish_api_names(handle: Handle, node: String, names: impl Fn(&Sna
             }
             sleep(RETRY_INTERVAL).await;
         } else {
-            let changed = handle.until(|view| view.get(&key).is_none_or(|now| now.revision != entry.revision));
+            let changed = handle.wait_until(|view| view.get(&key).is_none_or(|now| now.revision != entry.revision));
             timeout(POLL_INTERVAL, changed).await.ok();
         }
     }

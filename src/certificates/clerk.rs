@@ -48,7 +48,7 @@ impl CertIssuer {
         let (mut rest, mut queue) = (MIN_SCAN_INTERVAL, Queue::default());
         loop {
             sleep(rest).await;
-            let view = self.handle.until(|view| (self.authority)().is_some() || leads(view, &self.node)).await?;
+            let view = self.handle.wait_until(|view| (self.authority)().is_some() || leads(view, &self.node)).await?;
             let (began, is_leader) = (Instant::now(), leads(&view, &self.node));
             let (orders, mut read) =
                 tokio::task::spawn_blocking(move || Reader::track(&view, certificates::orders)).await.ok()?;
@@ -58,13 +58,13 @@ impl CertIssuer {
                 .filter(|order| if order.acme.is_some() { is_leader } else { (self.authority)().is_some() });
             match queue.next(ours, (self.clock)()) {
                 Some((order, Duration::ZERO)) => {
-                    if let Err(why) = self.carry_out(order, &mut queue).await {
+                    if let Err(why) = self.run_order(order, &mut queue).await {
                         tracing::debug!(secret = order.name(), why, "postponed a certificate order");
                         rest += ORDER_COOLDOWN;
                     }
                 }
                 next => {
-                    let news = self.handle.until(|view| {
+                    let news = self.handle.wait_until(|view| {
                         read.is_stale(view) || !orders.is_empty() && leads(view, &self.node) != is_leader
                     });
                     timeout(next.map_or(MAX_SCAN_INTERVAL, |(_, wait)| wait.min(MAX_SCAN_INTERVAL)), news).await.ok();
@@ -73,8 +73,8 @@ impl CertIssuer {
         }
     }
 
-    async fn carry_out(&self, order: &Order, queue: &mut Queue) -> Result<(), String> {
-        self.hold(ORDER_TIMEOUT + Duration::from_secs(60)).await?;
+    async fn run_order(&self, order: &Order, queue: &mut Queue) -> Result<(), String> {
+        self.acquire_lease(ORDER_TIMEOUT + Duration::from_secs(60)).await?;
         let failed = |why| Failure { why, reached: true, not_before: None };
         let issued = match &order.acme {
             Some(server) => timeout(ORDER_TIMEOUT, acme::obtain(self, server, &order.hosts))
@@ -102,7 +102,7 @@ impl CertIssuer {
                 format!("failed to issue a certificate for Secret {}: {:.512}", order.secret.name, failure.why);
             self.handle.note(warning(&order.by, "CertificateFailed", message));
         }
-        self.hold(ORDER_COOLDOWN).await
+        self.acquire_lease(ORDER_COOLDOWN).await
     }
 
     async fn deliver(&self, order: &Order, (pair, gateway_ca): &Issued) -> Result<(), String> {
@@ -126,7 +126,7 @@ impl CertIssuer {
     }
 
     /// Acquires the Lease for `time`, unless another node holds it.
-    async fn hold(&self, time: Duration) -> Result<(), String> {
+    async fn acquire_lease(&self, time: Duration) -> Result<(), String> {
         let (now, mut is_free) = ((self.clock)(), true);
         let take = |lease: &mut Value| {
             let spec = &mut lease["spec"];
@@ -137,12 +137,12 @@ impl CertIssuer {
                 *spec = json!({"holderIdentity": self.node, "renewTime": now.micro_time(), "leaseDurationSeconds": time.as_secs()});
             }
         };
-        self.edit(ours(&kinds::LEASE), take).await?;
+        self.edit(state_key(&kinds::LEASE), take).await?;
         if is_free { Ok(()) } else { Err("another node is running an order".into()) }
     }
 
     pub(super) async fn edit_state(&self, edit: impl FnOnce(&mut OrderState)) -> Result<(), String> {
-        self.edit(ours(&kinds::CONFIG_MAP), |map| {
+        self.edit(state_key(&kinds::CONFIG_MAP), |map| {
             let mut state = OrderState::of(map);
             edit(&mut state);
             state.write(map);
@@ -168,6 +168,6 @@ impl CertIssuer {
     }
 }
 
-pub(super) fn ours(kind: &'static Kind) -> Key {
+pub(super) fn state_key(kind: &'static Kind) -> Key {
     Key::new(kind, "kube-system", NAME)
 }

@@ -62,17 +62,17 @@ impl From<Command> for AdminCommand {
 
 /// Sends a command to the agent and prints its response.
 pub fn run(dir: &Path, command: &AdminCommand) -> anyhow::Result<()> {
-    invite::trusted(dir)?;
-    println!("{}", orders::ask(dir, command)?);
+    invite::ensure_trusted(dir)?;
+    println!("{}", orders::request(dir, command)?);
     Ok(())
 }
 
 /// Removes this machine from its cluster and waits until its agent has deleted its identity.
 pub fn leave(dir: &Path) -> anyhow::Result<()> {
     // Ask first, because a removed agent has no state left. Older builds do not support this request.
-    let held = orders::ask(dir, &AdminCommand::HeldSecrets).unwrap_or_default();
+    let held = orders::request(dir, &AdminCommand::HeldSecrets).unwrap_or_default();
     // The agent exits without responding if it learns of its removal first.
-    let asked = orders::ask(dir, &AdminCommand::Remove { node: None, lost: false });
+    let asked = orders::request(dir, &AdminCommand::Remove { node: None, lost: false });
     let is_refused = asked.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
     let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVE_TIMEOUT };
     while farewell::read(dir).is_none() || dir.join("identity").exists() {

@@ -60,7 +60,7 @@ impl Client {
     /// # Errors
     /// Fails if the agent is unreachable or returns an error status.
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        match self.ask(Method::GET, path, Bytes::new()).await? {
+        match self.request(Method::GET, path, Bytes::new()).await? {
             (status, body) if status.is_success() => Ok(serde_json::from_slice(&body)?),
             (status, body) => bail!("{} returned {status} for {path}{}", self.server, reason(&body)),
         }
@@ -71,7 +71,7 @@ impl Client {
     /// # Errors
     /// See [`Client::get`].
     pub async fn put(&self, path: &str, document: &Value) -> anyhow::Result<bool> {
-        match self.ask(Method::PUT, path, serde_json::to_vec(document)?.into()).await? {
+        match self.request(Method::PUT, path, serde_json::to_vec(document)?.into()).await? {
             (StatusCode::CONFLICT, _) => Ok(false),
             (status, _) if status.is_success() => Ok(true),
             (status, body) => bail!("{} returned {status} for {path}{}", self.server, reason(&body)),
@@ -83,13 +83,13 @@ impl Client {
     /// # Errors
     /// Fails if the agent is unreachable or refuses the request.
     pub async fn post(&self, path: &str) -> anyhow::Result<String> {
-        let (status, body) = self.ask(Method::POST, path, Bytes::new()).await?;
+        let (status, body) = self.request(Method::POST, path, Bytes::new()).await?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         let message = text(&answer["message"]);
         if status.is_success() { Ok(message) } else { bail!("{message}") }
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Bytes) -> anyhow::Result<(StatusCode, Bytes)> {
+    async fn request(&self, method: Method, path: &str, body: Bytes) -> anyhow::Result<(StatusCode, Bytes)> {
         let unreachable = || format!("failed to reach the agent at {}", self.server);
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await.with_context(unreachable)?;
         let name = ServerName::try_from(self.host.clone())?;

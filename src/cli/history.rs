@@ -41,7 +41,7 @@ pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, force
     client::wait(async {
         for _ in 0..MAX_ATTEMPTS {
             let shown = client.get(&path).await?;
-            let wanted = history::undone(dir, &key, &shown, change, force)?;
+            let wanted = history::revert(dir, &key, &shown, change, force)?;
             if client.put(&path, &wanted).await? {
                 println!("change {change} of {key} is undone");
                 return Ok(());

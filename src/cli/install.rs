@@ -33,13 +33,13 @@ pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&Join
         has_systemd(),
         "this machine does not run systemd: configure its init system to run `agent up` and restart it on exit"
     );
-    let settings = with(&typed::text(config::FILE.as_ref()).unwrap_or_default(), flags)?;
+    let settings = append_flags(&typed::text(config::FILE.as_ref()).unwrap_or_default(), flags)?;
     if ticket.is_some() {
         ensure!(
             systemctl(&["is-active", UNIT]).is_err(),
             "the agent is already running: to join another cluster, run `agent uninstall` first"
         );
-        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(agent::enter(config, ticket))?;
+        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(agent::prepare(config, ticket))?;
     }
     if !flags.is_empty() {
         write(config::FILE, settings.as_bytes(), 0o644)?;
@@ -58,14 +58,14 @@ pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&Join
     systemctl(&["enable", UNIT])?;
     systemctl(&["restart", UNIT]).context("failed to start the agent; see `journalctl -u skein`")?;
     println!("the agent is running and will start at boot");
-    if agent::admin::invite::trusted(&config.data).is_ok() {
+    if agent::admin::invite::ensure_trusted(&config.data).is_ok() {
         println!("  agent status\n  export KUBECONFIG={}", config.data.join("kubeconfig").display());
     }
     Ok(())
 }
 
 /// Appends `flags` to the text of a config file, leaving its existing contents untouched.
-fn with(text: &str, flags: &[(String, String)]) -> anyhow::Result<String> {
+fn append_flags(text: &str, flags: &[(String, String)]) -> anyhow::Result<String> {
     let there: Mapping = serde_yaml_ng::from_str::<Option<_>>(text).context(config::FILE)?.unwrap_or_default();
     let mut text = if text.is_empty() || text.ends_with('\n') { text.to_owned() } else { format!("{text}\n") };
     for (name, value) in flags {
@@ -82,7 +82,7 @@ fn with(text: &str, flags: &[(String, String)]) -> anyhow::Result<String> {
 pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::Result<()> {
     checks::root()?;
     if !force {
-        vacate::is_alone(&config)?;
+        vacate::ensure_no_peers(&config)?;
     }
     let (volumes, is_ours) = (config.volumes.clone(), config.volumes == config.data.join("volumes"));
     ensure!(
@@ -97,7 +97,7 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::R
     let data = config.data.clone();
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(vacate::clean_up(config, force))?;
     if delete_volumes {
-        skein_io::safe_fs::unless_gone(std::fs::remove_dir_all(&volumes))?;
+        skein_io::safe_fs::ignore_not_found(std::fs::remove_dir_all(&volumes))?;
         std::fs::remove_dir(data).ok();
     }
     let is_packaged = Path::new(PACKAGED_UNIT).exists();
@@ -106,7 +106,7 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::R
     let unpackaged =
         [DEFAULTS.0].into_iter().filter(|_| !is_packaged).chain([PROGRAM].into_iter().filter(|_| has_program));
     for path in FILES.map(|(path, _)| path).into_iter().chain([config::FILE]).chain(unpackaged) {
-        skein_io::safe_fs::unless_gone(std::fs::remove_file(path))
+        skein_io::safe_fs::ignore_not_found(std::fs::remove_file(path))
             .with_context(|| format!("failed to delete {path}"))?;
     }
     Path::new(config::FILE).parent().map(std::fs::remove_dir);
@@ -152,11 +152,11 @@ mod tests {
     #[test]
     fn flags_are_added_to_what_was_typed_and_replace_nothing() {
         let flags = [("api-name".to_owned(), "a,b\nacme: x".to_owned())];
-        let text = with("# mine\napi-port: 6444", &flags).unwrap();
+        let text = append_flags("# mine\napi-port: 6444", &flags).unwrap();
         assert_eq!(text, "# mine\napi-port: 6444\napi-name: \"a,b\\nacme: x\"\n");
-        assert_eq!(with(&text, &flags).unwrap(), text);
+        assert_eq!(append_flags(&text, &flags).unwrap(), text);
         assert!(
-            with(&text, &[("api-port".into(), "1".into())]).unwrap_err().to_string().contains("already sets `api-port`")
+            append_flags(&text, &[("api-port".into(), "1".into())]).unwrap_err().to_string().contains("already sets `api-port`")
         );
     }
 }

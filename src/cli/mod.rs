@@ -295,7 +295,7 @@ pub fn main() -> ExitCode {
             log_to(std::io::stderr, false);
             install::install(
                 &config,
-                &given_to_install(),
+                &install_flags(),
                 token.map(|token| agent::JoinOptions { token, witness: false }).as_ref(),
             )
         }),
@@ -344,13 +344,13 @@ pub fn main() -> ExitCode {
             resolve_data_dir(place, cli.config).and_then(|f| history::show(&f, &object, &primary, output))
         }
         Command::PodFencer { dir } => {
-            agent::host::open_files::as_before();
+            agent::host::open_files::restore_default();
             agent::host::warden::run(&dir)
         }
         Command::Traffic => {
             #[cfg(target_env = "gnu")]
-            agent::host::heap::give_back();
-            agent::traffic::carry(|voice, json| log_to(move || voice.clone(), json))
+            agent::host::heap::start_trimming();
+            agent::traffic::run_data_path(|voice, json| log_to(move || voice.clone(), json))
         }
         Command::Undo { object, change, force, primary, place } => {
             resolve_data_dir(place, cli.config).and_then(|f| history::undo(&f, &object, &primary, &change, force))
@@ -368,9 +368,9 @@ pub fn main() -> ExitCode {
 
 fn up(settings: Settings, ticket: Option<agent::JoinOptions>, log_json: bool, file: Option<PathBuf>) -> anyhow::Result<()> {
     #[cfg(target_env = "gnu")]
-    agent::host::heap::give_back();
+    agent::host::heap::start_trimming();
     log_to(std::io::stderr, log_json);
-    if agent::admin::upgrade::trial::attend()? {
+    if agent::admin::upgrade::trial::run_role()? {
         return Ok(());
     }
     let config = Config { log_json, ..complete(settings, file)? };
@@ -380,7 +380,7 @@ fn up(settings: Settings, ticket: Option<agent::JoinOptions>, log_json: bool, fi
 }
 
 /// Returns the settings passed to `agent install` as they were typed, with paths made absolute.
-fn given_to_install() -> Vec<(String, String)> {
+fn install_flags() -> Vec<(String, String)> {
     let (matches, known) = (Cli::command().get_matches(), Settings::augment_args(clap::Command::new("settings")));
     let given = |setting: &clap::Arg| {
         let values = matches.subcommand_matches("install")?.get_raw(setting.get_id().as_str())?;
@@ -396,7 +396,7 @@ fn given_to_install() -> Vec<(String, String)> {
 
 fn complete(settings: Settings, file: Option<PathBuf>) -> anyhow::Result<Config> {
     let host = nix::unistd::gethostname()?.to_string_lossy().into_owned();
-    Ok(settings.over(from_file(file)?).complete(&host)?)
+    Ok(settings.with_fallback(from_file(file)?).complete(&host)?)
 }
 
 /// Number of runtime threads: enough that one slow computation does not block the rest, and few enough for a small

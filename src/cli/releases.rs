@@ -67,7 +67,7 @@ impl Download {
         ensure!(sums.lines().any(|listed| listed == line), "{url} does not match SHA256SUMS");
         self.fetch(&format!("{name}.minisig"))
             .context("failed to fetch the signature, which every version requires")?;
-        let signature = signature::beside(&file)?.unwrap_or_default();
+        let signature = signature::read_sidecar(&file)?.unwrap_or_default();
         let version = self.keys.verify(&file, &signature, machine).with_context(|| format!("{url} is refused"))?;
         ensure!(version == self.version, "{url} is refused: it is signed as version {version}");
         Ok(file)

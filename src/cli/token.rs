@@ -68,7 +68,7 @@ pub fn create(
     let token = invite::create(dir, ttl, role, from, name)?;
     println!("{token}");
     if std::io::stderr().is_terminal() {
-        eprintln!("This token lets one machine join within {}: agent join TOKEN", spoken(ttl));
+        eprintln!("This token lets one machine join within {}: agent join TOKEN", format_duration(ttl));
     }
     Ok(())
 }
@@ -79,15 +79,15 @@ fn range(text: &str) -> Result<Ipv4Net, String> {
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {
-    let time = time(text)?;
+    let time = parse_duration(text)?;
     if time.is_zero() || time > MAX_TTL {
-        return Err(format!("{text:?} is not between 1s and {}", spoken(MAX_TTL)));
+        return Err(format!("{text:?} is not between 1s and {}", format_duration(MAX_TTL)));
     }
     Ok(time)
 }
 
 /// Parses a duration such as `90m`, capped at ten years.
-pub fn time(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let shape = || format!("{text:?} is not a duration: write a number followed by s, m, h or d, such as 90m");
     let unit = text.chars().next_back().ok_or_else(shape)?;
     let seconds = match unit {
@@ -101,7 +101,7 @@ pub fn time(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(number.saturating_mul(seconds).min(10 * 365 * 24 * 3600)))
 }
 
-fn spoken(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs();
     let units = [(24 * 3600, 'd'), (3600, 'h'), (60, 'm')];
     let unit = units.into_iter().find(|(length, _)| seconds.is_multiple_of(*length));
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn times_are_read_and_spoken() {
         for text in ["90s", "45m", "1h", "7d"] {
-            assert_eq!(spoken(ttl(text).unwrap()), text);
+            assert_eq!(format_duration(ttl(text).unwrap()), text);
         }
         for bad in ["", "h", "1", "1w", "0s", "31d", "-1h", "1ü", "99999999999999999999d", "18446744073709551615d"] {
             assert!(ttl(bad).is_err(), "{bad}");

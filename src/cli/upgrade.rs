@@ -31,7 +31,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Upgrades the cluster to the given files, one per architecture, or to a version from `releases` signed with one of
 /// `keys`.
 pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) -> anyhow::Result<()> {
-    invite::trusted(dir)?;
+    invite::ensure_trusted(dir)?;
     let mut builds = match releases::version_in(to) {
         Some(version) => Builds { known: BTreeMap::new(), download: Some(Download::of(releases, version, keys)?) },
         None => Builds::of_files(to)?,
@@ -52,7 +52,7 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
 async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut SkippedNodes) -> anyhow::Result<()> {
     let mut plan = Vec::new();
     for node in nodes {
-        let Ok((before, _)) = node.ask(&UpgradeRequest::Status).await else {
+        let Ok((before, _)) = node.request(&UpgradeRequest::Status).await else {
             left_out.silent.push(node.name);
             continue;
         };
@@ -74,10 +74,10 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
 async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut SkippedNodes) {
     let reconnected = Instant::now() + RECONNECT_GRACE;
     for node in nodes {
-        let mut answer = node.ask(&UpgradeRequest::Status).await.map(|(standing, _)| standing);
+        let mut answer = node.request(&UpgradeRequest::Status).await.map(|(standing, _)| standing);
         while answer.is_err() && Instant::now() < reconnected {
             sleep(Duration::from_millis(200)).await;
-            answer = node.ask(&UpgradeRequest::Status).await.map(|(standing, _)| standing);
+            answer = node.request(&UpgradeRequest::Status).await.map(|(standing, _)| standing);
         }
         let Ok(before) = answer else {
             left_out.silent.push(node.name);
@@ -123,7 +123,7 @@ struct Binary {
 
 impl Binary {
     fn read(file: PathBuf) -> anyhow::Result<Self> {
-        Ok(Self { offer: Offer { build: Build::of(&file)?, signature: signature::beside(&file)? }, file })
+        Ok(Self { offer: Offer { build: Build::of(&file)?, signature: signature::read_sidecar(&file)? }, file })
     }
 }
 
@@ -168,7 +168,7 @@ impl Node<'_> {
         if before.build == *build && !before.on_trial {
             return Ok(format!("already has this build of {}", before.version.escape_debug()));
         }
-        let (_, mut stream) = self.ask(&UpgradeRequest::Take(offer.clone())).await?;
+        let (_, mut stream) = self.request(&UpgradeRequest::Take(offer.clone())).await?;
         timeout(STEP_TIMEOUT, send(file, &mut stream))
             .await
             .unwrap_or_else(|late| Err(late.into()))
@@ -177,7 +177,7 @@ impl Node<'_> {
         drop(stream);
         let is_well = |now: &UpgradeStatus| now.build == *build && (now.ready || !before.ready);
         self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_well(now) && now.on_trial).await?;
-        self.ask(&UpgradeRequest::Keep).await?;
+        self.request(&UpgradeRequest::Keep).await?;
         let after = self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_well(now) && !now.on_trial).await?;
         Ok(format!("upgraded from {} to {}", before.version.escape_debug(), after.version.escape_debug()))
     }
@@ -186,7 +186,7 @@ impl Node<'_> {
     async fn until(&self, limit: Duration, is_so: impl Fn(&UpgradeStatus) -> bool) -> anyhow::Result<UpgradeStatus> {
         let (end, mut since) = (Instant::now() + limit, None);
         while Instant::now() < end {
-            match self.ask(&UpgradeRequest::Status).await.map(|(standing, _)| standing) {
+            match self.request(&UpgradeRequest::Status).await.map(|(standing, _)| standing) {
                 Ok(UpgradeStatus { failed: Some(why), .. }) => {
                     bail!("it rolled back to its previous build because the new one failed: {}", why.escape_debug())
                 }
@@ -202,7 +202,7 @@ impl Node<'_> {
         bail!("it is not healthy after {} s: check its log", limit.as_secs())
     }
 
-    async fn ask(&self, step: &UpgradeRequest) -> anyhow::Result<(UpgradeStatus, UnixStream)> {
+    async fn request(&self, step: &UpgradeRequest) -> anyhow::Result<(UpgradeStatus, UnixStream)> {
         let asked = async {
             let (_, mut stream) = orders::send(self.dir, &AdminCommand::Upgrade(self.name.clone())).await?;
             wire::write(&mut stream, step).await?;

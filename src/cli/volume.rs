@@ -80,7 +80,7 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
         let (claim, primary) = fetch()?;
         if let Some(of) = known.iter().find(|copy| copy.node == primary && primary != former).and_then(|copy| copy.of) {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
-            if let Err(error) = orders::ask(dir, &AdminCommand::AwaitFence { node: former, volume }) {
+            if let Err(error) = orders::request(dir, &AdminCommand::AwaitFence { node: former, volume }) {
                 eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");
             }
             println!("the volume of {namespace}/{name} is on node {primary} now, as it was at {of}");

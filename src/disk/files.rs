@@ -54,7 +54,7 @@ pub trait Files: Send {
 ///
 /// # Errors
 /// Returns any I/O error other than `NotFound`.
-pub fn remove_if_there(files: &mut (impl Files + ?Sized), name: &str) -> io::Result<()> {
+pub fn remove_if_exists(files: &mut (impl Files + ?Sized), name: &str) -> io::Result<()> {
     match files.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

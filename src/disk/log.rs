@@ -25,7 +25,7 @@
 
 use std::io;
 
-use super::files::{Files, remove_if_there};
+use super::files::{Files, remove_if_exists};
 pub use super::frame::MAX_RECORD_BYTES;
 use super::frame::{self, SegmentScan, SegmentHeader, SEGMENT_MAGIC};
 
@@ -89,13 +89,13 @@ impl<F: Files> Wal<F> {
         }
         unless_read_only(files.sync_dir())?;
         let mut segments = read_segments(&files)?;
-        let dead = take_dead(&mut segments).into_iter().map(segment_name);
+        let dead = take_superseded(&mut segments).into_iter().map(segment_name);
         let drafts = files.list()?.into_iter().filter(|name| name.ends_with(".tmp"));
         for name in dead.chain(drafts) {
             // On a read-only disk the file stays, which is harmless.
             let _ = files.remove(&name);
         }
-        let recovered = gather(&mut segments);
+        let recovered = recover(&mut segments);
         let again = in_doubt(&segments, &recovered);
         let old: Vec<_> = segments.iter().map(|(number, found)| (*number, found.end)).collect();
         let current = old.last().map_or(1, |(number, _)| number + 1);
@@ -123,7 +123,7 @@ impl<F: Files> Wal<F> {
     pub fn append<'a>(&mut self, records: impl IntoIterator<Item = &'a Vec<u8>>) -> io::Result<()> {
         let mut bytes = Vec::new();
         if self.written == 0 {
-            bytes = self.beginning(false);
+            bytes = self.segment_start(false);
         }
         let mut first = self.written == self.durable && self.written > 0;
         if !self.repeated {
@@ -168,7 +168,7 @@ impl<F: Files> Wal<F> {
     pub fn probe(&mut self) -> io::Result<()> {
         const NAME: &str = "probe.tmp";
         let tried = self.files.append(NAME, &[0; PROBE_BYTES]).and_then(|()| self.files.sync(NAME));
-        remove_if_there(&mut self.files, NAME)?;
+        remove_if_exists(&mut self.files, NAME)?;
         tried
     }
 
@@ -186,7 +186,7 @@ impl<F: Files> Wal<F> {
         // Never reuse this number, even if the compaction fails.
         let number = self.current;
         self.current += 1;
-        let mut bytes = self.beginning(true);
+        let mut bytes = self.segment_start(true);
         for record in records {
             frame::write(record.as_ref(), false, &mut bytes);
         }
@@ -194,7 +194,7 @@ impl<F: Files> Wal<F> {
         self.again.clear();
         let dead = std::mem::replace(&mut self.old, vec![(number, bytes.len() as u64)]);
         for (number, _) in dead {
-            remove_if_there(&mut self.files, &segment_name(number))?;
+            remove_if_exists(&mut self.files, &segment_name(number))?;
         }
         self.files.sync_dir()
     }
@@ -202,7 +202,7 @@ impl<F: Files> Wal<F> {
     /// Writes a segment atomically, through a synced temporary file.
     fn replace(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
         let (name, draft) = (segment_name(number), format!("{}.tmp", segment_name(number)));
-        let made = remove_if_there(&mut self.files, &draft)
+        let made = remove_if_exists(&mut self.files, &draft)
             .and_then(|()| self.files.append(&draft, bytes))
             .and_then(|()| self.files.sync(&draft));
         if let Err(error) = made {
@@ -214,7 +214,7 @@ impl<F: Files> Wal<F> {
         self.files.sync_dir()
     }
 
-    fn beginning(&self, whole: bool) -> Vec<u8> {
+    fn segment_start(&self, whole: bool) -> Vec<u8> {
         let before = if whole { Vec::new() } else { self.old.clone() };
         let mut bytes = SEGMENT_MAGIC.to_vec();
         frame::write(&SegmentHeader { whole, before }.to_bytes(), true, &mut bytes);
@@ -237,7 +237,7 @@ impl<F: Files> Wal<F> {
         if self.named {
             return self.next_segment();
         }
-        match remove_if_there(&mut self.files, &segment_name(self.current)) {
+        match remove_if_exists(&mut self.files, &segment_name(self.current)) {
             Ok(()) => (self.written, self.durable) = (0, 0),
             // The file stays, but no later segment header lists it.
             Err(_) => self.begin(self.current + 1),
@@ -261,7 +261,7 @@ fn unless_read_only(synced: io::Result<()>) -> io::Result<()> {
 }
 
 /// Collects the records of all segments, and reports damage, missing data and torn writes.
-fn gather(segments: &mut [(u64, SegmentScan)]) -> Recovered {
+fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     let mut recovered = Recovered::default();
     // Segments that a compaction replaced do not count as missing.
     let whole = segments.first().filter(|(_, found)| found.preface.as_ref().is_some_and(|preface| preface.whole));
@@ -333,8 +333,8 @@ pub fn read_concurrently(files: &(impl Files + ?Sized)) -> io::Result<Recovered>
 
 fn read_all(files: &(impl Files + ?Sized)) -> io::Result<Recovered> {
     let mut segments = read_segments(files)?;
-    take_dead(&mut segments);
-    Ok(gather(&mut segments))
+    take_superseded(&mut segments);
+    Ok(recover(&mut segments))
 }
 
 fn read_segments(files: &(impl Files + ?Sized)) -> io::Result<Vec<(u64, SegmentScan)>> {
@@ -343,7 +343,7 @@ fn read_segments(files: &(impl Files + ?Sized)) -> io::Result<Vec<(u64, SegmentS
 }
 
 /// Removes the segments that a compaction has replaced from `segments`, and returns their numbers.
-fn take_dead(segments: &mut Vec<(u64, SegmentScan)>) -> Vec<u64> {
+fn take_superseded(segments: &mut Vec<(u64, SegmentScan)>) -> Vec<u64> {
     let is_whole = |found: &SegmentScan| found.preface.as_ref().is_some_and(|preface| preface.whole);
     let first = segments.iter().rposition(|(_, found)| is_whole(found)).unwrap_or_default();
     segments.drain(..first).map(|(number, _)| number).collect()

@@ -14,7 +14,7 @@ use minicbor::{Decode, Encode};
 
 use skein_consensus::election::{self, Register, Registers, Stamp};
 
-use super::files::{Files, remove_if_there};
+use super::files::{Files, remove_if_exists};
 use super::identity::{REGISTERS, REGISTERS_COPY, REGISTERS_LOG, REGISTERS_LOG_COPY, Registry};
 use super::sealed::{self, FileError};
 
@@ -93,18 +93,18 @@ impl RegistryWriter {
             }
             _ => {
                 self.durable = registry.clone();
-                begin(files, registry)?
+                write_checkpoint(files, registry)?
             }
         });
         Ok(())
     }
 }
 
-fn begin(files: &mut dyn Files, registry: &Registry) -> Result<Journal, FileError> {
+fn write_checkpoint(files: &mut dyn Files, registry: &Registry) -> Result<Journal, FileError> {
     sealed::write(files, REGISTERS, registry)?;
     sealed::write(files, REGISTERS_COPY, registry)?;
     for name in [REGISTERS_LOG, REGISTERS_LOG_COPY] {
-        remove_if_there(files, name).map_err(|error| FileError::Io { name: name.to_owned(), error })?;
+        remove_if_exists(files, name).map_err(|error| FileError::Io { name: name.to_owned(), error })?;
     }
     let (last, size) = sealed::sum(files, REGISTERS)?.unwrap_or_default();
     Ok(Journal { last, bytes: 0, most: MIN_JOURNAL_LIMIT_BYTES.max(size) })
@@ -155,7 +155,7 @@ fn catch_up(before: &mut Registry, now: &Registry) -> Option<JournalEntry> {
     let mut edits = Vec::with_capacity(changed.len());
     for (key, register) in changed {
         // Each edit refers to the state after those before it, as `read` applies them.
-        edits.push(edit(&key, before_of(base, &key), &register));
+        edits.push(edit(&key, base_value(base, &key), &register));
         base.insert(key, register);
     }
     Some(JournalEntry { edits, known })
@@ -163,7 +163,7 @@ fn catch_up(before: &mut Registry, now: &Registry) -> Option<JournalEntry> {
 
 /// Returns the value that a register's delta is based on: its previous value, or the committed one for a new
 /// uncommitted register.
-fn before_of<'a>(registers: &'a Registers, key: &str) -> &'a [u8] {
+fn base_value<'a>(registers: &'a Registers, key: &str) -> &'a [u8] {
     let settled = || registers.get(election::settled_name(key)?);
     registers.get(key).or_else(settled).map_or(&[][..], |register| &register.value)
 }
@@ -184,7 +184,7 @@ pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry
     let Some(mut registry) = sealed::read::<Registry>(files, name)? else { return Ok(None) };
     let Some((sum, _)) = sealed::sum(files, name)? else { return Ok(None) };
     let journals = [REGISTERS_LOG, REGISTERS_LOG_COPY].map(|name| files.read(name).unwrap_or_default());
-    let saves = journals.iter().map(|journal| saves(journal, sum)).max_by_key(Vec::len).unwrap_or_default();
+    let saves = journals.iter().map(|journal| read_entries(journal, sum)).max_by_key(Vec::len).unwrap_or_default();
     for JournalEntry { edits, known } in saves {
         if let Some(known) = known {
             election::settle(&mut registry.registers, known);
@@ -216,11 +216,11 @@ pub fn fuzz(payloads: &[u8]) -> usize {
     files.append(REGISTERS_LOG, &journal).expect("memory can be written");
     files.append(REGISTERS_LOG_COPY, payloads).expect("memory can be written");
     assert!(matches!(read(&files, REGISTERS), Ok(Some(_))), "a bad journal must not make the checkpoint unreadable");
-    saves(&journal, sum).len()
+    read_entries(&journal, sum).len()
 }
 
 /// Reads the entries of a journal that continues the checkpoint with the checksum `sum`.
-fn saves(journal: &[u8], sum: u32) -> Vec<JournalEntry> {
+fn read_entries(journal: &[u8], sum: u32) -> Vec<JournalEntry> {
     let (mut saves, mut last) = (Vec::new(), sum);
     let Some(mut rest) = journal.strip_prefix(&sum.to_le_bytes()[..]) else { return saves };
     let word = |bytes: &[u8]| u32::from_le_bytes(bytes.try_into().expect("four bytes"));
@@ -237,7 +237,7 @@ fn saves(journal: &[u8], sum: u32) -> Vec<JournalEntry> {
 }
 
 fn apply(registers: &mut Registers, edit: Edit) -> bool {
-    let old = before_of(registers, &edit.key);
+    let old = base_value(registers, &edit.key);
     let (Ok(head), Ok(tail)) = (usize::try_from(edit.head), usize::try_from(edit.tail)) else { return false };
     if head.checked_add(tail).is_none_or(|kept| kept > old.len()) {
         return false;

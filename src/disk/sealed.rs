@@ -6,7 +6,7 @@ use std::io;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::files::{Files, remove_if_there};
+use super::files::{Files, remove_if_exists};
 
 /// The format version, written in the first line.
 const VERSION: u32 = 1;
@@ -94,7 +94,7 @@ fn other_version(line: &[u8], name: &str) -> Option<u32> {
 }
 
 fn replace(files: &mut dyn Files, name: &str, draft: &str, bytes: &[u8]) -> io::Result<()> {
-    remove_if_there(files, draft)?;
+    remove_if_exists(files, draft)?;
     files.append(draft, bytes)?;
     files.sync(draft)?;
     files.rename(draft, name)?;

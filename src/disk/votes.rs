@@ -95,7 +95,7 @@ impl SaveQueue {
 ///
 /// The copy is used only if the vote file is lost, and then its term matters only to a sole voter. So when a new leader
 /// merely restamps the voters, this skips a write that other nodes would wait for.
-fn counts(known: &Voters, new: &Voters) -> bool {
+fn voters_need_saving(known: &Voters, new: &Voters) -> bool {
     let restamped = Voters { term: new.term, ..known.clone() };
     restamped != *new || (new.members.len() == 1 && known != new)
 }
@@ -112,7 +112,7 @@ struct VoteWorker<F, R> {
 
 impl<F: Files, R: FnMut(DiskReport)> VoteWorker<F, R> {
     fn run(mut self) {
-        if self.owed && !self.insist(true, false) {
+        if self.owed && !self.write_with_retry(true, false) {
             return;
         }
         while let Some((id, ballot, registers)) = self.queue.take() {
@@ -121,7 +121,7 @@ impl<F: Files, R: FnMut(DiskReport)> VoteWorker<F, R> {
                 self.vote.ballot = Some(ballot);
             }
             let voters = self.vote.ballot.as_ref().map(|b| b.voters.clone()).unwrap_or_default();
-            let new_voters = counts(&self.registry.voters, &voters);
+            let new_voters = voters_need_saving(&self.registry.voters, &voters);
             let new_registry = registers.is_some() || new_voters;
             if new_voters {
                 self.registry.voters = voters;
@@ -129,7 +129,7 @@ impl<F: Files, R: FnMut(DiskReport)> VoteWorker<F, R> {
             if let Some(registers) = registers {
                 self.registry.registers = registers;
             }
-            if !self.insist(new_vote, new_registry) {
+            if !self.write_with_retry(new_vote, new_registry) {
                 return;
             }
             (self.report)(DiskReport::Saved(id));
@@ -137,7 +137,7 @@ impl<F: Files, R: FnMut(DiskReport)> VoteWorker<F, R> {
     }
 
     /// Retries a write until it succeeds. Returns `false` if the agent shuts down first.
-    fn insist(&mut self, vote: bool, registry: bool) -> bool {
+    fn write_with_retry(&mut self, vote: bool, registry: bool) -> bool {
         let mut last_error = None;
         loop {
             match self.write(vote, registry) {

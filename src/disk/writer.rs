@@ -168,7 +168,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
     pub(super) fn take(&mut self, job: WalJob) {
         match job {
             WalJob::Append { id, records, urgent } => {
-                self.keep(records);
+                self.buffer(records);
                 self.last = Some(id);
                 let due = Instant::now() + if urgent { Duration::ZERO } else { MAX_SYNC_DELAY };
                 self.due = Some(self.due.map_or(due, |d| d.min(due)));
@@ -178,7 +178,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
     }
 
     /// Buffers records until they are durable. While the disk is failing, buffers at most [`MAX_BACKLOG_BYTES`].
-    fn keep(&mut self, records: Vec<Vec<u8>>) {
+    fn buffer(&mut self, records: Vec<Vec<u8>>) {
         if self.forgotten {
             return;
         }
@@ -186,18 +186,18 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         self.unsynced.extend(records);
         if self.last_error.is_some() && self.bytes > MAX_BACKLOG_BYTES {
             self.forgotten = true;
-            self.forget();
+            self.clear_buffer();
         }
     }
 
-    fn forget(&mut self) {
+    fn clear_buffer(&mut self) {
         self.unsynced = Vec::new();
         (self.appended, self.bytes) = (0, 0);
     }
 
     /// Makes the next sync or retry due immediately.
     #[cfg(test)]
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn make_due(&mut self) {
         self.due = self.last.map(|_| Instant::now());
     }
 
@@ -249,7 +249,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
             return Ok(());
         }
         self.log.sync()?;
-        self.forget();
+        self.clear_buffer();
         self.due = None;
         if let Some(id) = self.last.take() {
             (self.report)(DiskReport::Persisted(id));
@@ -338,12 +338,12 @@ mod tests {
             assert!(state.bytes <= MAX_BACKLOG_BYTES + (1 << 20) && state.unsynced.len() <= 17, "{} bytes", state.bytes);
         }
         assert!(matches!(seen.try_recv(), Ok(DiskReport::Failed(WriterKind::Log, _))));
-        state.hurry();
+        state.make_due();
         state.flush();
         assert!(seen.try_recv().is_err(), "reported once, and no compaction is requested while the disk is full");
         // The probe succeeds, but the compaction then fails.
         files.repair();
-        state.hurry();
+        state.make_due();
         state.flush();
         assert_eq!(seen.try_recv(), Ok(DiskReport::CompactionNeeded));
         let alive = || WalJob::Compact(vec![b"all".as_slice().into(), b"alive".as_slice().into()]);
@@ -352,7 +352,7 @@ mod tests {
         state.flush();
         assert!(seen.try_recv().is_err(), "nothing is durable: {:?}", records(&files));
         files.repair();
-        state.hurry();
+        state.make_due();
         state.flush();
         assert_eq!(seen.try_recv(), Ok(DiskReport::CompactionNeeded), "requested again");
         state.take(alive());

@@ -20,7 +20,7 @@ pub const REQUEST_QUEUE_LEN: usize = 256;
 
 /// The same for orders.
 const ORDER_QUEUE_LEN: usize = 16;
-/// How long [`Handle::until`] looks away after a change that was not the one waited for.
+/// How long [`Handle::wait_until`] looks away after a change that was not the one waited for.
 const RECHECK_DELAY: Duration = Duration::from_millis(20);
 
 /// What answers a request.
@@ -114,7 +114,7 @@ impl Handle {
 
     /// Waits for a snapshot of which something holds; `None` when the node's loop has ended. For tasks that wait for what is rare: a
     /// busy node shows thousands of snapshots a second, and waking every task for each costs more than making them.
-    pub async fn until(&self, mut holds: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
+    pub async fn wait_until(&self, mut holds: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
         let (mut views, mut was_woken) = (self.snapshots(), false);
         loop {
             if let Some(view) = Some(views.borrow_and_update().clone()).filter(&mut holds) {
@@ -151,11 +151,11 @@ impl Handle {
     pub async fn order(&self, order: Order) -> OrderResult {
         let (done_in, done) = oneshot::channel();
         self.orders.send((order, done_in)).await.ok();
-        done.await.unwrap_or_else(|_| Err(Declined::for_now("the agent is shutting down")))
+        done.await.unwrap_or_else(|_| Err(Declined::transient("the agent is shutting down")))
     }
 
     /// Does so without waiting. What finds no room is dropped.
-    pub fn suggest(&self, order: Order) {
+    pub fn try_order(&self, order: Order) {
         self.orders.try_send((order, oneshot::channel().0)).ok();
     }
 
@@ -169,7 +169,7 @@ impl Handle {
     /// # Errors
     /// [`Rejected`] says why not; [`Rejected::Stale`] means that reading again and retrying may succeed.
     pub async fn commit(&self, change: Change, dry_run: bool) -> Answer {
-        self.ask(Request { change, dry_run, user: None }).await
+        self.request(Request { change, dry_run, user: None }).await
     }
 
     /// Makes a change that `user` asks for, whose name goes into the object's history.
@@ -177,7 +177,7 @@ impl Handle {
     /// # Errors
     /// As [`Handle::commit`].
     pub async fn commit_for(&self, user: &str, change: Change, dry_run: bool) -> Answer {
-        self.ask(Request { change, dry_run, user: Some(user.to_owned()) }).await
+        self.request(Request { change, dry_run, user: Some(user.to_owned()) }).await
     }
 
     /// Tells users something in an Event. What finds no room is dropped.
@@ -191,7 +191,7 @@ impl Handle {
     }
 
     /// Tells users in an Event of a call that a worker may not make.
-    pub fn note_overstep(&self, worker: NodeId, what: &'static str) {
+    pub fn report_forbidden_call(&self, worker: NodeId, what: &'static str) {
         self.notes.try_send(Input::CallDenied { worker, what }).ok();
     }
 
@@ -206,7 +206,7 @@ impl Handle {
         answer.await.map_err(|error| stopping(error.to_string()))?
     }
 
-    async fn ask(&self, request: Request) -> Answer {
+    async fn request(&self, request: Request) -> Answer {
         let stopping = || Rejected::Unavailable { message: "the agent is shutting down".into() };
         let (answer_in, answer) = oneshot::channel();
         self.requests.send((request, answer_in)).await.map_err(|_| stopping())?;
@@ -224,7 +224,7 @@ mod tests {
     async fn who_waits_for_something_rare_sees_it_and_not_every_snapshot_before() {
         let (handle, door) = channel(Snapshot::default());
         let mut checks = 0;
-        let waiting = handle.until(|view| {
+        let waiting = handle.wait_until(|view| {
             checks += 1;
             view.revision() == Revision(1_000)
         });
@@ -237,6 +237,6 @@ mod tests {
         assert!(tokio::join!(waiting, showing).0.is_some());
         assert!(checks < 100, "{checks} looks");
         drop(door);
-        assert!(handle.until(|_| false).await.is_none());
+        assert!(handle.wait_until(|_| false).await.is_none());
     }
 }

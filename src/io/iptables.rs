@@ -6,8 +6,8 @@ use tokio::process::Command;
 ///
 /// # Errors
 /// Returns a [`FirewallError`] if iptables fails.
-pub async fn let_through(link: &str) -> Result<(), FirewallError> {
-    let [out, back] = passage(link);
+pub async fn allow_forwarding(link: &str) -> Result<(), FirewallError> {
+    let [out, back] = forward_rules(link);
     match out.ensure().await.and(back.ensure().await) {
         // Docker 29 and later can run without iptables, and then drops nothing.
         Err(FirewallError::Missing(error)) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -15,21 +15,21 @@ pub async fn let_through(link: &str) -> Result<(), FirewallError> {
     }
 }
 
-/// Returns whether iptables reports that the rule of [`let_through`] is gone.
-pub async fn is_passage_missing(link: &str) -> bool {
-    passage(link)[0].iptables("-C").await.is_ok_and(|found| !found.status.success())
+/// Returns whether iptables reports that the rule of [`allow_forwarding`] is gone.
+pub async fn is_forward_rule_missing(link: &str) -> bool {
+    forward_rules(link)[0].iptables("-C").await.is_ok_and(|found| !found.status.success())
 }
 
 /// Undoes [`allow_forwarding`].
 ///
 /// # Errors
 /// Returns [`FirewallError::Missing`] if iptables cannot be run.
-pub async fn shut_out(link: &str) -> Result<(), FirewallError> {
-    let [out, back] = passage(link);
+pub async fn revoke_forwarding(link: &str) -> Result<(), FirewallError> {
+    let [out, back] = forward_rules(link);
     out.remove().await.and(back.remove().await)
 }
 
-fn passage(link: &str) -> [Rule; 2] {
+fn forward_rules(link: &str) -> [Rule; 2] {
     ["-o", "-i"].map(|way| Rule::new("filter", "FORWARD", &format!("{way} {link} -j ACCEPT")))
 }
 

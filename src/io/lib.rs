@@ -12,7 +12,7 @@ mod usage;
 
 pub use call::{Call, Calls, Duplex, VolumeOp, Stream};
 pub use logs::{LogOptions, LogStream, Logs};
-pub use session::{SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Sessions, Streams, SessionChannel, talk};
+pub use session::{SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Sessions, Streams, SessionChannel, session_pair};
 pub use usage::{ResourceUsage, ContainerUsage, Meters, Usage};
 
 /// Access to the logs, sessions and resource usage of containers on any node.

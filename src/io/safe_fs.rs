@@ -19,7 +19,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
 /// Opens a directory by a host path that no pod can modify.
-pub fn enter(dir: &Path) -> io::Result<Dir> {
+pub fn open_root(dir: &Path) -> io::Result<Dir> {
     Dir::open_ambient_dir(dir, ambient_authority())
 }
 
@@ -35,41 +35,41 @@ pub fn create_and_open(dir: &Path) -> io::Result<fs::File> {
 
 /// Opens a path beneath `root` with `O_PATH`, for inspecting or mounting. Unlike a normal open, this has no effect on a
 /// device or pipe.
-pub fn find(root: &Dir, path: &Path) -> io::Result<File> {
+pub fn open_path(root: &Dir, path: &Path) -> io::Result<File> {
     root.open_with(path, OpenOptions::new().read(true).custom_flags(OFlag::O_PATH.bits()))
 }
 
 /// Like [`open_path`], but does not follow a symlink in the last component.
-pub fn find_itself(root: &Dir, path: &Path) -> io::Result<fs::File> {
+pub fn open_path_nofollow(root: &Dir, path: &Path) -> io::Result<fs::File> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
     Ok(root.open_with(path, OpenOptions::new().read(true).custom_flags(flags.bits()))?.into_std())
 }
 
 /// Recursively gives a group ownership and read-write access, as `fsGroup` requires. The root directory is changed
 /// last, so that with `trusts_root` a matching root proves that the rest is done.
-pub fn give_to_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
+pub fn apply_fs_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
     let bits = |found: &fs::Metadata| found.mode() | if found.is_dir() { 0o2770 } else { 0o660 };
     let is_given = |found: &fs::Metadata| found.is_symlink() || found.gid() == group && found.mode() == bits(found);
     if trusts_root && is_given(&fs::metadata(dir)?) {
         return Ok(());
     }
-    let root = enter(dir)?;
+    let root = open_root(dir)?;
     let give = |path: &Path| {
-        let opened = find_itself(&root, &Path::new(".").join(path.strip_prefix(dir).unwrap_or(path)))?;
+        let opened = open_path_nofollow(&root, &Path::new(".").join(path.strip_prefix(dir).unwrap_or(path)))?;
         let found = opened.metadata()?;
         if !is_given(&found) {
-            chown(itself(&opened), None, Some(group))?;
-            fs::set_permissions(itself(&opened), fs::Permissions::from_mode(bits(&found)))?;
+            chown(fd_path(&opened), None, Some(group))?;
+            fs::set_permissions(fd_path(&opened), fs::Permissions::from_mode(bits(&found)))?;
         }
         io::Result::Ok(())
     };
     let mut all = walkdir::WalkDir::new(dir).contents_first(true).into_iter();
     // Another pod may be deleting files concurrently.
-    all.try_for_each(|entry| unless_gone(entry.map_err(io::Error::from).and_then(|entry| give(entry.path()))).map(drop))
+    all.try_for_each(|entry| ignore_not_found(entry.map_err(io::Error::from).and_then(|entry| give(entry.path()))).map(drop))
 }
 
 /// Converts a `NotFound` error into `Ok(None)`.
-pub fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
@@ -83,7 +83,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Returns the `/proc/self/fd` path of an open file, which stays valid whatever happens to its name.
-pub fn itself(opened: &impl AsFd) -> PathBuf {
+pub fn fd_path(opened: &impl AsFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", opened.as_fd().as_raw_fd()))
 }
 
@@ -93,7 +93,7 @@ pub fn create_dirs(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Result
     for part in path.components() {
         dir.push(part);
         match root.create_dir(&dir) {
-            Ok(()) => finish(&itself(&root.open_dir(&dir)?))?,
+            Ok(()) => finish(&fd_path(&root.open_dir(&dir)?))?,
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }
@@ -109,9 +109,9 @@ pub fn create_dirs(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Result
 pub fn delete(path: &Path, heap: &Path) -> io::Result<()> {
     // On an NFS export, other clients can replace the trash directory with a symlink.
     let moved = create_and_open(heap).and_then(|opened| {
-        let target = itself(&opened).join("0");
+        let target = fd_path(&opened).join("0");
         delete_in_place(&target)?;
-        unless_gone(fs::rename(path, target))
+        ignore_not_found(fs::rename(path, target))
     });
     match moved {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
@@ -139,7 +139,7 @@ fn delete_in_place(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(ErrorKind::InvalidInput.into());
     };
-    let Some(mut current) = unless_gone(fs::File::open(parent))? else { return Ok(()) };
+    let Some(mut current) = ignore_not_found(fs::File::open(parent))? else { return Ok(()) };
     let id = |directory: &fs::File| directory.metadata().map(|found| (found.dev(), found.ino()));
     let open = |directory: &fs::File, name: &OsStr| {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -169,7 +169,7 @@ fn delete_in_place(path: &Path) -> io::Result<()> {
 /// Removes the files and empty directories in `directory`, and returns the names of the rest.
 fn remove_entries(directory: &fs::File) -> io::Result<Vec<OsString>> {
     let (mut rest, mut is_empty) = (Vec::new(), true);
-    for entry in fs::read_dir(itself(directory))? {
+    for entry in fs::read_dir(fd_path(directory))? {
         let name = entry?.file_name();
         is_empty = false;
         if !remove_entry(directory, &name)? {
@@ -205,7 +205,7 @@ mod tests {
         fs::create_dir_all(&other).unwrap();
         fs::write(other.join("precious"), "x").unwrap();
         fs::create_dir(&tree).unwrap();
-        let mut deepest = enter(&tree).unwrap();
+        let mut deepest = open_root(&tree).unwrap();
         for _ in 0..1_000 {
             deepest.create_dir("d").unwrap();
             deepest = deepest.open_dir("d").unwrap();

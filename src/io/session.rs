@@ -16,7 +16,7 @@ pub trait Sessions: Send + Sync {
     ///
     /// # Errors
     /// One sentence: the container does not run there, nobody listens at the port, the node or its runtime does not answer.
-    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>>;
+    fn start_session(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>>;
 }
 
 /// With what somebody wants to talk.
@@ -98,7 +98,7 @@ pub struct SessionChannel {
 }
 
 /// Makes the two sides of a session.
-pub fn talk() -> (SessionChannel, SessionChannel) {
+pub fn session_pair() -> (SessionChannel, SessionChannel) {
     let (one, other) = (mpsc::channel(QUEUE_LEN), mpsc::channel(QUEUE_LEN));
     (SessionChannel { say: one.0, hear: other.1 }, SessionChannel { say: other.0, hear: one.1 })
 }

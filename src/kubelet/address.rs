@@ -24,12 +24,12 @@ impl Addresses {
 
     /// Allocates an address for `pod`; `None` if the range is exhausted. The search starts after the last allocated
     /// address, which delays reuse: peers may still have a freed address in their caches.
-    pub fn give(&mut self, pod: Uid) -> Option<Ipv4Addr> {
+    pub fn allocate(&mut self, pod: Uid) -> Option<Ipv4Addr> {
         let (first, past) = self.bounds();
         let from = if (first..past).contains(&(self.last + 1)) { self.last + 1 } else { first };
         let free =
             (from..past).chain(first..from.min(past)).map(Ipv4Addr::from).find(|a| !self.held.contains_key(a))?;
-        self.hold(free, pod);
+        self.reserve(free, pod);
         Some(free)
     }
 
@@ -48,7 +48,7 @@ impl Addresses {
     }
 
     /// Marks `address` as used by `pod`, also if an earlier agent allocated it.
-    pub fn hold(&mut self, address: Ipv4Addr, pod: Uid) {
+    pub fn reserve(&mut self, address: Ipv4Addr, pod: Uid) {
         self.held.insert(address, pod);
         if self.range.contains(&address) {
             self.last = address.into();
@@ -76,31 +76,31 @@ mod tests {
     #[test]
     fn a_small_range_gives_each_address_once_and_spares_the_special_ones() {
         let mut addresses = range("10.0.0.0/29");
-        let given: Vec<String> = (0..6).filter_map(|n| addresses.give(pod(n))).map(|a| a.to_string()).collect();
+        let given: Vec<String> = (0..6).filter_map(|n| addresses.allocate(pod(n))).map(|a| a.to_string()).collect();
         assert_eq!(given, ["10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6"]);
     }
 
     #[test]
     fn a_freed_address_rests_until_the_others_were_given() {
         let mut addresses = range("10.0.0.0/29");
-        let first = addresses.give(pod(1)).unwrap();
+        let first = addresses.allocate(pod(1)).unwrap();
         addresses.release(pod(1));
         for n in 2..6 {
-            assert_ne!(addresses.give(pod(n)), Some(first));
+            assert_ne!(addresses.allocate(pod(n)), Some(first));
         }
-        assert_eq!(addresses.give(pod(6)), Some(first));
+        assert_eq!(addresses.allocate(pod(6)), Some(first));
     }
 
     #[test]
     fn an_adopted_address_is_not_given_again() {
         let mut addresses = range("10.0.0.0/24");
-        addresses.hold("10.0.0.3".parse().unwrap(), pod(9));
+        addresses.reserve("10.0.0.3".parse().unwrap(), pod(9));
         for n in 0..252 {
-            let given = addresses.give(pod(n));
+            let given = addresses.allocate(pod(n));
             assert_ne!(given, Some("10.0.0.3".parse().unwrap()));
             assert_eq!(given.is_some(), n < 252, "252 are left");
         }
-        assert_eq!(addresses.give(pod(253)), None);
+        assert_eq!(addresses.allocate(pod(253)), None);
         assert_eq!(addresses.shortage().as_deref(), Some("no free address in 10.0.0.0/24: 253 pods have one"));
         addresses.release(pod(9));
         assert_eq!(addresses.shortage(), None);
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_range_without_room_gives_nothing() {
-        assert_eq!(range("10.0.0.0/31").give(pod(1)), None);
-        assert_eq!(range("10.0.0.0/30").give(pod(1)), Some("10.0.0.2".parse().unwrap()));
+        assert_eq!(range("10.0.0.0/31").allocate(pod(1)), None);
+        assert_eq!(range("10.0.0.0/30").allocate(pod(1)), Some("10.0.0.2".parse().unwrap()));
     }
 }

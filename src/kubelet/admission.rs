@@ -34,7 +34,7 @@ pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, 
     let usage = usage_of(workers.values());
     let misfit = fit::misfits(pod, &node, &usage).into_iter().next()?;
     let requested = pod.spec.as_ref().map(fit::requests).unwrap_or_default();
-    Some(worded(&misfit, &requested, &usage, &allocatable))
+    Some(to_refusal(&misfit, &requested, &usage, &allocatable))
 }
 
 /// Checks a running pod's resize. Returns `Infeasible` if it can never fit, `Deferred` if it does not fit beside the
@@ -47,14 +47,14 @@ pub(super) fn resize_refusal(capacity: Capacity, workers: &BTreeMap<Uid, Worker>
         [("cpu", i64::from(capacity.cpus) * 1_000), ("memory", i64::try_from(capacity.memory).unwrap_or(i64::MAX))];
     let refusals = all.into_iter().filter_map(|(name, all)| {
         let [asked, has, used] =
-            [&asked, &has, &others].map(|of| shown(name, of.get(name).copied().unwrap_or_default()));
+            [&asked, &has, &others].map(|of| upstream_units(name, of.get(name).copied().unwrap_or_default()));
         if asked > all {
             return Some((
                 "Infeasible",
                 format!("Node didn't have enough capacity: {name}, requested: {asked}, capacity: {all}"),
             ));
         }
-        (asked > has && asked > all - used).then(|| ("Deferred", short(name, asked, used, all).1))
+        (asked > has && asked > all - used).then(|| ("Deferred", insufficient(name, asked, used, all).1))
     });
     refusals.max_by_key(|(reason, _)| *reason == "Infeasible")
 }
@@ -71,15 +71,15 @@ fn ready() -> NodeCondition {
     NodeCondition { status: "True".into(), type_: "Ready".into(), ..NodeCondition::default() }
 }
 
-fn worded(misfit: &Misfit, requested: &Resources, usage: &Usage, allocatable: &Resources) -> Refusal {
+fn to_refusal(misfit: &Misfit, requested: &Resources, usage: &Usage, allocatable: &Resources) -> Refusal {
     let predicate = match misfit {
         Misfit::Insufficient(name) => {
-            let of = |amounts: &Resources| shown(name, amounts.get(name).copied().unwrap_or(Quantity::ZERO));
-            return short(name, of(requested), of(&usage.requested), of(allocatable));
+            let of = |amounts: &Resources| upstream_units(name, amounts.get(name).copied().unwrap_or(Quantity::ZERO));
+            return insufficient(name, of(requested), of(&usage.requested), of(allocatable));
         }
         Misfit::TooManyPods => {
             let used = i64::try_from(usage.pods).unwrap_or(i64::MAX);
-            return short("pods", 1, used, allocatable.get("pods").map_or(0, |q| q.value()));
+            return insufficient("pods", 1, used, allocatable.get("pods").map_or(0, |q| q.value()));
         }
         Misfit::HostPorts => "NodePorts",
         Misfit::Affinity => "NodeAffinity",
@@ -89,7 +89,7 @@ fn worded(misfit: &Misfit, requested: &Resources, usage: &Usage, allocatable: &R
     (predicate, format!("Predicate {predicate} failed: {misfit}"))
 }
 
-fn short(resource: &str, requested: i64, used: i64, capacity: i64) -> Refusal {
+fn insufficient(resource: &str, requested: i64, used: i64, capacity: i64) -> Refusal {
     let numbers = format!("requested: {requested}, used: {used}, capacity: {capacity}");
     let reason = match resource {
         "cpu" => "OutOfcpu",
@@ -102,6 +102,6 @@ fn short(resource: &str, requested: i64, used: i64, capacity: i64) -> Refusal {
 }
 
 /// Converts an amount to upstream's unit: millicores for CPU, whole units otherwise.
-fn shown(resource: &str, amount: Quantity) -> i64 {
+fn upstream_units(resource: &str, amount: Quantity) -> i64 {
     if resource == "cpu" { amount.milli_value() } else { amount.value() }
 }

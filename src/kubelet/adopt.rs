@@ -17,23 +17,23 @@ impl Worker {
         self.touched |= listed.is_some();
         self.sandboxed |= listed.is_some_and(|l| l.sandboxed);
         let here = listed.is_some_and(|l| l.sandbox.is_some());
-        self.take_sandbox(cx, listed.and_then(|l| l.sandbox.as_ref()));
+        self.set_sandbox(cx, listed.and_then(|l| l.sandbox.as_ref()));
         let containers: &[ListedContainer] = listed.map_or(&[], |l| &l.containers);
         for slot in &mut self.slots {
             let own: Vec<&ListedContainer> = containers.iter().filter(|c| c.name == slot.container.name).collect();
             slot.adopt(&own, here, cx.now);
             if let Some(run) = slot.running_mut() {
-                run.probes.forget_asked();
+                run.probes.cancel_all();
             }
         }
         if let Some(seed) = self.seed.take() {
-            self.recall(cx, &seed);
+            self.restore(cx, &seed);
             self.check_resize();
         }
     }
 
     /// Restores, once, the state that only an earlier agent's pod status records.
-    fn recall(&mut self, cx: &Context<'_>, seed: &PodStatus) {
+    fn restore(&mut self, cx: &Context<'_>, seed: &PodStatus) {
         self.start_time = seed.start_time.as_ref().map(Wall::of);
         self.shown_address = seed.pod_ip.as_deref().and_then(|ip| ip.parse().ok());
         // The pod may have files on disk even if nothing is running.
@@ -41,13 +41,13 @@ impl Worker {
         let lists = [&seed.container_statuses, &seed.init_container_statuses, &seed.ephemeral_container_statuses];
         for status in lists.into_iter().flatten().flatten() {
             if let Some(slot) = self.slot_mut(&status.name) {
-                recall_slot(slot, status, cx.now);
+                restore_slot(slot, status, cx.now);
             }
         }
     }
 }
 
-fn recall_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
+fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
     let shown = status.container_id.as_deref().unwrap_or_default();
     let id = slot::raw_id(shown).to_owned();
     let attempt = u32::try_from(status.restart_count).unwrap_or_default();
@@ -90,7 +90,7 @@ fn has_ended(status: &ContainerStatus) -> bool {
 }
 
 fn lost_run(slot: &ContainerSlot, status: &ContainerStatus, id: String, attempt: u32, now: Now) -> Run {
-    let state = ended_as(status);
+    let state = terminated_state(status);
     let at = state.finished_at.as_ref().map_or(now.mono, |t| mono_of(Wall::of(t), now));
     Run {
         id,
@@ -102,7 +102,7 @@ fn lost_run(slot: &ContainerSlot, status: &ContainerStatus, id: String, attempt:
 }
 
 /// Returns the terminated state of a run that is known only from its status.
-fn ended_as(status: &ContainerStatus) -> ContainerStateTerminated {
+fn terminated_state(status: &ContainerStatus) -> ContainerStateTerminated {
     let of = |state: &Option<ContainerState>| state.as_ref().and_then(|s| s.terminated.clone());
     let known = of(&status.state).or_else(|| {
         let waiting = status.state.as_ref().is_some_and(|s| s.waiting.is_some());

@@ -11,7 +11,7 @@ use skein_object::NoteType::{Normal, Warning};
 use super::action::{ContainerSpec, SandboxSpec, PodStep, VolumeSource, VolumeSpec};
 use super::lasting;
 use super::launch::container_spec;
-use super::logins::logins;
+use super::logins::credentials;
 use super::pod::{Context, PendingStep, Worker};
 use super::restart::Policy;
 use super::sandbox::sandbox_spec;
@@ -25,7 +25,7 @@ pub(super) type NextStep = Option<(PendingStep, PodStep)>;
 
 impl Worker {
     /// Fails the pod if it has exceeded `activeDeadlineSeconds`.
-    pub fn judge(&mut self, cx: &mut Context<'_>) {
+    pub fn check_active_deadline(&mut self, cx: &mut Context<'_>) {
         let start = *self.start_time.get_or_insert(cx.now.wall);
         let Some(secs) = self.spec().and_then(|s| s.active_deadline_seconds) else { return };
         if self.over || self.verdict.is_some() || self.has_ended(cx.now) {
@@ -45,8 +45,8 @@ impl Worker {
         let pod = Arc::clone(self.object.as_ref()?);
         let spec = pod.spec.as_ref()?;
         if self.over || self.halted || self.verdict.is_some() || self.has_ended(cx.now) {
-            self.condemn_all(cx.now.mono + self.grace(), RestartMode::ByPolicy);
-            return self.kill_next(cx).or_else(|| self.tidy()).or_else(|| self.end_sandbox());
+            self.schedule_kill_all(cx.now.mono + self.grace(), RestartMode::ByPolicy);
+            return self.kill_next(cx).or_else(|| self.remove_garbage()).or_else(|| self.remove_sandbox());
         }
         if !self.may_run(cx.now) {
             return self.wait_for_lease(cx);
@@ -56,15 +56,15 @@ impl Worker {
         }
         if self.sandbox.is_none() {
             // Any container that is still running is attached to a dead sandbox's network.
-            self.condemn_all(cx.now.mono + self.grace(), self.paced());
-            return self.kill_next(cx).or_else(|| self.make_sandbox(cx, &pod, spec));
+            self.schedule_kill_all(cx.now.mono + self.grace(), self.restart_mode());
+            return self.kill_next(cx).or_else(|| self.create_sandbox(cx, &pod, spec));
         }
-        self.condemn_changed(cx);
+        self.schedule_kill_changed(cx);
         self.kill_next(cx)
             .or_else(|| self.resize_next(cx, spec))
             .or_else(|| self.rewrite_volumes(cx, &pod))
             .or_else(|| self.start_next(cx, &pod, spec))
-            .or_else(|| self.tidy())
+            .or_else(|| self.remove_garbage())
     }
 
     /// Returns whether the pod has finished: all containers have exited, or an init container has failed, and none of
@@ -94,12 +94,12 @@ impl Worker {
 
     /// Returns the restart mode for a container that the kubelet kills: restart with backoff, unless the policy is
     /// `Never`.
-    pub fn paced(&self) -> RestartMode {
+    pub fn restart_mode(&self) -> RestartMode {
         if self.policy() == Policy::Never { RestartMode::ByPolicy } else { RestartMode::WithBackoff }
     }
 
     /// Marks all running containers to be killed. Returns whether any was newly marked.
-    pub(super) fn condemn_all(&mut self, deadline: Mono, revive: RestartMode) -> bool {
+    pub(super) fn schedule_kill_all(&mut self, deadline: Mono, revive: RestartMode) -> bool {
         let mut any = false;
         for slot in &mut self.slots {
             if slot.running().is_some() && slot.kill.is_none() {
@@ -110,7 +110,7 @@ impl Worker {
         any
     }
 
-    fn condemn_changed(&mut self, cx: &mut Context<'_>) {
+    fn schedule_kill_changed(&mut self, cx: &mut Context<'_>) {
         let deadline = cx.now.mono + self.grace();
         for i in 0..self.slots.len() {
             let slot = &mut self.slots[i];
@@ -145,7 +145,7 @@ impl Worker {
 
     /// Removes everything but the containers. Waits until the terminal phase is published, because the address may be
     /// reused afterwards.
-    fn end_sandbox(&self) -> NextStep {
+    fn remove_sandbox(&self) -> NextStep {
         let runs = self.slots.iter().any(|s| s.running().is_some());
         if self.over && self.evicted && !self.halted && self.touched && !runs {
             // Remove an evicted pod's containers too, to reclaim their disk space.
@@ -154,20 +154,20 @@ impl Worker {
         (self.over && self.sandboxed && !runs).then_some((PendingStep::RemoveSandbox, PodStep::RemoveSandbox))
     }
 
-    fn make_sandbox(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> NextStep {
+    fn create_sandbox(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> NextStep {
         if let Some(at) = self.sandbox_retry.pending(cx.now.mono) {
             self.wake(at);
             return None;
         }
-        let lasting = self.find_lasting(cx, pod)?;
+        let lasting = self.find_persistent(cx, pod)?;
         let volumes = self.resolve_volumes(cx, pod)?;
         if !self.host_network() && self.address.is_none() {
-            self.address = cx.addresses.give(self.pod.uid);
+            self.address = cx.addresses.allocate(self.pod.uid);
             if self.address.is_none() {
                 let message = format!("Failed to create pod sandbox: no free address in {}", cx.config.pod_range);
                 self.note(cx, Warning, "FailedCreatePodSandBox", message);
                 self.sandbox_retry.fail(cx.now.mono);
-                return self.make_sandbox(cx, pod, spec);
+                return self.create_sandbox(cx, pod, spec);
             }
         }
         self.volumes.written = Some(volumes.clone());
@@ -178,7 +178,7 @@ impl Worker {
 
     /// Resolves the pod's persistent volumes. `FailedMount` is emitted only from the second try, since a new claim
     /// takes a moment to bind.
-    fn find_lasting(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
+    fn find_persistent(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
         if self.volumes.are_taken {
             self.wake(cx.now.mono + Duration::from_millis(100));
             return None;
@@ -198,7 +198,7 @@ impl Worker {
     /// Resolves the pod's volumes. A missing source emits an Event and is retried after a backoff, or as soon as it
     /// appears.
     fn resolve_volumes(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
-        let subject = self.subject(cx, pod);
+        let subject = self.downward_api(cx, pod);
         let (issuer, node) = (cx.config.issuer.as_ref(), cx.config.node.as_str());
         let mut mint = TokenMinter { issuer, node, now: cx.now, tokens: &mut self.volumes.tokens };
         match volumes(cx.view, &subject, &mut mint) {
@@ -291,12 +291,12 @@ impl Worker {
             return Some((PendingStep::RemoveContainer { id: id.clone() }, PodStep::RemoveContainer { id: id.clone() }));
         }
         if !slot.puller.is_ready() {
-            return self.fetch(cx, i, pod);
+            return self.pull_image(cx, i, pod);
         }
         let (name, attempt) = (slot.name().to_owned(), slot.next_attempt());
         let user = slot.puller.user();
-        let built = self.processes(pod, slot).and_then(|processes| {
-            let built = container_spec(cx.view, &self.subject(cx, pod), spec, &slot.container, attempt, user)?;
+        let built = self.pid_namespace_target(pod, slot).and_then(|processes| {
+            let built = container_spec(cx.view, &self.downward_api(cx, pod), spec, &slot.container, attempt, user)?;
             Ok(ContainerSpec { held: self.slot.is_some(), processes, devices: slot.devices.clone(), ..built })
         });
         match built {
@@ -319,7 +319,7 @@ impl Worker {
         }
     }
 
-    fn fetch(&mut self, cx: &mut Context<'_>, i: usize, pod: &Pod) -> NextStep {
+    fn pull_image(&mut self, cx: &mut Context<'_>, i: usize, pod: &Pod) -> NextStep {
         let slot = &mut self.slots[i];
         let name = slot.name().to_owned();
         if let Some(at) = slot.puller.pending(cx.now.mono) {
@@ -332,7 +332,7 @@ impl Worker {
             }
             return None;
         }
-        let (logins, missing) = logins(cx.view, pod, slot.container.image.as_deref().unwrap_or_default());
+        let (logins, missing) = credentials(cx.view, pod, slot.container.image.as_deref().unwrap_or_default());
         let step = slot.puller.step(&slot.container, logins, cx.now.mono)?;
         let PodStep::PullImage { image, never, .. } = &step else { return None };
         let image = image.clone();
@@ -367,7 +367,7 @@ impl Worker {
         format!("{}_{}({})", self.pod.name, self.pod.namespace, self.pod.uid)
     }
 
-    fn tidy(&self) -> NextStep {
+    fn remove_garbage(&self) -> NextStep {
         let id = self.slots.iter().find_map(|s| s.garbage.first().or(s.blockers.first()))?.clone();
         Some((PendingStep::RemoveContainer { id: id.clone() }, PodStep::RemoveContainer { id }))
     }

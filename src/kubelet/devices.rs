@@ -63,7 +63,7 @@ impl fmt::Display for Device {
 }
 
 /// Counts the devices of each resource.
-pub(super) fn counted(devices: &[Device]) -> BTreeMap<&str, usize> {
+pub(super) fn count_by_resource(devices: &[Device]) -> BTreeMap<&str, usize> {
     let mut counts = BTreeMap::new();
     devices.iter().for_each(|device| *counts.entry(&*device.resource).or_default() += 1);
     counts
@@ -71,7 +71,7 @@ pub(super) fn counted(devices: &[Device]) -> BTreeMap<&str, usize> {
 
 /// Assigns each container of `pod` the devices it still needs, out of `all` host devices. Returns a rejection if too
 /// few are free.
-pub(super) fn hand_out(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: Uid) -> Option<Refusal> {
+pub(super) fn assign(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: Uid) -> Option<Refusal> {
     let mut free = all.to_vec();
     for worker in workers.values().filter(|worker| worker.pod.uid != pod && !worker.is_inactive()) {
         free = without(free, &held(&worker.slots));
@@ -84,9 +84,9 @@ pub(super) fn hand_out(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod:
         if slots[i].role == Role::Init {
             offered.splice(..0, without(held(&slots[i + 1..]), &slots[i].devices));
         } else {
-            offered.extend(without(own, &lasting(slots)));
+            offered.extend(without(own, &concurrent(slots)));
         }
-        if let Some(refusal) = counted(all).keys().find_map(|resource| take(&mut slots[i], resource, &offered)) {
+        if let Some(refusal) = count_by_resource(all).keys().find_map(|resource| take(&mut slots[i], resource, &offered)) {
             return Some(refusal);
         }
     }
@@ -105,13 +105,13 @@ fn take(slot: &mut ContainerSlot, resource: &str, offered: &[Device]) -> Option<
 }
 
 /// Returns the devices of the containers that run concurrently.
-fn lasting(slots: &[ContainerSlot]) -> Vec<Device> {
+fn concurrent(slots: &[ContainerSlot]) -> Vec<Device> {
     slots.iter().filter(|slot| slot.role != Role::Init).flat_map(|slot| slot.devices.clone()).collect()
 }
 
 /// Returns the devices of all containers. A device that an init container shares with later ones counts once.
 fn held(slots: &[ContainerSlot]) -> Vec<Device> {
-    let mut held = lasting(slots);
+    let mut held = concurrent(slots);
     for slot in slots.iter().filter(|slot| slot.role == Role::Init) {
         held.extend(without(slot.devices.clone(), &held));
     }

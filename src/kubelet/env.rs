@@ -101,14 +101,14 @@ impl Env {
         }
         if let Some(r) = &from.config_map_key_ref {
             let optional = r.optional.unwrap_or(false);
-            let map = found(config_map(view, namespace, &r.name), optional, "configmap", &r.name)?;
+            let map = require(config_map(view, namespace, &r.name), optional, "configmap", &r.name)?;
             let value = map.as_ref().and_then(|m| m.data.as_ref()?.get(&r.key).cloned());
             let missing = || format!("couldn't find key {} in ConfigMap {namespace}/{}", r.key, r.name);
             return if value.is_none() && !optional { Err(missing()) } else { Ok(value) };
         }
         if let Some(r) = &from.secret_key_ref {
             let optional = r.optional.unwrap_or(false);
-            let secret = found(secret(view, namespace, &r.name)?, optional, "secret", &r.name)?;
+            let secret = require(secret(view, namespace, &r.name)?, optional, "secret", &r.name)?;
             let value = secret.as_ref().and_then(|s| s.data.as_ref()?.get(&r.key));
             let missing = || format!("couldn't find key {} in Secret {namespace}/{}", r.key, r.name);
             let value = value.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
@@ -131,13 +131,13 @@ pub(super) fn config_map(view: &Snapshot, namespace: &str, name: &str) -> Option
 pub(super) fn secret(view: &Snapshot, namespace: &str, name: &str) -> Result<Option<Secret>, String> {
     let key = Key::new(&kinds::SECRET, namespace, name);
     match view.get(&key) {
-        None if view.is_sealed(&key) => Err(format!("secret {name:?} is encrypted: this node is waiting for its key")),
+        None if view.is_undecryptable(&key) => Err(format!("secret {name:?} is encrypted: this node is waiting for its key")),
         entry => Ok(entry.and_then(|entry| entry.typed())),
     }
 }
 
 /// Returns upstream's "not found" error if `object` is `None` and not optional.
-pub(super) fn found<T>(object: Option<T>, optional: bool, kind: &str, name: &str) -> Result<Option<T>, String> {
+pub(super) fn require<T>(object: Option<T>, optional: bool, kind: &str, name: &str) -> Result<Option<T>, String> {
     if object.is_none() && !optional { Err(format!("{kind} {name:?} not found")) } else { Ok(object) }
 }
 
@@ -145,11 +145,11 @@ fn imported(view: &Snapshot, namespace: &str, source: &EnvFromSource) -> Result<
     let prefix = source.prefix.as_deref().unwrap_or_default();
     let mut out = Vec::new();
     if let Some(r) = &source.config_map_ref {
-        let map = found(config_map(view, namespace, &r.name), r.optional.unwrap_or(false), "configmap", &r.name)?;
+        let map = require(config_map(view, namespace, &r.name), r.optional.unwrap_or(false), "configmap", &r.name)?;
         out.extend(map.and_then(|m| m.data).into_iter().flatten());
     }
     if let Some(r) = &source.secret_ref {
-        let secret = found(secret(view, namespace, &r.name)?, r.optional.unwrap_or(false), "secret", &r.name)?;
+        let secret = require(secret(view, namespace, &r.name)?, r.optional.unwrap_or(false), "secret", &r.name)?;
         let data = secret.and_then(|s| s.data).into_iter().flatten();
         out.extend(data.map(|(k, v)| (k, String::from_utf8_lossy(&v.0).into_owned())));
     }

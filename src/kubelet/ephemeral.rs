@@ -18,7 +18,7 @@ impl Worker {
     ///
     /// # Errors
     /// Fails if the target container is not running.
-    pub(super) fn processes(&self, pod: &Pod, slot: &ContainerSlot) -> Result<Option<String>, String> {
+    pub(super) fn pid_namespace_target(&self, pod: &Pod, slot: &ContainerSlot) -> Result<Option<String>, String> {
         if pod.spec.as_ref().is_some_and(|spec| spec.share_process_namespace == Some(true)) {
             return Ok(self.sandbox.as_ref().map(|sandbox| sandbox.id.clone()));
         }

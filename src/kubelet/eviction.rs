@@ -41,7 +41,7 @@ impl Worker {
         self.note(cx, Warning, reason, &message);
         self.verdict = Some((reason, message));
         (self.evicted, self.dirty) = (true, true);
-        self.condemn_all(deadline, RestartMode::ByPolicy);
+        self.schedule_kill_all(deadline, RestartMode::ByPolicy);
     }
 }
 
@@ -73,7 +73,7 @@ pub(super) fn victim(
 }
 
 /// Returns whether a pod has an ephemeral storage limit or a size limit on a disk-backed `emptyDir`.
-pub(super) fn limits_files(spec: &PodSpec) -> bool {
+pub(super) fn has_storage_limit(spec: &PodSpec) -> bool {
     volume_limits(spec).next().is_some() || fit::limits(spec).contains_key(STORAGE)
 }
 

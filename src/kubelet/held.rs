@@ -45,7 +45,7 @@ impl Kubelet {
     }
 
     /// Lets at-most-once pods run without run-leases. Takes effect with the next input.
-    pub fn need_no_leases(&mut self, now: Now) {
+    pub fn disable_leases(&mut self, now: Now) {
         self.leases = None;
         for worker in self.workers.values_mut().filter(|worker| worker.leased) {
             (worker.leased, worker.lease, worker.dirty) = (false, None, true);
@@ -64,13 +64,13 @@ impl Kubelet {
     }
 
     /// Returns whether the snapshot is loaded and the runtime has reported at least once.
-    pub fn has_looked(&self) -> bool {
+    pub fn is_synced(&self) -> bool {
         self.early.is_none() && self.runtime != RuntimeState::Unknown
     }
 
     /// Returns this node's slot claims; `None` until [`Self::is_synced`].
     pub fn claims(&self) -> Option<SlotClaims> {
-        if !self.has_looked() {
+        if !self.is_synced() {
             return None;
         }
         let claims = self.workers.values().filter_map(Worker::claim).collect();
@@ -117,7 +117,7 @@ impl Worker {
 
     /// Stops the containers of a pod without a run-lease, and starts none.
     pub(super) fn wait_for_lease(&mut self, cx: &mut Context<'_>) -> NextStep {
-        if self.condemn_all(cx.now.mono + MIN_GRACE, RestartMode::Immediate) {
+        if self.schedule_kill_all(cx.now.mono + MIN_GRACE, RestartMode::Immediate) {
             self.note(
                 cx,
                 NoteType::Warning,

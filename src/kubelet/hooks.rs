@@ -23,13 +23,13 @@ impl Worker {
         }
         for i in 0..self.slots.len() {
             self.await_post_start(cx, i);
-            if self.probed(i) {
+            if self.should_probe(i) {
                 self.probe_slot(cx, i);
             }
         }
     }
 
-    fn probed(&self, i: usize) -> bool {
+    fn should_probe(&self, i: usize) -> bool {
         let slot = &self.slots[i];
         slot.kill.is_none() && slot.running().is_some_and(|run| run.post_start == Hook::Done)
     }
@@ -37,30 +37,30 @@ impl Worker {
     fn probe_slot(&mut self, cx: &mut Context<'_>, i: usize) {
         let overdue = self.slots[i].running().map(|run| run.probes.overdue(cx.now.mono)).unwrap_or_default();
         for kind in overdue {
-            self.probed_as(cx, i, kind, false, "timed out");
+            self.record_probe_result(cx, i, kind, false, "timed out");
         }
-        let address = self.reached_at(cx.config);
+        let address = self.probe_address(cx.config);
         let slot = &mut self.slots[i];
         let Some(run) = slot.run.as_mut() else { return };
         let asked = ProbeTarget { container: &slot.container, id: &run.id, attempt: run.attempt, address, up: cx.up };
-        let questions = run.probes.ask(cx.now.mono, &asked);
+        let questions = run.probes.take_due(cx.now.mono, &asked);
         let (due, name) = (run.probes.due(cx.up), slot.container.name.clone());
         for question in questions {
             match question {
                 Ok(probe) => self.send(cx, PodStep::Probe(probe)),
                 Err((kind, message)) => {
-                    let message = format!("{} probe errored: {message}", word(kind));
+                    let message = format!("{} probe errored: {message}", kind_name(kind));
                     self.note_on(cx, &name, Warning, "Unhealthy", message);
                 }
             }
         }
-        if let Some(due) = due.filter(|_| self.probed(i)) {
+        if let Some(due) = due.filter(|_| self.should_probe(i)) {
             self.wake(due);
         }
     }
 
     /// Handles the result of a probe or hook.
-    pub fn probe_answered(&mut self, cx: &mut Context<'_>, id: &ProbeId, ok: bool, message: &str) {
+    pub fn on_probe_result(&mut self, cx: &mut Context<'_>, id: &ProbeId, ok: bool, message: &str) {
         let asked = |s: &ContainerSlot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
         let Some(i) = self.slots.iter().position(asked) else { return };
         self.dirty = true;
@@ -74,29 +74,29 @@ impl Worker {
                     self.note_on(cx, &id.container, Warning, "FailedPreStopHook", "PreStopHook failed");
                 }
             }
-            kind => self.probed_as(cx, i, kind, ok, message),
+            kind => self.record_probe_result(cx, i, kind, ok, message),
         }
     }
 
-    fn probed_as(&mut self, cx: &mut Context<'_>, i: usize, kind: ProbeKind, ok: bool, message: &str) {
+    fn record_probe_result(&mut self, cx: &mut Context<'_>, i: usize, kind: ProbeKind, ok: bool, message: &str) {
         let name = self.slots[i].name().to_owned();
         let pod_grace = self.grace();
         let Some(run) = self.slots[i].running_mut() else { return };
-        let waited_for = run.probes.is_asked(kind);
-        let verdict = run.probes.answered(cx.now.mono, kind, ok, cx.up);
+        let waited_for = run.probes.is_in_flight(kind);
+        let verdict = run.probes.record(cx.now.mono, kind, ok, cx.up);
         if waited_for && !ok {
-            self.note_on(cx, &name, Warning, "Unhealthy", format!("{} probe failed: {message}", word(kind)));
+            self.note_on(cx, &name, Warning, "Unhealthy", format!("{} probe failed: {message}", kind_name(kind)));
         }
         if waited_for && ok && !message.is_empty() && self.slots[i].running().is_some_and(|r| r.probes.is_http(kind)) {
             // The probe was redirected to another host, so its success says little about this container.
-            self.note_on(cx, &name, Warning, "ProbeWarning", format!("{} probe warning: {message}", word(kind)));
+            self.note_on(cx, &name, Warning, "ProbeWarning", format!("{} probe warning: {message}", kind_name(kind)));
         }
         if let ProbeOutcome::Restart(own) = verdict {
             let grace = own.and_then(|secs| u64::try_from(secs).ok()).map_or(pod_grace, Duration::from_secs);
-            let revive = self.paced();
+            let revive = self.restart_mode();
             self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, revive });
             self.dirty = true;
-            let probe = word(kind).to_lowercase();
+            let probe = kind_name(kind).to_lowercase();
             let message = format!("Container {name} failed {probe} probe, will be restarted");
             self.note_on(cx, &name, Normal, "Killing", message);
         }
@@ -117,8 +117,8 @@ impl Worker {
     }
 
     /// Drops pending exec probes, which a runtime that is down will not answer.
-    pub fn forget_commands(&mut self) {
-        self.slots.iter_mut().filter_map(ContainerSlot::running_mut).for_each(|run| run.probes.forget_commands());
+    pub fn cancel_exec_probes(&mut self) {
+        self.slots.iter_mut().filter_map(ContainerSlot::running_mut).for_each(|run| run.probes.cancel_exec());
     }
 
     fn await_post_start(&mut self, cx: &mut Context<'_>, i: usize) {
@@ -185,8 +185,8 @@ impl Worker {
         }
         let slot = &self.slots[i];
         let run = slot.running()?;
-        let address = self.reached_at(cx.config);
-        let handler = probes::ask(
+        let address = self.probe_address(cx.config);
+        let handler = probes::build_handler(
             hook.exec.as_ref(),
             hook.http_get.as_ref(),
             None,
@@ -202,7 +202,7 @@ impl Worker {
     }
 }
 
-fn word(kind: ProbeKind) -> &'static str {
+fn kind_name(kind: ProbeKind) -> &'static str {
     match kind {
         ProbeKind::Startup => "Startup",
         ProbeKind::Liveness => "Liveness",

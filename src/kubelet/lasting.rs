@@ -92,7 +92,7 @@ impl std::fmt::Debug for CsiVolume {
 }
 
 /// Returns whether a volume is a claim, a generic ephemeral volume, an NFS share or a CSI volume.
-pub(super) fn is_lasting(volume: &PodVolume) -> bool {
+pub(super) fn is_persistent(volume: &PodVolume) -> bool {
     volume.persistent_volume_claim.is_some()
         || volume.ephemeral.is_some()
         || volume.nfs.is_some()
@@ -109,7 +109,7 @@ pub(super) fn is_read_only(volume: &PodVolume) -> bool {
 /// # Errors
 /// Returns the `FailedMount` message for the first volume that is not ready.
 pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, String> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_lasting(volume));
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_persistent(volume));
     let found = volumes.map(|volume| {
         let found = Finder { view, node, pod, volume }.find();
         found.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))
@@ -126,7 +126,7 @@ struct Finder<'a> {
 
 impl Finder<'_> {
     fn find(&self) -> Result<VolumeSpec, String> {
-        let Some(claim) = Claim::behind(self.view, self.pod, self.volume)? else {
+        let Some(claim) = Claim::for_pod_volume(self.view, self.pod, self.volume)? else {
             return self.of_source(&json!(self.volume), None);
         };
         let key = &claim.entry.key;
@@ -140,10 +140,10 @@ impl Finder<'_> {
         if volume.object["spec"]["volumeMode"] == "Block" {
             return Err("volumeMode Block is not supported".into());
         }
-        if volume.sort() == VolumeKind::Local {
+        if volume.kind() == VolumeKind::Local {
             return self.local(volume.name());
         }
-        if !StorageNode::of(self.view, self.node).is_some_and(|disk| volume.reaches(&disk.node)) {
+        if !StorageNode::of(self.view, self.node).is_some_and(|disk| volume.allows_node(&disk.node)) {
             return Err(format!("the node affinity of volume {} does not allow node {}", volume.name(), self.node));
         }
         self.of_source(&volume.object["spec"], Some(&volume))
@@ -203,7 +203,7 @@ impl Finder<'_> {
             fs_type: text(&source["fsType"]).into(),
             options: items(&spec["mountOptions"]).map(|option| text(option).into()).collect(),
             read_only: source["readOnly"] == true || is_read_only(self.volume),
-            context: texts(&source["volumeAttributes"]),
+            context: string_map(&source["volumeAttributes"]),
             attached: volume.map_or(Ok(StringMap::new()), |volume| self.attached(volume))?,
             stage_secret: self.secret(&source["nodeStageSecretRef"])?,
             publish_secret: self.secret(&source["nodePublishSecretRef"])?,
@@ -213,7 +213,7 @@ impl Finder<'_> {
             let info = json!({"pod.name": meta.name, "pod.namespace": meta.namespace, "pod.uid": meta.uid,
                 "serviceAccount.name": account, "ephemeral": csi.inline.to_string()});
             csi.context
-                .extend(texts(&info).into_iter().map(|(name, value)| (format!("csi.storage.k8s.io/{name}"), value)));
+                .extend(string_map(&info).into_iter().map(|(name, value)| (format!("csi.storage.k8s.io/{name}"), value)));
         }
         let owned = !csi.read_only
             && match text(&driver["fsGroupPolicy"]) {
@@ -229,7 +229,7 @@ impl Finder<'_> {
         let entry = self.view.get(&key).filter(|entry| !entry.terminating);
         let status = entry.map(|entry| entry.value()["status"].take()).unwrap_or_default();
         if status["attached"] == true {
-            return Ok(texts(&status["attachmentMetadata"]));
+            return Ok(string_map(&status["attachmentMetadata"]));
         }
         let why = status["attachError"]["message"].as_str().unwrap_or("waiting for its driver");
         Err(format!("volume {} is not attached to node {}: {why}", volume.name(), self.node))
@@ -248,6 +248,6 @@ impl Finder<'_> {
     }
 }
 
-fn texts(map: &Value) -> StringMap {
+fn string_map(map: &Value) -> StringMap {
     map.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), text(value).into())).collect()
 }

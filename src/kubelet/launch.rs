@@ -13,7 +13,7 @@ use super::env::Env;
 use super::fields::DownwardApi;
 use super::lasting::is_read_only;
 use super::resources::resources;
-use super::volumes::is_written_here;
+use super::volumes::is_kubelet_written;
 
 const TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 
@@ -56,16 +56,16 @@ pub(super) fn container_spec(
         env: env.variables(),
         devices: Vec::new(),
         held: false,
-        sees_data: sees_data(view, subject.pod),
+        sees_data: may_mount_data_dir(view, subject.pod),
         processes: None,
     })
 }
 
 /// Returns whether the pod's namespace allows mounting the agent's data directory.
-fn sees_data(view: &Snapshot, pod: &Pod) -> bool {
+fn may_mount_data_dir(view: &Snapshot, pod: &Pod) -> bool {
     let namespace = Key::cluster(&kinds::NAMESPACE, pod.metadata.namespace.as_deref().unwrap_or_default());
     let level = view.get(&namespace).and_then(|entry| entry.labels.get(pod_security::ENFORCE));
-    pod_security::sees_data(level.map(String::as_str))
+    pod_security::allows_data_dir(level.map(String::as_str))
 }
 
 /// Hashes a container's identity; a running container with a different hash is replaced. Only name and image are
@@ -82,7 +82,7 @@ pub(super) fn hash(container: &Container) -> String {
 
 fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountSpec>, String> {
     let is_only_read =
-        |name: &str| spec.volumes.iter().flatten().any(|v| v.name == name && (is_written_here(v) || is_read_only(v)));
+        |name: &str| spec.volumes.iter().flatten().any(|v| v.name == name && (is_kubelet_written(v) || is_read_only(v)));
     let mut mounts: Vec<MountSpec> = Vec::new();
     for m in container.volume_mounts.iter().flatten() {
         let path = absolute(&m.mount_path);
@@ -92,7 +92,7 @@ fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountS
             volume: m.name.clone(),
             path,
             sub_path: match &m.sub_path_expr {
-                Some(expression) if !expression.is_empty() => inside(env.expand_all(expression)?)?,
+                Some(expression) if !expression.is_empty() => check_sub_path(env.expand_all(expression)?)?,
                 _ => m.sub_path.clone().unwrap_or_default(),
             },
             read_only: m.read_only.unwrap_or(false) || is_only_read(&m.name),
@@ -111,7 +111,7 @@ fn propagation(container: &Container) -> Vec<(String, bool)> {
 }
 
 /// Rejects an expanded `subPathExpr` that escapes the volume.
-fn inside(path: String) -> Result<String, String> {
+fn check_sub_path(path: String) -> Result<String, String> {
     if path.starts_with('/') {
         return Err(format!("error SubPath `{path}` must not be an absolute path"));
     }

@@ -304,7 +304,7 @@ impl Kubelet {
             let entry = view.by_uid_of(&kinds::POD, worker.pod.uid);
             entry.is_some_and(|e| e.node.as_ref() == Some(&self.config.node) && e.key == worker.key)
         };
-        self.workers.values_mut().filter(|w| !here(w)).for_each(|w| w.lose(now));
+        self.workers.values_mut().filter(|w| !here(w)).for_each(|w| w.mark_deleted(now));
         self.apply_leases(now);
         if self.runtime != RuntimeState::Unknown {
             // The runtime's listing predates this pod, so the pod has no containers.
@@ -317,21 +317,21 @@ impl Kubelet {
             Observation::Listed { pods, info } => {
                 self.runtime = RuntimeState::Up;
                 self.capacity = Capacity { cpus: info.cpus, memory: info.memory };
-                self.report.learn(info);
+                self.report.set_runtime_info(info);
                 self.list(now, view, pods, out);
             }
             Observation::Down { message } => {
                 self.runtime = RuntimeState::Down(message);
-                self.workers.values_mut().for_each(Worker::forget_commands);
+                self.workers.values_mut().for_each(Worker::cancel_exec_probes);
             }
             Observation::Gauged(gauges) => {
-                let volume_actions = self.pressure.gauged(now, &self.config.options, &gauges, &self.workers);
+                let volume_actions = self.pressure.on_gauges(now, &self.config.options, &gauges, &self.workers);
                 out.extend(volume_actions.into_iter().map(Output::Host));
-                self.report.gauged(gauges, self.pressure.shown());
+                self.report.set_gauges(gauges, self.pressure.conditions());
             }
             Observation::Measured(weights) => {
                 let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
-                for (uid, message) in self.pressure.weighed(now.mono, &weights, &self.workers) {
+                for (uid, message) in self.pressure.on_usage(now.mono, &weights, &self.workers) {
                     let Some(worker) = self.workers.get_mut(&uid) else { continue };
                     worker.evict(&mut cx, "Evicted", message, now.mono + teardown::MIN_GRACE);
                 }
@@ -351,7 +351,7 @@ impl Kubelet {
         for pod in listed.values().map(|l| &l.pod) {
             self.workers.entry(pod.uid).or_insert_with(|| {
                 let mut orphan = Worker::new(pod.clone());
-                orphan.lose(now);
+                orphan.mark_deleted(now);
                 orphan
             });
         }
@@ -373,7 +373,7 @@ impl Kubelet {
         for uid in self.workers.values().filter(waiting).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let Some(pod) = self.workers[&uid].object.clone() else { continue };
             let refusal = admission::refusal(view, &self.config, &self.workers, &pod);
-            let refusal = refusal.or(devices::hand_out(&self.config.options.devices, &mut self.workers, uid));
+            let refusal = refusal.or(devices::assign(&self.config.options.devices, &mut self.workers, uid));
             let Some(worker) = self.workers.get_mut(&uid) else { continue };
             let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
             worker.admit(&mut cx, refusal);
@@ -394,7 +394,7 @@ impl Kubelet {
     }
 
     /// Blocks pods whose claims a force-deleted pod may still be writing to.
-    fn mind_former_users(&mut self) {
+    fn block_claims_in_use(&mut self) {
         let former = self.workers.values().filter(|w| w.object.is_none() && w.touched);
         let former: Vec<_> = former.map(|w| (w.pod.namespace.clone(), w.known, w.volumes.claims.clone())).collect();
         for Worker { pod, volumes, .. } in self.workers.values_mut() {
@@ -415,7 +415,7 @@ impl Kubelet {
         if up {
             self.admit(now, view, out);
             self.resize(now, view, out);
-            self.mind_former_users();
+            self.block_claims_in_use();
         }
         if let Some(shutdown) = self.shutdown {
             let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
@@ -441,18 +441,18 @@ impl Kubelet {
             }
             !worker.is_done()
         });
-        self.note_shortage(now);
+        self.report_address_shortage(now);
     }
 
     /// Reports in the node status whether the pod CIDR is exhausted. Waiting pods retry as soon as an address is free.
-    fn note_shortage(&mut self, now: Now) {
+    fn report_address_shortage(&mut self, now: Now) {
         let shortage = self.addresses.shortage();
         if shortage == self.report.network {
             return;
         }
         if shortage.is_none() {
             for worker in self.workers.values_mut().filter(|w| w.address.is_none()) {
-                worker.sandbox_retry.hurry();
+                worker.sandbox_retry.retry_now();
                 worker.dirty = true;
             }
         }

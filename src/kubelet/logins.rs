@@ -16,7 +16,7 @@ use super::env::secret;
 const HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
 
 /// Returns the credentials for an image, longest path match first, and the names of missing Secrets.
-pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<RegistryAuth>, Vec<&'a str>) {
+pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<RegistryAuth>, Vec<&'a str>) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let named = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
     let (mut found, mut missing) = (Vec::new(), Vec::new());
@@ -26,7 +26,7 @@ pub(super) fn logins<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<Reg
             None => missing.push(name),
         }
     }
-    found.retain(|(place, _)| is_for(place, image));
+    found.retain(|(place, _)| matches_image(place, image));
     found.sort_by_key(|(place, _)| Reverse(parts(place).1.len()));
     (found.into_iter().map(|(_, login)| login).collect(), missing)
 }
@@ -66,7 +66,7 @@ fn canonical(registry: &str) -> &str {
 
 /// Returns whether an image matches a scope: same port, same host (`*` is a wildcard within one label), and the scope's
 /// path as a prefix.
-fn is_for(place: &str, image: &str) -> bool {
+fn matches_image(place: &str, image: &str) -> bool {
     let is_host =
         |first: &str| first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase);
     let (registry, path) = image.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or((HUB[0], image));
@@ -108,7 +108,7 @@ mod tests {
             ("r.example/team", "r.example/team/app", true),
             ("r.example/team", "r.example/other/app", false),
         ] {
-            assert_eq!(is_for(place, image), expected, "{place} {image}");
+            assert_eq!(matches_image(place, image), expected, "{place} {image}");
         }
     }
 
@@ -126,7 +126,7 @@ mod tests {
         let names = ["new", "gone", "old", "odd"].map(|name| json!({"name": name}));
         let pod = json!({"metadata": {"namespace": "shop"}, "spec": {"containers": [], "imagePullSecrets": names}});
         let pod = serde_json::from_value(pod).unwrap();
-        let (found, missing) = logins(&view, &pod, "r.example/team/app");
+        let (found, missing) = credentials(&view, &pod, "r.example/team/app");
         let pairs: Vec<_> = found.iter().map(|login| (&*login.user, &*login.password)).collect();
         assert_eq!((pairs, missing), (vec![("team", "hunter2"), ("all", "p:w")], vec!["gone"]));
         assert!(!format!("{found:?}").contains("hunter2"));

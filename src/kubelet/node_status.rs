@@ -80,13 +80,13 @@ struct Gauged {
 
 impl NodeReport {
     /// Records the runtime's information.
-    pub fn learn(&mut self, info: RuntimeInfo) {
+    pub fn set_runtime_info(&mut self, info: RuntimeInfo) {
         self.stale |= self.info.as_ref() != Some(&info);
         self.info = Some(info);
     }
 
     /// Records the host's gauges and whether there is memory and disk pressure.
-    pub fn gauged(&mut self, mut gauges: Gauges, short: (bool, bool)) {
+    pub fn set_gauges(&mut self, mut gauges: Gauges, short: (bool, bool)) {
         gauges.images.sort_by(|a, b| (b.size, &b.id).cmp(&(a.size, &a.id)));
         let images =
             gauges.images.into_iter().filter(|image| !image.names.is_empty()).take(IMAGE_LIST_LIMITS.0).map(|mut image| {
@@ -108,7 +108,7 @@ impl NodeReport {
             return None;
         }
         if self.transitions.is_none() {
-            self.recall(view, config);
+            self.restore(view, config);
         }
         self.check_node(view, config);
         if *runtime == self.runtime && !std::mem::take(&mut self.stale) {
@@ -145,7 +145,7 @@ impl NodeReport {
         }
     }
 
-    fn recall(&mut self, view: &Snapshot, config: &Config) {
+    fn restore(&mut self, view: &Snapshot, config: &Config) {
         let node: Option<Node> = view.get(&Key::cluster(&kinds::NODE, config.node.as_str())).and_then(|e| e.typed());
         let status = node.and_then(|n| n.status).unwrap_or_default();
         self.transitions = Some(Transitions::of_node(&status));
@@ -155,7 +155,7 @@ impl NodeReport {
             self.gauged.images = status.images.clone().unwrap_or_default();
         }
         if self.info.is_none() {
-            self.info = recalled(&status);
+            self.info = restored_info(&status);
         }
     }
 
@@ -166,7 +166,7 @@ impl NodeReport {
             ("memory".into(), Quantity(format!("{}Ki", info.memory / 1024))),
             ("pods".into(), Quantity(config.max_pods.to_string())),
         ]);
-        let devices = devices::counted(&config.options.devices).into_iter();
+        let devices = devices::count_by_resource(&config.options.devices).into_iter();
         capacity.extend(devices.map(|(resource, count)| (resource.to_owned(), Quantity(count.to_string()))));
         capacity.extend(self.gauged.storage.clone().map(|size| (STORAGE.to_owned(), size)));
         let address = |kind: &str, address: String| NodeAddress { address, type_: kind.into() };
@@ -264,7 +264,7 @@ fn lost(all: &[String]) -> Option<String> {
 }
 
 /// Restores runtime information from an earlier agent's status, for use until the runtime responds.
-fn recalled(status: &NodeStatus) -> Option<RuntimeInfo> {
+fn restored_info(status: &NodeStatus) -> Option<RuntimeInfo> {
     let info = status.node_info.clone()?;
     let amount = |name: &str| -> Option<skein_object::Quantity> { status.capacity.as_ref()?.get(name)?.0.parse().ok() };
     Some(RuntimeInfo {
@@ -295,7 +295,7 @@ mod tests {
         let (config, view) = (world::config(), world::view(&[]));
         let mut report = NodeReport::default();
         assert_eq!(report.publish(world::at(0), &view, &config, &RuntimeState::Unknown), None);
-        report.learn(info());
+        report.set_runtime_info(info());
         let up = report.publish(world::at(5), &view, &config, &RuntimeState::Up).unwrap();
         assert_eq!(up["capacity"], json!({"cpu": "4", "memory": "8388608Ki", "pods": "110"}));
         assert_eq!(up["nodeInfo"]["containerRuntimeVersion"], "docker://27.1.0");
@@ -313,7 +313,7 @@ mod tests {
     fn a_node_that_was_registered_late_gets_its_status_again() {
         let config = world::config();
         let mut report = NodeReport::default();
-        report.learn(info());
+        report.set_runtime_info(info());
         let mut view = world::view(&[]);
         let first = report.publish(world::at(5), &view, &config, &RuntimeState::Up).unwrap();
         let mut node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
@@ -330,7 +330,7 @@ mod tests {
     fn a_restarted_agent_keeps_transition_times_and_what_it_knew() {
         let config = world::config();
         let mut report = NodeReport::default();
-        report.learn(info());
+        report.set_runtime_info(info());
         let before = report.publish(world::at(5), &world::view(&[]), &config, &RuntimeState::Up).unwrap();
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": before});
         let down = NodeReport::default()

@@ -22,14 +22,14 @@ impl Worker {
         self.dirty = true;
         match event {
             PodEvent::SandboxReady(sandbox) => {
-                if self.settle(|d| *d == PendingStep::Sandbox).is_some() {
+                if self.complete_step(|d| *d == PendingStep::Sandbox).is_some() {
                     self.sandbox_retry.succeed();
-                    self.take_sandbox(cx, Some(&sandbox));
+                    self.set_sandbox(cx, Some(&sandbox));
                 }
             }
             PodEvent::SandboxFailed { message } => self.sandbox_failed(cx, &message),
             PodEvent::MountFailed(message) => {
-                if self.settle(|d| *d == PendingStep::Sandbox).is_some() {
+                if self.complete_step(|d| *d == PendingStep::Sandbox).is_some() {
                     self.note(cx, Warning, "FailedMount", message);
                     self.sandbox_retry.fail(cx.now.mono);
                 }
@@ -41,13 +41,13 @@ impl Worker {
                 }
             }
             PodEvent::SandboxRemoved => {
-                if self.settle(|d| *d == PendingStep::RemoveSandbox).is_some() {
+                if self.complete_step(|d| *d == PendingStep::RemoveSandbox).is_some() {
                     cx.addresses.release(self.pod.uid);
                     (self.sandbox, self.sandboxed) = (None, false);
                 }
             }
             PodEvent::ImageReady { image, pulled_in, size, user, .. } => {
-                let Some(name) = self.settle_image(&image) else { return };
+                let Some(name) = self.complete_pull(&image) else { return };
                 let message = match pulled_in.map(go_duration) {
                     Some(t) => {
                         format!(
@@ -72,15 +72,15 @@ impl Worker {
             PodEvent::ContainerResized(result) => self.resized(cx, result),
             PodEvent::ContainerRemoved { id } => self.container_removed(cx, &id),
             PodEvent::VolumesWritten => {
-                if let Some(PendingStep::Volumes(volumes)) = self.settle(|d| matches!(d, PendingStep::Volumes(_))) {
+                if let Some(PendingStep::Volumes(volumes)) = self.complete_step(|d| matches!(d, PendingStep::Volumes(_))) {
                     self.volumes.written = Some(volumes);
                     self.sandbox_retry.succeed();
                 }
             }
-            PodEvent::Probed { id, ok, message } => self.probe_answered(cx, &id, ok, &message),
+            PodEvent::Probed { id, ok, message } => self.on_probe_result(cx, &id, ok, &message),
             PodEvent::Killed => self.fenced(cx),
             PodEvent::PodRemoved => {
-                if self.settle(|d| matches!(d, PendingStep::RemovePod { .. })).is_some() {
+                if self.complete_step(|d| matches!(d, PendingStep::RemovePod { .. })).is_some() {
                     self.removed(cx);
                 }
             }
@@ -89,24 +89,24 @@ impl Worker {
 
     /// Records the pod's current sandbox. If it is a new one, existing runs are marked as belonging to an earlier
     /// sandbox.
-    pub fn take_sandbox(&mut self, cx: &mut Context<'_>, sandbox: Option<&ListedSandbox>) {
+    pub fn set_sandbox(&mut self, cx: &mut Context<'_>, sandbox: Option<&ListedSandbox>) {
         let id = |s: Option<&ListedSandbox>| s.map(|s| s.id.clone());
         if sandbox.is_some() && id(sandbox) != id(self.sandbox.as_ref()) {
             self.slots.iter_mut().filter_map(|s| s.run.as_mut()).for_each(|run| run.here = false);
         }
         if let Some(address) = sandbox.and_then(|s| s.address) {
-            cx.addresses.hold(address, self.pod.uid);
+            cx.addresses.reserve(address, self.pod.uid);
             self.address = Some(address);
         }
         self.sandbox = sandbox.cloned();
     }
 
     fn sandbox_failed(&mut self, cx: &mut Context<'_>, message: &str) {
-        if self.settle(|d| *d == PendingStep::Sandbox).is_some() {
+        if self.complete_step(|d| *d == PendingStep::Sandbox).is_some() {
             let message = format!("Failed to create pod sandbox: {message}");
             self.note(cx, Warning, "FailedCreatePodSandBox", message);
             self.sandbox_retry.fail(cx.now.mono);
-        } else if self.settle(|d| matches!(d, PendingStep::Volumes(_))).is_some() {
+        } else if self.complete_step(|d| matches!(d, PendingStep::Volumes(_))).is_some() {
             self.note(cx, Warning, "FailedMount", message);
             self.volumes.stale = true;
             self.sandbox_retry.fail(cx.now.mono);
@@ -114,8 +114,8 @@ impl Worker {
     }
 
     /// Completes the in-flight pull of `image` and returns the name of its container.
-    fn settle_image(&mut self, image: &str) -> Option<String> {
-        let doing = self.settle(|d| matches!(d, PendingStep::Image { image: asked, .. } if asked == image))?;
+    fn complete_pull(&mut self, image: &str) -> Option<String> {
+        let doing = self.complete_step(|d| matches!(d, PendingStep::Image { image: asked, .. } if asked == image))?;
         let PendingStep::Image { container, .. } = doing else { return None };
         // The manifest may name a different image by now.
         let slot = self.slot_mut(&container)?;
@@ -123,7 +123,7 @@ impl Worker {
     }
 
     fn image_failed(&mut self, cx: &mut Context<'_>, image: &str, kind: ImageError, message: &str) {
-        let Some(name) = self.settle_image(image) else { return };
+        let Some(name) = self.complete_pull(image) else { return };
         let Some(slot) = self.slots.iter_mut().find(|s| s.name() == name) else { return };
         if !slot.puller.failed(&slot.container, kind, message.to_owned(), cx.now.mono) {
             return;
@@ -148,7 +148,7 @@ impl Worker {
     ) {
         let asked =
             |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
-        let settled = self.settle(asked);
+        let settled = self.complete_step(asked);
         let early = self.early.take_if(|(early, _)| *early == id);
         let Some(i) = self.slots.iter().position(|s| s.name() == name) else { return };
         let slot = &mut self.slots[i];
@@ -187,7 +187,7 @@ impl Worker {
     fn container_failed(&mut self, cx: &mut Context<'_>, name: &str, attempt: u32, created: bool, message: &str) {
         let asked =
             |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
-        if self.settle(asked).is_none() {
+        if self.complete_step(asked).is_none() {
             return;
         }
         let Some(slot) = self.slots.iter_mut().find(|s| s.name() == name) else { return };
@@ -211,7 +211,7 @@ impl Worker {
     }
 
     fn container_exited(&mut self, cx: &mut Context<'_>, name: &str, id: &str, exit: Exit) {
-        self.settle(|d| matches!(d, PendingStep::Stop { id: stopped, .. } if stopped == id));
+        self.complete_step(|d| matches!(d, PendingStep::Stop { id: stopped, .. } if stopped == id));
         let starting = self
             .under_way
             .as_ref()
@@ -225,8 +225,8 @@ impl Worker {
     }
 
     fn container_removed(&mut self, cx: &mut Context<'_>, id: &str) {
-        self.settle(|d| matches!(d, PendingStep::RemoveContainer { id: removed } if removed == id));
-        self.settle(|d| matches!(d, PendingStep::Stop { id: stopped, .. } if stopped == id));
+        self.complete_step(|d| matches!(d, PendingStep::RemoveContainer { id: removed } if removed == id));
+        self.complete_step(|d| matches!(d, PendingStep::Stop { id: stopped, .. } if stopped == id));
         for slot in &mut self.slots {
             slot.removed(id);
             if slot.running().is_some_and(|run| run.id == id) {

@@ -198,7 +198,7 @@ impl Worker {
                 self.volumes.claims.clone_from(&entry.ties);
             }
             if let Some(pod) = entry.typed::<Pod>() {
-                self.take(now, view, pod);
+                self.update_object(now, view, pod);
             }
         }
         let mut changed = false;
@@ -209,9 +209,9 @@ impl Worker {
         if changed {
             self.dirty = true;
             self.volumes.stale = true;
-            self.sandbox_retry.hurry();
+            self.sandbox_retry.retry_now();
             // Immediately retry containers that may have failed on a missing ConfigMap or Secret.
-            self.slots.iter_mut().filter(|s| s.problem.is_some()).for_each(|s| s.retry.hurry());
+            self.slots.iter_mut().filter(|s| s.problem.is_some()).for_each(|s| s.retry.retry_now());
         }
     }
 
@@ -219,11 +219,11 @@ impl Worker {
     pub fn check_claims(&mut self, view: &Snapshot, node: &str) {
         if self.volumes.are_awaited && self.object.as_ref().is_some_and(|pod| lasting::find(view, node, pod).is_ok()) {
             (self.dirty, self.volumes.are_awaited) = (true, false);
-            self.sandbox_retry.hurry();
+            self.sandbox_retry.retry_now();
         }
     }
 
-    fn take(&mut self, now: Now, view: &Snapshot, pod: Pod) {
+    fn update_object(&mut self, now: Now, view: &Snapshot, pod: Pod) {
         let first = self.object.is_none();
         let status = pod.status.clone().unwrap_or_default();
         if first {
@@ -233,13 +233,13 @@ impl Worker {
             self.verdict = Some(("Failed", "A client has set the pod's phase to Failed".into()));
             self.dirty = true;
         }
-        self.check_shown(now, &status);
+        self.check_published(now, &status);
         let before = self.object.take();
         let same = before.as_ref().is_some_and(|old| old.spec == pod.spec && same_metadata(old, &pod));
         if !same {
             self.dirty = true;
             self.volumes.stale = true;
-            self.arrange(pod.spec.as_ref());
+            self.sync_slots(pod.spec.as_ref());
             self.references =
                 references(&pod).into_iter().map(|k| (k.clone(), view.get(&k).map(|e| e.revision))).collect();
         }
@@ -265,17 +265,17 @@ impl Worker {
     }
 
     /// Republishes the status if the snapshot still differs long after the write, which may have been lost.
-    fn check_shown(&mut self, now: Now, status: &PodStatus) {
+    fn check_published(&mut self, now: Now, status: &PodStatus) {
         const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
         let settled = now.mono.since(self.shown_at) > STATUS_WRITE_TIMEOUT;
-        if self.shown_at != Mono::default() && settled && !self.has_shown(status) {
+        if self.shown_at != Mono::default() && settled && !self.is_published(status) {
             self.shown = None;
             self.dirty = true;
         }
     }
 
     /// Updates the container slots to match the manifest.
-    fn arrange(&mut self, spec: Option<&PodSpec>) {
+    fn sync_slots(&mut self, spec: Option<&PodSpec>) {
         let Some(spec) = spec else { return };
         let init = spec.init_containers.iter().flatten().map(|c| (c.clone(), ContainerList::Init));
         let main = spec.containers.iter().map(|c| (c.clone(), ContainerList::Main));
@@ -291,7 +291,7 @@ impl Worker {
     }
 
     /// Records that the pod is gone from the snapshot.
-    pub fn lose(&mut self, now: Now) {
+    pub fn mark_deleted(&mut self, now: Now) {
         if self.object.is_some() || self.teardown.is_none() {
             self.object = None;
             self.revision = None;
@@ -337,7 +337,7 @@ impl Worker {
     }
 
     /// Returns the address that probes connect to.
-    pub fn reached_at(&self, config: &Config) -> Ipv4Addr {
+    pub fn probe_address(&self, config: &Config) -> Ipv4Addr {
         if self.host_network() { config.host_address } else { self.address.unwrap_or(config.host_address) }
     }
 
@@ -366,9 +366,9 @@ impl Worker {
         }
         self.publish_unmounted(cx);
         if self.teardown.is_some() {
-            self.take_down(cx);
+            self.advance_teardown(cx);
         } else {
-            self.judge(cx);
+            self.check_active_deadline(cx);
             if self.under_way.is_none()
                 && let Some((doing, step)) = self.decide(cx)
             {
@@ -417,7 +417,7 @@ impl Worker {
     }
 
     /// Completes and returns the in-flight step if it matches `is`.
-    pub fn settle(&mut self, is: impl Fn(&PendingStep) -> bool) -> Option<PendingStep> {
+    pub fn complete_step(&mut self, is: impl Fn(&PendingStep) -> bool) -> Option<PendingStep> {
         let under_way = self.under_way.take_if(|u| is(&u.doing))?;
         self.dirty = true;
         Some(under_way.doing)
@@ -453,11 +453,11 @@ impl Worker {
     }
 
     /// Returns the downward API values for the pod's environment and volumes.
-    pub fn subject<'a>(&self, cx: &Context<'a>, pod: &'a Pod) -> DownwardApi<'a> {
+    pub fn downward_api<'a>(&self, cx: &Context<'a>, pod: &'a Pod) -> DownwardApi<'a> {
         DownwardApi {
             pod,
             node: &cx.config.node,
-            pod_ip: Some(self.reached_at(cx.config)).filter(|_| self.sandbox.is_some()),
+            pod_ip: Some(self.probe_address(cx.config)).filter(|_| self.sandbox.is_some()),
             host_ip: cx.config.host_address,
             capacity: cx.capacity,
         }

@@ -57,12 +57,12 @@ impl Signal {
 
 impl Pressure {
     /// Returns whether to report memory pressure and disk pressure, in that order.
-    pub fn shown(&self) -> (bool, bool) {
+    pub fn conditions(&self) -> (bool, bool) {
         (self.memory.shown, self.disks.iter().any(|disk| disk.shown))
     }
 
     /// Updates the signals from `gauges` and returns the host actions to take.
-    pub fn gauged(
+    pub fn on_gauges(
         &mut self,
         now: Now,
         options: &Options,
@@ -71,7 +71,7 @@ impl Pressure {
     ) -> Vec<HostAction> {
         self.memory.read(now.mono, options.least_memory, gauges.memory.unwrap_or(u64::MAX));
         for (signal, space) in self.disks.iter_mut().zip([gauges.volumes, gauges.containers]) {
-            let (least, available) = space.map_or((0, 0), |space| (least_of(options, space), space.available));
+            let (least, available) = space.map_or((0, 0), |space| (disk_threshold(options, space), space.available));
             signal.read(now.mono, least, available);
         }
         let running = || workers.values().filter(|worker| worker.is_alive() && worker.holds_resources());
@@ -80,12 +80,12 @@ impl Pressure {
             self.next[0] = now.mono + MEASURE_TIMEOUT;
             actions.push(HostAction::MeasureMemory(running().map(|worker| worker.pod.clone()).collect()));
         }
-        let images = self.needless_images(now, options, gauges);
+        let images = self.images_to_remove(now, options, gauges);
         if !images.is_empty() {
             actions.push(HostAction::RemoveImages(images));
         } else if now.mono >= self.next[1] {
             let short = self.disks.iter().any(|disk| disk.lack.is_some());
-            let weighed = running().filter(|worker| short || worker.spec().is_some_and(eviction::limits_files));
+            let weighed = running().filter(|worker| short || worker.spec().is_some_and(eviction::has_storage_limit));
             let pods: Vec<_> = weighed.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
                 self.next[1] = now.mono + MEASURE_TIMEOUT;
@@ -97,8 +97,8 @@ impl Pressure {
 
     /// Picks images to remove once free space is below three times the threshold, aiming for four times. On a small
     /// disk this equals upstream's 85% and 80% usage.
-    fn needless_images(&mut self, now: Now, options: &Options, gauges: &Gauges) -> Vec<String> {
-        let times = |factor, space| least_of(options, space).saturating_mul(factor);
+    fn images_to_remove(&mut self, now: Now, options: &Options, gauges: &Gauges) -> Vec<String> {
+        let times = |factor, space| disk_threshold(options, space).saturating_mul(factor);
         let Some(space) = gauges.containers.filter(|space| space.available < times(3, *space)) else {
             self.tried.clear();
             return Vec::new();
@@ -118,12 +118,12 @@ impl Pressure {
     }
 
     /// Handles measured pod usage. Returns the pods to evict, each with its message.
-    pub fn weighed(&mut self, now: Mono, weights: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
+    pub fn on_usage(&mut self, now: Mono, weights: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
         let files = match weights {
             PodUsage::Disk(files) => files,
             PodUsage::Memory(used) => {
                 self.next[0] = now;
-                return Vec::from_iter(self.memory.relieve(now, "memory", used, workers));
+                return Vec::from_iter(self.memory.pick_victim(now, "memory", used, workers));
             }
         };
         self.next[1] = now + DISK_MEASURE_INTERVAL;
@@ -140,12 +140,12 @@ impl Pressure {
             (*uid, parts.flat_map(|(sizes, _)| sizes.values()).sum())
         });
         let used = used.collect();
-        Vec::from_iter(self.disks.iter_mut().find_map(|disk| disk.relieve(now, eviction::STORAGE, &used, workers)))
+        Vec::from_iter(self.disks.iter_mut().find_map(|disk| disk.pick_victim(now, eviction::STORAGE, &used, workers)))
     }
 }
 
 impl Signal {
-    fn relieve(
+    fn pick_victim(
         &mut self,
         now: Mono,
         resource: &str,
@@ -159,6 +159,6 @@ impl Signal {
 }
 
 /// Returns a disk's eviction threshold in bytes. Upstream's 10% would evict all pods from a 2 TB disk with 199 GB free.
-fn least_of(options: &Options, space: FsStats) -> u64 {
+fn disk_threshold(options: &Options, space: FsStats) -> u64 {
     options.least_disk.unwrap_or((space.capacity / 20).min(1 << 30))
 }

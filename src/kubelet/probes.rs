@@ -79,7 +79,7 @@ impl Probes {
     }
 
     /// Returns the probes that are due at `now`, with an error for each that cannot be built.
-    pub fn ask(&mut self, now: Mono, asked: &ProbeTarget<'_>) -> Vec<Result<ProbeSpec, (ProbeKind, String)>> {
+    pub fn take_due(&mut self, now: Mono, asked: &ProbeTarget<'_>) -> Vec<Result<ProbeSpec, (ProbeKind, String)>> {
         let mut out = Vec::new();
         let (started, condemned) = (self.started, self.condemned);
         for p in &mut self.probers {
@@ -107,7 +107,7 @@ impl Probes {
     }
 
     /// Returns whether a probe of this kind is in flight.
-    pub fn is_asked(&self, kind: ProbeKind) -> bool {
+    pub fn is_in_flight(&self, kind: ProbeKind) -> bool {
         self.probers.iter().any(|p| p.kind == kind && p.asked.is_some())
     }
 
@@ -118,7 +118,7 @@ impl Probes {
 
     /// Records a probe result. No restart is requested unless the runtime is `up`, since it could not be carried out.
     /// Failures still accumulate, and the first one after the outage triggers the restart.
-    pub fn answered(&mut self, now: Mono, kind: ProbeKind, ok: bool, up: bool) -> ProbeOutcome {
+    pub fn record(&mut self, now: Mono, kind: ProbeKind, ok: bool, up: bool) -> ProbeOutcome {
         let active = self.active(kind);
         let Some(p) = self.probers.iter_mut().find(|p| p.kind == kind) else { return ProbeOutcome::Nothing };
         if p.asked.take().is_none() || !active {
@@ -133,7 +133,7 @@ impl Probes {
         }
         let grace = p.probe.termination_grace_period_seconds;
         match (kind, ok) {
-            (ProbeKind::Startup, true) => self.begun(now),
+            (ProbeKind::Startup, true) => self.mark_started(now),
             (ProbeKind::Startup | ProbeKind::Liveness, false) if up => {
                 self.condemned = true;
                 ProbeOutcome::Restart(grace)
@@ -146,7 +146,7 @@ impl Probes {
         }
     }
 
-    fn begun(&mut self, now: Mono) -> ProbeOutcome {
+    fn mark_started(&mut self, now: Mono) -> ProbeOutcome {
         self.started = true;
         self.ready = self.probers.iter().all(|p| p.kind != ProbeKind::Readiness);
         for p in &mut self.probers {
@@ -156,14 +156,14 @@ impl Probes {
     }
 
     /// Drops all in-flight probes, whose results will never arrive.
-    pub fn forget_asked(&mut self) {
+    pub fn cancel_all(&mut self) {
         for p in &mut self.probers {
             p.asked = None;
         }
     }
 
     /// Drops in-flight exec probes, which a runtime that is down will not answer.
-    pub fn forget_commands(&mut self) {
+    pub fn cancel_exec(&mut self) {
         for p in self.probers.iter_mut().filter(|p| p.needs_runtime()) {
             p.asked = None;
         }
@@ -199,14 +199,14 @@ fn handler(probe: &Probe, container: &Container, address: Ipv4Addr) -> Result<Pr
         return Ok(ProbeHandler::Grpc { host, port: port(&IntOrString::Int(grpc.port), container)?, service });
     }
     let (exec, http, tcp) = (probe.exec.as_ref(), probe.http_get.as_ref(), probe.tcp_socket.as_ref());
-    ask(exec, http, tcp, container, address, "kube-probe/1.33")
+    build_handler(exec, http, tcp, container, address, "kube-probe/1.33")
 }
 
 /// Converts the action of a probe or hook to a [`ProbeHandler`].
 ///
 /// # Errors
 /// Fails if the port is invalid or unknown to the container, or if no action is set.
-pub(super) fn ask(
+pub(super) fn build_handler(
     exec: Option<&ExecAction>,
     http: Option<&HTTPGetAction>,
     tcp: Option<&TCPSocketAction>,
@@ -272,9 +272,9 @@ mod tests {
         serde_json::from_value(value).unwrap()
     }
 
-    fn questions(probes: &mut Probes, container: &Container, secs: u64) -> Vec<ProbeKind> {
+    fn due_kinds(probes: &mut Probes, container: &Container, secs: u64) -> Vec<ProbeKind> {
         let asked = ProbeTarget { container, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: true };
-        probes.ask(at(secs), &asked).into_iter().map(|q| q.unwrap().id.probe).collect()
+        probes.take_due(at(secs), &asked).into_iter().map(|q| q.unwrap().id.probe).collect()
     }
 
     const TCP: &str = r#"{"tcpSocket": {"port": 80}, "periodSeconds": 5, "initialDelaySeconds": 2}"#;
@@ -288,14 +288,14 @@ mod tests {
         let web = container(&json!({"readinessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(100), false, false);
         assert_eq!((probes.started, probes.ready, probes.due(true)), (true, false, Some(at(102))));
-        assert_eq!(questions(&mut probes, &web, 101), []);
-        assert_eq!(questions(&mut probes, &web, 102), [ProbeKind::Readiness]);
-        assert_eq!(questions(&mut probes, &web, 107), [], "only one probe is in flight at a time");
-        assert_eq!(probes.answered(at(107), ProbeKind::Readiness, true, true), ProbeOutcome::Changed);
+        assert_eq!(due_kinds(&mut probes, &web, 101), []);
+        assert_eq!(due_kinds(&mut probes, &web, 102), [ProbeKind::Readiness]);
+        assert_eq!(due_kinds(&mut probes, &web, 107), [], "only one probe is in flight at a time");
+        assert_eq!(probes.record(at(107), ProbeKind::Readiness, true, true), ProbeOutcome::Changed);
         assert!(probes.ready);
         for (t, verdict) in [(107, ProbeOutcome::Nothing), (112, ProbeOutcome::Nothing), (117, ProbeOutcome::Changed)] {
-            assert_eq!(questions(&mut probes, &web, t), [ProbeKind::Readiness]);
-            assert_eq!(probes.answered(at(t), ProbeKind::Readiness, false, true), verdict);
+            assert_eq!(due_kinds(&mut probes, &web, t), [ProbeKind::Readiness]);
+            assert_eq!(probes.record(at(t), ProbeKind::Readiness, false, true), verdict);
         }
         assert!(!probes.ready);
     }
@@ -304,10 +304,10 @@ mod tests {
     fn a_startup_probe_holds_the_others_back() {
         let web = container(&json!({"startupProbe": tcp(), "livenessProbe": tcp(), "readinessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(100), false, false);
-        assert_eq!(questions(&mut probes, &web, 102), [ProbeKind::Startup]);
-        assert_eq!(probes.answered(at(103), ProbeKind::Startup, true, true), ProbeOutcome::Changed);
+        assert_eq!(due_kinds(&mut probes, &web, 102), [ProbeKind::Startup]);
+        assert_eq!(probes.record(at(103), ProbeKind::Startup, true, true), ProbeOutcome::Changed);
         assert_eq!((probes.started, probes.ready), (true, false));
-        assert_eq!(questions(&mut probes, &web, 103), [ProbeKind::Liveness, ProbeKind::Readiness]);
+        assert_eq!(due_kinds(&mut probes, &web, 103), [ProbeKind::Liveness, ProbeKind::Readiness]);
     }
 
     #[test]
@@ -315,10 +315,10 @@ mod tests {
         let web = container(&json!({"livenessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
         for (t, verdict) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Restart(None))] {
-            assert_eq!(questions(&mut probes, &web, t), [ProbeKind::Liveness]);
-            assert_eq!(probes.answered(at(t), ProbeKind::Liveness, false, true), verdict);
+            assert_eq!(due_kinds(&mut probes, &web, t), [ProbeKind::Liveness]);
+            assert_eq!(probes.record(at(t), ProbeKind::Liveness, false, true), verdict);
         }
-        assert_eq!((questions(&mut probes, &web, 30), probes.due(true)), (vec![], None));
+        assert_eq!((due_kinds(&mut probes, &web, 30), probes.due(true)), (vec![], None));
     }
 
     #[test]
@@ -326,18 +326,18 @@ mod tests {
         let exec = json!({"exec": {"command": ["ok"]}, "periodSeconds": 1});
         let web = container(&json!({"livenessProbe": tcp(), "readinessProbe": exec}));
         let mut probes = Probes::begin(&web, at(0), false, false);
-        assert_eq!(questions(&mut probes, &web, 2), [ProbeKind::Liveness, ProbeKind::Readiness]);
-        probes.forget_commands();
-        assert!(probes.is_asked(ProbeKind::Liveness) && !probes.is_asked(ProbeKind::Readiness));
+        assert_eq!(due_kinds(&mut probes, &web, 2), [ProbeKind::Liveness, ProbeKind::Readiness]);
+        probes.cancel_exec();
+        assert!(probes.is_in_flight(ProbeKind::Liveness) && !probes.is_in_flight(ProbeKind::Readiness));
         for t in [2, 7, 12, 17] {
-            assert_eq!(probes.answered(at(t), ProbeKind::Liveness, false, false), ProbeOutcome::Nothing);
+            assert_eq!(probes.record(at(t), ProbeKind::Liveness, false, false), ProbeOutcome::Nothing);
             assert_eq!(probes.due(false), Some(at(t + 5)), "exec probes are not scheduled");
             let asked = ProbeTarget { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: false };
-            let kinds = probes.ask(at(t + 5), &asked).into_iter().map(|q| q.unwrap().id.probe);
+            let kinds = probes.take_due(at(t + 5), &asked).into_iter().map(|q| q.unwrap().id.probe);
             assert_eq!(kinds.collect::<Vec<_>>(), [ProbeKind::Liveness]);
         }
-        assert_eq!(questions(&mut probes, &web, 23), [ProbeKind::Readiness]);
-        assert_eq!(probes.answered(at(23), ProbeKind::Liveness, false, true), ProbeOutcome::Restart(None));
+        assert_eq!(due_kinds(&mut probes, &web, 23), [ProbeKind::Readiness]);
+        assert_eq!(probes.record(at(23), ProbeKind::Liveness, false, true), ProbeOutcome::Restart(None));
     }
 
     #[test]
@@ -345,14 +345,14 @@ mod tests {
         let web = container(&json!({"startupProbe": tcp(), "readinessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(100), true, true);
         assert_eq!((probes.started, probes.ready), (true, true));
-        assert_eq!(questions(&mut probes, &web, 102), [ProbeKind::Readiness]);
+        assert_eq!(due_kinds(&mut probes, &web, 102), [ProbeKind::Readiness]);
     }
 
     #[test]
     fn an_answer_that_nobody_waits_for_changes_nothing() {
         let web = container(&json!({"readinessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
-        assert_eq!(probes.answered(at(1), ProbeKind::Readiness, true, true), ProbeOutcome::Nothing);
+        assert_eq!(probes.record(at(1), ProbeKind::Readiness, true, true), ProbeOutcome::Nothing);
         assert!(!probes.ready);
     }
 

@@ -100,7 +100,7 @@ impl Retry {
     }
 
     /// Allows an immediate retry without resetting the failure count.
-    pub fn hurry(&mut self) {
+    pub fn retry_now(&mut self) {
         self.at = None;
     }
 

@@ -37,7 +37,7 @@ impl Shutdown {
             let deadline = deadline.min(cx.now.mono + worker.grace());
             (worker.halted, worker.dirty) = (true, true);
             if worker.policy() == Policy::Always && matches!(worker.controller(), None | Some("DaemonSet" | "Node")) {
-                worker.condemn_all(deadline, RestartMode::Immediate);
+                worker.schedule_kill_all(deadline, RestartMode::Immediate);
             } else {
                 worker.evict(cx, "Terminated", TERMINATED.into(), deadline);
             }

@@ -376,7 +376,7 @@ pub(super) fn mono_of(wall: Wall, now: Now) -> Mono {
 }
 
 /// Formats a container ID for a pod status.
-pub(super) fn shown_id(id: &str) -> String {
+pub(super) fn status_id(id: &str) -> String {
     format!("{SCHEME}{id}")
 }
 
@@ -393,7 +393,7 @@ pub(super) fn terminated(exit: &Exit, id: &str) -> ContainerStateTerminated {
         (false, _) => "Error",
     };
     ContainerStateTerminated {
-        container_id: Some(shown_id(id)),
+        container_id: Some(status_id(id)),
         exit_code: exit.code,
         finished_at: Some(exit.finished.time()),
         message: Some(exit.message.clone()).filter(|m| !m.is_empty()),
@@ -406,7 +406,7 @@ pub(super) fn terminated(exit: &Exit, id: &str) -> ContainerStateTerminated {
 /// Returns the terminated state of a container that has disappeared (upstream's `ContainerStatusUnknown`).
 pub(super) fn vanished(run: Option<&Run>) -> ContainerStateTerminated {
     ContainerStateTerminated {
-        container_id: run.map(|run| shown_id(&run.id)),
+        container_id: run.map(|run| status_id(&run.id)),
         exit_code: 137,
         message: Some("The container could not be located when the pod was terminated".into()),
         reason: Some("ContainerStatusUnknown".into()),

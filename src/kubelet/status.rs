@@ -11,11 +11,11 @@ use skein_object::disruption::TARGET;
 use skein_object::time::KubeTime;
 
 use super::Output;
-use super::lasting::is_lasting;
+use super::lasting::is_persistent;
 use super::pod::{Context, Worker};
 use super::resources::qos_class;
 use super::restart::Policy;
-use super::slot::{NextStart, Role, ContainerSlot, shown_id};
+use super::slot::{NextStart, Role, ContainerSlot, status_id};
 
 /// Conditions that the kubelet owns. All others are preserved.
 const OWN_CONDITIONS: [&str; 7] = [
@@ -44,7 +44,7 @@ impl Worker {
         self.over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) && self.teardown.is_none();
         // Run again to remove the sandbox once the terminal phase is published.
         self.dirty |= self.over;
-        if !self.has_shown(&status)
+        if !self.is_published(&status)
             && let Ok(status) = serde_json::to_value(&status)
         {
             self.shown_at = cx.now.mono;
@@ -74,7 +74,7 @@ impl Worker {
 
     /// Returns whether `status` equals the last published one. JSON drops fractional seconds, so it decides equality.
     /// This runs twice per probe, so only statuses that differ as structs are serialized.
-    pub fn has_shown(&self, status: &PodStatus) -> bool {
+    pub fn is_published(&self, status: &PodStatus) -> bool {
         let json = |status| serde_json::to_value(status).ok();
         self.shown.as_ref().is_some_and(|shown| shown == status || json(shown) == json(status))
     }
@@ -145,7 +145,7 @@ impl Worker {
         let policy = self.policy();
         let stops = self.over || self.verdict.is_some() || self.teardown.is_some() || self.has_ended(cx.now);
         let has_init = self.slots.iter().any(|s| matches!(s.role, Role::Init | Role::Sidecar));
-        let leaving = self.is_leaving();
+        let leaving = self.is_stopping();
         let pod = self.full_name();
         let unleased = !self.may_run(cx.now);
         let slot = &self.slots[i];
@@ -168,8 +168,8 @@ impl Worker {
         };
         let started = slot.started();
         let status = ContainerStatus {
-            container_id: run.map(|r| r.id.as_str()).filter(|id| !id.is_empty()).map(shown_id),
-            image: shown_image(slot),
+            container_id: run.map(|r| r.id.as_str()).filter(|id| !id.is_empty()).map(status_id),
+            image: status_image(slot),
             image_id: run.map(|r| r.image_id.clone()).unwrap_or_default(),
             last_state: Some(last.map(ended).unwrap_or_default()),
             name: slot.name().to_owned(),
@@ -202,7 +202,7 @@ impl Worker {
         let unready = ended.map(|reason| (reason.to_owned(), None)).or_else(|| self.unready());
         let gates = unready.clone().or_else(|| closed_gate(pod));
         // The attach controller keeps the disks of a finished pod attached while this is true.
-        let has_mounts = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(is_lasting);
+        let has_mounts = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(is_persistent);
         let sandbox = if ended.is_none() { self.sandbox.is_some() } else { self.sandboxed && has_mounts() };
         let since_bound = pod.metadata.creation_timestamp.clone();
         let known = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
@@ -278,12 +278,12 @@ impl Worker {
     }
 
     /// Returns whether the pod is being stopped and should receive no more traffic.
-    fn is_leaving(&self) -> bool {
+    fn is_stopping(&self) -> bool {
         self.teardown.is_some() || self.evicted || self.halted
     }
 
     fn unready(&self) -> Option<(String, Option<String>)> {
-        let leaving = self.is_leaving();
+        let leaving = self.is_stopping();
         let counts = |s: &&ContainerSlot| matches!(s.role, Role::Sidecar | Role::Main);
         let unready = || self.slots.iter().filter(counts).filter(move |s| leaving || !s.ready());
         unready().next()?;
@@ -381,7 +381,7 @@ fn ended(state: ContainerStateTerminated) -> ContainerState {
 }
 
 /// Returns the image of the current run, which differs from the manifest's during an image update.
-fn shown_image(slot: &ContainerSlot) -> String {
+fn status_image(slot: &ContainerSlot) -> String {
     let of_run = slot.run.as_ref().map(|run| run.image.clone()).filter(|image| !image.is_empty());
     of_run.or_else(|| slot.container.image.clone()).unwrap_or_default()
 }

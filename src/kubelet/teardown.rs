@@ -62,10 +62,10 @@ impl Worker {
     }
 
     /// Takes the next termination step.
-    pub fn take_down(&mut self, cx: &mut Context<'_>) {
+    pub fn advance_teardown(&mut self, cx: &mut Context<'_>) {
         let Some(teardown) = self.teardown else { return };
         if let Some(finished) = teardown.finished {
-            return self.remind(cx, finished);
+            return self.resend_finished(cx, finished);
         }
         if !self.touched && self.under_way.is_none() {
             return self.finish(cx);
@@ -137,7 +137,7 @@ impl Worker {
     }
 
     /// Resends `Output::Finished` if the object still exists and has no finalizers.
-    fn remind(&mut self, cx: &mut Context<'_>, finished: Mono) {
+    fn resend_finished(&mut self, cx: &mut Context<'_>, finished: Mono) {
         let held = self.object.as_ref().is_some_and(|p| p.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty()));
         if held {
             return;

@@ -10,9 +10,9 @@ use skein_object::{Key, Quantity, kinds};
 use skein_state::store::Snapshot;
 
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
-use super::env::{config_map, found, secret};
+use super::env::{config_map, require, secret};
 use super::fields::DownwardApi;
-use super::lasting::is_lasting;
+use super::lasting::is_persistent;
 use super::tokens::{TokenMinter, account_key};
 
 const DEFAULT_MODE: i32 = 0o644;
@@ -25,7 +25,7 @@ pub(super) fn volumes(view: &Snapshot, subject: &DownwardApi<'_>, mint: &mut Tok
     let spec = subject.pod.spec.as_ref();
     let volumes = spec.and_then(|s| s.volumes.as_ref()).into_iter().flatten();
     volumes
-        .filter(|volume| !is_lasting(volume))
+        .filter(|volume| !is_persistent(volume))
         .map(|volume| {
             let source = source(view, subject, mint, volume)
                 .map_err(|e| format!("MountVolume.SetUp failed for volume {:?} : {e}", volume.name))?;
@@ -40,7 +40,7 @@ pub(super) fn fs_group(pod: &Pod) -> Option<u32> {
 }
 
 /// Returns whether the kubelet writes the volume's files. Such a volume is always mounted read-only.
-pub(super) fn is_written_here(volume: &Volume) -> bool {
+pub(super) fn is_kubelet_written(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.downward_api.is_some()
@@ -177,7 +177,7 @@ impl Files<'_> {
         mode: Option<i32>,
     ) -> Result<Vec<FileSpec>, String> {
         let optional = optional.unwrap_or(false);
-        let map = found(config_map(self.view, self.namespace(), name), optional, "configmap", name)?;
+        let map = require(config_map(self.view, self.namespace(), name), optional, "configmap", name)?;
         pick(&map.map(contents).unwrap_or_default(), items, mode, optional, "config")
     }
 
@@ -189,7 +189,7 @@ impl Files<'_> {
         mode: Option<i32>,
     ) -> Result<Vec<FileSpec>, String> {
         let optional = optional.unwrap_or(false);
-        let secret = found(secret(self.view, self.namespace(), name)?, optional, "secret", name)?;
+        let secret = require(secret(self.view, self.namespace(), name)?, optional, "secret", name)?;
         let data = secret.and_then(|s| s.data).unwrap_or_default();
         let data = data.into_iter().map(|(k, ByteString(v))| (k, v)).collect();
         pick(&data, items, mode, optional, "secret")

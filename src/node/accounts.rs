@@ -31,7 +31,7 @@ impl Node {
     pub(super) fn with_credentials(&self, now: Now, change: Change) -> Result<Change, Rejected> {
         match change {
             Change::Create { key, object } if *key.kind == kinds::POD && self.may_use(Feature::ServiceAccounts) => {
-                let object = completed(self.ledger.store.snapshot(), &key, object, now.wall.0)?;
+                let object = admit_pod(self.ledger.store.snapshot(), &key, object, now.wall.0)?;
                 Ok(Change::Create { key, object })
             }
             other => Ok(other),
@@ -39,7 +39,7 @@ impl Node {
     }
 }
 
-fn completed(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Value, Rejected> {
+fn admit_pod(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Value, Rejected> {
     if pod["metadata"]["annotations"].get(MIRROR_ANNOTATION).is_some() || !pod["spec"].is_object() {
         return Ok(pod);
     }
@@ -73,7 +73,7 @@ fn completed(view: &Snapshot, key: &Key, mut pod: Value, seed: i64) -> Result<Va
 fn mount(spec: &mut Value, key: &Key, seed: i64) {
     let known = spec["volumes"].as_array().into_iter().flatten();
     let known = known.filter_map(|volume| volume["name"].as_str()).find(|name| name.starts_with(VOLUME_PREFIX));
-    let name = known.map_or_else(|| fresh(key, seed), str::to_owned);
+    let name = known.map_or_else(|| volume_name(key, seed), str::to_owned);
     let is_new = known.is_none();
     let mut needed = false;
     for list in ["initContainers", "containers"] {
@@ -94,7 +94,7 @@ fn mount(spec: &mut Value, key: &Key, seed: i64) {
     }
 }
 
-fn fresh(key: &Key, seed: i64) -> String {
+fn volume_name(key: &Key, seed: i64) -> String {
     let hash = Sha256::digest([key.to_string().as_bytes(), &seed.to_be_bytes()].concat());
     let seed = hash.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     format!("{VOLUME_PREFIX}{}", write::suffix(seed))
@@ -126,14 +126,14 @@ mod tests {
             account["metadata"]["uid"] = Uid::derived(&[b"a"]).to_string().into();
             let name = account["metadata"]["name"].as_str().unwrap();
             let key = Key::new(&kinds::SERVICE_ACCOUNT, "shop", name);
-            view.show(&key, Some(Arc::new(Entry::of(key.clone(), Revision(2), &account))), Revision(2));
+            view.publish(&key, Some(Arc::new(Entry::of(key.clone(), Revision(2), &account))), Revision(2));
         }
         view
     }
 
-    fn made(account: &Value, spec: &Value) -> Result<Value, Rejected> {
+    fn admitted(account: &Value, spec: &Value) -> Result<Value, Rejected> {
         let key = Key::new(&kinds::POD, "shop", "web");
-        Ok(completed(&view(account), &key, json!({"metadata": {"name": "web"}, "spec": spec}), 7)?["spec"].clone())
+        Ok(admit_pod(&view(account), &key, json!({"metadata": {"name": "web"}, "spec": spec}), 7)?["spec"].clone())
     }
 
     fn account(more: Value) -> Value {
@@ -147,7 +147,7 @@ mod tests {
         let spec = json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}, {"name": "b",
             "volumeMounts": [{"name": "own", "mountPath": MOUNT_PATH}]}]});
         // Also when the account does not exist yet.
-        let spec = made(&Value::Null, &spec).unwrap();
+        let spec = admitted(&Value::Null, &spec).unwrap();
         let name = spec["volumes"][0]["name"].as_str().unwrap();
         assert!(name.starts_with(VOLUME_PREFIX) && name.len() == VOLUME_PREFIX.len() + write::SUFFIX_LENGTH, "{name}");
         let mount = json!([{"name": name, "readOnly": true, "mountPath": MOUNT_PATH}]);
@@ -162,14 +162,14 @@ mod tests {
     fn who_wants_none_gets_none() {
         let containers = json!([{"name": "a"}]);
         let without = json!({"containers": containers, "automountServiceAccountToken": false});
-        assert!(made(&Value::Null, &without).unwrap().get("volumes").is_none());
-        let plain = made(&Value::Null, &json!({"containers": containers})).unwrap();
+        assert!(admitted(&Value::Null, &without).unwrap().get("volumes").is_none());
+        let plain = admitted(&Value::Null, &json!({"containers": containers})).unwrap();
         assert!(plain.get("initContainers").is_none() && plain.get("imagePullSecrets").is_none(), "{plain}");
         let quiet = account(json!({"automountServiceAccountToken": false}));
         let of = |more: &Value| {
             let mut spec = json!({"containers": containers, "serviceAccountName": "robot"});
             spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-            made(&quiet, &spec).unwrap()
+            admitted(&quiet, &spec).unwrap()
         };
         assert!(of(&json!({})).get("volumes").is_none());
         assert!(of(&json!({"automountServiceAccountToken": true})).get("volumes").is_some());
@@ -179,15 +179,15 @@ mod tests {
     fn pull_secrets_are_the_accounts_unless_the_pod_has_its_own() {
         let robot = account(json!({"imagePullSecrets": [{"name": "theirs"}]}));
         let spec = json!({"containers": [], "serviceAccountName": "robot"});
-        assert_eq!(made(&robot, &spec).unwrap()["imagePullSecrets"][0]["name"], "theirs");
+        assert_eq!(admitted(&robot, &spec).unwrap()["imagePullSecrets"][0]["name"], "theirs");
         let mut own = spec;
         own["imagePullSecrets"] = json!([{"name": "own"}]);
-        assert_eq!(made(&robot, &own).unwrap()["imagePullSecrets"], json!([{"name": "own"}]));
+        assert_eq!(admitted(&robot, &own).unwrap()["imagePullSecrets"], json!([{"name": "own"}]));
     }
 
     #[test]
     fn an_account_that_is_not_there_is_named() {
-        let Err(Rejected::Forbidden { message, .. }) = made(&Value::Null, &json!({"serviceAccountName": "robot"}))
+        let Err(Rejected::Forbidden { message, .. }) = admitted(&Value::Null, &json!({"serviceAccountName": "robot"}))
         else {
             panic!("a pod with a missing service account must be rejected");
         };

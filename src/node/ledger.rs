@@ -99,12 +99,12 @@ impl Ledger {
     }
 
     /// Returns the waiter of a change that has become visible.
-    pub fn shown(&mut self, ticket: Ticket) -> Option<Waiter> {
+    pub fn take_waiter(&mut self, ticket: Ticket) -> Option<Waiter> {
         self.waiting.remove(&ticket)
     }
 
     /// Fails all client requests that wait for the disk. Their writes may still take effect.
-    pub fn refuse_who_waits(&mut self, why: &str) {
+    pub fn fail_waiting_requests(&mut self, why: &str) {
         for waiter in self.waiting.values_mut() {
             if let Waiter::Request(id) = waiter {
                 self.out.answer(*id, Err(Rejected::Unavailable { message: why.to_owned() }));
@@ -156,13 +156,13 @@ impl Outbox {
     }
 
     /// Queues a message for a member, sent at the end of this iteration.
-    pub fn say(&mut self, to: NodeId, message: Message) {
+    pub fn send(&mut self, to: NodeId, message: Message) {
         self.frames.entry((to, message.lane())).or_default().push(message);
     }
 
     /// Like [`Outbox::send`], but on the bulk lane: for an election message that
     /// [`is_large`](skein_consensus::election::Message::is_large).
-    pub fn say_in_bulk(&mut self, to: NodeId, message: Message) {
+    pub fn send_bulk(&mut self, to: NodeId, message: Message) {
         self.frames.entry((to, Lane::Bulk)).or_default().push(message);
     }
 

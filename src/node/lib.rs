@@ -148,7 +148,7 @@ impl Node {
         let run = config.store.incarnation;
         let mut cluster = Cluster::new(&config, seed(&config.store.seed, run), now.mono);
         cluster.read_members();
-        let is_worker = cluster.peers.members.ever(&config.store.node).is_some_and(|me| me.role == Role::Worker);
+        let is_worker = cluster.peers.members.current_or_removed(&config.store.node).is_some_and(|me| me.role == Role::Worker);
         let guard = Guard::new(config.store.key.clone(), config.store.seed, run);
         let (_, keys) = keys_in(cluster.leading.registers(), &config.store.key);
         let (leader_tasks, machine) = (LeaderTasks::new(&config), Machine::new(&config));
@@ -159,7 +159,7 @@ impl Node {
         let mut node = Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), left: false, seen };
         node.reload_trust_state(now);
         node.cluster.reload_watermark(now, &mut node.ledger);
-        node.cluster.show_all_leases(now, &mut node.ledger);
+        node.cluster.publish_all_leases(now, &mut node.ledger);
         (node, report)
     }
 
@@ -176,12 +176,12 @@ impl Node {
     /// Starts the node: wakes every module with the contents of the store.
     pub fn start(&mut self, now: Now) -> Vec<Effect> {
         self.publish_trust_state(now);
-        self.say_whether_able(now);
+        self.update_eligibility(now);
         self.members_changed(now);
         self.elect(now, election::Input::Tick);
         self.upkeep(now);
         self.host.resync(now, &mut self.ledger);
-        self.begin_holding(now);
+        self.enforce_run_leases(now);
         self.host.wake(now, &mut self.ledger, kubelet::Input::Changed);
         self.settle(now);
         self.outputs(now)
@@ -195,7 +195,7 @@ impl Node {
             Input::Request { id, request } => self.request(now, id, request),
             Input::Persisted(id) => {
                 for (ticket, committed) in self.ledger.store.persisted(id) {
-                    if let Some(waiter) = self.ledger.shown(ticket) {
+                    if let Some(waiter) = self.ledger.take_waiter(ticket) {
                         self.notify_committed(now, waiter, committed);
                     }
                 }
@@ -206,11 +206,11 @@ impl Node {
             Input::Received { from, messages } => self.received(now, from, messages),
             Input::Connected(peer) => self.cluster.connected(now, &mut self.ledger, peer),
             Input::Gone { peer, reset } => self.gone(now, peer, reset),
-            Input::Refused(peer) => self.watch_peers(now, membership::Input::Refused(peer)),
+            Input::Refused(peer) => self.drive_membership(now, membership::Input::Refused(peer)),
             Input::Saved(id) => self.elect(now, election::Input::Saved(id)),
             Input::GrantSaved { is_durable } => self.grant_saved(now, is_durable),
-            Input::Join { id, request } => self.asked_to_join(now, JoinRequester::Local(id), request),
-            Input::Address(address) => self.moved(now, address),
+            Input::Join { id, request } => self.on_join_request(now, JoinRequester::Local(id), request),
+            Input::Address(address) => self.on_address_changed(now, address),
             Input::Resolver(dns) => self.host.set_resolver(dns),
             Input::Observed(observation) => self.host.observed(now, &mut self.ledger, observation),
             Input::Tick => self.tick(now),
@@ -223,10 +223,10 @@ impl Node {
             Input::Reviewed { id, result } => self.reviewed(now, id, result),
             Input::Measured(measured) => self.measured(now, measured),
             Input::Note(note) => self.ledger.note(now, &note),
-            Input::CallDenied { worker, what } => self.cluster.overstepped(now, &mut self.ledger, worker, what),
+            Input::CallDenied { worker, what } => self.cluster.on_denied_call(now, &mut self.ledger, worker, what),
             Input::Continue => {}
         }
-        self.merge_arrivals(now);
+        self.merge_received(now);
         self.settle(now);
         self.outputs(now)
     }
@@ -236,25 +236,25 @@ impl Node {
         // An anti-entropy session that brought no records has no batch whose completion would finish it.
         self.finish_exchanges(now);
         self.elect(now, election::Input::Tick);
-        self.watch_peers(now, membership::Input::Tick);
+        self.drive_membership(now, membership::Input::Tick);
         self.cluster.gossip(now, &mut self.ledger, gossip::Input::Tick);
-        self.cluster.give_up_on_joining(now, &mut self.ledger.out);
-        self.give_up_on_reviews(now);
+        self.cluster.expire_joins(now, &mut self.ledger.out);
+        self.expire_reviews(now);
         self.measure_load(now);
         self.rebalance(now);
         self.run_self_check(now);
-        self.give_up_on_leases(now);
-        self.keep_leases(now);
+        self.expire_lease_writes(now);
+        self.maintain_leases(now);
         self.raise_level(now);
-        self.keep_guard(now);
-        self.judge_conduct(now);
+        self.poll_guard(now);
+        self.update_bans(now);
         self.cluster.review_removals(now, &mut self.ledger);
-        self.cluster.doubt_connections(now, &mut self.ledger);
-        self.take_care(now);
+        self.cluster.expire_connections(now, &mut self.ledger);
+        self.poll_caretaker(now);
         self.cluster.poll_partitions(now, &mut self.ledger);
-        self.keep_granting(now);
-        self.ask_for_run_leases(now);
-        self.tidy_up(now);
+        self.poll_lease_granter(now);
+        self.request_run_leases(now);
+        self.run_maintenance(now);
         self.host.follow_unsaved_deletions(now, &mut self.ledger);
         self.host.wake(now, &mut self.ledger, kubelet::Input::Tick);
     }
@@ -281,17 +281,17 @@ impl Node {
 
     /// Returns the role in which this node may run the controllers now, or `None` if it may not.
     fn may_act(&mut self, now: Now) -> Option<ActingAs> {
-        let acting_as = self.cluster.decides()?;
-        let able = !self.cluster.gives_way(now, acting_as)
-            && !self.must_learn_first(now)
+        let acting_as = self.cluster.acting_as()?;
+        let able = !self.cluster.must_yield(now, acting_as)
+            && !self.must_catch_up(now)
             && !self.cluster.peers.is_too_old(&self.ledger.store)
             && self.host.health.check(&self.ledger.name).is_ok();
         able.then_some(acting_as)
     }
 
     /// Returns whether this node may have lost records that its peers still hold, and so must not make decisions yet.
-    fn must_learn_first(&mut self, now: Now) -> bool {
-        self.host.health.must_learn_first(now.mono, self.cluster.peers.members.iter().count())
+    fn must_catch_up(&mut self, now: Now) -> bool {
+        self.host.health.must_catch_up(now.mono, self.cluster.peers.members.iter().count())
     }
 
     /// Returns the size in bytes of the records that are not durable yet.
@@ -338,7 +338,7 @@ impl Node {
     }
 
     fn dispatch(&mut self, now: Now, events: &[Arc<WatchEvent>]) {
-        let decides = self.cluster.decides().is_some();
+        let decides = self.cluster.acting_as().is_some();
         if self.leader_tasks.work.take_resync_request() {
             if decides {
                 self.leader_tasks.resync();
@@ -346,26 +346,26 @@ impl Node {
             self.host.resync(now, &mut self.ledger);
         }
         for event in events {
-            self.cluster.notice(now, &self.ledger.store, event);
+            self.cluster.on_event(now, &self.ledger.store, event);
             if decides {
-                self.leader_tasks.notice(now, self.ledger.store.snapshot(), event);
+                self.leader_tasks.on_event(now, self.ledger.store.snapshot(), event);
             }
-            self.leader_tasks.rebalancing.notice(now.mono, event);
-            self.ledger.recorder.notice(event);
-            self.host.notice(now, &mut self.ledger, event);
+            self.leader_tasks.rebalancing.on_event(now.mono, event);
+            self.ledger.recorder.on_event(event);
+            self.host.on_event(now, &mut self.ledger, event);
         }
         if events.iter().any(|e| e.key().kind == &kinds::NODE) {
             self.refresh_directory();
             self.update_electorate(now);
         }
-        self.host.hear(now, &mut self.ledger, events);
+        self.host.notify_kubelet(now, &mut self.ledger, events);
     }
 
     /// Collects this iteration's effects, in order: disk writes, the snapshot, responses, then the rest.
     fn outputs(&mut self, now: Now) -> Vec<Effect> {
-        self.answer_leases(now);
+        self.complete_lease_writes(now);
         self.cluster.publish_new_records(now, &mut self.ledger);
-        self.cluster.watermarks.say_standing_to_all(now, &mut self.ledger, false);
+        self.cluster.watermarks.broadcast_progress(now, &mut self.ledger, false);
         let mut effects = self.cluster.watermarks.take_displaced();
         effects.extend(self.ledger.batch());
         effects.extend(self.ledger.publication());

@@ -353,13 +353,13 @@ impl Message {
                 (HEARTBEAT, minicbor::to_vec((term.0, count)).expect("writing to a Vec cannot fail"))
             }
             Self::Clock(wall) => (CLOCK, minicbor::to_vec(wall.0).expect("writing to a Vec cannot fail")),
-            Self::Held { run, held } => (HELD, run_leases::held(*run, held)),
-            Self::Leased { term, run, number, leased } => (LEASED, run_leases::leased(*term, *run, *number, leased)),
-            Self::Vouch { term, at } => (VOUCH, run_leases::moment(*term, *at)),
-            Self::Vouched { term, at } => (VOUCHED, run_leases::moment(*term, *at)),
-            Self::Progress { said, ask } => (PROGRESS, standing(*said, *ask)),
-            Self::LeaseRequest { id, write } => (LEASE_ASK, record::write_asked(*id, write)),
-            Self::LeaseResponse { id, answer } => (LEASE_ANSWER, record::write_answered(*id, answer)),
+            Self::Held { run, held } => (HELD, run_leases::encode_report(*run, held)),
+            Self::Leased { term, run, number, leased } => (LEASED, run_leases::encode_leases(*term, *run, *number, leased)),
+            Self::Vouch { term, at } => (VOUCH, run_leases::encode_vouch(*term, *at)),
+            Self::Vouched { term, at } => (VOUCHED, run_leases::encode_vouch(*term, *at)),
+            Self::Progress { said, ask } => (PROGRESS, encode_progress(*said, *ask)),
+            Self::LeaseRequest { id, write } => (LEASE_ASK, record::encode_request(*id, write)),
+            Self::LeaseResponse { id, answer } => (LEASE_ANSWER, record::encode_response(*id, answer)),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
             Self::Grant(message) => (GRANT, skein_auth::trust::ring::json(message)),
@@ -398,31 +398,31 @@ impl Message {
                 Self::Members(records.into_iter().map(Vec::from).collect())
             }
             PROGRESS => {
-                let (said, ask) = read_standing(bytes).map_err(bad)?;
+                let (said, ask) = decode_progress(bytes).map_err(bad)?;
                 Self::Progress { said, ask }
             }
             LEASE_ASK => {
-                let (id, write) = record::read_asked(bytes).map_err(bad)?;
+                let (id, write) = record::decode_request(bytes).map_err(bad)?;
                 Self::LeaseRequest { id, write }
             }
             LEASE_ANSWER => {
-                let (id, answer) = record::read_answered(bytes).map_err(bad)?;
+                let (id, answer) = record::decode_response(bytes).map_err(bad)?;
                 Self::LeaseResponse { id, answer }
             }
             HELD => {
-                let (run, held) = run_leases::read_held(bytes).map_err(bad)?;
+                let (run, held) = run_leases::decode_report(bytes).map_err(bad)?;
                 Self::Held { run, held }
             }
             LEASED => {
-                let (term, run, number, leased) = run_leases::read_leased(bytes).map_err(bad)?;
+                let (term, run, number, leased) = run_leases::decode_leases(bytes).map_err(bad)?;
                 Self::Leased { term, run, number, leased }
             }
             VOUCH => {
-                let (term, at) = run_leases::read_moment(bytes).map_err(bad)?;
+                let (term, at) = run_leases::decode_vouch(bytes).map_err(bad)?;
                 Self::Vouch { term, at }
             }
             VOUCHED => {
-                let (term, at) = run_leases::read_moment(bytes).map_err(bad)?;
+                let (term, at) = run_leases::decode_vouch(bytes).map_err(bad)?;
                 Self::Vouched { term, at }
             }
             ORDER => read_numbered(bytes).map(|(id, order)| Self::Order { id, order })?,
@@ -460,13 +460,13 @@ struct ProgressBody {
     ask: bool,
 }
 
-fn standing(said: ProgressReport, ask: bool) -> Vec<u8> {
+fn encode_progress(said: ProgressReport, ask: bool) -> Vec<u8> {
     let ProgressReport { standing: WatermarkProgress { acked, floor, cleared }, blank } = said;
     let body = ProgressBody { acked, floor, cleared, blank, ask };
     minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }
 
-fn read_standing(bytes: &[u8]) -> Result<(ProgressReport, bool), minicbor::decode::Error> {
+fn decode_progress(bytes: &[u8]) -> Result<(ProgressReport, bool), minicbor::decode::Error> {
     let ProgressBody { acked, floor, cleared, blank, ask } = minicbor::decode(bytes)?;
     Ok((ProgressReport { standing: WatermarkProgress { acked, floor, cleared }, blank }, ask))
 }

@@ -82,7 +82,7 @@ fn one_of_each() -> Vec<Message> {
         },
         Message::Request { id: u64::MAX, ask: LeaderRequest::Join(request) },
         Message::Response { id: 1, answer: Ok(admission) },
-        Message::Response { id: 2, answer: Err(Declined::for_good("the token is spent")) },
+        Message::Response { id: 2, answer: Err(Declined::permanent("the token is spent")) },
         Message::Held {
             run: 3,
             held: SlotReport { number: 7, complete: true, slots: vec![(Slot("d/0".into()), Uid([4; 16]))] },

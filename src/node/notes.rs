@@ -28,7 +28,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     /// Forgets deleted Events.
-    pub fn notice(&mut self, event: &WatchEvent) {
+    pub fn on_event(&mut self, event: &WatchEvent) {
         if event.new.is_none()
             && let Some(note) = self.notes.get(event.key()).copied()
         {
@@ -62,7 +62,7 @@ impl Ledger {
         let known = identity(note);
         let folded = self.recorder.events.get(&known).and_then(|(key, _)| {
             let entry = self.store.snapshot().get(key)?;
-            Some(Change::Update { key: key.clone(), object: again(entry.value(), now), when: Precondition::default() })
+            Some(Change::Update { key: key.clone(), object: increment_count(entry.value(), now), when: Precondition::default() })
         });
         let change = folded.unwrap_or_else(|| self.first(now, note, known));
         if let Err(rejected) = self.write(now, Author::Leader, change) {
@@ -78,7 +78,7 @@ impl Ledger {
     }
 
     /// Records an Event on this node's own Node.
-    pub(super) fn note_about_itself(
+    pub(super) fn note_on_node(
         &mut self,
         now: Now,
         kind: NoteType,
@@ -136,7 +136,7 @@ fn event(key: &Key, note: &Note, host: &str, now: Now) -> Value {
 }
 
 /// Increments the count of a repeated Event.
-fn again(mut event: Value, now: Now) -> Value {
+fn increment_count(mut event: Value, now: Now) -> Value {
     let count = event["count"].as_i64().unwrap_or(1);
     // A worker may have overwritten the Event, and clients read the count as a 32-bit integer.
     event["count"] = count.saturating_add(1).min(i32::MAX.into()).into();

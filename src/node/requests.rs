@@ -16,8 +16,8 @@ impl Node {
         if let Err(rejected) = self.check_kind(&request.change) {
             return self.ledger.out.answer(id, Err(rejected));
         }
-        let result = if request.dry_run && self.cluster.is_decided(request.change.key()) {
-            leases::try_on(now, &mut self.ledger.store, request.change).map(|c| self.ledger.out.answer(id, Ok(c)))
+        let result = if request.dry_run && self.cluster.is_quorum_lease(request.change.key()) {
+            leases::dry_run(now, &mut self.ledger.store, request.change).map(|c| self.ledger.out.answer(id, Ok(c)))
         } else if request.dry_run {
             let tried = self.with_credentials(now, request.change);
             let tried =
@@ -27,7 +27,7 @@ impl Node {
             let change = request.change;
             // A Lease is stored on the voters' disks, so the local disk does not matter.
             let disk =
-                if self.cluster.is_decided(change.key()) { Ok(()) } else { self.host.health.check(&self.ledger.name) };
+                if self.cluster.is_quorum_lease(change.key()) { Ok(()) } else { self.host.health.check(&self.ledger.name) };
             disk.and_then(|()| self.commit(now, Author::Client, request.user, change, Waiter::Request(id)))
         };
         if let Err(rejected) = result {
@@ -48,8 +48,8 @@ impl Node {
         waiter: Waiter,
     ) -> Result<(), Rejected> {
         self.check_kind(&change)?;
-        if self.cluster.is_decided(change.key()) {
-            return self.ask_for_lease(now, change, waiter);
+        if self.cluster.is_quorum_lease(change.key()) {
+            return self.write_lease(now, change, waiter);
         }
         let change = self.with_credentials(now, change)?;
         if let Some((waiter, committed)) = self.ledger.commit(now, author, user, change, waiter)? {

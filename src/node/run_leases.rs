@@ -53,42 +53,42 @@ fn write(body: impl Encode<()>) -> Vec<u8> {
     minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }
 
-fn within(slots: &[ClaimBody]) -> Result<(), DecodeError> {
+fn check_limits(slots: &[ClaimBody]) -> Result<(), DecodeError> {
     if slots.len() > MAX_SLOTS || slots.iter().any(|slot| slot.slot.len() > MAX_SLOT_BYTES) {
         return Err(DecodeError::message("too many slots, or a slot name is too long"));
     }
     Ok(())
 }
 
-pub(super) fn held(run: u64, held: &SlotReport) -> Vec<u8> {
+pub(super) fn encode_report(run: u64, held: &SlotReport) -> Vec<u8> {
     let slots = held.slots.iter().map(|(slot, pod)| ClaimBody { slot: slot.0.clone(), pod: pod.0, millis: 0 });
     write(HeldBody { run, number: held.number, complete: held.complete, slots: slots.collect() })
 }
 
-pub(super) fn read_held(bytes: &[u8]) -> Result<(u64, SlotReport), DecodeError> {
+pub(super) fn decode_report(bytes: &[u8]) -> Result<(u64, SlotReport), DecodeError> {
     let HeldBody { run, number, complete, slots } = minicbor::decode(bytes)?;
-    within(&slots)?;
+    check_limits(&slots)?;
     let slots = slots.into_iter().map(|slot| (Slot(slot.slot), Uid(slot.pod))).collect();
     Ok((run, SlotReport { number, complete, slots }))
 }
 
-pub(super) fn leased(term: Term, run: u64, number: u64, leased: &[RunLease]) -> Vec<u8> {
+pub(super) fn encode_leases(term: Term, run: u64, number: u64, leased: &[RunLease]) -> Vec<u8> {
     let slots = leased.iter().map(|l| ClaimBody { slot: l.slot.0.clone(), pod: l.pod.0, millis: l.millis });
     write(LeasedBody { term: term.0, run, number, slots: slots.collect() })
 }
 
-pub(super) fn read_leased(bytes: &[u8]) -> Result<(Term, u64, u64, Vec<RunLease>), DecodeError> {
+pub(super) fn decode_leases(bytes: &[u8]) -> Result<(Term, u64, u64, Vec<RunLease>), DecodeError> {
     let LeasedBody { term, run, number, slots } = minicbor::decode(bytes)?;
-    within(&slots)?;
+    check_limits(&slots)?;
     let leased = |slot: ClaimBody| RunLease { slot: Slot(slot.slot), pod: Uid(slot.pod), millis: slot.millis };
     Ok((Term(term), run, number, slots.into_iter().map(leased).collect()))
 }
 
-pub(super) fn moment(term: Term, at: u64) -> Vec<u8> {
+pub(super) fn encode_vouch(term: Term, at: u64) -> Vec<u8> {
     write((term.0, at))
 }
 
-pub(super) fn read_moment(bytes: &[u8]) -> Result<(Term, u64), DecodeError> {
+pub(super) fn decode_vouch(bytes: &[u8]) -> Result<(Term, u64), DecodeError> {
     let (term, at): (u64, u64) = minicbor::decode(bytes)?;
     Ok((Term(term), at))
 }

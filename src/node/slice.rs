@@ -49,7 +49,7 @@ impl Slice {
     }
 
     /// Adapts the budget to the duration of the last iteration.
-    fn took(&mut self, time: Duration) {
+    fn adapt(&mut self, time: Duration) {
         if time > TARGET_ITERATION {
             // Whatever made the iteration slow, less work makes it shorter.
             self.size = (self.size / 2).max(MIN_BUDGET);
@@ -61,8 +61,8 @@ impl Slice {
 
 impl Node {
     /// Reports the duration of the last iteration, to adapt the work budget.
-    pub fn took(&mut self, time: Duration) {
-        self.slice.took(time);
+    pub fn record_iteration(&mut self, time: Duration) {
+        self.slice.adapt(time);
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
                 slice.spend(RECONCILE_COST);
                 time += piece;
             }
-            slice.took(time);
+            slice.adapt(time);
             longest = if turn < 100 { Duration::ZERO } else { longest.max(time) };
         }
         longest

@@ -55,11 +55,11 @@ impl ReplicaPolicy {
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), &'static str> {
         match name {
             "copies" => self.replicas = text.parse().ok().filter(|n| *n <= 4).ok_or("must be a number from 0 to 4")?,
-            "copy-every" => self.every = span(text).ok_or("must be a duration of 1s or more, such as 30s or 1h")?,
+            "copy-every" => self.every = parse_interval(text).ok_or("must be a duration of 1s or more, such as 30s or 1h")?,
             "copies-on" => self.on = text.parse().map_err(|_| "must be a label selector, such as site=shop-12")?,
             "when-lost" if text == "wait" => self.promote_after = None,
             "when-lost" => {
-                let after = text.strip_prefix("promote-after=").and_then(span);
+                let after = text.strip_prefix("promote-after=").and_then(parse_interval);
                 self.promote_after = Some(after.ok_or("must be wait, or promote-after= and a duration such as 10m")?);
             }
             _ => return Err("must be one of copies, copy-every, copies-on, when-lost"),
@@ -68,6 +68,6 @@ impl ReplicaPolicy {
     }
 }
 
-fn span(text: &str) -> Option<Duration> {
-    Some(Duration::from_nanos(cel::time::span(text)?.try_into().ok()?)).filter(|span| span.as_secs() > 0)
+fn parse_interval(text: &str) -> Option<Duration> {
+    Some(Duration::from_nanos(cel::time::parse_duration(text)?.try_into().ok()?)).filter(|span| span.as_secs() > 0)
 }

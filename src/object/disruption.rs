@@ -45,23 +45,23 @@ pub fn is_ledger(key: &Key) -> bool {
 pub fn entries(lease: &Value, now: Wall) -> Ledger {
     let text = lease["metadata"]["annotations"][ENTRIES].as_str().unwrap_or_default();
     let all: Ledger = serde_json::from_str(text).unwrap_or_default();
-    all.into_iter().filter(|(_, at)| left(at, now).is_some()).collect()
+    all.into_iter().filter(|(_, at)| remaining_micros(at, now).is_some()).collect()
 }
 
 /// Returns the microseconds until an entry with time `at` expires, or `None` if it has expired.
-pub fn left(at: &str, now: Wall) -> Option<u64> {
+pub fn remaining_micros(at: &str, now: Wall) -> Option<u64> {
     let at: jiff::Timestamp = at.parse().ok()?;
     let end = Wall::from_secs(at.as_second().saturating_add(DELETION_TIMEOUT_SECS));
     u64::try_from(end.0.saturating_sub(now.0)).ok().filter(|left| *left > 0)
 }
 
 /// Returns the number of `ledger` entries that a budget's `status` does not list yet.
-pub fn unknown_to(status: &Value, ledger: &Ledger) -> usize {
+pub fn unaccounted(status: &Value, ledger: &Ledger) -> usize {
     ledger.iter().filter(|(pod, at)| status["disruptedPods"][pod.as_str()] != at.as_str()).count()
 }
 
 /// Returns the Lease that stores `ledger` for `budget`. `lease` is the current Lease, if there is one.
-pub fn written(budget: &Value, at: &Key, lease: Option<Value>, ledger: &Ledger) -> Value {
+pub fn to_lease(budget: &Value, at: &Key, lease: Option<Value>, ledger: &Ledger) -> Value {
     let mut lease = lease.unwrap_or_else(|| {
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {},
             "metadata": {"name": at.name, "namespace": at.namespace}})
@@ -94,7 +94,7 @@ pub enum Disruption {
 pub const TARGET: &str = "DisruptionTarget";
 
 impl Disruption {
-    fn words(self) -> (&'static str, &'static str) {
+    fn reason_and_message(self) -> (&'static str, &'static str) {
         match self {
             Self::Eviction => ("EvictionByEvictionAPI", "Eviction API: evicting"),
             Self::Preemption => {
@@ -107,7 +107,7 @@ impl Disruption {
 
     /// Returns the pod's status with the `DisruptionTarget` condition set, or `None` if it already has this reason.
     pub fn updated_status(self, pod: &Value, now: Wall) -> Option<Value> {
-        let (reason, message) = self.words();
+        let (reason, message) = self.reason_and_message();
         let mut status = pod.get("status").cloned().unwrap_or_else(|| json!({}));
         let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
         let known = conditions.iter().position(|condition| condition["type"] == TARGET);
@@ -126,7 +126,7 @@ impl Disruption {
 
 /// Returns whether the scheduler has marked `pod` for preemption.
 pub fn is_preempted(pod: &Value) -> bool {
-    let reason = Disruption::Preemption.words().0;
+    let reason = Disruption::Preemption.reason_and_message().0;
     pod["status"]["conditions"].as_array().into_iter().flatten().any(|c| c["type"] == TARGET && c["reason"] == reason)
 }
 
@@ -153,18 +153,18 @@ mod tests {
         let at = key(&Key::new(&kinds::POD_DISRUPTION_BUDGET, "shop", "b"));
         assert_eq!(at.to_string(), "leases.coordination.k8s.io/shop/disruptions-b");
         let ledger: Ledger = [("p".to_owned(), "1970-01-01T00:01:40Z".to_owned())].into();
-        let lease = written(&budget, &at, None, &ledger);
+        let lease = to_lease(&budget, &at, None, &ledger);
         assert_eq!(entries(&lease, Wall::from_secs(219)), ledger);
         assert_eq!(entries(&lease, Wall::from_secs(220)), Ledger::new());
         assert_eq!(entries(&json!({"metadata": {"annotations": {ENTRIES: "{"}}}), Wall(0)), Ledger::new());
-        assert_eq!(unknown_to(&json!({}), &ledger), 1);
+        assert_eq!(unaccounted(&json!({}), &ledger), 1);
         assert_eq!(
-            unknown_to(&json!({"disruptedPods": {"p": "1970-01-01T00:01:39Z"}}), &ledger),
+            unaccounted(&json!({"disruptedPods": {"p": "1970-01-01T00:01:39Z"}}), &ledger),
             1,
             "another eviction"
         );
-        assert_eq!(unknown_to(&json!({"disruptedPods": {"p": "1970-01-01T00:01:40Z"}}), &ledger), 0);
-        let again = written(&budget, &at, Some(lease.clone()), &Ledger::new());
+        assert_eq!(unaccounted(&json!({"disruptedPods": {"p": "1970-01-01T00:01:40Z"}}), &ledger), 0);
+        let again = to_lease(&budget, &at, Some(lease.clone()), &Ledger::new());
         assert_eq!(
             (entries(&again, Wall(0)), &again["metadata"]["ownerReferences"]),
             (Ledger::new(), &lease["metadata"]["ownerReferences"])

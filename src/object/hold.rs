@@ -53,10 +53,10 @@ pub fn slot(pod: &Value) -> Option<Slot> {
         return None;
     }
     if let (Some(owner), Some(index)) = (annotation(pod, SLOT_OF), annotation(pod, SLOT)) {
-        return Some(Slot(short(format!("{owner}/{index}"))));
+        return Some(Slot(shorten(format!("{owner}/{index}"))));
     }
     let name = |field: &str| pod["metadata"][field].as_str().unwrap_or_default();
-    Some(Slot(short(format!("{}/{}", name("namespace"), name("name")))))
+    Some(Slot(shorten(format!("{}/{}", name("namespace"), name("name")))))
 }
 
 fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
@@ -64,7 +64,7 @@ fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
 }
 
 /// Shortens a user-chosen name to at most [`MAX_SLOT_BYTES`], using a hash to keep it unique.
-fn short(name: String) -> String {
+fn shorten(name: String) -> String {
     if name.len() <= MAX_SLOT_BYTES {
         return name;
     }

@@ -14,12 +14,12 @@ use super::{Kind, Quantity, kinds};
 const LIMIT_RANGER_ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Returns whether LimitRanges apply to objects of `kind`.
-pub fn concern(kind: &Kind) -> bool {
+pub fn applies_to(kind: &Kind) -> bool {
     *kind == kinds::POD || *kind == kinds::PERSISTENT_VOLUME_CLAIM
 }
 
 /// Applies the default requests and limits of `range` to a new pod. Returns whether the pod changed.
-pub fn complete(range: &LimitRange, pod: &mut Value) -> bool {
+pub fn apply_defaults(range: &LimitRange, pod: &mut Value) -> bool {
     let (mut requests, mut limits) = (Resources::new(), Resources::new());
     for item in items(range, "Container") {
         requests.extend(amounts(item.default_request.as_ref()));
@@ -60,10 +60,10 @@ fn fill(container: &mut Value, part: &str, defaults: &Resources) -> Vec<String> 
 
 /// Returns the error message if `new` violates `range`. `old` is the previous object, or null on creation; unchanged
 /// requests stay allowed.
-pub fn breach(range: &LimitRange, kind: &Kind, new: &Value, old: &Value) -> Option<String> {
+pub fn violation(range: &LimitRange, kind: &Kind, new: &Value, old: &Value) -> Option<String> {
     let mut faults = Vec::new();
     if *kind == kinds::POD && old.is_null() {
-        of_pod(range, &Pod::deserialize(new).ok()?, &mut faults);
+        check_pod(range, &Pod::deserialize(new).ok()?, &mut faults);
     } else if *kind == kinds::PERSISTENT_VOLUME_CLAIM && !old["metadata"]["deletionTimestamp"].is_string() {
         let asked = |object: &Value| {
             let claim = PersistentVolumeClaim::deserialize(object).unwrap_or_default();
@@ -71,7 +71,7 @@ pub fn breach(range: &LimitRange, kind: &Kind, new: &Value, old: &Value) -> Opti
         };
         let (new, old) = (asked(new), asked(old));
         if new != old {
-            items(range, "PersistentVolumeClaim").for_each(|item| of_claim(item, &new, &mut faults));
+            items(range, "PersistentVolumeClaim").for_each(|item| check_claim(item, &new, &mut faults));
         }
     }
     let mut seen = BTreeSet::new();
@@ -87,42 +87,42 @@ fn items<'a>(range: &'a LimitRange, of: &'a str) -> impl Iterator<Item = &'a Lim
     range.spec.iter().flat_map(|spec| &spec.limits).filter(move |item| item.type_ == of)
 }
 
-fn of_pod(range: &LimitRange, pod: &Pod, faults: &mut Vec<String>) {
+fn check_pod(range: &LimitRange, pod: &Pod, faults: &mut Vec<String>) {
     let Some(spec) = &pod.spec else { return };
     for item in range.spec.iter().flat_map(|spec| &spec.limits) {
         match item.type_.as_str() {
             "Container" => {
                 for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-                    judge(item, &asked(container), faults);
+                    check_item(item, &container_resources(container), faults);
                 }
             }
-            "Pod" => judge(item, &without_overhead(spec), faults),
+            "Pod" => check_item(item, &without_overhead(spec), faults),
             _ => {}
         }
     }
 }
 
-fn asked(container: &Container) -> [Resources; 2] {
+fn container_resources(container: &Container) -> [Resources; 2] {
     let resources = container.resources.as_ref();
     [resources.and_then(|r| r.requests.as_ref()), resources.and_then(|r| r.limits.as_ref())].map(amounts)
 }
 
-fn judge(item: &LimitRangeItem, [requests, limits]: &[Resources; 2], faults: &mut Vec<String>) {
+fn check_item(item: &LimitRangeItem, [requests, limits]: &[Resources; 2], faults: &mut Vec<String>) {
     for (name, least) in amounts(item.min.as_ref()) {
-        faults.extend(too_little(item, &name, least, requests.get(&name), limits.get(&name)));
+        faults.extend(min_constraint(item, &name, least, requests.get(&name), limits.get(&name)));
     }
     for (name, most) in amounts(item.max.as_ref()) {
-        faults.extend(too_much(item, &name, most, requests.get(&name), limits.get(&name)));
+        faults.extend(max_constraint(item, &name, most, requests.get(&name), limits.get(&name)));
     }
     for (name, most) in amounts(item.max_limit_request_ratio.as_ref()) {
-        faults.extend(too_far_apart(item, &name, most, requests.get(&name), limits.get(&name)));
+        faults.extend(ratio_constraint(item, &name, most, requests.get(&name), limits.get(&name)));
     }
 }
 
 /// Checks a claim against `item`. Only its requests count.
-fn of_claim(item: &LimitRangeItem, requests: &Resources, faults: &mut Vec<String>) {
+fn check_claim(item: &LimitRangeItem, requests: &Resources, faults: &mut Vec<String>) {
     for (name, least) in amounts(item.min.as_ref()) {
-        faults.extend(too_little(item, &name, least, requests.get(&name), None));
+        faults.extend(min_constraint(item, &name, least, requests.get(&name), None));
     }
     for (name, most) in amounts(item.max.as_ref()) {
         let limit = format!("maximum {name} usage per {} is {most}", item.type_);
@@ -136,7 +136,7 @@ fn of_claim(item: &LimitRangeItem, requests: &Resources, faults: &mut Vec<String
 
 type Amount<'a> = Option<&'a Quantity>;
 
-fn too_little(item: &LimitRangeItem, name: &str, least: Quantity, request: Amount, limit: Amount) -> Option<String> {
+fn min_constraint(item: &LimitRangeItem, name: &str, least: Quantity, request: Amount, limit: Amount) -> Option<String> {
     let text = format!("minimum {name} usage per {} is {least}", item.type_);
     match (request, limit) {
         (None, _) => Some(format!("{text}.  No request is specified")),
@@ -146,7 +146,7 @@ fn too_little(item: &LimitRangeItem, name: &str, least: Quantity, request: Amoun
     }
 }
 
-fn too_much(item: &LimitRangeItem, name: &str, most: Quantity, request: Amount, limit: Amount) -> Option<String> {
+fn max_constraint(item: &LimitRangeItem, name: &str, most: Quantity, request: Amount, limit: Amount) -> Option<String> {
     let text = format!("maximum {name} usage per {} is {most}", item.type_);
     match (request, limit) {
         (_, None) => Some(format!("{text}.  No limit is specified")),
@@ -156,7 +156,7 @@ fn too_much(item: &LimitRangeItem, name: &str, most: Quantity, request: Amount, 
     }
 }
 
-fn too_far_apart(item: &LimitRangeItem, name: &str, most: Quantity, request: Amount, limit: Amount) -> Option<String> {
+fn ratio_constraint(item: &LimitRangeItem, name: &str, most: Quantity, request: Amount, limit: Amount) -> Option<String> {
     let text = format!("{name} max limit to request ratio per {} is {most}", item.type_);
     let Some(request) = request.filter(|request| !request.is_zero()) else {
         return Some(format!("{text}, but no request is specified or request is 0"));
@@ -187,7 +187,7 @@ mod tests {
             "defaultRequest": {"cpu": "100m", "memory": "512Mi"}});
         let range = range(&json!([item]));
         let mut some = pod(&[json!({}), json!({"requests": {"cpu": "200m"}, "limits": {"cpu": "1", "memory": "2Gi"}})]);
-        assert!(complete(&range, &mut some));
+        assert!(apply_defaults(&range, &mut some));
         let containers = &some["spec"]["containers"];
         assert_eq!(
             containers[0]["resources"],
@@ -204,7 +204,7 @@ mod tests {
         );
         assert!(some["spec"].get("initContainers").is_none());
         let before = some.clone();
-        assert!(!complete(&range, &mut some) && some == before, "defaulting is idempotent");
+        assert!(!apply_defaults(&range, &mut some) && some == before, "defaulting is idempotent");
     }
 
     #[test]
@@ -248,7 +248,7 @@ mod tests {
             ),
         ];
         for (items, containers, text) in table {
-            let found = breach(&range(&items), &kinds::POD, &pod(&containers), &Value::Null);
+            let found = violation(&range(&items), &kinds::POD, &pod(&containers), &Value::Null);
             assert_eq!(found.as_deref(), text, "{items}");
         }
     }
@@ -258,7 +258,7 @@ mod tests {
         let range =
             range(&json!([{"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "2Gi"}}]));
         let claim = |size: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}});
-        let found = |new: &str, old: Value| breach(&range, &kinds::PERSISTENT_VOLUME_CLAIM, &claim(new), &old);
+        let found = |new: &str, old: Value| violation(&range, &kinds::PERSISTENT_VOLUME_CLAIM, &claim(new), &old);
         assert_eq!(found("2Gi", Value::Null), None);
         let less = "minimum storage usage per PersistentVolumeClaim is 1Gi, but request is 500Mi";
         assert_eq!(found("500Mi", Value::Null).as_deref(), Some(less));

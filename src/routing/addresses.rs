@@ -48,7 +48,7 @@ impl FromStr for Pool {
 impl Pool {
     /// Returns the union of all nodes' `--lan-addresses` ranges.
     pub(super) fn of(members: &[Member]) -> Self {
-        let given = members.iter().filter_map(|member| member.says(LAN_ADDRESSES)?.parse::<Self>().ok());
+        let given = members.iter().filter_map(|member| member.annotation(LAN_ADDRESSES)?.parse::<Self>().ok());
         Self(given.flat_map(|pool| pool.0).collect())
     }
 
@@ -83,7 +83,7 @@ pub(super) struct AddressRequest {
 
 impl AddressRequest {
     /// Returns whether the address of `member` satisfies the request.
-    pub fn takes(&self, member: &Member) -> bool {
+    pub fn accepts(&self, member: &Member) -> bool {
         self.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(member.address))
     }
 }
@@ -95,20 +95,20 @@ pub(super) enum Allocation {
 }
 
 /// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
-pub(super) fn grant(wishes: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, String>> {
+pub(super) fn allocate(wishes: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, String>> {
     let mut ledger = Allocator { pool: Pool::of(members), members, given: BTreeMap::new() };
     let mut answers = vec![Ok(Allocation::Nodes); wishes.len()];
     let mut rest = Vec::new();
     for (request, answer) in wishes.iter().zip(&mut answers) {
-        match ledger.kept(request) {
-            Some(kept) => *answer = Ok(ledger.give(request, kept)),
+        match ledger.reusable(request) {
+            Some(kept) => *answer = Ok(ledger.assign(request, kept)),
             None => rest.push((request, answer)),
         }
     }
     // Serve requests for a specific address first.
     rest.sort_by_key(|(request, _)| request.asked.is_none());
     for (request, answer) in rest {
-        *answer = ledger.find(request).map(|found| ledger.give(request, found));
+        *answer = ledger.find(request).map(|found| ledger.assign(request, found));
     }
     answers
 }
@@ -120,12 +120,12 @@ struct Allocator<'a> {
 }
 
 impl<'a> Allocator<'a> {
-    fn give(&mut self, request: &'a AddressRequest, place: Allocation) -> Allocation {
+    fn assign(&mut self, request: &'a AddressRequest, place: Allocation) -> Allocation {
         self.given.entry(place).or_default().push(request);
         place
     }
 
-    fn kept(&self, request: &AddressRequest) -> Option<Allocation> {
+    fn reusable(&self, request: &AddressRequest) -> Option<Allocation> {
         let is_right = match request.has? {
             Allocation::Nodes => self.pool.0.is_empty() && request.asked.is_none(),
             Allocation::Lan(has) => {

@@ -73,7 +73,7 @@ impl Balancer {
         tried: &[SocketAddrV4],
     ) -> Option<Endpoint> {
         let left: Vec<&Endpoint> = backends.endpoints.iter().filter(|e| !tried.contains(&e.address)).collect();
-        let kept = backends.affinity_seconds.and_then(|_| self.kept(now, client, &left));
+        let kept = backends.affinity_seconds.and_then(|_| self.sticky_endpoint(now, client, &left));
         let chosen = match kept {
             Some(endpoint) => endpoint,
             None => self.choose(now, &left)?,
@@ -83,7 +83,7 @@ impl Balancer {
             // A temporary substitute does not take over the affinity: the session is on the original endpoint.
             let is_listed = |s: &&Sticky| now < s.until && backends.endpoints.iter().any(|e| e.address == s.address);
             let pinned = self.sticky.get(&client).filter(is_listed).map_or(chosen.address, |sticky| sticky.address);
-            self.keep(now, client, pinned, seconds);
+            self.set_affinity(now, client, pinned, seconds);
         }
         let load = self.loads.entry(chosen.address).or_default();
         load.open += 1;
@@ -127,7 +127,7 @@ impl Balancer {
         self.sticky.retain(|_, sticky| listed.contains(&sticky.address));
     }
 
-    fn kept<'a>(&self, now: Mono, client: Ipv4Addr, left: &[&'a Endpoint]) -> Option<&'a Endpoint> {
+    fn sticky_endpoint<'a>(&self, now: Mono, client: Ipv4Addr, left: &[&'a Endpoint]) -> Option<&'a Endpoint> {
         let sticky = self.sticky.get(&client).filter(|s| now < s.until)?;
         let endpoint = left.iter().find(|e| e.address == sticky.address)?;
         self.is_eligible(now, sticky.address).then_some(*endpoint)
@@ -156,7 +156,7 @@ impl Balancer {
         self.loads.get(&address).and_then(|load| load.ejected).is_none_or(|until| until <= now)
     }
 
-    fn keep(&mut self, now: Mono, client: Ipv4Addr, address: SocketAddrV4, seconds: u32) {
+    fn set_affinity(&mut self, now: Mono, client: Ipv4Addr, address: SocketAddrV4, seconds: u32) {
         if self.sticky.len() >= MAX_AFFINITY_ENTRIES && !self.sticky.contains_key(&client) {
             self.sticky.retain(|_, sticky| now < sticky.until);
             let oldest = self.sticky.iter().min_by_key(|(_, sticky)| sticky.until).map(|(client, _)| *client);

@@ -211,7 +211,7 @@ pub(super) fn plan(reader: &Reader, needs: Vec<CertRequest>) -> (Vec<Order>, Vec
         let Ok(Some(mut order)) = order else { continue };
         let current = secret.filter(|secret| secret["metadata"]["annotations"][ISSUED_ANNOTATION] == order.terms());
         if let Some(secret) =
-            current.filter(|secret| order.acme.is_some() || keeps_ca(reader, &mut order, secret, &members))
+            current.filter(|secret| order.acme.is_some() || has_current_ca(reader, &mut order, secret, &members))
         {
             order.due = renewal(&TlsPair::of(&secret)).unwrap_or(order.due);
         }
@@ -226,14 +226,14 @@ pub(super) fn plan(reader: &Reader, needs: Vec<CertRequest>) -> (Vec<Order>, Vec
 
 /// Returns whether the Secret's certificate is still from the right CA, and sets `order.exposes` and `order.renews`
 /// accordingly.
-fn keeps_ca(reader: &Reader, order: &mut Order, secret: &Value, members: &[Member]) -> bool {
+fn has_current_ca(reader: &Reader, order: &mut Order, secret: &Value, members: &[Member]) -> bool {
     let signer = http::data(secret, "ca.crt");
     if !signer.is_empty() {
         let ca = reader.get(&kinds::SECRET, "kube-system", GATEWAY_CA);
         return ca.is_some_and(|ca| http::data(&ca.value(), "tls.crt") == signer);
     }
     let mut api_names = members.iter().flat_map(|member| {
-        let listed = [SERVED_API_NAMES, API_NAMES].into_iter().filter_map(|annotation| member.says(annotation));
+        let listed = [SERVED_API_NAMES, API_NAMES].into_iter().filter_map(|annotation| member.annotation(annotation));
         // Older builds publish no names. Most nodes are named after their host.
         let local = format!("{}.local", member.name.split('.').next().unwrap_or_default());
         listed.flat_map(|list| list.split(',')).map(|name| name.trim().to_ascii_lowercase()).chain([local])
@@ -255,7 +255,7 @@ fn is_ours(secret: &Value) -> bool {
 }
 
 fn order(need: &CertRequest, members: &[Member]) -> Result<Option<Order>, String> {
-    let server = members.iter().find_map(|member| member.says(ACME));
+    let server = members.iter().find_map(|member| member.annotation(ACME));
     let is_public = |host: &String| host.rsplit_once('.').is_some_and(|(_, last)| !PRIVATE_TLDS.contains(&last));
     let acme = match (need.issuer.as_deref(), server) {
         (Some("none"), _) | (None, None) => return Ok(None),

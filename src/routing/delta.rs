@@ -32,12 +32,12 @@ impl Delta {
         Self {
             listeners: differences(&old.listeners, &new.listeners),
             names: differences(&old.names, &new.names),
-            pod_ranges: if_other(&old.pod_ranges, &new.pod_ranges),
-            web: if_other(&old.web, &new.web),
-            policy: if_other(&old.policy, &new.policy),
-            machine: if_other(&old.machine, &new.machine),
-            writers: if_other(&old.writers, &new.writers),
-            generations: if_other(&old.generations, &new.generations),
+            pod_ranges: if_changed(&old.pod_ranges, &new.pod_ranges),
+            web: if_changed(&old.web, &new.web),
+            policy: if_changed(&old.policy, &new.policy),
+            machine: if_changed(&old.machine, &new.machine),
+            writers: if_changed(&old.writers, &new.writers),
+            generations: if_changed(&old.generations, &new.generations),
         }
     }
 
@@ -56,7 +56,7 @@ impl Delta {
     }
 }
 
-fn if_other<T: Clone + Eq>(old: &T, new: &T) -> Option<T> {
+fn if_changed<T: Clone + Eq>(old: &T, new: &T) -> Option<T> {
     (old != new).then(|| new.clone())
 }
 

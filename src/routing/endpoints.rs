@@ -118,7 +118,7 @@ mod tests {
             object["metadata"]["uid"] = json!(format!("00000000-0000-4000-8000-{n:012}"));
             let key = Key::of(&object).expect("a known kind");
             let revision = Revision((n as u64 + 2) << 16);
-            view.show(&key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
+            view.publish(&key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
         }
         view
     }

@@ -109,7 +109,7 @@ pub fn answer(routes: &Routes, has_agent: bool, query: &Query) -> Answer {
 
 impl Fence {
     /// Updates the tracked pods and generations from the local agent's routes.
-    pub fn follow(&mut self, now: Mono, routes: &Routes) {
+    pub fn on_routes(&mut self, now: Mono, routes: &Routes) {
         let writers = &routes.writers;
         for writer in &writers.pods {
             match self.pods.iter_mut().find(|pod| pod.writer.uid == writer.uid) {
@@ -132,7 +132,7 @@ impl Fence {
     }
 
     /// Applies a trusted member's answer.
-    pub fn hear(&mut self, answer: &Answer) {
+    pub fn on_answer(&mut self, answer: &Answer) {
         self.learn(&answer.generations);
         self.has_outdated_routes |= answer.outdated;
     }
@@ -180,7 +180,7 @@ impl Fence {
     }
 
     /// Records which pods have actually been fenced. Only those are reported in [`Query::fenced`].
-    pub fn set_cut_off(&mut self, pods: &BTreeSet<Uid>) {
+    pub fn set_fenced(&mut self, pods: &BTreeSet<Uid>) {
         for pod in &mut self.pods {
             pod.is_cut_off = pods.contains(&pod.writer.uid);
         }

@@ -30,17 +30,17 @@ fn with(pods: Vec<Writer>) -> Routes {
 
 fn fenced() -> Fence {
     let mut fence = Fence::default();
-    fence.follow(Mono::default(), &with(vec![writer("db", 0)]));
-    fence.hear(&Answer { generations: at(1), outdated: false });
+    fence.on_routes(Mono::default(), &with(vec![writer("db", 0)]));
+    fence.on_answer(&Answer { generations: at(1), outdated: false });
     fence
 }
 
 #[test]
 fn only_a_newer_generation_fences_and_a_late_answer_does_not_lift_it() {
     let mut fence = Fence::default();
-    fence.follow(Mono::default(), &with(vec![writer("db", 2)]));
+    fence.on_routes(Mono::default(), &with(vec![writer("db", 2)]));
     for (heard, blocked) in [(1, 0), (2, 0), (3, 1), (2, 1)] {
-        fence.hear(&Answer { generations: at(heard), outdated: false });
+        fence.on_answer(&Answer { generations: at(heard), outdated: false });
         assert_eq!(fence.addresses().len(), blocked, "after generation {heard}");
     }
     assert_eq!(fence.freshness(None), Freshness::Outdated);
@@ -51,21 +51,21 @@ fn a_fence_outlives_the_pod_and_a_handover_until_the_address_is_reused() {
     let mut fence: Fence = serde_json::from_slice(&serde_json::to_vec(&fenced()).unwrap()).unwrap();
     let later = Mono(DELETED_POD_RETENTION * 2);
     for now in [Mono::default(), later] {
-        fence.follow(now, &with(Vec::new()));
+        fence.on_routes(now, &with(Vec::new()));
         assert_eq!(fence.addresses(), [ADDRESS].into());
     }
     assert_eq!(fence.freshness(None), Freshness::Current);
     assert_eq!(fence.query(later, &Routes::default(), None), Query::default());
-    fence.follow(later, &with(vec![Writer { volumes: Generations::new(), ..writer("web", 0) }]));
+    fence.on_routes(later, &with(vec![Writer { volumes: Generations::new(), ..writer("web", 0) }]));
     assert!(fence.addresses().is_empty());
 }
 
 #[test]
 fn a_pod_that_was_deleted_before_the_promotion_is_fenced() {
     let mut fence = Fence::default();
-    fence.follow(Mono::default(), &with(vec![writer("db", 0)]));
-    fence.follow(Mono::default(), &with(Vec::new()));
-    fence.follow(Mono::default(), &Routes { generations: Arc::new(at(1)), ..with(Vec::new()) });
+    fence.on_routes(Mono::default(), &with(vec![writer("db", 0)]));
+    fence.on_routes(Mono::default(), &with(Vec::new()));
+    fence.on_routes(Mono::default(), &Routes { generations: Arc::new(at(1)), ..with(Vec::new()) });
     assert_eq!(fence.addresses(), [ADDRESS].into());
 }
 
@@ -73,7 +73,7 @@ fn a_pod_that_was_deleted_before_the_promotion_is_fenced() {
 fn a_fence_is_reported_only_once_it_is_in_force() {
     let mut fence = fenced();
     assert!(fence.query(Mono::default(), &Routes::default(), None).fenced.is_empty());
-    fence.set_cut_off(&[writer("db", 0).uid].into());
+    fence.set_fenced(&[writer("db", 0).uid].into());
     assert_eq!(fence.query(Mono::default(), &Routes::default(), None).fenced, at(1));
 }
 

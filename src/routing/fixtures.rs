@@ -31,13 +31,13 @@ pub(super) fn show(view: &mut Snapshot, mut object: Value) -> Arc<WatchEvent> {
     meta["creationTimestamp"] = json!(CREATED);
     meta["resourceVersion"] = json!(revision.to_string());
     let entry = Arc::new(Entry::of(key.clone(), revision, &object));
-    view.show(&key, Some(entry), revision).expect("an event")
+    view.publish(&key, Some(entry), revision).expect("an event")
 }
 
 /// Removes an object from `view`.
 pub(super) fn remove(view: &mut Snapshot, key: &Key) -> Arc<WatchEvent> {
     let revision = next(view);
-    view.show(key, None, revision).expect("object exists")
+    view.publish(key, None, revision).expect("object exists")
 }
 
 /// Returns the uid that [`show`] assigns to `key`.
@@ -109,7 +109,7 @@ pub(super) fn slice(name: &str, service: &str, endpoints: Value) -> Value {
 }
 
 /// An object in namespace `shop`, with its spec given in YAML.
-pub(super) fn thing(kind: &str, name: &str, spec: &str) -> Value {
+pub(super) fn yaml_object(kind: &str, name: &str, spec: &str) -> Value {
     let version = match kind {
         "Service" => "v1",
         "Deployment" => "apps/v1",
@@ -130,7 +130,7 @@ pub(super) fn node(number: u8, mut annotations: Value) -> Value {
 }
 
 /// Applies `change` to `view`.
-pub(super) fn make(view: &mut Snapshot, change: Change) {
+pub(super) fn apply_change(view: &mut Snapshot, change: Change) {
     let object = match change {
         Change::Create { object, .. } | Change::Update { object, .. } => object,
         Change::Status { key, status, .. } => {
@@ -150,7 +150,7 @@ pub(super) fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
         if plan.changes.is_empty() {
             return plan.notes.into_iter().map(|note| format!("{}: {}", note.regarding.name, note.message)).collect();
         }
-        plan.changes.into_iter().for_each(|change| make(view, change));
+        plan.changes.into_iter().for_each(|change| apply_change(view, change));
     }
     panic!("the status plan did not converge");
 }

@@ -183,10 +183,10 @@ impl AddressElection {
         let other_holder = self.last_heartbeat.filter(is_fresh).filter(|_| self.holds().is_none());
         match heard {
             LanEvent::Probe => return other_holder.map(|(_, claim, _)| (from, claim)).into_iter().collect(),
-            LanEvent::Relayed(claim) => self.heard(now, Some(claim)),
-            LanEvent::Device => self.heard(now, None),
+            LanEvent::Relayed(claim) => self.on_rival(now, Some(claim)),
+            LanEvent::Device => self.on_rival(now, None),
             LanEvent::Holder(claim) => {
-                self.heard(now, Some(claim));
+                self.on_rival(now, Some(claim));
                 self.consider_takeover(now, claim);
                 self.last_heartbeat = Some((from, claim, now));
                 if let Some((station, other, _)) = other_holder {
@@ -210,7 +210,7 @@ impl AddressElection {
     }
 
     /// Handles a competing claim from a node, or from a foreign device if `other` is `None`.
-    fn heard(&mut self, now: Mono, other: Option<Claim>) {
+    fn on_rival(&mut self, now: Mono, other: Option<Claim>) {
         if self.holds().is_some() && other.is_some_and(|other| other < self.claim) {
             (self.stage, self.due) = (Stage::Holding { announcements: ANNOUNCEMENTS }, now.0);
             return;

@@ -59,11 +59,11 @@ impl Machine {
                 .is_some_and(|own| StorageNode::read(own).is_some_and(|disk| disk.log_failure().is_some())),
             fencing_peers: peers
                 .clone()
-                .filter(|member| member.says(DATA_PATH).is_some_and(|takes| takes.contains(FENCING)))
+                .filter(|member| member.annotation(DATA_PATH).is_some_and(|takes| takes.contains(FENCING)))
                 .map(|member| member.name.clone())
                 .collect(),
             peers: peers
-                .filter_map(|member| Some((member.name.clone(), member.says(DATA_PATH)?.contains("packets"))))
+                .filter_map(|member| Some((member.name.clone(), member.annotation(DATA_PATH)?.contains("packets"))))
                 .collect(),
         }
     }

@@ -84,7 +84,7 @@ impl Member {
         })
     }
 
-    pub(super) fn says(&self, annotation: &str) -> Option<&str> {
+    pub(super) fn annotation(&self, annotation: &str) -> Option<&str> {
         self.annotations.get(annotation).map(String::as_str)
     }
 
@@ -95,11 +95,11 @@ impl Member {
 
     /// Returns whether clients may be sent to this node.
     pub(super) fn serves(&self) -> bool {
-        self.answers && !self.excluded && self.says(DATA_PATH).is_some()
+        self.answers && !self.excluded && self.annotation(DATA_PATH).is_some()
     }
 
     pub(super) fn cannot_open(&self, listen: Listen) -> bool {
-        self.says(CLOSED_PORTS).is_some_and(|all| all.split(',').any(|place| place == listen.to_string()))
+        self.annotation(CLOSED_PORTS).is_some_and(|all| all.split(',').any(|place| place == listen.to_string()))
     }
 }
 

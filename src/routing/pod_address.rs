@@ -45,7 +45,7 @@ mod tests {
 
     use skein_base::transport::Protocol;
 
-    use crate::fixtures::{node, pod, service_key, show, thing, view, web};
+    use crate::fixtures::{node, pod, service_key, show, yaml_object, view, web};
     use crate::policy::Policy;
     use crate::reader::Reader;
     use crate::{affected, endpoint_slices};
@@ -72,7 +72,7 @@ mod tests {
     fn an_address_outside_its_nodes_range_is_no_peer_of_a_policy() {
         let friends = "podSelector: {}, policyTypes: [Ingress], ingress: [{from: [{podSelector: {}}]}]";
         let pods = [pod("db", "10.240.1.3"), on_n2("a", "10.240.2.5"), on_n2("b", "10.240.3.5")];
-        let view = view([node(2, json!({})), thing("NetworkPolicy", "p", friends)].into_iter().chain(pods));
+        let view = view([node(2, json!({})), yaml_object("NetworkPolicy", "p", friends)].into_iter().chain(pods));
         let own = "10.240.1.0/24".parse().unwrap();
         let policy = Reader::track(&view, |reader| Policy::of(reader, "n1", own, [10, 96, 0, 10].into())).0;
         let allows = |from: &str| policy.allows(Protocol::Tcp, from.parse().unwrap(), "10.240.1.3:80".parse().unwrap());

@@ -92,7 +92,7 @@ impl View<'_> {
         let (protocol, at) = inside.parts();
         let local = is_local(self.spec.external_traffic_policy.as_ref());
         let backends = || Backends { inside: local.then_some(inside), ..self.backends(port, protocol, local) };
-        let outer = |text: &String| Some(Listen::outside(protocol, Some(self.foreign(text)?), at.port()));
+        let outer = |text: &String| Some(Listen::outside(protocol, Some(self.routable(text)?), at.port()));
         let node_port = port_number(port.node_port).map(|port| Listen::Node { protocol, port });
         let open = node_port.into_iter().chain(self.spec.external_ips.iter().flatten().filter_map(outer));
         let mut places: Vec<_> = open.map(|listen| (listen, Arc::new(backends()))).collect();
@@ -206,10 +206,10 @@ impl View<'_> {
     /// addresses that validation forbids (dialled from the host, they would reach the host itself) and virtual
     /// addresses (a Service that is its own endpoint would loop forever).
     fn address(&self, endpoint: &SliceEndpoint) -> Option<Ipv4Addr> {
-        self.foreign(endpoint.addresses.first()?)
+        self.routable(endpoint.addresses.first()?)
     }
 
-    fn foreign(&self, text: &str) -> Option<Ipv4Addr> {
+    fn routable(&self, text: &str) -> Option<Ipv4Addr> {
         let address: Ipv4Addr = text.parse().ok()?;
         let special = address.is_loopback() || address.is_unspecified() || address.is_link_local();
         let shared = address.is_multicast() || address.is_broadcast();

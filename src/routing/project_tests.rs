@@ -196,7 +196,7 @@ fn names_of_a_headless_service() {
     first["spec"]["subdomain"] = json!("db");
     let objects = [service("db", spec), first, pod("x", "10.240.0.6"), fixtures::unready(pod("y", "10.240.0.7"))];
     let routes = routed(objects);
-    assert_eq!(routes.places().count(), 0);
+    assert_eq!(routes.listen_addresses().count(), 0);
     let names: Vec<_> = routes.names.iter().map(|(k, v)| (k.as_str(), (**v).clone())).collect();
     let (one, two) = (Ipv4Addr::new(10, 240, 0, 5), Ipv4Addr::new(10, 240, 0, 6));
     let (host, dashed) = ("db-0.db.shop.svc.cluster.local", "10-240-0-6.db.shop.svc.cluster.local");

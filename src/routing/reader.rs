@@ -49,19 +49,19 @@ impl<'a> Reader<'a> {
         (compute(&reader), reader.read.into_inner())
     }
 
-    fn want(&self, kind: &'static Kind, more: impl FnOnce(&mut KindReads)) -> &'a Snapshot {
+    fn record(&self, kind: &'static Kind, more: impl FnOnce(&mut KindReads)) -> &'a Snapshot {
         more(self.read.borrow_mut().kinds.entry(kind).or_default());
         self.view
     }
 
     pub(super) fn get(&self, kind: &'static Kind, namespace: &str, name: &str) -> Option<&'a Arc<Entry>> {
         let key = Key::new(kind, namespace, name);
-        self.want(kind, |wanted| wanted.keys.extend([key.clone()])).get(&key)
+        self.record(kind, |wanted| wanted.keys.extend([key.clone()])).get(&key)
     }
 
     /// Returns the snapshot and records a dependency on all objects of `kind`.
     pub(super) fn any(&self, kind: &'static Kind) -> &'a Snapshot {
-        self.want(kind, |wanted| wanted.all = true)
+        self.record(kind, |wanted| wanted.all = true)
     }
 
     /// Lists the objects of `kind`, oldest first, because the older object wins a conflict.
@@ -70,16 +70,16 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn tied(&self, kind: &'static Kind, tie: &'static str) -> Vec<Object> {
-        by_age(self.want(kind, |wanted| wanted.tie = Some(tie)).tied(kind, None, tie))
+        by_age(self.record(kind, |wanted| wanted.tie = Some(tie)).tied(kind, None, tie))
     }
 
     pub(super) fn labelled(&self, kind: &'static Kind, label: &'static str) -> Vec<Object> {
-        let all = self.want(kind, |wanted| wanted.label = Some(label)).list(kind, None);
+        let all = self.record(kind, |wanted| wanted.label = Some(label)).list(kind, None);
         by_age(all.filter(|entry| entry.labels.contains_key(label)))
     }
 
     pub(super) fn pods_on(&self, node: &str) -> Vec<Arc<Entry>> {
-        self.want(&skein_object::kinds::POD, |wanted| wanted.node = Some(node.to_owned()))
+        self.record(&skein_object::kinds::POD, |wanted| wanted.node = Some(node.to_owned()))
             .on_node(node)
             .cloned()
             .collect()

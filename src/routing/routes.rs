@@ -52,12 +52,12 @@ impl Routes {
         let (_, backends) = self.machine.ports.iter().find(|(place, _)| *place == listen)?;
         let is_elsewhere =
             matches!(listen, Listen::Outer { address, .. } if Some(*address.ip()) != self.machine.address);
-        let is_taken = is_elsewhere && (self.listeners.contains_key(&listen) || self.web.entrance(listen).is_some());
+        let is_taken = is_elsewhere && (self.listeners.contains_key(&listen) || self.web.port(listen).is_some());
         (!is_taken).then_some(backends)
     }
 
     /// Iterates over the addresses that must be listened on, possibly with duplicates.
-    pub fn places(&self) -> impl Iterator<Item = Listen> {
+    pub fn listen_addresses(&self) -> impl Iterator<Item = Listen> {
         let services = self.listeners.iter().filter(|(_, backends)| backends.is_open()).map(|(listen, _)| *listen);
         let pods = self.machine.ports.iter().map(|(listen, _)| *listen);
         let web = self.web.entrances.iter().map(|(listen, _)| *listen);

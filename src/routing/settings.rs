@@ -126,9 +126,9 @@ pub fn store_flags(reader: &Reader) -> Option<Change> {
         let (mut copied, mut value) = (recorded.clone(), setting.stored(&before).unwrap_or_default().to_owned());
         // For single-valued settings the first node wins, as it does before they are stored. Skip a Node that was just
         // recreated and has not yet published its flags or data path.
-        for member in members.iter().rev().filter(|member| member.says(DATA_PATH).is_some()) {
+        for member in members.iter().rev().filter(|member| member.annotation(DATA_PATH).is_some()) {
             let old = copied.remove(&member.name).unwrap_or_default();
-            let Some(flag) = member.says(setting.annotation()) else { continue };
+            let Some(flag) = member.annotation(setting.annotation()) else { continue };
             if flag != old {
                 let is_shared = |range: &&str| copied.values().flat_map(|flag| ranges(flag)).any(|it| it == *range);
                 let withdrawn: Vec<_> = ranges(&old).filter(|range| !is_shared(range)).collect();
@@ -153,7 +153,7 @@ mod tests {
     use skein_object::Key;
     use skein_state::store::Snapshot;
 
-    use crate::fixtures::{make, named, namespace, node, remove, settle, show, view};
+    use crate::fixtures::{apply_change, named, namespace, node, remove, settle, show, view};
 
     use super::*;
 
@@ -164,14 +164,14 @@ mod tests {
 
     fn store(view: &mut Snapshot) {
         if let (Some(change), _) = Reader::track(view, store_flags) {
-            make(view, change);
+            apply_change(view, change);
         }
         assert!(Reader::track(view, store_flags).0.is_none(), "one write should be enough");
     }
 
     fn in_force(view: &Snapshot, setting: Setting) -> String {
         let (members, _) = Reader::track(view, members::all);
-        members.iter().find_map(|member| member.says(setting.annotation())).unwrap_or_default().to_owned()
+        members.iter().find_map(|member| member.annotation(setting.annotation())).unwrap_or_default().to_owned()
     }
 
     fn annotate(view: &mut Snapshot, setting: Setting, value: Option<&str>) {

@@ -54,7 +54,7 @@ impl Standby {
     fn without_endpoints(&self, routes: &Routes) -> BTreeSet<Key> {
         let suffix = format!(".svc.{}", self.config.cluster_domain);
         let ports = routes.listeners.values().filter(|backends| is_empty(backends)).map(|backends| backends.owner());
-        let headless = routes.names.iter().filter(|(_, meaning)| means_nothing(meaning)).filter_map(|(name, _)| {
+        let headless = routes.names.iter().filter(|(_, meaning)| is_empty_name(meaning)).filter_map(|(name, _)| {
             name.strip_suffix(&suffix)?.split_once('.').map(|(name, namespace)| (namespace, name))
         });
         ports.chain(headless).map(|(namespace, name)| Key::new(&kinds::SERVICE, namespace, name)).collect()
@@ -87,7 +87,7 @@ impl Standby {
             }
         }
         for (name, meaning) in part.names {
-            if !means_nothing(&meaning) && routes.names.get(&name).is_none_or(|known| means_nothing(known)) {
+            if !is_empty_name(&meaning) && routes.names.get(&name).is_none_or(|known| is_empty_name(known)) {
                 is_filled = true;
                 routes.names.insert(name, meaning);
             }
@@ -101,7 +101,7 @@ fn is_empty(backends: &Backends) -> bool {
     backends.endpoints.is_empty() && !backends.health && backends.inside.is_none()
 }
 
-fn means_nothing(name: &Name) -> bool {
+fn is_empty_name(name: &Name) -> bool {
     match name {
         Name::Addresses(addresses) => addresses.is_empty(),
         Name::Service(targets) => targets.is_empty(),

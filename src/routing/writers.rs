@@ -124,7 +124,7 @@ mod tests {
 
     use skein_state::store::Snapshot;
 
-    use crate::fixtures::{make, pod, show, view};
+    use crate::fixtures::{apply_change, pod, show, view};
 
     use super::*;
 
@@ -144,7 +144,7 @@ mod tests {
 
     fn show_volume(view: &mut Snapshot, binding: &VolumeBinding) {
         let mut volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"}});
-        Volume::show(&mut volume, binding);
+        Volume::record_binding(&mut volume, binding);
         show(view, volume);
     }
 
@@ -156,7 +156,7 @@ mod tests {
     fn a_binding_that_is_shown_after_the_start_is_noticed() {
         let mut view = cluster();
         let (_, mut read) = Reader::track(&view, |reader| Writers::of(reader, "n1"));
-        make(&mut view, binding("n1", 0).write());
+        apply_change(&mut view, binding("n1", 0).write());
         assert!(read.is_stale(&view));
         assert_eq!(generation(&view), Some(0));
     }
@@ -166,9 +166,9 @@ mod tests {
         let mut view = cluster();
         show_volume(&mut view, &binding("n1", 2));
         assert_eq!(generation(&view), Some(2));
-        make(&mut view, binding("n2", 1).write());
+        apply_change(&mut view, binding("n2", 1).write());
         assert_eq!(generation(&view), Some(2));
-        make(&mut view, binding("n2", 3).write());
+        apply_change(&mut view, binding("n2", 3).write());
         assert_eq!(generation(&view), Some(2), "the pod runs on the previous generation");
     }
 

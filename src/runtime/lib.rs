@@ -35,7 +35,7 @@ pub trait Runtime: Send + Sync {
     fn act(&self, action: Action);
 
     /// Starts a host action and returns immediately. A runtime that reports no gauges receives none.
-    fn see_to(&self, _volume_action: HostAction) {}
+    fn act_on_host(&self, _volume_action: HostAction) {}
 }
 
 /// The data path as seen by the runtime: it routes and filters pod traffic.
@@ -62,7 +62,7 @@ pub type Frozen = BoxFuture<'static, Result<Duration, String>>;
 /// any of them may be running.
 pub trait Writers: Send + Sync {
     /// Returns whether any container of those pods is running.
-    fn run_on(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>>;
+    fn is_in_use(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>>;
 
     /// Freezes the processes of those pods for at most a few seconds, and blocks container starts meanwhile.
     fn freeze(&self, dir: PathBuf) -> BoxFuture<'_, Result<Frozen, String>>;

@@ -49,7 +49,7 @@ impl Logs for NoopRuntime {
 impl Meters for NoopRuntime {}
 
 impl Sessions for NoopRuntime {
-    fn begin(&self, node: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+    fn start_session(&self, node: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         let message = format!("node {node} is a witness and runs no pods");
         Box::pin(async move { Err(message) })
     }

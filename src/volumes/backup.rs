@@ -14,11 +14,11 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixListener;
 
 use skein_io::VolumeOp;
-use skein_io::safe_fs::unless_gone;
+use skein_io::safe_fs::ignore_not_found;
 use skein_kubelet::lasting::NfsShare;
 use skein_state::storage::VolumeBinding;
 
-use crate::replication::{Index, Replica, SyncJob, nobody_writes};
+use crate::replication::{Index, Replica, SyncJob, no_freeze};
 
 use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::nfs::TempMount;
@@ -39,7 +39,7 @@ pub struct BackupDir {
 
 impl BackupDir {
     /// Returns whether a user-supplied location is a backup directory or URL.
-    pub fn is_at(place: &Path) -> bool {
+    pub fn is_location(place: &Path) -> bool {
         place.is_dir() || place.to_string_lossy().contains("://")
     }
 
@@ -49,7 +49,7 @@ impl BackupDir {
             None => None,
             Some(("nfs", rest)) => {
                 let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
-                Some(TempMount::begin(&NfsShare { server: server.into(), path: format!("/{path}"), options: Vec::new() })?)
+                Some(TempMount::new(&NfsShare { server: server.into(), path: format!("/{path}"), options: Vec::new() })?)
             }
             Some((other, _)) => {
                 return Err(Error::other(format!("{other}:// is not supported: use a directory or nfs://SERVER/PATH")));
@@ -74,7 +74,7 @@ impl BackupDir {
         let replica = Replica(VolumeDir::of(&self.dir, volume)?.0);
         let mut entries = walkdir::WalkDir::new(&replica.0).follow_root_links(false).max_depth(2).into_iter();
         while let Some(entry) = entries.next() {
-            let Some(entry) = unless_gone(entry.map_err(Error::from))? else { continue };
+            let Some(entry) = ignore_not_found(entry.map_err(Error::from))? else { continue };
             if entry.path_is_symlink() {
                 return Err(Error::other(format!("{} is a symbolic link: remove it", entry.path().display())));
             }
@@ -106,17 +106,17 @@ impl BackupDir {
         if from.state().is_none() && !from.0.join("committed").exists() {
             return Ok(false);
         }
-        let held = volume_dir.held()?;
+        let held = volume_dir.local_state()?;
         // A replica that the lost cluster left here is probably newer than the backup.
         if !held.generations.is_empty() || held.replica.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
             return Err(Error::other(format!("{} already exists; move it away", volume_dir.0.display())));
         }
-        from.settle()?;
+        from.recover()?;
         if from.state().is_none() {
             return Ok(false);
         }
-        let (to, index) = (volume_dir.prepare_replica(None)?, Index::passing(&volume_dir.0)?);
-        SyncJob { dir: &from.data(), spool: &volume_dir.0, index: &index, freeze: &nobody_writes }.copy(&to)?;
+        let (to, index) = (volume_dir.prepare_replica(None)?, Index::temporary(&volume_dir.0)?);
+        SyncJob { dir: &from.data(), spool: &volume_dir.0, index: &index, freeze: &no_freeze }.copy(&to)?;
         volume_dir.mark_restored().map(|()| true)
     }
 }
@@ -140,7 +140,7 @@ pub(super) async fn serve(volume_manager: &VolumeManager) {
 
 fn listen(socket: &Path) -> io::Result<UnixListener> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(socket.parent().unwrap_or(socket))?;
-    unless_gone(fs::remove_file(socket))?;
+    ignore_not_found(fs::remove_file(socket))?;
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600)).map(|()| listener)
 }
@@ -169,10 +169,10 @@ mod tests {
     /// Fills a replica with one file.
     fn fill(replica: &Replica, text: &str) {
         let dir = tempfile::tempdir().unwrap();
-        let (source, index) = (dir.path().join("source"), Index::passing(dir.path()).unwrap());
+        let (source, index) = (dir.path().join("source"), Index::temporary(dir.path()).unwrap());
         fs::create_dir(&source).unwrap();
         fs::write(source.join("note"), text).unwrap();
-        SyncJob { dir: &source, spool: dir.path(), index: &index, freeze: &nobody_writes }.copy(replica).unwrap();
+        SyncJob { dir: &source, spool: dir.path(), index: &index, freeze: &no_freeze }.copy(replica).unwrap();
     }
 
     fn note(replica: &Replica) -> String {

@@ -23,7 +23,7 @@ use skein_state::store::{Change, Entry, Rejected, Snapshot};
 use super::locks::Locks;
 use super::shelf::{self, VolumeDir};
 use super::tender::VolumeWorker;
-use super::{Config, Mounter, apart, backup};
+use super::{Config, Mounter, run_detached, backup};
 
 /// Interval between periodic checks, since directories vanish and disks fail without notice.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ impl VolumeManager {
     /// Manages volumes and CSI drivers until `shutdown`.
     pub async fn run(self: Arc<Self>, mounter: Arc<Mounter>, shutdown: CancellationToken) {
         let all =
-            async { tokio::join!(self.watch(), self.tend_all(), mounter.drivers.follow(&self), backup::serve(&self)) };
+            async { tokio::join!(self.watch(), self.supervise_workers(), mounter.drivers.watch_registry(&self), backup::serve(&self)) };
         shutdown.run_until_cancelled(all).await;
     }
 
@@ -87,7 +87,7 @@ impl VolumeManager {
         let (mut views, mut seen) = (self.handle.snapshots(), Revision::default());
         while views.changed().await.is_ok() {
             let view = views.borrow_and_update().clone();
-            if has_news(&view, std::mem::replace(&mut seen, view.revision())) || view.has_unsaved() {
+            if has_storage_changes(&view, std::mem::replace(&mut seen, view.revision())) || view.has_unsaved() {
                 self.news.send_replace(());
             }
             drop(view);
@@ -95,7 +95,7 @@ impl VolumeManager {
         }
     }
 
-    async fn tend_all(self: &Arc<Self>) {
+    async fn supervise_workers(self: &Arc<Self>) {
         let (mut news, mut tasks, mut tended) = (self.news.subscribe(), JoinSet::new(), BTreeMap::new());
         loop {
             let Config { node, dir, .. } = &self.config;
@@ -110,7 +110,7 @@ impl VolumeManager {
                     .entry(name.clone())
                     .or_insert_with(|| tasks.spawn(VolumeWorker::new(Arc::clone(self), name, volume_dir).run()));
             }
-            let updated = self.write(|view| StorageNode::of(view, node)?.measured(capacity?)).await;
+            let updated = self.write(|view| StorageNode::of(view, node)?.update_capacity(capacity?)).await;
             let done = updated.and(self.erase_snapshots().await);
             let done = done.inspect_err(|error| tracing::debug!(%error, "failed to reconcile volumes; will retry"));
             let is_idle = matches!(done, Ok(0)) && tended.is_empty();
@@ -122,14 +122,14 @@ impl VolumeManager {
     async fn erase_snapshots(&self) -> io::Result<usize> {
         let doomed: Vec<_> = {
             let view = self.handle.snapshot();
-            snapshots::doomed(&view.with_unsaved().unwrap_or(view), &self.config.node).into_iter().cloned().collect()
+            snapshots::deletable(&view.with_unsaved().unwrap_or(view), &self.config.node).into_iter().cloned().collect()
         };
         let mut erased = Vec::new();
         for content in &doomed {
             // A new volume may be being populated from this snapshot.
             let Ok(_lock) = tokio::time::timeout(DEBOUNCE, self.locks.lock(&content.key.name)).await else { continue };
             let volume_dir = self.volume_dir(&content.key.name)?;
-            apart(move || volume_dir.erase()).await?;
+            run_detached(move || volume_dir.erase()).await?;
             erased.push(content);
         }
         // Commit only after erasing all of them: the WAL may need the freed space.
@@ -188,7 +188,7 @@ impl VolumeManager {
     }
 }
 
-fn has_news(view: &Snapshot, since: Revision) -> bool {
+fn has_storage_changes(view: &Snapshot, since: Revision) -> bool {
     view.kinds().filter(|kind| view.last_change(kind) > since).any(|kind| {
         let Ok(mut events) = view.events_since(kind, since) else { return true };
         events.any(|event| storage::concerns(event) || *kind == kinds::NODE && event.old.is_none())

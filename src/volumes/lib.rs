@@ -50,7 +50,7 @@ pub struct Config {
 }
 
 /// Runs file I/O on a detached thread. It may take hours, so agent shutdown does not wait for it.
-fn apart<T: Send + 'static>(
+fn run_detached<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> impl Future<Output = io::Result<T>> {
     let (answer, answered) = tokio::sync::oneshot::channel();

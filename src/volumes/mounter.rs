@@ -8,13 +8,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use skein_base::ids::Uid;
-use skein_io::safe_fs::unless_gone;
+use skein_io::safe_fs::ignore_not_found;
 use skein_kubelet::lasting::PersistentSource;
 use skein_runtime::Mounts;
 
 use super::csi::Drivers;
 use super::shelf::VolumeDir;
-use super::{Config, apart, nfs};
+use super::{Config, run_detached, nfs};
 
 /// The mounter for local, NFS and CSI volumes.
 pub struct Mounter {
@@ -38,13 +38,13 @@ impl Mounter {
             PersistentSource::Csi(volume) => self.drivers.publish(pod, volume, place).await?,
             PersistentSource::Nfs(share) => {
                 let (share, place) = (share.clone(), place.to_owned());
-                return apart(move || nfs::mount(&share, &place)).await;
+                return run_detached(move || nfs::mount(&share, &place)).await;
             }
         };
         if std::fs::read_link(place).is_ok_and(|to| to == dir) {
             return Ok(());
         }
-        unless_gone(std::fs::remove_file(place))?;
+        ignore_not_found(std::fs::remove_file(place))?;
         std::os::unix::fs::symlink(dir, place)
     }
 }
@@ -80,7 +80,7 @@ mod tests {
     async fn a_folder_that_was_deleted_by_hand_is_not_made_again() {
         let top = tempfile::tempdir().unwrap();
         let volume_dir = VolumeDir::of(top.path(), "pvc-1").unwrap();
-        volume_dir.promote(&volume_dir.begin_new().unwrap(), 0).unwrap();
+        volume_dir.promote(&volume_dir.prepare_new().unwrap(), 0).unwrap();
         let data = local(&volume_dir, 0).await.unwrap();
         std::fs::remove_dir(&data).unwrap();
         let said = local(&volume_dir, 0).await.unwrap_err().to_string();

@@ -34,7 +34,7 @@ pub fn mount(share: &NfsShare, place: &Path) -> io::Result<()> {
     let host = share.server.trim_matches(['[', ']']);
     let source = if host.contains(':') { format!("[{host}]:{}", share.path) } else { format!("{host}:{}", share.path) };
     let mut first = None;
-    for options in tries(share, host)? {
+    for options in option_sets(share, host)? {
         let mut command = Command::new("timeout");
         let done = command.args([MOUNT_TIMEOUT_SECS, "mount", "-t", "nfs", "-o", &options, "--", &source]).arg(place).output()?;
         match String::from_utf8_lossy(&done.stderr).lines().next() {
@@ -51,7 +51,7 @@ fn is_in_kernel() -> bool {
 }
 
 /// Returns the mount option sets to try, in order.
-fn tries(share: &NfsShare, host: &str) -> io::Result<Vec<String>> {
+fn option_sets(share: &NfsShare, host: &str) -> io::Result<Vec<String>> {
     let with =
         |ours: String| share.options.iter().fold(format!("nosuid,nodev,{ours}"), |all, own| format!("{all},{own}"));
     if Path::new("/sbin/mount.nfs").exists() {
@@ -70,13 +70,13 @@ pub struct TempMount(pub PathBuf);
 
 impl TempMount {
     /// Mounts the share under /run, where no cleanup would delete its contents if a crash left it mounted.
-    pub fn begin(share: &NfsShare) -> io::Result<Self> {
+    pub fn new(share: &NfsShare) -> io::Result<Self> {
         let visit = Self(format!("/run/skein-nfs-{:x}", rand::random::<u64>()).into());
         mount(share, &visit.0).map(|()| visit)
     }
 
     /// Creates a volume's directory, writable by any user.
-    pub fn make(&self, volume: &str) -> io::Result<()> {
+    pub fn create(&self, volume: &str) -> io::Result<()> {
         // Any client of the server can put a symlink there, which this node would resolve in its own file system.
         let dir = safe_fs::create_and_open(&self.0.join(volume))?;
         dir.set_permissions(fs::Permissions::from_mode(0o777))
@@ -115,9 +115,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (visit, host) = export_and_host(dir.path());
         symlink(&host, visit.0.join("pvc-1")).unwrap();
-        let created = visit.make("pvc-1");
+        let created = visit.create("pvc-1");
         assert_eq!((fs::metadata(&host).unwrap().mode() & 0o777, created.is_ok()), (0o700, false));
-        visit.make("pvc-2").and_then(|()| visit.make("pvc-2")).unwrap();
+        visit.create("pvc-2").and_then(|()| visit.create("pvc-2")).unwrap();
         assert_eq!(fs::metadata(visit.0.join("pvc-2")).unwrap().mode() & 0o777, 0o777);
     }
 

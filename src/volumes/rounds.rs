@@ -15,7 +15,7 @@ use skein_state::store::Change;
 
 use crate::replication::{Index, SyncReport};
 
-use super::apart;
+use super::run_detached;
 use super::keeper::VolumeManager;
 use super::shelf::VolumeDir;
 use super::transfer::FAILED_AFTER_FREEZE;
@@ -53,7 +53,7 @@ impl ReplicaSync {
 
 impl Replicator {
     /// Runs the syncs that are due and deletes surplus replicas. Returns the time until the next sync.
-    pub async fn keep(&mut self, volume_manager: &VolumeManager, volume_dir: &VolumeDir, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
+    pub async fn reconcile(&mut self, volume_manager: &VolumeManager, volume_dir: &VolumeDir, binding: &VolumeBinding, claim: &Claim) -> io::Result<Duration> {
         let view = volume_manager.handle.snapshot();
         let (policy, wanted) = (claim.replica_policy(&view), copies::wanted(&view, claim, binding, (volume_manager.clock)()));
         let surplus = copies::surplus(&view, claim, &binding.primary, &wanted).into_iter();
@@ -71,7 +71,7 @@ impl Replicator {
         }
         for (disk, node) in surplus {
             if disk.is_none()
-                || disk.is_some_and(|disk| disk.answers()) && volume_manager.have_discarded(binding, &node).await.is_ok()
+                || disk.is_some_and(|disk| disk.is_reachable()) && volume_manager.discard_remote(binding, &node).await.is_ok()
             {
                 self.replicas.remove(&node);
                 std::fs::remove_file(volume_dir.index(&node)).ok();
@@ -82,7 +82,7 @@ impl Replicator {
         for node in wanted {
             if self.replicas.entry(node.clone()).or_default().wait(policy.every).is_zero() {
                 // A failure is reported in the claim.
-                self.make(volume_manager, volume_dir, binding, &node).await.ok();
+                self.sync(volume_manager, volume_dir, binding, &node).await.ok();
             }
             next = next.min(self.replicas[&node].wait(policy.every));
         }
@@ -90,10 +90,10 @@ impl Replicator {
     }
 
     /// Runs one sync to `node` and reports the result in the claim.
-    pub async fn make(&mut self, volume_manager: &VolumeManager, volume_dir: &VolumeDir, binding: &VolumeBinding, node: &str) -> io::Result<()> {
+    pub async fn sync(&mut self, volume_manager: &VolumeManager, volume_dir: &VolumeDir, binding: &VolumeBinding, node: &str) -> io::Result<()> {
         let course = self.replicas.entry(node.to_owned()).or_default();
         let known = |claim: &Claim| copies::known(claim).into_iter().find(|replica| replica.node == node);
-        let first = |claim: &Claim| copies::begun(claim, node, (volume_manager.clock)());
+        let first = |claim: &Claim| copies::syncing(claim, node, (volume_manager.clock)());
         let began = Instant::now();
         let sent = async {
             report(volume_manager, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
@@ -114,7 +114,7 @@ impl Replicator {
                     known(claim).is_some_and(|replica| replica.is_sound && replica.of.is_some_and(|of| now < of + REPORT_INTERVAL));
                 let of = Wall(now.0 - i64::try_from(done.of.elapsed().as_micros()).ok()?);
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
-                copies::copied(claim, node, of, &message).filter(|_| done.changed || !is_reported)
+                copies::synced(claim, node, of, &message).filter(|_| done.changed || !is_reported)
             }
             Err(why) => copies::behind(claim, node, copies::BEHIND, &why.to_string(), now).filter(|_| is_failing),
         });
@@ -130,7 +130,7 @@ async fn send(
     node: &str,
     kept: &mut Option<Arc<Index>>,
 ) -> io::Result<SyncReport> {
-    if !disk::answers(&volume_manager.handle.snapshot(), node) {
+    if !disk::is_reachable(&volume_manager.handle.snapshot(), node) {
         return Err(io::Error::other(format!("node {node} does not answer")));
     }
     if binding.to.is_some() && volume_dir.is_full() {
@@ -141,12 +141,12 @@ async fn send(
     }
     // Take the index out, so that it is reopened after a disk error.
     let (open, path) = (kept.take(), volume_dir.index(node));
-    let index = apart(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
+    let index = run_detached(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
     let done = volume_manager.sync_to(binding, node, Some(Arc::clone(&index))).await?;
     *kept = Some(index);
     Ok(done)
 }
 
 async fn report(volume_manager: &VolumeManager, binding: &VolumeBinding, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
-    volume_manager.write(|view| plan(&Claim::with(view, binding.claim?)?)).await
+    volume_manager.write(|view| plan(&Claim::by_uid(view, binding.claim?)?)).await
 }

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 
 use skein_base::ids::{ClusterId, Uid};
-use skein_io::safe_fs::{self, unless_gone};
+use skein_io::safe_fs::{self, ignore_not_found};
 use skein_state::storage::chores::{LocalState, LocalReplica};
 
 use crate::replication::Replica;
@@ -41,7 +41,7 @@ pub fn volumes(dir: &Path) -> BTreeSet<String> {
 }
 
 fn names(dir: &Path) -> io::Result<Vec<String>> {
-    let entries = unless_gone(fs::read_dir(dir))?.into_iter().flatten();
+    let entries = ignore_not_found(fs::read_dir(dir))?.into_iter().flatten();
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
@@ -71,7 +71,7 @@ impl VolumeDir {
         Replica(self.0.join("copy"))
     }
 
-    pub fn held(&self) -> io::Result<LocalState> {
+    pub fn local_state(&self) -> io::Result<LocalState> {
         let generations = names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
         let replica = Some(self.replica()).filter(|replica| replica.0.exists()).map(|replica| LocalReplica {
             of: fs::read_to_string(replica.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
@@ -118,7 +118,7 @@ impl VolumeDir {
     }
 
     /// Creates the directories of a new volume, world-writable like an `emptyDir`.
-    pub fn begin_new(&self) -> io::Result<Replica> {
+    pub fn prepare_new(&self) -> io::Result<Replica> {
         let new = prepared(Replica(self.0.join("new")))?;
         fs::set_permissions(new.data(), fs::Permissions::from_mode(0o777))?;
         self.0.ancestors().skip(1).take(2).try_for_each(|above| File::open(above)?.sync_all())?;
@@ -127,7 +127,7 @@ impl VolumeDir {
 
     /// Turns a replica or a newly populated directory into the primary data.
     pub fn promote(&self, from: &Replica, generation: u32) -> io::Result<()> {
-        from.settle()?;
+        from.recover()?;
         safe_fs::rename(&from.data(), &self.data(generation))?;
         fs::remove_dir_all(&from.0)
     }
@@ -150,7 +150,7 @@ impl VolumeDir {
     /// Sets aside a complete replica and returns its new path.
     pub fn set_replica_aside(&self) -> io::Result<PathBuf> {
         let (replica, kept) = (self.replica(), self.unused("kept-copy"));
-        replica.settle()?;
+        replica.recover()?;
         safe_fs::rename(&replica.data(), &kept).map(|()| kept)
     }
 
@@ -165,7 +165,7 @@ impl VolumeDir {
     }
 
     pub fn discard_replica(&self) -> io::Result<()> {
-        let has_volume = !self.held()?.generations.is_empty();
+        let has_volume = !self.local_state()?.generations.is_empty();
         self.delete(|name| name == "copy" || name == "new" || !has_volume && (name == "claim" || name == "cluster"))
     }
 
@@ -175,9 +175,9 @@ impl VolumeDir {
 
     /// Deletes a volume that was handed over. It is renamed first, so that the remains after a crash cannot become a
     /// replica.
-    pub fn erase_given(&self, generation: u32) -> io::Result<()> {
+    pub fn erase_handed_over(&self, generation: u32) -> io::Result<()> {
         self.delete(|name| name == "new")?;
-        unless_gone(safe_fs::rename(&self.data(generation), &self.0.join("new")))?;
+        ignore_not_found(safe_fs::rename(&self.data(generation), &self.0.join("new")))?;
         self.erase()
     }
 
@@ -241,11 +241,11 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let volume_dir = VolumeDir::of(top.path(), "pvc-1").unwrap();
         for note in ["first", "second"] {
-            volume_dir.promote(&volume_dir.begin_new().unwrap(), 1).unwrap();
+            volume_dir.promote(&volume_dir.prepare_new().unwrap(), 1).unwrap();
             fs::write(volume_dir.data(1).join("note"), note).unwrap();
             volume_dir.set_aside(1).unwrap();
         }
-        volume_dir.promote(&volume_dir.begin_new().unwrap(), 1).unwrap();
+        volume_dir.promote(&volume_dir.prepare_new().unwrap(), 1).unwrap();
         fs::write(volume_dir.data(1).join("note"), "third").unwrap();
         volume_dir.demote(1, None).and_then(|()| volume_dir.set_replica_aside()).unwrap();
         assert!(volume_dir.replica().state().is_none());

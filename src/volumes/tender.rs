@@ -20,7 +20,7 @@ use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::nfs::TempMount;
 use super::rounds::Replicator;
 use super::shelf::VolumeDir;
-use super::{apart, quota};
+use super::{run_detached, quota};
 
 /// Poll interval while waiting for containers to exit. Also the initial backoff.
 const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,12 +60,12 @@ impl VolumeWorker {
     pub async fn run(mut self) {
         let (mut news, mut pause) = (self.volume_manager.news.subscribe(), SHORT_POLL_INTERVAL);
         loop {
-            let grounds = self.grounds();
+            let grounds = self.input_revisions();
             match self.step().await {
                 Ok(None) => return,
                 Ok(Some(wait)) => {
                     pause = SHORT_POLL_INTERVAL;
-                    let own_news = async { while news.changed().await.is_ok() && self.grounds() == grounds {} };
+                    let own_news = async { while news.changed().await.is_ok() && self.input_revisions() == grounds {} };
                     timeout(wait, own_news).await.ok();
                 }
                 Err((reason, error)) => {
@@ -80,8 +80,8 @@ impl VolumeWorker {
         }
     }
 
-    fn grounds(&self) -> Vec<Revision> {
-        chores::grounds(&self.volume_manager.handle.snapshot(), &self.name)
+    fn input_revisions(&self) -> Vec<Revision> {
+        chores::input_revisions(&self.volume_manager.handle.snapshot(), &self.name)
     }
 
     /// Executes the next action. Returns the maximum time until the next check.
@@ -90,7 +90,7 @@ impl VolumeWorker {
         let cluster = self.volume_manager.cluster;
         let read_state = move |volume_dir: &VolumeDir| {
             let may_be_foreign = volume_dir.belongs_to(cluster) != Some(true);
-            Ok((chores::LocalState { may_be_foreign, ..volume_dir.held()? }, volume_dir.0.exists()))
+            Ok((chores::LocalState { may_be_foreign, ..volume_dir.local_state()? }, volume_dir.0.exists()))
         };
         let (held, is_here) = match self.with_dir(read_state).await {
             Ok(found) => found,
@@ -113,12 +113,12 @@ impl VolumeWorker {
             VolumeAction::Maintain(..) | VolumeAction::ReportMissing(_) => "VolumeFailed",
             _ => "MoveFailed",
         };
-        self.carry_out(volume_action).await.map(Some).map_err(|error| (reason, error))
+        self.execute(volume_action).await.map(Some).map_err(|error| (reason, error))
     }
 
-    async fn carry_out(&mut self, volume_action: VolumeAction) -> io::Result<Duration> {
+    async fn execute(&mut self, volume_action: VolumeAction) -> io::Result<Duration> {
         if let VolumeAction::HandOver(binding, _) = &volume_action
-            && !self.is_sound(binding).await?
+            && !self.check_health(binding).await?
         {
             return Ok(POLL_INTERVAL);
         }
@@ -128,7 +128,7 @@ impl VolumeWorker {
             _ => None,
         };
         if let Some(generation) = given_up
-            && self.volume_manager.writers.run_on(self.volume_dir.data(generation)).await.map_err(Error::other)?
+            && self.volume_manager.writers.is_in_use(self.volume_dir.data(generation)).await.map_err(Error::other)?
         {
             return Ok(SHORT_POLL_INTERVAL);
         }
@@ -136,11 +136,11 @@ impl VolumeWorker {
             self.replicator = Replicator::default();
         }
         match volume_action {
-            VolumeAction::Maintain(binding, volume) => return self.tend(&binding, &volume).await,
-            VolumeAction::ReportMissing(binding) => return self.is_sound(&binding).await.map(|_| POLL_INTERVAL),
-            VolumeAction::Provision(binding, claim) => self.make(&binding, &claim).await?,
-            VolumeAction::HandOver(binding, to) => self.give(&binding, &to).await?,
-            VolumeAction::TakeOver(binding) => self.take(&binding).await?,
+            VolumeAction::Maintain(binding, volume) => return self.maintain(&binding, &volume).await,
+            VolumeAction::ReportMissing(binding) => return self.check_health(&binding).await.map(|_| POLL_INTERVAL),
+            VolumeAction::Provision(binding, claim) => self.provision(&binding, &claim).await?,
+            VolumeAction::HandOver(binding, to) => self.hand_over(&binding, &to).await?,
+            VolumeAction::TakeOver(binding) => self.take_over(&binding).await?,
             VolumeAction::Decline => return self.decline().await.map(|()| POLL_INTERVAL),
             VolumeAction::Promote(generation) => self.with_dir(move |volume_dir| volume_dir.promote(&volume_dir.replica(), generation)).await?,
             VolumeAction::Demote(generation) => self.demote(generation).await?,
@@ -151,16 +151,16 @@ impl VolumeWorker {
         Ok(SHORT_POLL_INTERVAL)
     }
 
-    async fn make(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
+    async fn provision(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
         let view = self.volume_manager.handle.snapshot();
         let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
         let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.sort));
         drop(view);
         if binding.sort == VolumeKind::Nfs {
             let (share, name) = (NfsShare::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
-            apart(move || TempMount::begin(&share)?.make(&name)).await?;
+            run_detached(move || TempMount::new(&share)?.create(&name)).await?;
         } else if !self.volume_dir.data(0).exists() {
-            let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::begin_new).await?);
+            let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::prepare_new).await?);
             if let Some(source) = source {
                 let (_lock, from) = (self.volume_manager.locks.lock(&source.name).await, self.volume_manager.volume_dir(&source.name)?);
                 let dir = source.generation.map_or_else(|| from.replica().data(), |generation| from.data(generation));
@@ -168,14 +168,14 @@ impl VolumeWorker {
             }
             self.with_dir(move |volume_dir| volume_dir.promote(&new, 0)).await?;
         }
-        if self.volume_manager.commit(Volume::made(binding, claim, &class)).await? {
+        if self.volume_manager.commit(Volume::provisioned(binding, claim, &class)).await? {
             self.emit_event(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
         }
         Ok(())
     }
 
-    async fn tend(&mut self, binding: &VolumeBinding, volume: &Volume) -> io::Result<Duration> {
-        let is_sound = self.is_sound(binding).await?;
+    async fn maintain(&mut self, binding: &VolumeBinding, volume: &Volume) -> io::Result<Duration> {
+        let is_sound = self.check_health(binding).await?;
         let Some(claim) = self.claim().filter(|_| is_sound) else { return Ok(POLL_INTERVAL) };
         let (generation, size) = (binding.generation, volume.size());
         if self.limited.replace((generation, size)) != Some((generation, size)) {
@@ -191,7 +191,7 @@ impl VolumeWorker {
             self.with_dir(move |volume_dir| volume_dir.label(&whose)).await?;
         }
         if self.snapshots_at <= Instant::now() {
-            let wanted = snapshots::wanted(&self.volume_manager.handle.snapshot(), &claim);
+            let wanted = snapshots::pending(&self.volume_manager.handle.snapshot(), &claim);
             for snapshot in wanted {
                 if let Err(why) = self.snapshot(binding, volume, &snapshot).await {
                     self.snapshots_at = Instant::now() + POLL_INTERVAL;
@@ -199,11 +199,11 @@ impl VolumeWorker {
                 }
             }
         }
-        Ok(POLL_INTERVAL.min(self.replicator.keep(&self.volume_manager, &self.volume_dir, binding, &claim).await?))
+        Ok(POLL_INTERVAL.min(self.replicator.reconcile(&self.volume_manager, &self.volume_dir, binding, &claim).await?))
     }
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
-    async fn is_sound(&mut self, &VolumeBinding { generation, .. }: &VolumeBinding) -> io::Result<bool> {
+    async fn check_health(&mut self, &VolumeBinding { generation, .. }: &VolumeBinding) -> io::Result<bool> {
         let fault = self.with_dir(move |volume_dir| Ok(volume_dir.fault(generation))).await?.map(|why| (Cause::Volume, why));
         let is_sound = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
@@ -227,7 +227,7 @@ impl VolumeWorker {
     async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
         let (volume_manager, name) = (&self.volume_manager, snapshots::content_name(snapshot));
         let (_lock, replica) = (volume_manager.locks.lock(&name).await, volume_manager.volume_dir(&name)?.replica());
-        let begun = snapshots::begun(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
+        let begun = snapshots::create_content(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
         volume_manager.commit(begun.map_err(Error::other)?).await?;
         if replica.state().is_none() {
             volume_manager.sync_local(self.volume_dir.data(binding.generation), replica).await?;
@@ -245,9 +245,9 @@ impl VolumeWorker {
         Ok(())
     }
 
-    async fn give(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
-        self.replicator.make(&self.volume_manager, &self.volume_dir, binding, to).await?;
-        if self.volume_manager.commit(binding.give(to)).await? {
+    async fn hand_over(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
+        self.replicator.sync(&self.volume_manager, &self.volume_dir, binding, to).await?;
+        if self.volume_manager.commit(binding.hand_over(to)).await? {
             self.emit_event(
                 Normal,
                 "Moved",
@@ -257,13 +257,13 @@ impl VolumeWorker {
         Ok(())
     }
 
-    async fn take(&self, binding: &VolumeBinding) -> io::Result<()> {
+    async fn take_over(&self, binding: &VolumeBinding) -> io::Result<()> {
         let me = &self.volume_manager.config.node;
-        let held = self.with_dir(|volume_dir| volume_dir.replica().settle().and_then(|()| volume_dir.held())).await?;
+        let held = self.with_dir(|volume_dir| volume_dir.replica().recover().and_then(|()| volume_dir.local_state())).await?;
         if held.replica.is_some_and(|replica| replica.is_restored) {
             self.report(copies::all_dropped).await?;
         }
-        if self.volume_manager.commit(binding.take(me)).await? {
+        if self.volume_manager.commit(binding.take_over(me)).await? {
             self.emit_event(
                 Warning,
                 "Promoted",
@@ -281,10 +281,10 @@ impl VolumeWorker {
         let (me, now) = (&self.volume_manager.config.node, (self.volume_manager.clock)());
         let of = Volume::named(&self.volume_manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
         match self.with_dir(move |volume_dir| volume_dir.demote(generation, of)).await {
-            Ok(()) => self.report(|claim| copies::copied(claim, me, now, "this node was the primary until then")).await,
+            Ok(()) => self.report(|claim| copies::synced(claim, me, now, "this node was the primary until then")).await,
             // All data was handed over, and a disk too full for the replica's label could not receive a sync either.
             Err(error) if error.kind() == ErrorKind::StorageFull => {
-                self.with_dir(move |volume_dir| volume_dir.erase_given(generation)).await
+                self.with_dir(move |volume_dir| volume_dir.erase_handed_over(generation)).await
             }
             Err(error) => Err(error),
         }
@@ -312,7 +312,7 @@ impl VolumeWorker {
             let above =
                 share.path.strip_suffix(&name).ok_or_else(|| Error::other("the NFS path does not end with the volume's name"))?;
             let share = NfsShare { path: above.to_owned(), ..share };
-            apart(move || TempMount::begin(&share)?.erase(&name)).await?;
+            run_detached(move || TempMount::new(&share)?.erase(&name)).await?;
         } else {
             self.with_dir(VolumeDir::erase).await?;
         }
@@ -324,12 +324,12 @@ impl VolumeWorker {
         work: impl FnOnce(&VolumeDir) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let volume_dir = self.volume_dir.clone();
-        apart(move || work(&volume_dir)).await
+        run_detached(move || work(&volume_dir)).await
     }
 
     fn claim(&self) -> Option<Claim> {
         let view = self.volume_manager.handle.snapshot();
-        Claim::with(&view, VolumeBinding::of(&view, &self.name)?.claim?)
+        Claim::by_uid(&view, VolumeBinding::of(&view, &self.name)?.claim?)
     }
 
     async fn report(&self, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use skein_kubelet::lasting::NfsShare;
 
-use crate::replication::{Index, Replica, SyncJob, nobody_writes};
+use crate::replication::{Index, Replica, SyncJob, no_freeze};
 
 use super::backup::BackupDir;
 use super::nfs::{self, TempMount};
@@ -19,7 +19,7 @@ use super::shelf::VolumeDir;
 fn kernel_holds_a_volume_to_its_size_which_can_grow() {
     for disk in ["/mnt/xfs", "/mnt/ext4"] {
         let volume_dir = VolumeDir::of(Path::new(disk), "pvc-1").unwrap();
-        volume_dir.promote(&volume_dir.begin_new().unwrap(), 0).unwrap();
+        volume_dir.promote(&volume_dir.prepare_new().unwrap(), 0).unwrap();
         fs::create_dir(volume_dir.data(0).join("below")).unwrap();
         // On ext4 the host's root may exceed quotas, but a container's root may not.
         let takes = |size: &str| {
@@ -43,7 +43,7 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
         path: path.into(),
         options: vec![option.into()],
     };
-    TempMount::begin(&share("/", "noatime")).unwrap().make("pvc-2").unwrap();
+    TempMount::new(&share("/", "noatime")).unwrap().create("pvc-2").unwrap();
     let (writer, reader) = (Path::new("/run/writer"), Path::new("/run/reader"));
     for (place, option) in [(writer, "hard"), (writer, "hard"), (reader, "ro")] {
         nfs::mount(&share("/pvc-2", option), place).unwrap();
@@ -60,13 +60,13 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
         let job = SyncJob {
             dir: Path::new("/mnt/xfs/pvc-2"),
             spool: run,
-            index: &Index::passing(run).unwrap(),
-            freeze: &nobody_writes,
+            index: &Index::temporary(run).unwrap(),
+            freeze: &no_freeze,
         };
         job.copy(&Replica(vault.dir.join("pvc-3"))).unwrap();
     }
     assert!(vault.restore("pvc-3", Path::new("/mnt/ext4")).unwrap());
     assert_eq!(fs::read("/mnt/ext4/pvc-3/copy/data/note").unwrap(), b"ten");
-    TempMount::begin(&share("/", "hard")).unwrap().erase("pvc-2").unwrap();
+    TempMount::new(&share("/", "hard")).unwrap().erase("pvc-2").unwrap();
     assert!(!Path::new("/mnt/xfs/pvc-2").exists());
 }

@@ -19,7 +19,7 @@ use skein_state::storage::{self, Claim, VolumeBinding, Volume, chores};
 
 use crate::replication::{self, Index, Replica, SyncReport, SyncJob, Thaw};
 
-use super::apart;
+use super::run_detached;
 use super::keeper::{VolumeManager, POLL_INTERVAL};
 use super::shelf::VolumeDir;
 
@@ -40,14 +40,14 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 impl VolumeManager {
     /// Syncs a directory to a replica on this machine.
     pub(super) async fn sync_local(&self, dir: PathBuf, to: Replica) -> io::Result<SyncReport> {
-        apart(self.sync_task(dir, None, None, move |job| job.copy(&to))).await
+        run_detached(self.sync_task(dir, None, None, move |job| job.copy(&to))).await
     }
 
     /// Syncs a volume to its replica on another node.
     pub(super) async fn sync_to(&self, binding: &VolumeBinding, node: &str, index: Option<Arc<Index>>) -> io::Result<SyncReport> {
         let _permit = self.acquire_permit(binding, node).await;
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
-        let holds = |now: &VolumeBinding| stands(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
+        let holds = |now: &VolumeBinding| is_unchanged(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
         if !self.holds(binding, &holds) {
             return Err(Error::other("the volume is about to move"));
         }
@@ -61,12 +61,12 @@ impl VolumeManager {
         let permits = Arc::clone(self.sync_permits.lock().await.entry(node.to_owned()).or_insert_with(new));
         tokio::select! {
             permit = permits.acquire_owned() => permit.ok(),
-            () = self.as_long_as(binding, |now| stands(binding, now) && now.to.is_none()) => None,
+            () = self.wait_while(binding, |now| is_unchanged(binding, now) && now.to.is_none()) => None,
         }
     }
 
     /// Asks another node to delete its replica.
-    pub(super) async fn have_discarded(&self, binding: &VolumeBinding, node: &str) -> io::Result<()> {
+    pub(super) async fn discard_remote(&self, binding: &VolumeBinding, node: &str) -> io::Result<()> {
         let answer = timeout(POLL_INTERVAL, async { self.call(binding, node, VolumeOp::Discard).await?.read_u8().await }).await??;
         if answer == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
     }
@@ -95,13 +95,13 @@ impl VolumeManager {
                 VolumeOp::Send => binding.and_then(|binding| {
                     (binding.primary == self.config.node).then_some(binding).ok_or("it is not the volume's primary")
                 }),
-                _ => chores::accepts(&view, volume, &volume_dir.held()?, primary, generation).and(binding),
+                _ => chores::accepts(&view, volume, &volume_dir.local_state()?, primary, generation).and(binding),
             };
             binding.map(|binding| (binding, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
         };
         match (checked, volume_op) {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
-            (Ok((binding, _)), VolumeOp::Send) => self.send(&binding, None, stream, |now| stands(&binding, now)).await.map(drop),
+            (Ok((binding, _)), VolumeOp::Send) => self.send(&binding, None, stream, |now| is_unchanged(&binding, now)).await.map(drop),
             (Ok((binding, of)), VolumeOp::Receive) => {
                 let replica = match self.prepare_replica(&binding, volume_dir, of).await {
                     Ok(replica) => replica,
@@ -111,13 +111,13 @@ impl VolumeManager {
                 };
                 let (here, there) = UnixStream::pair()?;
                 let work = move || {
-                    be_nice(SYNC_NICENESS);
+                    set_niceness(SYNC_NICENESS);
                     replica.receive(&there)
                 };
-                self.carry(self.as_long_as(&binding, |now| stands(&binding, now)), here, stream, apart(work)).await
+                self.relay(self.wait_while(&binding, |now| is_unchanged(&binding, now)), here, stream, run_detached(work)).await
             }
             (Ok(_), VolumeOp::Discard) => {
-                apart(move || volume_dir.discard_replica()).await?;
+                run_detached(move || volume_dir.discard_replica()).await?;
                 stream.write_u8(1).await?;
                 stream.shutdown().await
             }
@@ -128,14 +128,14 @@ impl VolumeManager {
     /// Otherwise other replicas could be deleted on the strength of this one.
     async fn prepare_replica(&self, binding: &VolumeBinding, volume_dir: VolumeDir, of: Option<Uid>) -> io::Result<Replica> {
         let cluster = self.cluster;
-        let (kept, replica, state) = apart(move || {
+        let (kept, replica, state) = run_detached(move || {
             let is_foreign = volume_dir.belongs_to(cluster) == Some(false) && volume_dir.replica().state().is_some();
             let (kept, replica) = (is_foreign.then(|| volume_dir.set_replica_aside()).transpose()?, volume_dir.prepare_replica(of)?);
             volume_dir.assign_to(cluster);
             Ok((kept, replica.clone(), replica.state()))
         })
         .await?;
-        if let Some((kept, claim)) = kept.zip(binding.claim.and_then(|uid| Claim::with(&self.handle.snapshot(), uid))) {
+        if let Some((kept, claim)) = kept.zip(binding.claim.and_then(|uid| Claim::by_uid(&self.handle.snapshot(), uid))) {
             let (me, kept) = (&self.config.node, kept.display());
             let message = format!(
                 "Node {me} had a replica from before the restore: it is kept there in {kept} until you delete it"
@@ -149,7 +149,7 @@ impl VolumeManager {
             let is_reported =
                 |claim: &Claim| storage::copies::known(claim).iter().any(|replica| replica.node == *me && replica.of.is_some());
             self.write(|view| {
-                storage::copies::begun(&Claim::with(view, binding.claim?).filter(is_reported)?, me, (self.clock)())
+                storage::copies::syncing(&Claim::by_uid(view, binding.claim?).filter(is_reported)?, me, (self.clock)())
             })
             .await?;
         }
@@ -170,7 +170,7 @@ impl VolumeManager {
         let spool = self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
         let work =
             self.sync_task(volume_dir.data(binding.generation), spool.map(PathBuf::from), index, move |job| job.send(&there));
-        self.carry(self.as_long_as(binding, holds), here, stream, apart(work)).await
+        self.relay(self.wait_while(binding, holds), here, stream, run_detached(work)).await
     }
 
     /// Returns a closure that runs one sync of a directory on a thread. Temporary files go into `spool`, or else beside
@@ -186,27 +186,27 @@ impl VolumeManager {
         move || {
             let freeze = || -> io::Result<Thaw> {
                 // Raise the priority, since a frozen pod now waits for this thread.
-                be_nice(0);
+                set_niceness(0);
                 let frozen = executor.block_on(async { writers.freeze(dir.clone()).await });
                 let frozen = frozen.map_err(|why| Error::other(format!("{FREEZE_FAILED}: {why}")))?;
                 let executor = executor.clone();
                 Ok(Box::new(move || {
                     executor
                         .block_on(frozen)
-                        .inspect(|_| be_nice(SYNC_NICENESS))
+                        .inspect(|_| set_niceness(SYNC_NICENESS))
                         .map_err(|why| Error::new(FAILED_AFTER_FREEZE, format!("{FREEZE_FAILED}: {why}")))
                 }))
             };
-            be_nice(SYNC_NICENESS);
+            set_niceness(SYNC_NICENESS);
             let spool = spool.as_deref().or(dir.parent()).unwrap_or(&dir);
-            let index = index.map_or_else(|| Index::passing(spool).map(Arc::new), Ok)?;
+            let index = index.map_or_else(|| Index::temporary(spool).map(Arc::new), Ok)?;
             make(&SyncJob { dir: &dir, spool, index: &index, freeze: &freeze })
         }
     }
 
     /// Relays between a thread's socket and a stream until `end`. Returns only after the thread has finished, because
     /// it works under the caller's lock.
-    async fn carry<T>(
+    async fn relay<T>(
         &self,
         end: impl Future<Output = ()>,
         near: UnixStream,
@@ -223,7 +223,7 @@ impl VolumeManager {
                 std::future::pending::<()>().await;
             };
             tokio::select! {
-                _ = self.pour(from_near, to_far) => {}
+                _ = self.copy_throttled(from_near, to_far) => {}
                 () = inward => {}
                 () = end => {}
             }
@@ -236,14 +236,14 @@ impl VolumeManager {
         })
     }
 
-    async fn pour(&self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    async fn copy_throttled(&self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
         let mut piece = vec![0; 64 << 10];
         loop {
             let length = from.read(&mut piece).await.unwrap_or_default();
             if length == 0 {
                 return to.shutdown().await;
             }
-            hand_over(&piece[..length], &mut to, WRITE_TIMEOUT).await?;
+            write_with_timeout(&piece[..length], &mut to, WRITE_TIMEOUT).await?;
             if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
                 let mut paid = self.paid.lock().await;
                 *paid = (*paid).max(Instant::now()) + Duration::from_nanos(nanos);
@@ -255,7 +255,7 @@ impl VolumeManager {
     }
 
     /// Waits until the volume's binding no longer satisfies `holds`.
-    async fn as_long_as(&self, binding: &VolumeBinding, holds: impl Fn(&VolumeBinding) -> bool) {
+    async fn wait_while(&self, binding: &VolumeBinding, holds: impl Fn(&VolumeBinding) -> bool) {
         let mut news = self.news.subscribe();
         while self.holds(binding, &holds) && news.changed().await.is_ok() {}
     }
@@ -265,13 +265,13 @@ impl VolumeManager {
     }
 }
 
-async fn hand_over(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), limit: Duration) -> io::Result<()> {
+async fn write_with_timeout(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), limit: Duration) -> io::Result<()> {
     timeout(limit, to.write_all(piece)).await??;
     timeout(limit, to.flush()).await?
 }
 
 /// Returns whether a volume still has the same generation and claim, and no failover is pending.
-fn stands(was: &VolumeBinding, now: &VolumeBinding) -> bool {
+fn is_unchanged(was: &VolumeBinding, now: &VolumeBinding) -> bool {
     (now.generation, now.claim) == (was.generation, was.claim) && !now.forced
 }
 
@@ -284,7 +284,7 @@ pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why:
 }
 
 /// Sets the niceness of the current thread. On Linux it is per thread.
-fn be_nice(niceness: i32) {
+fn set_niceness(niceness: i32) {
     rustix::process::setpriority_process(None, niceness).ok();
 }
 
@@ -295,7 +295,7 @@ mod tests {
     #[tokio::test]
     async fn an_end_that_takes_nothing_is_given_up() {
         let ((mut near, _far), limit) = (tokio::io::duplex(8), Duration::from_millis(50));
-        hand_over(&[0; 8], &mut near, limit).await.unwrap();
-        assert_eq!(hand_over(&[0], &mut near, limit).await.unwrap_err().kind(), ErrorKind::TimedOut);
+        write_with_timeout(&[0; 8], &mut near, limit).await.unwrap();
+        assert_eq!(write_with_timeout(&[0], &mut near, limit).await.unwrap_err().kind(), ErrorKind::TimedOut);
     }
 }

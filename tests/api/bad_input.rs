@@ -53,7 +53,7 @@ fn deep_yaml(levels: usize) -> Vec<u8> {
 }
 
 /// Returns a "billion laughs" document: aliases that expand to 10^9 strings.
-fn laughing_yaml() -> Vec<u8> {
+fn billion_laughs() -> Vec<u8> {
     let mut text = String::from("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\nx0: &x0 [lol]\n");
     for at in 1..10 {
         let aliases = vec![format!("*x{}", at - 1); 10].join(",");
@@ -81,7 +81,7 @@ fn inputs() -> Vec<BadRequest> {
         bad(post.clone(), MAPS, JSON, deep(100_000), 400, "max depth"),
         bad(post.clone(), MAPS, YAML, deep_yaml(100_000), 400, "max depth"),
         bad(Method::DELETE, &one, YAML, deep_yaml(100_000), 400, "max depth"),
-        bad(post.clone(), MAPS, YAML, laughing_yaml(), 400, ""),
+        bad(post.clone(), MAPS, YAML, billion_laughs(), 400, ""),
         bad(patch.clone(), &one, MERGE, deep(100_000), 400, ""),
         bad(put, &one, JSON, deep(100_000), 400, "max depth"),
         bad(Method::DELETE, &one, JSON, deep(100_000), 400, ""),

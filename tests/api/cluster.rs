@@ -56,7 +56,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::new`], but also waits until the feature level allows creating `probe` at `path`.
-    pub async fn that_takes(path: &str, probe: &Value) -> Self {
+    pub async fn accepting(path: &str, probe: &Value) -> Self {
         let cluster = Self::new().await;
         let dry = format!("{path}?dryRun=All");
         let taken = async {
@@ -90,7 +90,7 @@ impl Cluster {
 
     /// Sends a request as administrator.
     pub async fn answer(&self, request: Request<Body>) -> Response<Body> {
-        self.api.answer(request, Some(&admin())).await
+        self.api.handle_as(request, Some(&admin())).await
     }
 
     /// Sends a body with the given media type. Returns the status code and the JSON response.
@@ -200,8 +200,8 @@ impl Logs for FakeContainers {
 }
 
 impl Sessions for FakeContainers {
-    fn begin(&self, pod: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
-        NoLogs.begin(pod, session)
+    fn start_session(&self, pod: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+        NoLogs.start_session(pod, session)
     }
 }
 
@@ -275,7 +275,7 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                 }
                 Effect::Measure(survey) => {
                     let api = Arc::clone(&api);
-                    reviews.spawn(async move { Input::Measured(api.measure(survey).await) });
+                    reviews.spawn(async move { Input::Measured(api.collect_metrics(survey).await) });
                 }
                 Effect::Sign(unsigned) => {
                     next = next.next();

@@ -9,7 +9,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, condition, version};
-use crate::watching::{Watch, assert_is_a_life};
+use crate::watching::{Watch, assert_lifecycle};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.com";
@@ -25,7 +25,7 @@ fn fixture() -> (Value, Value) {
 
 /// Starts a cluster and waits until its feature level allows CRDs.
 async fn started() -> Cluster {
-    Cluster::that_takes(DEFINITIONS, &fixture().0).await
+    Cluster::accepting(DEFINITIONS, &fixture().0).await
 }
 
 async fn defined() -> Cluster {
@@ -299,7 +299,7 @@ async fn an_object_lives_and_dies_and_its_watch_tells() {
     assert_eq!((code, &gone["status"]), (200, &json!("Success")));
     cluster.until_gone(FIRST).await;
     let events = watch.life_of("first").await;
-    assert_is_a_life(&events);
+    assert_lifecycle(&events);
     assert!(events.iter().all(|e| e["object"]["apiVersion"] == "example.com/v1"));
 }
 
@@ -478,7 +478,7 @@ async fn of_two_definitions_with_one_name_the_older_is_served() {
 }
 
 /// Returns the fixture's CRD with these CEL validation rules on its `spec`.
-fn ruled(rules: &Value) -> Value {
+fn with_rules(rules: &Value) -> Value {
     let (mut definition, _) = fixture();
     for version in [0, 1] {
         let schema = &mut definition["spec"]["versions"][version]["schema"]["openAPIV3Schema"];
@@ -493,7 +493,7 @@ async fn rules_are_enforced_where_an_object_is_written() {
     let rules = json!([
         {"rule": "self.replicas <= 5 || self.color == 'red'", "message": "many widgets are red"},
         {"rule": "self.color == oldSelf.color", "messageExpression": "'stays ' + oldSelf.color", "fieldPath": ".color"}]);
-    cluster.create(DEFINITIONS, &ruled(&rules)).await;
+    cluster.create(DEFINITIONS, &with_rules(&rules)).await;
     let (_, mut widget) = fixture();
     widget["spec"]["replicas"] = json!(7);
     let (code, status) = cluster.post(WIDGETS, &widget).await;
@@ -516,13 +516,13 @@ async fn rules_are_enforced_where_an_object_is_written() {
 #[tokio::test]
 async fn rules_that_make_no_sense_are_refused_and_those_that_are_not_enforced_are_told() {
     let cluster = started().await;
-    let (code, status) = cluster.post(DEFINITIONS, &ruled(&json!([{"rule": "self.colour == 'red'"}]))).await;
+    let (code, status) = cluster.post(DEFINITIONS, &with_rules(&json!([{"rule": "self.colour == 'red'"}]))).await;
     let why =
         "Invalid value: \"self.colour == 'red'\": compilation failed: ERROR: <input>:1:5: undefined field 'colour'";
     let reported = messages(&status);
     let at = "spec.validation.openAPIV3Schema.properties[spec].x-kubernetes-validations[0].rule";
     assert!(code == 422 && reported[0].starts_with(&format!("{at}: {why}")), "{reported:?}");
-    let semantic = ruled(&json!([{"rule": "isSemver(self.color)"}]));
+    let semantic = with_rules(&json!([{"rule": "isSemver(self.color)"}]));
     let request = Request::post(DEFINITIONS).header("content-type", "application/json");
     let (code, warnings, _) = text(&cluster, request.body(Body::from(semantic.to_string())).unwrap()).await;
     assert_eq!(code, 201);

@@ -22,7 +22,7 @@ fn job(name: &str, image: &str, spec: &Value) -> Value {
     job
 }
 
-fn ends(cluster: &Cluster, image: &str, code: i32) {
+fn set_exit_code(cluster: &Cluster, image: &str, code: i32) {
     let life = Life::Exit { after: Duration::from_millis(200), code, message: String::new() };
     cluster.machine().docker.set_image(image, Image { life, ..Image::default() });
 }
@@ -34,7 +34,7 @@ fn items(list: &Value) -> Vec<Value> {
 #[tokio::test]
 async fn a_job_runs_to_its_end_and_goes_with_its_pods() {
     let cluster = Cluster::new().await;
-    ends(&cluster, "pi:1", 0);
+    set_exit_code(&cluster, "pi:1", 0);
     let made = cluster.create(JOBS, &job("pi", "pi:1", &json!({"completions": 3, "parallelism": 2}))).await;
     let uid = made["metadata"]["uid"].as_str().unwrap();
     let labels = &made["spec"]["template"]["metadata"]["labels"];
@@ -54,7 +54,7 @@ async fn a_job_runs_to_its_end_and_goes_with_its_pods() {
 #[tokio::test]
 async fn a_job_that_fails_too_often_is_failed() {
     let cluster = Cluster::new().await;
-    ends(&cluster, "bad:1", 3);
+    set_exit_code(&cluster, "bad:1", 3);
     cluster.create(JOBS, &job("bad", "bad:1", &json!({"backoffLimit": 0}))).await;
     let failed = cluster.until(&format!("{JOBS}/bad"), |job| condition(job, "Failed") == "True").await;
     assert_eq!((&failed["status"]["failed"], condition(&failed, "FailureTarget")), (&json!(1), "True"));
@@ -153,7 +153,7 @@ async fn a_kind_on_which_nothing_acts_is_stored_with_a_warning() {
 #[tokio::test]
 async fn a_cron_job_runs_when_its_time_has_come() {
     let cluster = Cluster::new().await;
-    ends(&cluster, "pi:1", 0);
+    set_exit_code(&cluster, "pi:1", 0);
     let spec = job("", "pi:1", &json!({}))["spec"].clone();
     let cron = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "tidy"},
         "spec": {"schedule": "@every 1s", "timeZone": "Asia/Tokyo", "jobTemplate": {"spec": spec}}});

@@ -7,7 +7,7 @@ use skein_object::Kind;
 use skein_object::kinds::SERVED;
 
 use crate::cluster::{Cluster, deployment, pod_spec, version};
-use crate::watching::{Watch, assert_is_a_life};
+use crate::watching::{Watch, assert_lifecycle};
 
 /// A PKCS #10 request for `CN=ada`, in PEM and base64.
 const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlISU1IQUNBUUF3RGpFTU1Bb0dBMVVFQXd3RFlXUmhNRmt3RXdZSEtvWkl6aj\
@@ -200,7 +200,7 @@ async fn settled(cluster: &Cluster, path: &str) -> Value {
 }
 
 /// Takes an object of one kind from creation to deletion.
-async fn lives(cluster: &Cluster, kind: &'static Kind) {
+async fn check_lifecycle(cluster: &Cluster, kind: &'static Kind) {
     let Sample { manifest, field, values } = sample(kind);
     let all = collection(kind, "default");
     let name = name(kind);
@@ -239,7 +239,7 @@ async fn lives(cluster: &Cluster, kind: &'static Kind) {
     assert_eq!(cluster.delete(&one).await.0, 404, "{kind}");
 
     let events = watch.life_of(name).await;
-    assert_is_a_life(&events);
+    assert_lifecycle(&events);
     let mut seen: Vec<&Value> = events.iter().filter_map(|event| event["object"].pointer(field)).collect();
     seen.dedup();
     assert_eq!(seen, values.iter().collect::<Vec<_>>(), "{kind}: the watch shows every value once, in order");
@@ -249,7 +249,7 @@ async fn lives(cluster: &Cluster, kind: &'static Kind) {
 async fn every_kind_lives_and_dies() {
     let cluster = Cluster::new().await;
     for kind in SERVED {
-        lives(&cluster, kind).await;
+        check_lifecycle(&cluster, kind).await;
     }
 }
 

@@ -25,7 +25,7 @@ fn binding(name: &str, policy: &str, actions: &[&str]) -> Value {
 
 async fn started() -> Cluster {
     let probe = policy("probe", "", "pods", json!({"validations": [{"expression": "true"}]}));
-    Cluster::that_takes(POLICIES, &probe).await
+    Cluster::accepting(POLICIES, &probe).await
 }
 
 #[tokio::test]

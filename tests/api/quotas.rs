@@ -24,7 +24,7 @@ fn quota(hard: &Value) -> Value {
 
 /// Starts a cluster whose feature level allows quotas.
 pub async fn started() -> Cluster {
-    Cluster::that_takes(QUOTAS, &quota(&json!({"pods": "1"}))).await
+    Cluster::accepting(QUOTAS, &quota(&json!({"pods": "1"}))).await
 }
 
 /// Waits until the quota reports this usage.

@@ -61,7 +61,7 @@ async fn a_request_that_dies_with_the_agent_is_not_acknowledged() {
     let request = Request::post(MAPS).header("content-type", "application/json");
     let request = request.body(Body::from(config_map("lost").to_string())).unwrap();
     let (api, admin) = (Arc::clone(&cluster.api), admin());
-    let post = async move { api.answer(request, Some(&admin)).await.status().as_u16() };
+    let post = async move { api.handle_as(request, Some(&admin)).await.status().as_u16() };
     let (code, ()) = tokio::join!(post, cluster.crash(0));
     assert_eq!(code, 503);
     assert_eq!(cluster.get(&format!("{MAPS}/lost")).await.0, 404);

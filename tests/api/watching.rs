@@ -58,7 +58,7 @@ impl Watch {
 }
 
 /// Asserts that an object was added, changed and deleted, each time at a higher revision.
-pub fn assert_is_a_life(events: &[Value]) {
+pub fn assert_lifecycle(events: &[Value]) {
     let types: Vec<_> = events.iter().map(|e| e["type"].as_str().unwrap_or_default()).collect();
     let (first, last) = (types.first(), types.last());
     assert_eq!((first, last), (Some(&"ADDED"), Some(&"DELETED")), "{types:?}");
@@ -78,7 +78,7 @@ async fn a_pods_life_is_seen_step_by_step() {
     let name = list["items"][0]["metadata"]["name"].as_str().unwrap();
     cluster.delete(&format!("{deployments}/web")).await;
     let events = watch.life_of(name).await;
-    assert_is_a_life(&events);
+    assert_lifecycle(&events);
     let mut seen: Vec<&str> = Vec::new();
     for event in &events {
         let pod = &event["object"];

@@ -75,7 +75,7 @@ impl Server {
             "clientConfig": {"url": format!("https://{}/x", self.address), "caBundle": self.ca_bundle}})
     }
 
-    fn asked(&self) -> Vec<Value> {
+    fn take_requests(&self) -> Vec<Value> {
         std::mem::take(&mut *self.asked.lock().expect("the lock is not poisoned"))
     }
 }
@@ -114,7 +114,7 @@ fn configuration(name: &str, hooks: &[Value]) -> Value {
 }
 
 async fn started() -> Cluster {
-    Cluster::that_takes(MUTATING, &configuration("probe", &[])).await
+    Cluster::accepting(MUTATING, &configuration("probe", &[])).await
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn a_webhook_that_judges_refuses_in_upstreams_words() {
     let response = cluster.answer(request.expect("a request")).await;
     assert_eq!(response.status(), 201);
     assert_eq!(response.headers()["warning"], r#"299 - "mind the gap""#);
-    let asked = server.asked();
+    let asked = server.take_requests();
     let heard = &asked[0];
     assert_eq!(
         (&heard["operation"], &heard["kind"]["kind"], &heard["resource"]["resource"]),
@@ -160,10 +160,10 @@ async fn a_webhook_that_judges_refuses_in_upstreams_words() {
         (code, status["message"].as_str()),
         (400, Some("admission webhook \"judge.test.dev\" denied the request without explanation"))
     );
-    assert_eq!(server.asked().last().expect("the webhook was called")["oldObject"]["data"], json!({"k": "v"}));
+    assert_eq!(server.take_requests().last().expect("the webhook was called")["oldObject"]["data"], json!({"k": "v"}));
 
     assert_eq!(cluster.delete(&format!("{MAPS}/good")).await.0, 200);
-    let heard = server.asked().pop().expect("the webhook was called");
+    let heard = server.take_requests().pop().expect("the webhook was called");
     assert_eq!(
         (&heard["operation"], &heard["object"], &heard["oldObject"]["metadata"]["name"]),
         (&json!("DELETE"), &Value::Null, &json!("good"))
@@ -227,7 +227,7 @@ async fn webhooks_change_objects_one_after_another_and_again_if_they_want() {
     cluster.create(VALIDATING, &configuration("judge", &[judge.hook("judge.test.dev")])).await;
     let made = cluster.create(MAPS, &map("x")).await;
     assert_eq!(made["data"], json!({"k": "v", "a": "1", "b": "2", "again": "yes"}));
-    assert_eq!((first.asked().len(), second.asked().len(), judge.asked().len()), (2, 1, 1));
+    assert_eq!((first.take_requests().len(), second.take_requests().len(), judge.take_requests().len()), (2, 1, 1));
     let apply = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "y"}, "data": {"k": "v"}});
     let path = format!("{MAPS}/y?fieldManager=me");
     let (code, applied) = cluster.send(axum::http::Method::PATCH, &path, "application/apply-patch+yaml", &apply).await;
@@ -304,12 +304,12 @@ async fn a_dry_run_asks_only_those_without_side_effects_and_configurations_are_n
     cluster.create(VALIDATING, &configuration("all", &[hook])).await;
     assert_eq!(cluster.post(&format!("{MAPS}?dryRun=All"), &map("x")).await.0, 400);
     // The cluster's own controllers may be creating objects at the same time.
-    assert!(server.asked().iter().any(|asked| asked["dryRun"] == true));
+    assert!(server.take_requests().iter().any(|asked| asked["dryRun"] == true));
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert_eq!(cluster.patch("merge", &format!("{VALIDATING}/all"), &label).await.0, 200);
     assert_eq!(cluster.delete(&format!("{VALIDATING}/all")).await.0, 200);
     let about_hooks = |asked: &Value| asked["resource"]["group"] == "admissionregistration.k8s.io";
-    assert!(!server.asked().iter().any(about_hooks), "webhook configurations are exempt from webhooks");
+    assert!(!server.take_requests().iter().any(about_hooks), "webhook configurations are exempt from webhooks");
     assert_eq!(cluster.post(MAPS, &map("x")).await.0, 201, "it is gone");
 }
 
@@ -343,7 +343,7 @@ async fn a_sidecar_is_injected_into_a_deployments_pods() {
         assert_eq!(pod["spec"]["containers"][1]["name"], sidecar["name"]);
         assert_eq!(pod["status"]["containerStatuses"].as_array().map(Vec::len), Some(2), "it runs");
     }
-    let asked = injector.asked();
+    let asked = injector.take_requests();
     let (first, who) = (&asked[0], &asked[0]["userInfo"]);
     assert_eq!((asked.len(), &first["operation"], &first["object"]["kind"]), (2, &json!("CREATE"), &json!("Pod")));
     assert_eq!(who["username"], "system:serviceaccount:kube-system:replicaset-controller");
@@ -412,7 +412,7 @@ async fn a_webhook_is_asked_only_if_its_conditions_hold() {
     assert_eq!(cluster.post(MAPS, &sized("large", "7")).await.0, 400);
     let (code, status) = cluster.post(MAPS, &sized("odd", "many")).await;
     assert_eq!((code, &status["reason"]), (403, &json!("Forbidden")), "a condition that fails to evaluate: {status}");
-    assert_eq!(judge.asked().len(), 1);
+    assert_eq!(judge.take_requests().len(), 1);
 }
 
 /// Returns a response that allows the request, with these operations as the patch.
@@ -460,7 +460,7 @@ async fn a_renamed_object_is_validated_under_its_new_name() {
         cluster.send(axum::http::Method::PATCH, &path, "application/apply-patch+yaml", &map("y")).await;
     assert_eq!(code, 400, "the URL names the object: {status}");
     cluster.create(MAPS, &map("x")).await;
-    assert_eq!(judge.asked()[0]["name"], "renamed");
+    assert_eq!(judge.take_requests()[0]["name"], "renamed");
 }
 
 #[tokio::test]
@@ -477,7 +477,7 @@ async fn an_object_that_changes_while_its_deletion_is_reviewed_is_reviewed_again
     cluster.create(MAPS, &map("x")).await;
     let path = format!("{MAPS}/x");
     let protect = async {
-        while judge.asked().is_empty() {
+        while judge.take_requests().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         cluster.patch("merge", &path, &json!({"data": {"k": "protected"}})).await

@@ -18,7 +18,7 @@ use crate::driver::{DockerDriver, busybox, shell};
 pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("images_are_pulled_as_the_policy_says", images_are_pulled_as_the_policy_says),
     ("command_and_args_replace_the_images_own", command_and_args_replace_the_images_own),
-    ("pull_is_cancelled_when_its_pod_is_removed", a_pull_is_cut_short_when_its_pod_goes),
+    ("pull_is_cancelled_when_its_pod_is_removed", pull_is_cancelled_when_its_pod_is_removed),
 ];
 
 fn images_are_pulled_as_the_policy_says(driver: &mut DockerDriver) {
@@ -79,7 +79,7 @@ fn command_and_args_replace_the_images_own(driver: &mut DockerDriver) {
     pod.remove();
 }
 
-fn a_pull_is_cut_short_when_its_pod_goes(driver: &mut DockerDriver) {
+fn pull_is_cancelled_when_its_pod_is_removed(driver: &mut DockerDriver) {
     let registry = Registry::start("slow");
     registry.sends_layers.store(false, Ordering::Relaxed);
     let mut pod = Pod::new(driver, "impatient");

@@ -20,7 +20,7 @@ use crate::driver::DockerDriver;
 pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("absent_daemon_is_reported", absent_daemon_is_reported),
     ("misbehaving_daemon_is_reported", misbehaving_daemon_is_reported),
-    ("malformed_listing_is_tolerated", a_list_of_nonsense_is_survived),
+    ("malformed_listing_is_tolerated", malformed_listing_is_tolerated),
 ];
 
 const VERSION: &str = r#"{"ApiVersion": "1.41"}"#;
@@ -56,7 +56,7 @@ fn misbehaving_daemon_is_reported(driver: &mut DockerDriver) {
     }
 }
 
-fn a_list_of_nonsense_is_survived(driver: &mut DockerDriver) {
+fn malformed_listing_is_tolerated(driver: &mut DockerDriver) {
     let socket = driver.dir.join("nonsense.sock");
     serve(&socket, |path| {
         let long = "9".repeat(400);

@@ -16,7 +16,7 @@ use crate::place::{ADDRESSES, OUTSIDE};
 
 pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("pods_reach_each_other_the_host_and_the_world", pods_reach_each_other_the_host_and_the_world),
-    ("firewall_is_repaired_after_daemon_restart", the_firewall_is_mended_when_the_daemon_comes_back),
+    ("firewall_is_repaired_after_daemon_restart", firewall_is_repaired_after_daemon_restart),
     ("pods_survive_a_deleted_bridge", pods_survive_a_deleted_bridge),
     ("a_sandbox_without_its_network_is_not_adopted", a_sandbox_without_its_network_is_not_adopted),
     ("a_host_network_pod_is_on_the_hosts_network", a_host_network_pod_is_on_the_hosts_network),
@@ -62,10 +62,10 @@ fn pods_reach_each_other_the_host_and_the_world(driver: &mut DockerDriver) {
     assert_eq!(dial(None, server.address), "HTTP/1.0 200 OK", "the host reaches a pod");
     assert_eq!(dial(Some(OUTSIDE), server.address), "HTTP/1.0 200 OK", "an outside host with a route reaches a pod");
     client.remove();
-    Pod::again(driver, &server).remove();
+    Pod::resume(driver, &server).remove();
 }
 
-fn the_firewall_is_mended_when_the_daemon_comes_back(driver: &mut DockerDriver) {
+fn firewall_is_repaired_after_daemon_restart(driver: &mut DockerDriver) {
     let server = serving(driver, "behind");
     for rule in ["-i skbr0 -j ACCEPT", "-o skbr0 -j ACCEPT"] {
         let words = format!("-D FORWARD {rule}");
@@ -74,7 +74,7 @@ fn the_firewall_is_mended_when_the_daemon_comes_back(driver: &mut DockerDriver) 
     assert_eq!(dial(Some(OUTSIDE), server.address), "", "the FORWARD policy must be DROP for this test to be meaningful");
     driver.stop_daemon();
     driver.start_daemon();
-    let mut pod = Pod::again(driver, &server);
+    let mut pod = Pod::resume(driver, &server);
     pod.listed().expect("the pod is still there");
     assert_eq!(dial(Some(OUTSIDE), server.address), "HTTP/1.0 200 OK");
     pod.remove();
@@ -84,7 +84,7 @@ fn pods_survive_a_deleted_bridge(driver: &mut DockerDriver) {
     let server = serving(driver, "unbridged");
     ip("link del skbr0");
     driver.restart_agent();
-    let mut pod = Pod::again(driver, &server);
+    let mut pod = Pod::resume(driver, &server);
     assert!(pod.listed().is_some_and(|p| p.sandbox.is_some()), "the sandbox is reattached, not recreated");
     // A bridge needs a moment to detect its carrier.
     await_server(&server);
@@ -95,7 +95,7 @@ fn a_sandbox_without_its_network_is_not_adopted(driver: &mut DockerDriver) {
     let server = serving(driver, "unplugged");
     ip(&format!("link del sk{}", hex::encode(&server.pod.uid.0[..6])));
     driver.restart_agent();
-    let mut pod = Pod::again(driver, &server);
+    let mut pod = Pod::resume(driver, &server);
     assert!(pod.listed().is_some_and(|p| p.sandbox.is_none() && p.containers.len() == 1));
     pod.sandbox();
     pod.start("web", 1, &Behaviour::Serve { port: 8080 });

@@ -67,7 +67,7 @@ impl TestHost {
             .expect("nsenter runs");
         let status = wait(&mut inner, TEST_TIMEOUT);
         let passed = status.is_some_and(|s| s.success());
-        assert!(passed, "{test} failed; the end of the daemon's log:\n{}", last_words(self.dir.path()));
+        assert!(passed, "{test} failed; the end of the daemon's log:\n{}", log_tail(self.dir.path()));
     }
 }
 
@@ -98,7 +98,7 @@ pub fn socket(dir: &Path) -> PathBuf {
 /// Starts a dockerd below `folder` and waits until it answers.
 pub fn start_daemon(dir: &Path, through: &[&str]) -> Child {
     let child = spawn_daemon(dir, through);
-    assert!(await_daemon(dir), "dockerd does not answer:\n{}", last_words(dir));
+    assert!(await_daemon(dir), "dockerd does not answer:\n{}", log_tail(dir));
     child
 }
 
@@ -189,7 +189,7 @@ fn unmount_below(dir: &Path) {
     }
 }
 
-fn last_words(dir: &Path) -> String {
+fn log_tail(dir: &Path) -> String {
     let log = fs::read_to_string(dir.join("log")).unwrap_or_default();
     let lines: Vec<_> = log.lines().collect();
     lines[lines.len().saturating_sub(20)..].join("\n")

@@ -19,25 +19,25 @@ use crate::driver::{DockerDriver, shell};
 use crate::{DockerScenario, place};
 
 pub const SCENARIOS: &[(&str, DockerScenario)] = &[
-    ("mounts_propagate_as_requested", mounts_are_passed_on_as_asked),
-    ("container_gets_its_pod_configuration", a_container_finds_what_its_pod_promises),
-    ("extreme_names_and_limits_are_accepted", whatever_kubernetes_allows_is_made),
+    ("mounts_propagate_as_requested", mounts_propagate_as_requested),
+    ("container_gets_its_pod_configuration", container_gets_its_pod_configuration),
+    ("extreme_names_and_limits_are_accepted", extreme_names_and_limits_are_accepted),
     ("volumes_are_shared_kept_and_cleaned_up", volumes_are_shared_kept_and_cleaned_up),
     ("mounting_the_data_dir_needs_permission", mounting_the_data_dir_needs_permission),
     ("only_logs_are_left_of_a_finished_pod", only_logs_are_left_of_a_finished_pod),
-    ("oom_kill_is_reported", a_container_killed_for_memory_says_so),
+    ("oom_kill_is_reported", oom_kill_is_reported),
     ("commands_probe_containers", commands_probe_containers),
     ("logs_are_read_in_parts_and_followed", logs_are_read_in_parts_and_followed),
-    ("external_removal_is_detected", what_somebody_else_removes_is_noticed),
-    ("exits_during_daemon_outage_are_listed", what_died_while_the_daemon_was_away_is_listed_dead),
+    ("external_removal_is_detected", external_removal_is_detected),
+    ("exits_during_daemon_outage_are_listed", exits_during_daemon_outage_are_listed),
     ("a_hanging_daemon_is_noticed", a_hanging_daemon_is_noticed),
-    ("agent_resumes_after_crash_at_any_point", an_agent_killed_at_any_moment_goes_on_where_it_was),
+    ("agent_resumes_after_crash_at_any_point", agent_resumes_after_crash_at_any_point),
     ("many_pods_start_at_once", many_pods_start_at_once),
 ];
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn a_container_finds_what_its_pod_promises(driver: &mut DockerDriver) {
+fn container_gets_its_pod_configuration(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "equipped");
     let host_aliases = vec![("1.2.3.4".to_owned(), vec!["goose".to_owned()])];
     let spec = SandboxSpec { hostname: "gander".into(), host_aliases, ..pod.sandbox_spec() };
@@ -83,7 +83,7 @@ fn a_container_finds_what_its_pod_promises(driver: &mut DockerDriver) {
     pod.remove();
 }
 
-fn whatever_kubernetes_allows_is_made(driver: &mut DockerDriver) {
+fn extreme_names_and_limits_are_accepted(driver: &mut DockerDriver) {
     let long = "x".repeat(253);
     let mut pod = Pod::new(driver, &long);
     let spec = SandboxSpec { hostname: "x".repeat(63), ..pod.sandbox_spec() };
@@ -195,7 +195,7 @@ fn mounting_the_data_dir_needs_permission(driver: &mut DockerDriver) {
     pod.remove();
 }
 
-fn mounts_are_passed_on_as_asked(driver: &mut DockerDriver) {
+fn mounts_propagate_as_requested(driver: &mut DockerDriver) {
     let shared = driver.dir.join("shared");
     fs::create_dir_all(shared.join("disk")).expect("a directory");
     let mut pod = Pod::new(driver, "mounting");
@@ -239,7 +239,7 @@ fn only_logs_are_left_of_a_finished_pod(driver: &mut DockerDriver) {
     pod.remove();
 }
 
-fn a_container_killed_for_memory_says_so(driver: &mut DockerDriver) {
+fn oom_kill_is_reported(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "hungry");
     pod.sandbox();
     let spec = pod.container("web", 0, &Behaviour::Run);
@@ -324,7 +324,7 @@ fn await_log(driver: &DockerDriver, id: &str, expected: &str) {
     }
 }
 
-fn what_somebody_else_removes_is_noticed(driver: &mut DockerDriver) {
+fn external_removal_is_detected(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "robbed");
     pod.sandbox();
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
@@ -338,7 +338,7 @@ fn what_somebody_else_removes_is_noticed(driver: &mut DockerDriver) {
 }
 
 /// Simulates a reboot, or a restart of a daemon without live-restore.
-fn what_died_while_the_daemon_was_away_is_listed_dead(driver: &mut DockerDriver) {
+fn exits_during_daemon_outage_are_listed(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "rebooted");
     let sandbox = pod.sandbox();
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
@@ -377,7 +377,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
     let began = Instant::now();
     let plans: Vec<_> = (0..MANY).map(|n| Pod::new(driver, &format!("many-{n}")).plan).collect();
     for plan in &plans {
-        let mut pod = Pod::again(driver, plan);
+        let mut pod = Pod::resume(driver, plan);
         let spec = pod.sandbox_spec();
         pod.act(PodStep::CreateSandbox(spec));
     }
@@ -390,7 +390,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
         let plan = plans.iter().find(|p| p.pod == pod).expect("it is one of ours");
         match event {
             PodEvent::SandboxReady(_) => {
-                let mut pod = Pod::again(driver, plan);
+                let mut pod = Pod::resume(driver, plan);
                 let spec = pod.container("web", 0, &Behaviour::Run);
                 pod.act(PodStep::StartContainer(spec));
             }
@@ -400,7 +400,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
     }
     eprintln!("{MANY} pods in {} ms", began.elapsed().as_millis());
     for plan in &plans {
-        Pod::again(driver, plan).act(PodStep::RemovePod { grace: PROBE_TIMEOUT });
+        Pod::resume(driver, plan).act(PodStep::RemovePod { grace: PROBE_TIMEOUT });
     }
     let mut removed = 0;
     while removed < MANY {
@@ -410,7 +410,7 @@ fn many_pods_start_at_once(driver: &mut DockerDriver) {
 }
 
 /// The daemon completes calls whose caller has died, so the next agent must handle their results.
-fn an_agent_killed_at_any_moment_goes_on_where_it_was(driver: &mut DockerDriver) {
+fn agent_resumes_after_crash_at_any_point(driver: &mut DockerDriver) {
     for (round, delay) in [0, 10, 40, 80, 120, 160, 200, 240, 300].into_iter().enumerate() {
         let delay = Duration::from_millis(delay);
         let mut pod = Pod::new(driver, &format!("cut-{round}"));

@@ -16,7 +16,7 @@ pub const SCENARIOS: &[(&str, DockerScenario)] = &[
         "secrets_are_in_memory_and_follow_changes_after_a_restart",
         secrets_are_in_memory_and_follow_changes_after_a_restart,
     ),
-    ("legacy_secrets_are_removed_from_disk", secrets_that_were_on_the_disk_leave_it),
+    ("legacy_secrets_are_removed_from_disk", legacy_secrets_are_removed_from_disk),
     ("links_in_a_volume_do_not_lead_to_the_host", links_in_a_volume_do_not_lead_to_the_host),
 ];
 
@@ -32,7 +32,7 @@ fn mount(volume: &str, sub_path: &str, read_only: bool) -> MountSpec {
     MountSpec { volume: volume.into(), path: format!("/{volume}"), sub_path: sub_path.into(), read_only }
 }
 
-fn said(pod: &mut Pod<'_, DockerDriver>, container: &str, script: &str) -> String {
+fn output_of(pod: &mut Pod<'_, DockerDriver>, container: &str, script: &str) -> String {
     pod.probe(container, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1
 }
 
@@ -50,20 +50,20 @@ fn secrets_are_in_memory_and_follow_changes_after_a_restart(driver: &mut DockerD
     spec.mounts = vec![mount("key", "", true)];
     spec.security = SecuritySpec { user: Some("1000:1000".into()), groups: vec![2000], ..SecuritySpec::default() };
     let (id, _) = pod.start_spec(spec);
-    assert_eq!(said(&mut pod, &id, "cat /key/word"), "hush");
-    assert!(said(&mut pod, &id, "mount").contains("tmpfs on /key type tmpfs (ro"));
+    assert_eq!(output_of(&mut pod, &id, "cat /key/word"), "hush");
+    assert!(output_of(&mut pod, &id, "mount").contains("tmpfs on /key type tmpfs (ro"));
 
     pod.driver.restart_agent();
     pod.listed().expect("the pod is listed after the restart");
     write(&mut pod, key("hush again", true));
-    assert_eq!(said(&mut pod, &id, "cat /key/word"), "hush again");
+    assert_eq!(output_of(&mut pod, &id, "cat /key/word"), "hush again");
     let mounted = fs::read_to_string("/proc/self/mountinfo").expect("a mount table");
     let own = mounted.lines().filter(|line| line.contains(&dir.display().to_string()));
     assert_eq!(own.count(), 1, "{mounted}");
     pod.remove();
 }
 
-fn secrets_that_were_on_the_disk_leave_it(driver: &mut DockerDriver) {
+fn legacy_secrets_are_removed_from_disk(driver: &mut DockerDriver) {
     let on_disk = driver.dir.join("agent/pods");
     let mut pod = Pod::new(driver, "once");
     let on_disk = on_disk.join(pod.plan.pod.uid.to_string()).join("volumes/key");
@@ -75,17 +75,17 @@ fn secrets_that_were_on_the_disk_leave_it(driver: &mut DockerDriver) {
     let (old, _) = pod.start_spec(spec.clone());
 
     write(&mut pod, key("hush again", true));
-    assert_eq!(said(&mut pod, &old, "cat /key/word"), "hush again", "the old container still sees updates on disk");
+    assert_eq!(output_of(&mut pod, &old, "cat /key/word"), "hush again", "the old container still sees updates on disk");
     spec.name = "other".into();
     spec.mounts = vec![mount("key", "", true)];
     let (new, _) = pod.start_spec(spec);
-    assert_eq!(said(&mut pod, &new, "cat /key/word"), "hush again");
+    assert_eq!(output_of(&mut pod, &new, "cat /key/word"), "hush again");
     assert!(on_disk.exists(), "a running container still mounts the on-disk files");
 
     pod.act(PodStep::StopContainer { id: old.clone(), name: "web".into(), grace: PROBE_TIMEOUT });
     pod.exited(&old);
     write(&mut pod, key("hush for ever", true));
-    assert_eq!(said(&mut pod, &new, "cat /key/word"), "hush for ever");
+    assert_eq!(output_of(&mut pod, &new, "cat /key/word"), "hush for ever");
     // The deletion happens after a step, and Docker's listings lag.
     let gone = (0..50).any(|_| {
         write(&mut pod, key("hush for ever", true));
@@ -107,7 +107,7 @@ fn links_in_a_volume_do_not_lead_to_the_host(driver: &mut DockerDriver) {
     spec.mounts = vec![mount("data", "", false)];
     let (id, _) = pod.start_spec(spec.clone());
     let script = format!("cd /data && busybox ln -s {} out && busybox ln -s ../../../../../.. up", host.display());
-    assert_eq!(said(&mut pod, &id, &script), "");
+    assert_eq!(output_of(&mut pod, &id, &script), "");
     for sub_path in ["out", "out/made", "up", "up/etc"] {
         spec.name = "victim".into();
         spec.mounts = vec![mount("data", sub_path, false)];

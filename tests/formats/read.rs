@@ -97,13 +97,13 @@ fn config() -> Config {
 }
 
 /// Returns whether `new` contains everything in `old`. A later version may add fields.
-fn holds(new: &Value, old: &Value) -> bool {
+fn is_superset(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => {
-            old.iter().all(|(key, old)| key == "resourceVersion" || new.get(key).is_some_and(|new| holds(new, old)))
+            old.iter().all(|(key, old)| key == "resourceVersion" || new.get(key).is_some_and(|new| is_superset(new, old)))
         }
         (Value::Array(new), Value::Array(old)) => {
-            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| holds(new, old))
+            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| is_superset(new, old))
         }
         (new, old) => new == old,
     }
@@ -141,7 +141,7 @@ fn a_data_folder_of_each_level_resumes_with_all_its_objects() {
         let shown: Vec<Value> = store.snapshot().all().map(|entry| entry.value()).collect();
         assert_eq!(shown.len(), expected.len());
         for (shown, expected) in shown.iter().zip(&expected) {
-            assert!(holds(shown, expected), "level {level}: shown {shown:#}\nwritten {expected:#}");
+            assert!(is_superset(shown, expected), "level {level}: shown {shown:#}\nwritten {expected:#}");
         }
     }
 }
@@ -251,7 +251,7 @@ fn a_token_of_each_level_is_read() {
 fn a_change_tells_whose_it_is_since_the_third_level() {
     for level in LEVELS {
         let raw = fs::read(corpus(level).join("records/Change")).unwrap();
-        let credit = Record::read(raw).unwrap().credit();
+        let credit = Record::read(raw).unwrap().attribution();
         let known = (level > 1).then(|| (WALL, Author::Client, "ann".to_owned()));
         let attribution = credit.at.zip(credit.author).zip(credit.user).map(|((at, author), user)| (at, author, user));
         assert_eq!(attribution, known);

@@ -72,7 +72,7 @@ fn data_dir(dir: &Path) -> BootState {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
     let mut genesis = genesis::load(&mut files, &config, WALL).unwrap();
-    genesis::draft(&mut files, genesis.cluster, skein::config::KeyPlace::File).unwrap();
+    genesis::joining_key(&mut files, genesis.cluster, skein::config::KeyPlace::File).unwrap();
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());
@@ -86,7 +86,7 @@ fn data_dir(dir: &Path) -> BootState {
     genesis.registers.insert(features::REGISTER.into(), level);
     let seal = EncryptionKey([5; 32]);
     let ring = KeyRing { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };
-    let value = ring::json(&KeyEnvelope::close(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
+    let value = ring::json(&KeyEnvelope::encrypt(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
     genesis
         .registers
         .insert(KeyEnvelope::register(&genesis.node_id()), Register { stamp: Stamp { term: Term(3), seq: 4 }, value });
@@ -178,7 +178,7 @@ fn state(genesis: &BootState, to: &Path) -> Vec<Vec<u8>> {
     flush(&mut store, &mut records);
     // Leader-side operations: compact a history, close a batch of tombstones, and make caretaker decisions.
     let uid = store.snapshot().get(&shop(&kinds::DEPLOYMENT, "web")).unwrap().uid;
-    assert!(store.cut(now(), CompactionCandidate { uid, epoch: 1, changes: 2 }));
+    assert!(store.compact(now(), CompactionCandidate { uid, epoch: 1, changes: 2 }));
     store.close_gc_batch(now()).unwrap();
     let late = shop(&kinds::POD, "web-2");
     create(&mut store, &late, template("web:2"));
@@ -232,7 +232,7 @@ fn write_frames(to: &Path, genesis: &BootState) {
     let settings = genesis.settings.clone();
     let admission = Admission { member: records[0].clone(), members: records, settings };
     messages.push(Message::Response { id: 1, answer: Ok(admission) });
-    messages.push(Message::Response { id: 2, answer: Err(Declined::for_now("not now")) });
+    messages.push(Message::Response { id: 2, answer: Err(Declined::transient("not now")) });
     messages.push(Message::Level(7));
     messages.push(Message::Heartbeat(Heartbeat { term: Term(3), count: 40 }));
     messages.push(Message::Clock(WALL));
@@ -254,7 +254,7 @@ fn write_frames(to: &Path, genesis: &BootState) {
     messages.push(Message::Order { id: 3, order: Box::new(Order::Remove { node: "n2".into(), lost: None }) });
     messages.push(Message::Done { id: 3, done: Ok("it is removed".into()) });
     messages.push(Message::Recovery(recovery(genesis)));
-    messages.extend(gossiping().into_iter().map(Message::Gossip));
+    messages.extend(gossip_messages().into_iter().map(Message::Gossip));
     let mut written = BTreeSet::new();
     for message in messages {
         let name = super::read::message_name(&message);
@@ -337,7 +337,7 @@ impl RecordSet for FakeHoldings {
 }
 
 /// Returns every gossip message exchanged by members that each start with different records.
-fn gossiping() -> Vec<gossip::Message> {
+fn gossip_messages() -> Vec<gossip::Message> {
     let count = 12;
     let key = |n: u8| ed25519_dalek::SigningKey::from_bytes(&[n + 1; 32]);
     let id = |n: usize| NodeId(key(u8::try_from(n).unwrap()).verifying_key().to_bytes());

@@ -19,7 +19,7 @@ pub fn config(incarnation: u64, seed: [u8; 32]) -> node::Config {
     let key = SigningKey::from_bytes(&[1; 32]);
     let id = NodeId(key.verifying_key().to_bytes());
     let member = Member {
-        cluster: ClusterId::founded_by(id),
+        cluster: ClusterId::created_by(id),
         id,
         name: "n1".into(),
         tag: 1,

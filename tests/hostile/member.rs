@@ -25,7 +25,7 @@ pub fn id(n: u8) -> NodeId {
 
 pub fn member(n: u8) -> Member {
     Member {
-        cluster: ClusterId::founded_by(id(FOUNDER)),
+        cluster: ClusterId::created_by(id(FOUNDER)),
         id: id(n),
         name: format!("n{n}"),
         tag: n.into(),

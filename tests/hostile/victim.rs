@@ -67,11 +67,11 @@ impl Victim {
         let now = fuzzing::now();
         let (node, _) = open(1, Vec::new(), now);
         let mut victim = Self { node, now, disk, incarnation: 1, counts: Counts::default() };
-        victim.begin();
+        victim.start();
         victim
     }
 
-    fn begin(&mut self) {
+    fn start(&mut self) {
         let effects = self.node.start(self.now);
         self.execute(effects);
         self.run_input(Input::Connected(id(FAULTY)));
@@ -162,7 +162,7 @@ impl Victim {
         self.incarnation += 1;
         let (node, report) = open(self.incarnation, records, self.now);
         self.node = node;
-        self.begin();
+        self.start();
         report
     }
 }

@@ -19,7 +19,7 @@ const EXPENSIVE: [Broken; 4] =
     [Broken::VoteForNewerConfig, Broken::ConfigOnMajority, Broken::TermOnMajority, Broken::OnlyNewer];
 
 /// Disables a rule. Returns the violated invariant and the length of the counterexample.
-fn harm(broken: Broken) -> Option<(&'static str, usize)> {
+fn find_violation(broken: Broken) -> Option<(&'static str, usize)> {
     let rules = Rules { servers: 4, terms: 4, versions: 4, earlier: false, broken };
     let checker = rules.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SEARCH_TIMEOUT).spawn_bfs().join();
     let found = checker.discoveries();
@@ -28,10 +28,10 @@ fn harm(broken: Broken) -> Option<(&'static str, usize)> {
     Some((name, path.clone().into_actions().len()))
 }
 
-fn is_missed(rules: &[Broken]) {
+fn assert_caught(rules: &[Broken]) {
     for broken in rules {
         let begun = Instant::now();
-        let harm = harm(*broken);
+        let harm = find_violation(*broken);
         println!("without {broken:?}: {harm:?} after {:?}", begun.elapsed());
         assert!(harm.is_some(), "disabling {broken:?} violates no invariant");
     }
@@ -39,12 +39,12 @@ fn is_missed(rules: &[Broken]) {
 
 #[test]
 fn a_rule_that_is_left_out_is_missed() {
-    is_missed(&QUICK);
+    assert_caught(&QUICK);
 }
 
 #[test]
 #[ignore = "long: many thousand states"]
 fn long_each_rule_that_is_left_out_is_missed() {
-    is_missed(&QUICK);
-    is_missed(&EXPENSIVE);
+    assert_caught(&QUICK);
+    assert_caught(&EXPENSIVE);
 }

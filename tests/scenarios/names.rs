@@ -16,7 +16,7 @@ pub struct Names {
 
 impl Names {
     /// Assigns an object a short name if it needs one.
-    pub fn notice(&mut self, entry: &Entry) {
+    pub fn register(&mut self, entry: &Entry) {
         self.uids.insert(entry.uid.to_string());
         let object = entry.value();
         let Some(owner) = object["metadata"]["ownerReferences"][0]["name"].as_str() else { return };

@@ -23,7 +23,7 @@ fn show(snapshot: &mut Snapshot, mut object: Value) -> Arc<Entry> {
     let (key, revision) = (Key::of(&object).expect("it has a name"), snapshot.revision().next());
     object["metadata"]["uid"] = json!(Uid::derived(&[key.name.as_bytes()]));
     let entry = Arc::new(Entry::of(key.clone(), revision, &object));
-    snapshot.show(&key, Some(Arc::clone(&entry)), revision);
+    snapshot.publish(&key, Some(Arc::clone(&entry)), revision);
     entry
 }
 

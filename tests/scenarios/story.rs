@@ -52,7 +52,7 @@ impl Scenario {
             next: RequestId::default(),
             record: Vec::new(),
         };
-        scenario.hear();
+        scenario.record_effects();
         scenario.record.clear();
         scenario
     }
@@ -106,7 +106,7 @@ impl Scenario {
         match write::create_value(kind, &namespace, object) {
             Ok(written) => {
                 let name = written.object["metadata"]["name"].as_str().expect("a name");
-                self.ask(Change::Create { key: Key::new(kind, namespace, name), object: written.object });
+                self.request(Change::Create { key: Key::new(kind, namespace, name), object: written.object });
             }
             Err(error) => self.record.push(format!("refused: {error:?}")),
         }
@@ -121,7 +121,7 @@ impl Scenario {
         match write::patch(key.kind, &entry.value(), patch.as_bytes(), form, Part::Spec, strict) {
             Ok(written) => {
                 let when = Precondition::unchanged(entry);
-                self.ask(Change::Update { key: key.clone(), object: written.object, when });
+                self.request(Change::Update { key: key.clone(), object: written.object, when });
             }
             Err(error) => self.record.push(format!("refused: {error:?}")),
         }
@@ -137,21 +137,21 @@ impl Scenario {
                 (other, _) => panic!("unknown delete option: {other}"),
             }
         }
-        self.ask(Change::Delete { key: key.clone(), options });
+        self.request(Change::Delete { key: key.clone(), options });
     }
 
     /// Sends a request to the agent, and runs until shortly after its response.
-    fn ask(&mut self, change: Change) {
+    fn request(&mut self, change: Change) {
         self.next = self.next.next();
         let answers = self.record.len();
         self.machine.give(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
         let limit = self.machine.clock().mono.0 + Duration::from_secs(1);
-        self.hear();
+        self.record_effects();
         while !self.record[answers..].iter().any(|line| line.starts_with("answer: ")) {
             if !self.machine.step(limit) {
                 return self.record.push("answer: none".into());
             }
-            self.hear();
+            self.record_effects();
         }
         self.wait(SETTLE_TIME);
     }
@@ -159,7 +159,7 @@ impl Scenario {
     fn wait(&mut self, time: Duration) {
         let limit = self.machine.clock().mono.0 + time;
         while self.machine.step(limit) {
-            self.hear();
+            self.record_effects();
         }
     }
 
@@ -178,7 +178,7 @@ impl Scenario {
         self.machine.start();
         // The restarted agent's history begins with the disk's contents, which are already recorded.
         self.seen = Revision(0);
-        self.hear();
+        self.record_effects();
     }
 
     fn docker(&mut self, words: &[&str]) {
@@ -228,7 +228,7 @@ impl Scenario {
     // -- the record -------------------------------------------------------------------------------------------
 
     /// Records the agent's snapshots and responses.
-    fn hear(&mut self) {
+    fn record_effects(&mut self) {
         for (at, effect) in self.machine.take_effects() {
             match effect {
                 Effect::Publish(view) => self.changes(at, &view),
@@ -252,19 +252,19 @@ impl Scenario {
         self.seen = view.revision();
         for event in events {
             match &event.new {
-                Some(entry) if *entry.key.kind == kinds::EVENT => self.say(at, &show::event(entry)),
+                Some(entry) if *entry.key.kind == kinds::EVENT => self.record_line(at, &show::event(entry)),
                 Some(entry) => {
-                    self.names.notice(entry);
+                    self.names.register(entry);
                     let Some(line) = show::line(entry) else { continue };
                     if self.said.insert(entry.key.clone(), line.clone()).as_ref() != Some(&line) {
-                        self.say(at, &line);
+                        self.record_line(at, &line);
                     }
                 }
                 None => {
                     if self.said.remove(event.key()).is_some()
                         && let Some(old) = &event.old
                     {
-                        self.say(at, &format!("{}: gone", show::title(old)));
+                        self.record_line(at, &format!("{}: gone", show::title(old)));
                     }
                 }
             }
@@ -276,19 +276,19 @@ impl Scenario {
         self.seen = view.revision();
         let mut before = std::mem::take(&mut self.said);
         for entry in view.all() {
-            self.names.notice(entry);
+            self.names.register(entry);
             let Some(line) = show::line(entry) else { continue };
             if before.remove(&entry.key).as_ref() != Some(&line) {
-                self.say(at, &line);
+                self.record_line(at, &line);
             }
             self.said.insert(entry.key.clone(), line);
         }
         for key in before.keys() {
-            self.say(at, &format!("{key}: gone"));
+            self.record_line(at, &format!("{key}: gone"));
         }
     }
 
-    fn say(&mut self, at: Duration, line: &str) {
+    fn record_line(&mut self, at: Duration, line: &str) {
         self.record.push(format!("{:8.3} {line}", at.as_secs_f64()));
     }
 }

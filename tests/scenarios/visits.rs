@@ -47,21 +47,21 @@ impl Crowd {
         crowd
     }
 
-    fn ask(&mut self, change: Change) {
+    fn request(&mut self, change: Change) {
         self.next = self.next.next();
         self.machine.give(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
     }
 
     fn create(&mut self, kind: &'static Kind, name: &str, object: Value) {
         let written = write::create_value(kind, "default", named(kind, name, object)).expect("it is valid");
-        self.ask(Change::Create { key: Key::new(kind, "default", name), object: written.object });
+        self.request(Change::Create { key: Key::new(kind, "default", name), object: written.object });
     }
 
     fn update(&mut self, kind: &'static Kind, name: &str, how: impl FnOnce(&mut Value)) {
         let entry = self.machine.view().get(&Key::new(kind, "default", name)).cloned().expect("it is there");
         let mut object = entry.value();
         how(&mut object);
-        self.ask(Change::Update { key: entry.key.clone(), object, when: Precondition::unchanged(&entry) });
+        self.request(Change::Update { key: entry.key.clone(), object, when: Precondition::unchanged(&entry) });
     }
 
     /// Runs an action and the following five seconds. Returns the number of entries visited.
@@ -122,7 +122,7 @@ fn costs(sets: usize) -> Vec<(&'static str, u64)> {
             let pod = view.on_node("n1").next().expect("one runs");
             let mut status = pod.value()["status"].take();
             status["conditions"][0]["message"] = "changed".into();
-            crowd.ask(Change::Status { key: pod.key.clone(), status, when: Precondition::default() });
+            crowd.request(Change::Status { key: pod.key.clone(), status, when: Precondition::default() });
         }),
     ));
     let node = Key::cluster(&kinds::NODE, "n1");
@@ -132,20 +132,20 @@ fn costs(sets: usize) -> Vec<(&'static str, u64)> {
             let entry = crowd.machine.view().get(&node).cloned().expect("it is there");
             let mut object = entry.value();
             object["metadata"]["labels"]["colour"] = "red".into();
-            crowd.ask(Change::Update { key: node.clone(), object, when: Precondition::unchanged(&entry) });
+            crowd.request(Change::Update { key: node.clone(), object, when: Precondition::unchanged(&entry) });
         }),
     ));
     costs.push((
         "the end of a pod",
         crowd.cost(|crowd| {
             let key = crowd.machine.view().on_node("n1").next().expect("one runs").key.clone();
-            crowd.ask(Change::Delete { key, options: skein_state::store::DeleteOptions::default() });
+            crowd.request(Change::Delete { key, options: skein_state::store::DeleteOptions::default() });
         }),
     ));
     costs
 }
 
-fn are_the_same(few: usize, many: usize) {
+fn assert_same_cost(few: usize, many: usize) {
     let (few, many) = (costs(few), costs(many));
     let grown: Vec<_> = few.iter().zip(&many).filter(|(few, many)| many.1 > few.1 + few.1 / 4 + SLACK).collect();
     assert!(grown.is_empty(), "these costs grow with the number of objects: {grown:#?}\nof {few:#?}\n{many:#?}");
@@ -154,7 +154,7 @@ fn are_the_same(few: usize, many: usize) {
 
 #[test]
 fn one_change_costs_the_same_whatever_else_there_is() {
-    are_the_same(10, 100);
+    assert_same_cost(10, 100);
 }
 
 /// Compares a thousand objects with ten thousand. Visits are counted only in unoptimized builds.
@@ -162,7 +162,7 @@ fn one_change_costs_the_same_whatever_else_there_is() {
 #[test]
 #[ignore = "long: ten thousand objects"]
 fn long_one_change_costs_the_same_with_ten_thousand_objects() {
-    are_the_same(100, 1_000);
+    assert_same_cost(100, 1_000);
 }
 
 /// A leader's death changes why pods are unschedulable. Without a rate limit, its successor would write to all of them
@@ -179,7 +179,7 @@ fn a_new_leader_tells_pods_another_reason_bit_by_bit() {
     let node = crowd.machine.view().get(&Key::cluster(&kinds::NODE, "n1")).cloned().expect("it is there");
     let mut object = node.value();
     object["spec"]["unschedulable"] = true.into();
-    crowd.ask(Change::Update { key: node.key.clone(), object, when: Precondition::unchanged(&node) });
+    crowd.request(Change::Update { key: node.key.clone(), object, when: Precondition::unchanged(&node) });
     crowd.machine.run(Duration::from_millis(10));
     crowd.machine.crash(0);
     crowd.machine.start();

@@ -31,14 +31,14 @@ impl Bench {
         Self { machine, next: RequestId(1) }
     }
 
-    fn ask(&mut self, change: Change) {
+    fn request(&mut self, change: Change) {
         self.next = self.next.next();
         self.machine.give(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
     }
 
     pub fn create(&mut self, key: &Key, object: Value) {
         let written = write::create_value(key.kind, &key.namespace, object).expect("it is valid");
-        self.ask(Change::Create { key: key.clone(), object: written.object });
+        self.request(Change::Create { key: key.clone(), object: written.object });
         self.machine.run(Duration::from_millis(100));
         assert!(self.machine.view().get(key).is_some(), "{key} is there");
     }
@@ -47,7 +47,7 @@ impl Bench {
         let entry = self.machine.view().get(key).cloned().expect("it is there");
         let mut object = entry.value();
         how(&mut object);
-        self.ask(Change::Update { key: key.clone(), object, when: Precondition::unchanged(&entry) });
+        self.request(Change::Update { key: key.clone(), object, when: Precondition::unchanged(&entry) });
     }
 
     /// Runs an action and returns the bytes written during it.
@@ -116,15 +116,15 @@ fn while_the_disk_refuses_writes_are_refused_and_the_node_says_so() {
     assert_eq!(pressure(&bench), Some("False".into()));
     answers(&mut bench);
     // One write is in flight when the disk fails, and one comes later.
-    bench.ask(map("on-its-way"));
+    bench.request(map("on-its-way"));
     bench.machine.give(Input::Disk { error: Some("it is full".into()) });
-    bench.ask(map("later"));
+    bench.request(map("later"));
     let refused = answers(&mut bench);
     let full = |r: &Result<(), Rejected>| matches!(r, Err(Rejected::Unavailable { message }) if message.contains("it is full"));
     assert!(refused.len() == 2 && refused.iter().all(full), "{refused:?}");
     assert_eq!(pressure(&bench), Some("True".into()));
     bench.machine.give(Input::Disk { error: None });
-    bench.ask(map("afterwards"));
+    bench.request(map("afterwards"));
     bench.machine.run(Duration::from_secs(3));
     assert_eq!(answers(&mut bench).len(), 1);
     assert_eq!(pressure(&bench), Some("False".into()));

@@ -24,7 +24,7 @@ const ALONE: SimConfig = SimConfig { nodes: Some(1), bug: None, watermark: None,
 
 #[test]
 fn every_seed_keeps_every_promise() {
-    seeds::all_keep_every_promise("SKEIN_NODES=1 ", SEEDS, COUNTED, |seed| {
+    seeds::check_all_seeds("SKEIN_NODES=1 ", SEEDS, COUNTED, |seed| {
         let mut world = World::new(seed, ALONE);
         let kept = world.run();
         Outcome { kept, counts: world.counts(), node_seconds: world.node_seconds() }
@@ -33,7 +33,7 @@ fn every_seed_keeps_every_promise() {
 
 #[test]
 fn a_seed_fixes_everything() {
-    seeds::each_fixes_everything(5, |seed| {
+    seeds::check_deterministic(5, |seed| {
         let mut world = World::new(seed, ALONE);
         world.run().expect("invariants hold");
         world.trace()

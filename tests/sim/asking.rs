@@ -21,8 +21,8 @@ impl World {
         if !self.storm || self.idle {
             return Ok(());
         }
-        let (pause, alone) = (self.pause(50, self.leisure), self.is_alone());
-        self.at(pause, SimEvent::User);
+        let (pause, alone) = (self.random_delay(50, self.leisure), self.is_single_node());
+        self.schedule(pause, SimEvent::User);
         let index = self.random.random_range(0..self.hosts.len());
         let host = &mut self.hosts[index];
         if host.node.is_none() {
@@ -48,7 +48,7 @@ impl World {
             self.ledger.unwanted.extend(host.view.get(key).map(|pod| pod.uid));
         }
         self.line(format!("n{} {id} {what}", index + 1));
-        self.give(index, Input::Request { id, request })
+        self.deliver(index, Input::Request { id, request })
     }
 
     /// Deletes the copy of an object that was displaced in a name conflict.
@@ -60,14 +60,14 @@ impl World {
         let Some(key) = copy else { return Ok(()) };
         let change = Change::Delete { key, options: DeleteOptions::default() };
         let request = Request { change, dry_run: false, user: None };
-        self.give(index, Input::Request { id: RequestId(u64::MAX), request })
+        self.deliver(index, Input::Request { id: RequestId(u64::MAX), request })
     }
 
-    pub fn ask_to_join(&mut self, index: usize) -> Result<(), String> {
+    pub fn request_join(&mut self, index: usize) -> Result<(), String> {
         if self.hosts[index].member.is_some() {
             return Ok(());
         }
-        self.at(Duration::from_secs(2), SimEvent::Join(index));
+        self.schedule(Duration::from_secs(2), SimEvent::Join(index));
         let members: Vec<usize> = (0..self.hosts.len()).filter(|i| self.hosts[*i].node.is_some()).collect();
         if members.is_empty() {
             return Ok(());
@@ -92,7 +92,7 @@ impl World {
             address: None,
         };
         self.line(format!("n{} asks {} to join", index + 1, host.name()));
-        self.give(contact, Input::Join { id: RequestId(index as u64), request })
+        self.deliver(contact, Input::Join { id: RequestId(index as u64), request })
     }
 
     pub fn admitted(&mut self, id: RequestId, result: Result<Admission, Declined>) -> Result<(), String> {

@@ -42,26 +42,26 @@ impl Absence {
         self.world.run_until(end).expect("invariants hold");
     }
 
-    fn ask(&mut self, host: usize, change: Change) {
+    fn submit(&mut self, host: usize, change: Change) {
         self.asked += 1;
         let request = Request { change, dry_run: false, user: None };
-        self.world.give(host, Input::Request { id: RequestId(self.asked), request }).expect("invariants hold");
+        self.world.deliver(host, Input::Request { id: RequestId(self.asked), request }).expect("invariants hold");
     }
 
     fn create(&mut self, host: usize, name: &str) {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "0"}});
         let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("a good object");
-        self.ask(host, Change::Create { key: key(name), object: written.object });
+        self.submit(host, Change::Create { key: key(name), object: written.object });
     }
 
     fn change(&mut self, host: usize, name: &str, to: &str) {
         let mut object = self.get(host, name).expect("object exists");
         object["data"]["k"] = to.into();
-        self.ask(host, Change::Update { key: key(name), object, when: Precondition::default() });
+        self.submit(host, Change::Update { key: key(name), object, when: Precondition::default() });
     }
 
     fn delete(&mut self, host: usize, name: &str) {
-        self.ask(host, Change::Delete { key: key(name), options: DeleteOptions::default() });
+        self.submit(host, Change::Delete { key: key(name), options: DeleteOptions::default() });
     }
 
     fn get(&self, host: usize, name: &str) -> Option<Value> {
@@ -71,7 +71,7 @@ impl Absence {
     /// Partitions a host from the others and returns the partition's id.
     fn isolate(&mut self, host: usize) -> u64 {
         let others: Vec<usize> = (0..self.world.hosts.len()).filter(|other| *other != host).collect();
-        self.world.network.cut(others.iter().flat_map(|other| [(host, *other), (*other, host)]).collect())
+        self.world.network.partition(others.iter().flat_map(|other| [(host, *other), (*other, host)]).collect())
     }
 
     fn watermark(&self, host: usize) -> Watermark {
@@ -99,7 +99,7 @@ fn many_tombstones_go_at_once_while_all_are_there_and_wait_for_who_is_away() {
     make_and_delete(&mut away, "b");
     away.run(30);
     assert_eq!(away.watermark(0).number, 1, "an absent node must not fall behind the watermark within minutes");
-    away.world.network.mend(cut);
+    away.world.network.heal(cut);
     away.run(60);
     let watermark = away.watermark(2);
     assert_eq!((watermark.number, watermark.floor), (2, 2), "all are there again: {watermark:?}");
@@ -134,7 +134,7 @@ fn sleep_past_the_watermark(seed: u64) {
     away.run(10);
     assert!(away.get(sleeper, "alone").is_some() && away.get(sleeper, "old-1").is_none());
     away.world.kill(sleeper).expect("kill succeeds");
-    away.world.network.mend(cut);
+    away.world.network.heal(cut);
     for n in 2..10 {
         away.delete(awake[0], &format!("old-{n}"));
     }
@@ -158,7 +158,7 @@ fn sleep_past_the_watermark(seed: u64) {
     away.world.start_agent(sleeper).expect("start succeeds");
     away.run(30);
     let check = |away: &Absence| {
-        invariants::same(&away.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        invariants::converged(&away.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         let view = &away.world.hosts[sleeper].view;
         let maps = view.list(&kinds::CONFIG_MAP, Some("default")).map(|entry| entry.key.name.clone());
         let names: BTreeSet<String> = maps.filter(|name| name != skein_state::store::class::ROOT_CA).collect();

@@ -15,7 +15,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::storage::{VolumeBinding, VolumeKind};
 use skein_state::store::{Change, DeleteOptions, Precondition, Rejected};
 
-use crate::stories::{ask, make, pass, world};
+use crate::stories::{submit_change, create_object, pass, world};
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
 fn leader(world: &World) -> usize {
@@ -28,7 +28,7 @@ fn submit(world: &mut World, host: usize, changes: impl IntoIterator<Item = Chan
     for change in changes {
         count += 1;
         let request = Request { change, dry_run: false, user: None };
-        world.give(host, Input::Request { id: RequestId(SCENARIO_REQUEST_BASE + count as u64), request }).expect("no invariant breaks");
+        world.deliver(host, Input::Request { id: RequestId(SCENARIO_REQUEST_BASE + count as u64), request }).expect("no invariant breaks");
     }
     while world.heard.len() < count {
         world.run_until(world.now + Duration::from_millis(50)).expect("no invariant breaks");
@@ -51,7 +51,7 @@ fn lease(namespace: &str, name: &str, padding: usize) -> Change {
 
 fn add_namespaces(world: &mut World, names: &[&str]) {
     for name in names {
-        make(world, 0, &Key::cluster(&kinds::NAMESPACE, *name), json!({}));
+        create_object(world, 0, &Key::cluster(&kinds::NAMESPACE, *name), json!({}));
     }
     pass(world, 2);
 }
@@ -72,10 +72,10 @@ fn add_claim(world: &mut World, namespace: &str, name: &str) -> Key {
     let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
     let spec = json!({"accessModes": modes, "capacity": size, "storageClassName": "manual",
         "nfs": {"server": "nas.example", "path": "/data"}});
-    make(world, 0, &Key::cluster(&kinds::PERSISTENT_VOLUME, name), json!({"spec": spec}));
+    create_object(world, 0, &Key::cluster(&kinds::PERSISTENT_VOLUME, name), json!({"spec": spec}));
     let spec = json!({"accessModes": modes, "resources": {"requests": size}, "storageClassName": "manual", "volumeName": name});
     let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, name);
-    make(world, 0, &key, json!({"spec": spec}));
+    create_object(world, 0, &key, json!({"spec": spec}));
     key
 }
 
@@ -161,7 +161,7 @@ fn a_namespace_at_its_limit_of_bindings_gets_an_event_and_others_still_bind() {
     add_namespaces(&mut world, &["greedy", "shop"]);
     let first = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "greedy", "first");
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "storageClassName": "none"});
-    make(&mut world, 0, &first, json!({"spec": spec}));
+    create_object(&mut world, 0, &first, json!({"spec": spec}));
     pass(&mut world, 3);
     let uid = world.hosts[0].view.get(&first).expect("it exists").uid;
     let mut n = 0;
@@ -188,9 +188,9 @@ fn a_namespace_at_its_limit_of_bindings_gets_an_event_and_others_still_bind() {
 fn a_pod_cannot_take_the_slot_of_another_namespace() {
     let mut world = world(1);
     add_namespaces(&mut world, &["thief", "shop"]);
-    ask(&mut world, 0, hold_pod("thief", "db", json!({"skein.dev/slot-of": "shop", "skein.dev/slot": "db"})));
+    submit_change(&mut world, 0, hold_pod("thief", "db", json!({"skein.dev/slot-of": "shop", "skein.dev/slot": "db"})));
     pass(&mut world, 10);
-    ask(&mut world, 0, hold_pod("shop", "db", json!({})));
+    submit_change(&mut world, 0, hold_pod("shop", "db", json!({})));
     pass(&mut world, 20);
     assert_eq!(["thief", "shop"].map(|ns| phase(&world, &Key::new(&kinds::POD, ns, "db"))), ["Pending", "Running"]);
 }
@@ -205,7 +205,7 @@ fn a_flood_of_certificates_delays_no_order_and_leaves_room_for_other_users() {
         Order::Seen(Credential { serial, user: user.to_owned(), node: None, issued: now, expires })
     };
     let give = |world: &mut World, order| {
-        world.give(host, Input::Order { id: RequestId(1), order: Box::new(order) }).expect("no invariant breaks");
+        world.deliver(host, Input::Order { id: RequestId(1), order: Box::new(order) }).expect("no invariant breaks");
     };
     (0..100).for_each(|n| give(&mut world, seen("greedy", n)));
     give(&mut world, Order::Pace { slow: false });
@@ -257,7 +257,7 @@ fn admit_worker(world: &mut World, n: u16) -> String {
     };
     let id = NodeId(SigningKey::from_bytes(&seed).verifying_key().to_bytes());
     let request = JoinRequest { token: token.text(&founder.key), id, name: name.clone(), level: LEVEL, address: None };
-    world.give(0, Input::Join { id: RequestId(SCENARIO_REQUEST_BASE), request }).expect("no invariant breaks");
+    world.deliver(0, Input::Join { id: RequestId(SCENARIO_REQUEST_BASE), request }).expect("no invariant breaks");
     world.run_until(world.now + Duration::from_millis(200)).expect("no invariant breaks");
     name
 }
@@ -277,7 +277,7 @@ fn workers_come_and_go(count: u16) {
     pass(&mut world, 10);
     for node in names {
         let order = Box::new(Order::Remove { node, lost: None });
-        world.give(0, Input::Order { id: RequestId(1), order }).expect("no invariant breaks");
+        world.deliver(0, Input::Order { id: RequestId(1), order }).expect("no invariant breaks");
         pass(&mut world, 1);
         assert!(matches!(world.hosts[0].done.take(), Some(Ok(_))));
     }
@@ -338,7 +338,7 @@ fn bindings_survive(count: usize) {
     // Of two writes based on the same version, one wins.
     let Change::Create { key, .. } = binding(0, None) else { panic!("a binding is created") };
     let volume_binding = world.hosts[absent].view.get(&key).and_then(VolumeBinding::read).expect("it exists");
-    let refused = submit(&mut world, absent, [volume_binding.take("left"), volume_binding.take("right")]);
+    let refused = submit(&mut world, absent, [volume_binding.take_over("left"), volume_binding.take_over("right")]);
     assert!(matches!(refused[..], [Rejected::Stale { .. }]), "{refused:?}");
 
     pass(&mut world, 125);
@@ -354,7 +354,7 @@ fn bindings_survive(count: usize) {
         world.keep_down(host);
     }
     pass(&mut world, 10);
-    world.give(absent, Input::Recover { id: RequestId(1), force: false }).expect("no invariant breaks");
+    world.deliver(absent, Input::Recover { id: RequestId(1), force: false }).expect("no invariant breaks");
     world.bring_back(first).expect("no invariant breaks");
     pass(&mut world, 10);
     step(&world, "recovery");

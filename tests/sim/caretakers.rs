@@ -9,7 +9,7 @@ use skein_node::{Input, Node};
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, Precondition};
 
-use crate::stories::{ask, pass, world};
+use crate::stories::{submit_change, pass, world};
 use crate::world::World;
 
 fn deployment(name: &str) -> Key {
@@ -23,14 +23,14 @@ fn apply(world: &mut World, host: usize, name: &str, replicas: u32) {
             "metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "main", "image": "app:1"}]}}},
     });
     let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
-    ask(world, host, Change::Create { key: deployment(name), object: written.object });
+    submit_change(world, host, Change::Create { key: deployment(name), object: written.object });
 }
 
 fn edit(world: &mut World, host: usize, name: &str, edit: impl FnOnce(&mut serde_json::Value)) {
     let entry = world.hosts[host].view.get(&deployment(name)).expect("object exists").clone();
     let mut object = entry.value();
     edit(&mut object);
-    ask(world, host, Change::Update { key: deployment(name), object, when: Precondition::default() });
+    submit_change(world, host, Change::Update { key: deployment(name), object, when: Precondition::default() });
 }
 
 /// Powers a host off, so that it responds to nothing.
@@ -200,7 +200,7 @@ fn who_stood_still_does_not_conclude_that_nobody_leads() {
         let meanwhile = world.hosts[still].stalled.take().expect("it is stalled");
         // The timer fires before the queued messages are read.
         for input in std::iter::once(Input::Tick).chain(meanwhile) {
-            world.give(still, input).expect("invariants hold");
+            world.deliver(still, input).expect("invariants hold");
             assert!(world.hosts[still].view.get(&caretaker).is_none(), "n{} sees a caretaker", still + 1);
         }
         // A real loss of contact still makes the node a caretaker.
@@ -223,9 +223,9 @@ fn nothing_is_bound_that_a_leader_may_have_bound() {
         Change::Create { key: Key::new(&kinds::POD, "default", name), object: written.object }
     };
     world.isolate(alone);
-    ask(&mut world, alone, pod("early"));
+    submit_change(&mut world, alone, pod("early"));
     pass(&mut world, 15);
-    ask(&mut world, alone, pod("late"));
+    submit_change(&mut world, alone, pod("late"));
     pass(&mut world, 5);
     let node = |world: &World, name: &str| {
         world.hosts[alone].view.get(&Key::new(&kinds::POD, "default", name)).expect("object exists").node.clone()

@@ -10,7 +10,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::Change;
 
 use crate::quiet::leader;
-use crate::stories::{ask, pass, world};
+use crate::stories::{submit_change, pass, world};
 use crate::world::World;
 
 /// Creates a CronJob that runs every minute. Its Jobs have no pods, so nothing else has work to do.
@@ -22,7 +22,7 @@ fn apply(world: &mut World, name: &str) {
         "spec": {"schedule": "* * * * *", "jobTemplate": {"spec": {"suspend": true, "template": pods}}},
     });
     let written = write::create_value(key.kind, &key.namespace, object).expect("valid object");
-    ask(world, 0, Change::Create { key, object: written.object });
+    submit_change(world, 0, Change::Create { key, object: written.object });
 }
 
 /// Returns the number of Jobs per minute that `host` sees.

@@ -6,7 +6,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use crate::caretakers::leader;
-use crate::stories::{ask, pass, world};
+use crate::stories::{submit_change, pass, world};
 use crate::world::World;
 
 fn key() -> Key {
@@ -21,7 +21,7 @@ fn apply(world: &mut World) {
             "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
     let written = write::create_value(&kinds::DAEMON_SET, "default", object).expect("valid object");
-    ask(world, 0, Change::Create { key: key(), object: written.object });
+    submit_change(world, 0, Change::Create { key: key(), object: written.object });
 }
 
 /// Returns the daemon pods that `host` sees: node, name and readiness.
@@ -44,7 +44,7 @@ fn on(world: &World, host: usize, node: usize) -> String {
 
 fn delete(world: &mut World, host: usize, name: &str) {
     let options = DeleteOptions { grace_seconds: Some(0), ..DeleteOptions::default() };
-    ask(world, host, Change::Delete { key: Key::new(&kinds::POD, "default", name), options });
+    submit_change(world, host, Change::Delete { key: Key::new(&kinds::POD, "default", name), options });
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_node_that_is_cut_off_keeps_its_daemon_and_has_one_when_it_is_back() {
     let edited = world.hosts[other].view.get(&key()).expect("object exists").clone();
     let mut object = edited.value();
     object["spec"]["template"]["metadata"]["labels"]["tier"] = "gold".into();
-    ask(&mut world, other, Change::Update { key: key(), object, when: Precondition::default() });
+    submit_change(&mut world, other, Change::Update { key: key(), object, when: Precondition::default() });
     pass(&mut world, 20);
     assert_eq!(on(&world, alone, alone), substitute);
 

@@ -65,14 +65,14 @@ impl DataPaths {
     /// Lets the agents update their data paths, and the data paths exchange messages.
     pub fn step(&mut self, world: &World) {
         let hosts = 0..self.paths.len();
-        hosts.clone().filter(|host| has_agent(world, *host)).for_each(|host| self.feed(world, host));
+        hosts.clone().filter(|host| has_agent(world, *host)).for_each(|host| self.update_routes(world, host));
         for host in hosts.clone().filter(|_| self.bug != Some(Bug::NoFenceQueries)) {
             let path = &self.paths[host];
             let query = path.fence.query(Mono(world.now), &path.routes, self.agent_away(world, host));
             // A member can only be dialled while its agent is up, since the agent owns the port.
             for member in hosts.clone().filter(|member| linked(world, host, *member) && has_agent(world, *member)) {
                 let answer = fence::answer(&self.paths[member].routes, true, &query);
-                self.paths[host].fence.hear(&answer);
+                self.paths[host].fence.on_answer(&answer);
             }
         }
         hosts.for_each(|host| self.elect(world, host));
@@ -97,7 +97,7 @@ impl DataPaths {
         (!has_agent(world, host)).then(|| world.now - self.paths[host].fed)
     }
 
-    fn feed(&mut self, world: &World, index: usize) {
+    fn update_routes(&mut self, world: &World, index: usize) {
         let (host, path) = (&world.hosts[index], &mut self.paths[index]);
         let compute = |reader: &Reader| {
             (Machine::of(reader, host.name()), Writers::of(reader, host.name()), writers::generations(reader))
@@ -110,7 +110,7 @@ impl DataPaths {
         let connected: BTreeSet<String> =
             others.filter(|_| self.bug != Some(Bug::NoStandby)).map(|other| world.hosts[other].name().into()).collect();
         path.standby.apply(&mut routes, &host.view, &connected);
-        path.fence.follow(Mono(world.now), &routes);
+        path.fence.on_routes(Mono(world.now), &routes);
         (path.routes, path.fed) = (routes, world.now);
     }
 

@@ -50,7 +50,7 @@ fn what_waits_for_a_full_disk_is_bounded_and_all_is_there_in_the_end() {
             "data": {"text": n.to_string().repeat(LARGE_OBJECT_BYTES / n.to_string().len())}});
         let change = Change::Create { key: key(n), object };
         let request = Request { change, dry_run: false, user: None };
-        world.give(0, Input::Request { id: RequestId(1_000_000 + n), request }).expect("invariants hold");
+        world.deliver(0, Input::Request { id: RequestId(1_000_000 + n), request }).expect("invariants hold");
         pass(&mut world, Duration::from_millis(200));
         most = most.max(world.hosts[2].node.as_ref().map_or(0, Node::unsaved_bytes));
     }

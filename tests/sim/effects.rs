@@ -79,21 +79,21 @@ impl World {
                 Effect::Send { to, messages, .. } => self.send(index, to, messages),
                 Effect::Save { id, ballot, registers } => self.save(index, id, ballot, registers),
                 Effect::SaveGrant(envelope) => {
-                    let (delay, incarnation) = (self.pause(1, 50), self.hosts[index].incarnation);
-                    self.at(delay, SimEvent::GrantSaved(index, incarnation, Box::new(envelope)));
+                    let (delay, incarnation) = (self.random_delay(1, 50), self.hosts[index].incarnation);
+                    self.schedule(delay, SimEvent::GrantSaved(index, incarnation, Box::new(envelope)));
                 }
                 Effect::Peers(peers) => self.hosts[index].peers = peers.into_keys().collect(),
                 Effect::Review(review) => {
                     invariants::called::webhooks(&self.hosts[index].view)?;
                     self.trace.count("reviews");
-                    self.at(WEBHOOK_LATENCY, SimEvent::Reviewed(index, self.hosts[index].incarnation, review));
+                    self.schedule(WEBHOOK_LATENCY, SimEvent::Reviewed(index, self.hosts[index].incarnation, review));
                 }
-                Effect::Measure(survey) => self.at(WEBHOOK_LATENCY, SimEvent::Measured(index, survey)),
+                Effect::Measure(survey) => self.schedule(WEBHOOK_LATENCY, SimEvent::Measured(index, survey)),
                 Effect::VolumeAction(HostAction::Kill(pod, containers)) => {
                     let host = &mut self.hosts[index];
                     let now = host.clock(self.now);
                     containers.iter().for_each(|id| host.docker.kill(now, id));
-                    self.give(index, Input::Observed(Observation::Pod { pod, event: PodEvent::Killed }))?;
+                    self.deliver(index, Input::Observed(Observation::Pod { pod, event: PodEvent::Killed }))?;
                 }
                 // Simulated machines never run out of resources, and no Secret waits for a token.
                 Effect::VolumeAction(_) | Effect::Sign(_) => {}
@@ -130,7 +130,7 @@ impl World {
             {
                 self.ledger.slots.insert(pod.uid, slot);
             }
-            if !self.ledger.born.contains_key(&pod.uid) && self.ledger.bear(self.now, pod) {
+            if !self.ledger.born.contains_key(&pod.uid) && self.ledger.record_new_pod(self.now, pod) {
                 self.trace.count("pods dated wrongly");
                 if self.plan.bug == Some(Bug::WrongClock) {
                     self.ledger.misdated.clear();
@@ -161,7 +161,7 @@ impl World {
             .map_err(|b| format!("{b}, on n{}", index + 1))?;
         host.newest = view.revision();
         host.view = view;
-        self.note_shown(index);
+        self.record_published(index);
         Ok(())
     }
 }

@@ -24,7 +24,7 @@ fn key() -> Key {
 
 fn ask(world: &mut World, host: usize, number: u64, change: Change) {
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId((1 << 40) + number), request }).expect("invariants hold");
+    world.deliver(host, Input::Request { id: RequestId((1 << 40) + number), request }).expect("invariants hold");
 }
 
 /// Returns the number of changes that a host stores for the object, and its epoch.

@@ -20,20 +20,20 @@ impl World {
         if !self.storm {
             return Ok(());
         }
-        let pause = self.pause(300, self.respite);
-        self.at(pause, SimEvent::Fault);
+        let pause = self.random_delay(300, self.respite);
+        self.schedule(pause, SimEvent::Fault);
         let host = self.random.random_range(0..self.hosts.len());
         if self.plan.bug == Some(Bug::IdleFencer) {
             // Stall one host at a time and inject nothing else, so that the others carry on. It must run a pod with a
             // run-lease.
-            let holds = (0..self.hosts.len()).find(|host| self.runs_what_holds(*host));
+            let holds = (0..self.hosts.len()).find(|host| self.runs_leased_pod(*host));
             if let Some(host) = holds.filter(|_| self.hosts.iter().all(|host| host.stalled.is_none())) {
                 self.stall(host, Duration::from_secs(30));
             }
             return Ok(());
         }
-        if self.is_alone() {
-            return self.fault_of_one();
+        if self.is_single_node() {
+            return self.single_node_fault();
         }
         match self.random.random_range(0..22) {
             0..=3 if self.hosts[host].incarnation.is_multiple_of(2) => self.lose_power(host)?,
@@ -48,7 +48,7 @@ impl World {
             18 => self.lose_ballot(host)?,
             19 => self.burst("frames lost", 300),
             20 => {
-                let time = self.pause(100, 20_000);
+                let time = self.random_delay(100, 20_000);
                 self.stall(host, time);
             }
             _ => self.burst("frames doubled", 500),
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Injects a fault into a single-node cluster, which has no links to break and no spare voter.
-    fn fault_of_one(&mut self) -> Result<(), String> {
+    fn single_node_fault(&mut self) -> Result<(), String> {
         match self.random.random_range(0..13) {
             0..=3 => self.crash(0)?,
             4..=5 => self.stop_docker(0),
@@ -74,11 +74,11 @@ impl World {
     /// Draws the length of an outage between `from` and `to` milliseconds. The upper bound is 50% higher on a single
     /// node, where no other host would time out first.
     fn outage(&mut self, from: u64, to: u64) -> Duration {
-        self.pause(from, if self.is_alone() { to * 3 / 2 } else { to })
+        self.random_delay(from, if self.is_single_node() { to * 3 / 2 } else { to })
     }
 
     /// Draws a duration between `from` and `to` milliseconds.
-    pub fn pause(&mut self, from: u64, to: u64) -> Duration {
+    pub fn random_delay(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_micros(self.random.random_range(from * 1_000..to * 1_000))
     }
 
@@ -89,9 +89,9 @@ impl World {
     fn cut(&mut self, what: &'static str, ways: &[Direction], longest: u64) {
         self.trace.count(what);
         self.line(format!("{what}: {ways:?}"));
-        let cut = self.network.cut(ways.iter().copied().collect());
-        let pause = self.pause(200, longest);
-        self.at(pause, SimEvent::Heal(cut));
+        let cut = self.network.partition(ways.iter().copied().collect());
+        let pause = self.random_delay(200, longest);
+        self.schedule(pause, SimEvent::Heal(cut));
     }
 
     fn partition(&mut self) {
@@ -118,8 +118,8 @@ impl World {
         } else {
             self.network.twice = chance;
         }
-        let pause = self.pause(500, 10_000);
-        self.at(pause, SimEvent::EndLoss);
+        let pause = self.random_delay(500, 10_000);
+        self.schedule(pause, SimEvent::EndLoss);
     }
 
     /// Crashes all agents at once.
@@ -134,7 +134,7 @@ impl World {
             return Ok(());
         }
         let pause = self.kill(index)?;
-        self.at(pause, SimEvent::Restart(index));
+        self.schedule(pause, SimEvent::Restart(index));
         Ok(())
     }
 
@@ -169,7 +169,7 @@ impl World {
         let kept = self.random.random_range(0..=host.disk.saving.len());
         for (number, (_, ballot, registers)) in std::mem::take(&mut host.disk.saving).into_iter().enumerate() {
             if number < kept && bug.is_none() {
-                host.disk.keep(ballot, registers);
+                host.disk.store(ballot, registers);
             } else {
                 self.trace.count("saves lost");
             }
@@ -201,28 +201,28 @@ impl World {
     pub fn isolate(&mut self, host: usize) {
         let others = (0..self.hosts.len()).filter(|other| *other != host);
         let ways = others.flat_map(|other| [(host, other), (other, host)]).collect();
-        self.network.cut(ways);
+        self.network.partition(ways);
     }
 
     /// Heals all partitions.
     pub fn heal(&mut self) {
-        self.network.calm_down();
+        self.network.heal_all();
     }
 
     /// Makes every host's clocks drift, and schedules random wall clock jumps.
-    pub fn let_clocks_go_wrong(&mut self, seed: u64) {
+    pub fn enable_clock_faults(&mut self, seed: u64) {
         let mut random = StdRng::seed_from_u64(seed ^ 0xC10C);
         for host in &mut self.hosts {
             let mono = random.random_range(-100..=100);
             host.drift = (mono, mono + random.random_range(-1_000..=1_000));
         }
         self.clocks = Some(random);
-        self.at(Duration::from_secs(1), SimEvent::Clock);
+        self.schedule(Duration::from_secs(1), SimEvent::Clock);
     }
 
     /// Sets a random host's wall clock, either correctly or off by a second to a week. Wrong clocks stay wrong after
     /// faults stop.
-    pub fn set_a_clock(&mut self) {
+    pub fn set_random_clock(&mut self) {
         let Some(mut random) = self.clocks.take().filter(|_| self.storm) else { return };
         let index = random.random_range(0..self.hosts.len());
         let pause = Duration::from_millis(random.random_range(500..10_000));
@@ -230,7 +230,7 @@ impl World {
         let right = random.random_bool(0.3);
         let side = if random.random_bool(0.5) { 1.0 } else { -1.0 };
         self.clocks = Some(random);
-        self.at(pause, SimEvent::Clock);
+        self.schedule(pause, SimEvent::Clock);
         self.hosts[index].ahead = if right { 0 } else { (side * by) as i64 };
         self.trace.count(if right { "clocks set right" } else { "clocks set wrong" });
         let ahead = self.hosts[index].ahead / 1_000_000;
@@ -287,7 +287,7 @@ impl World {
         let clock = host.clock(now);
         host.docker.stop_daemon(clock, live_restore);
         let pause = self.outage(100, 20_000);
-        self.at(pause, SimEvent::DockerBack(index));
+        self.schedule(pause, SimEvent::DockerBack(index));
     }
 
     /// Restarts a host's Docker daemon.
@@ -318,14 +318,14 @@ impl World {
         self.trace.count("slow disk");
         self.hosts[index].disk.slow = true;
         let pause = self.outage(100, 15_000);
-        self.at(pause, SimEvent::FastDisk(index));
+        self.schedule(pause, SimEvent::FastDisk(index));
     }
 
     /// Stops all faults and restarts everything that is down.
-    pub fn calm_down(&mut self) -> Result<(), String> {
+    pub fn stop_faults(&mut self) -> Result<(), String> {
         self.line("-- calm --");
         self.storm = false;
-        self.network.calm_down();
+        self.network.heal_all();
         for index in 0..self.hosts.len() {
             self.wake(index)?;
             let host = &mut self.hosts[index];

@@ -39,10 +39,10 @@ impl World {
         if self.random.random_range(0..1_000) < self.network.twice {
             self.trace.count("frames doubled");
             let delay = Duration::from_micros(self.random.random_range(200..20_000));
-            self.at(delay, SimEvent::Frame(Box::new(frame.clone())));
+            self.schedule(delay, SimEvent::Frame(Box::new(frame.clone())));
         }
         let delay = Duration::from_micros(self.random.random_range(200..20_000));
-        self.at(delay, SimEvent::Frame(Box::new(frame)));
+        self.schedule(delay, SimEvent::Frame(Box::new(frame)));
     }
 
     pub fn arrive(&mut self, mut frame: Frame) -> Result<(), String> {
@@ -52,19 +52,19 @@ impl World {
         }
         for message in &mut frame.messages {
             if let (true, Message::LeaseRequest { write, .. }) = (self.agreeable, &mut *message) {
-                crate::leases::agree(write, &self.hosts[frame.way.1].disk.registers);
+                crate::leases::bypass_version_check(write, &self.hosts[frame.way.1].disk.registers);
             }
             if let Message::Gossip(message) = message {
-                *message = self.read(message)?;
+                *message = self.decode(message)?;
             }
         }
         let from = self.hosts[frame.way.0].id();
-        self.give(frame.way.1, Input::Received { from, messages: frame.messages })
+        self.deliver(frame.way.1, Input::Received { from, messages: frame.messages })
     }
 
     /// Decodes a gossip message as the mesh does, which verifies its records. That dominates the run time, so a message
     /// sent to several nodes is decoded once.
-    fn read(&mut self, said: &gossip::Message) -> Result<gossip::Message, String> {
+    fn decode(&mut self, said: &gossip::Message) -> Result<gossip::Message, String> {
         let bytes = said.to_bytes();
         if let Some(known) = self.heard_already.get(&bytes) {
             return Ok(known.clone());
@@ -78,7 +78,7 @@ impl World {
     }
 
     pub fn poll_links(&mut self) -> Result<(), String> {
-        self.at(LINK_POLL_INTERVAL, SimEvent::Links);
+        self.schedule(LINK_POLL_INTERVAL, SimEvent::Links);
         let hosts = &self.hosts;
         let knows = |a: usize, b: usize| hosts[a].node.is_some() && hosts[a].peers.contains(&hosts[b].id());
         let wanted = |(a, b)| knows(a, b) && knows(b, a);
@@ -96,7 +96,7 @@ impl World {
         for (a, b) in ways {
             if self.network.refuses(self.now, (a, b)) {
                 self.trace.count("hosts that refused");
-                self.give(a, Input::Refused(self.hosts[b].id()))?;
+                self.deliver(a, Input::Refused(self.hosts[b].id()))?;
             }
         }
         Ok(())
@@ -107,9 +107,9 @@ impl World {
         for change in changes {
             self.line(format!("{change:?}"));
             match change {
-                network::LinkEvent::Connected((host, peer)) => self.give(host, Input::Connected(self.hosts[peer].id()))?,
+                network::LinkEvent::Connected((host, peer)) => self.deliver(host, Input::Connected(self.hosts[peer].id()))?,
                 network::LinkEvent::Gone((host, peer), reset) => {
-                    self.give(host, Input::Gone { peer: self.hosts[peer].id(), reset })?;
+                    self.deliver(host, Input::Gone { peer: self.hosts[peer].id(), reset })?;
                 }
             }
         }

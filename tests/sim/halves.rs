@@ -15,7 +15,7 @@ use skein_state::store::{Change, Precondition};
 
 use crate::quiet::{leader, wait};
 use crate::seeds::number;
-use crate::stories::{ask, pass};
+use crate::stories::{submit_change, pass};
 use crate::users::read_value;
 use crate::world::{SimConfig, World};
 
@@ -53,26 +53,26 @@ fn apply(world: &mut World, host: usize, name: &str, replicas: u32) {
             "spec": {"terminationGracePeriodSeconds": 2, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
     let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
-    ask(world, host, Change::Create { key: deployment(name), object: written.object });
+    submit_change(world, host, Change::Create { key: deployment(name), object: written.object });
 }
 
 fn scale(world: &mut World, host: usize, name: &str, replicas: u32) {
     let mut object = world.hosts[host].view.get(&deployment(name)).expect("object exists").value();
     object["spec"]["replicas"] = replicas.into();
-    ask(world, host, Change::Update { key: deployment(name), object, when: Precondition::default() });
+    submit_change(world, host, Change::Update { key: deployment(name), object, when: Precondition::default() });
 }
 
 fn write_note(world: &mut World, host: usize, name: &str) {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name},
         "data": {"text": name.repeat(50)}});
     let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object");
-    ask(world, host, Change::Create { key: Key::new(&kinds::CONFIG_MAP, "default", name), object: written.object });
+    submit_change(world, host, Change::Create { key: Key::new(&kinds::CONFIG_MAP, "default", name), object: written.object });
 }
 
 /// Partitions the hosts `one` from the hosts `other`.
 fn split(world: &mut World, one: &[usize], other: &[usize]) {
     let ways = one.iter().flat_map(|a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
-    world.network.cut(ways.collect());
+    world.network.partition(ways.collect());
 }
 
 /// Returns the running pods that are not terminating according to their own host.
@@ -89,7 +89,7 @@ fn running(world: &World) -> Apps {
 }
 
 /// Adds every pod that any host sees to `seen`.
-fn notice(world: &World, seen: &mut BTreeMap<Uid, String>) {
+fn collect_pods(world: &World, seen: &mut BTreeMap<Uid, String>) {
     for pod in world.hosts.iter().flat_map(|host| host.view.list(&kinds::POD, None)) {
         seen.entry(pod.uid).or_insert_with(|| pod.labels["app"].clone());
     }
@@ -143,7 +143,7 @@ fn heal(seed: u64) -> Cost {
     }
     pass(&mut world, random.random_range(1..=15));
     let mut seen = BTreeMap::new();
-    notice(&world, &mut seen);
+    collect_pods(&world, &mut seen);
     let (there, at_heal) = (running(&world), seen.clone());
 
     world.heal();
@@ -151,7 +151,7 @@ fn heal(seed: u64) -> Cost {
     let mut cost = Cost::default();
     for tick in 1..=1_500 {
         world.run_until(since + POLL_INTERVAL * tick).expect("invariants hold");
-        notice(&world, &mut seen);
+        collect_pods(&world, &mut seen);
         if tick.is_multiple_of(CHECK_EVERY) && running(&world).iter().any(|(app, pods)| pods.len() != wanted(&world, app)) {
             cost.exact = world.now - since;
         }

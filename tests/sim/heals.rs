@@ -7,7 +7,7 @@ use skein_node::partition::Partition;
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Precondition};
 
-use crate::stories::{ask, pass, world};
+use crate::stories::{submit_change, pass, world};
 use crate::world::World;
 
 fn map(name: &str) -> Key {
@@ -18,20 +18,20 @@ fn create(world: &mut World, host: usize, key: Key, mut object: Value) {
     (object["apiVersion"], object["kind"]) = (key.kind.api_version().into(), key.kind.kind.into());
     object["metadata"] = json!({"name": key.name, "namespace": "default"});
     let written = write::create_value(key.kind, "default", object).expect("valid object");
-    ask(world, host, Change::Create { key, object: written.object });
+    submit_change(world, host, Change::Create { key, object: written.object });
 }
 
 fn edit(world: &mut World, host: usize, key: &Key, edit: impl FnOnce(&mut Value)) {
     let mut object = world.hosts[host].view.get(key).expect("object exists").value();
     edit(&mut object);
-    ask(world, host, Change::Update { key: key.clone(), object, when: Precondition::default() });
+    submit_change(world, host, Change::Update { key: key.clone(), object, when: Precondition::default() });
 }
 
 /// Partitions the hosts `one` from all others.
 fn split(world: &mut World, one: &[usize]) {
     let others = (0..world.hosts.len()).filter(|host| !one.contains(host));
     let ways = others.flat_map(|other| one.iter().flat_map(move |host| [(*host, other), (other, *host)]));
-    world.network.cut(ways.collect());
+    world.network.partition(ways.collect());
 }
 
 fn last_partition(world: &World, host: usize) -> &Partition {
@@ -39,7 +39,7 @@ fn last_partition(world: &World, host: usize) -> &Partition {
 }
 
 /// Returns the nodes that reported a heal in an Event, as `host` sees them.
-fn speakers(world: &World, host: usize) -> Vec<String> {
+fn heal_reporters(world: &World, host: usize) -> Vec<String> {
     let events = world.hosts[host].view.list(&kinds::EVENT, Some("default")).map(|event| event.value());
     let healed = events.filter(|event| event["reason"] == "PartitionHealed");
     healed.filter_map(|event| Some(event["involvedObject"]["name"].as_str()?.to_owned())).collect()
@@ -69,7 +69,7 @@ fn each_side_tells_what_both_have_done() {
         edit(&mut world, host, &map("shared"), |object| object["data"]["k"] = value.into());
         pass(&mut world, 1);
     }
-    ask(&mut world, 2, Change::Delete { key: map("old"), options: DeleteOptions::default() });
+    submit_change(&mut world, 2, Change::Delete { key: map("old"), options: DeleteOptions::default() });
     pass(&mut world, 20);
     let lasting = last_partition(&world, 3);
     assert_eq!((lasting.healed.as_deref(), &*lasting.there), (None, &["n1".to_owned(), "n2".to_owned()][..]));
@@ -105,7 +105,7 @@ fn each_side_tells_what_both_have_done() {
         let surplus = healed.pods.made_here[0] + healed.pods.made_there[0];
         assert!(surplus > 0 && healed.pods.made_here[1] + healed.pods.made_there[1] > 0, "{healed:?}");
         assert_eq!(healed.pods.stopped.count, surplus, "each pod made for one that lived is stopped: {healed:?}");
-        assert_eq!(speakers(&world, host).len(), 2, "one of each side");
+        assert_eq!(heal_reporters(&world, host).len(), 2, "one of each side");
     }
 }
 

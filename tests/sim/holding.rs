@@ -11,7 +11,7 @@ use skein_object::{Key, hold, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Precondition};
 
 use crate::quiet;
-use crate::stories::{ask, pass};
+use crate::stories::{submit_change, pass};
 use crate::world::{SimConfig, World};
 
 /// Creates a fault-free cluster of `hosts` running hosts with a Deployment `db` that uses run-leases.
@@ -27,7 +27,7 @@ fn world(hosts: usize, replicas: u32) -> World {
                 "terminationGracePeriodSeconds": 2, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
     let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
-    ask(&mut world, 0, Change::Create { key: db(), object: written.object });
+    submit_change(&mut world, 0, Change::Create { key: db(), object: written.object });
     pass(&mut world, 20);
     assert_eq!(running(&world).len(), replicas as usize);
     world
@@ -72,7 +72,7 @@ fn follower_with_a_pod(world: &World) -> usize {
 fn edit(world: &mut World, host: usize, edit: impl FnOnce(&mut serde_json::Value)) {
     let mut object = world.hosts[host].view.get(&db()).expect("object exists").value();
     edit(&mut object);
-    ask(world, host, Change::Update { key: db(), object, when: Precondition::default() });
+    submit_change(world, host, Change::Update { key: db(), object, when: Precondition::default() });
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn a_pod_of_its_own_waits_for_the_end_of_the_one_before() {
         let written = write::create_value(&kinds::POD, "default", object).expect("valid object");
         Change::Create { key: Key::new(&kinds::POD, "default", "only"), object: written.object }
     };
-    ask(&mut world, 0, create());
+    submit_change(&mut world, 0, create());
     pass(&mut world, 10);
     let node = world.hosts[0].view.get(&key).expect("object exists").node.clone().expect("it is bound");
     let first_host = world.hosts.iter().position(|host| host.name() == node).expect("a host");
@@ -234,8 +234,8 @@ fn a_pod_of_its_own_waits_for_the_end_of_the_one_before() {
     world.isolate(first_host);
     pass(&mut world, 3);
     let force = DeleteOptions { grace_seconds: Some(0), ..DeleteOptions::default() };
-    ask(&mut world, elsewhere, Change::Delete { key: key.clone(), options: force });
-    ask(&mut world, elsewhere, create());
+    submit_change(&mut world, elsewhere, Change::Delete { key: key.clone(), options: force });
+    submit_change(&mut world, elsewhere, create());
     pass(&mut world, 30);
     let uid = world.hosts[elsewhere].view.get(&key).expect("it is there again").uid;
     assert!(running(&world).iter().any(|(pod, host)| *pod == uid && *host != first_host), "it runs once the first cannot");

@@ -95,7 +95,7 @@ pub struct Disk {
 
 impl Disk {
     /// Persists the hard state and registers of a save.
-    pub fn keep(&mut self, ballot: Option<Ballot>, registers: Option<Registers>) {
+    pub fn store(&mut self, ballot: Option<Ballot>, registers: Option<Registers>) {
         if let Some(ballot) = ballot {
             self.ballot = ballot;
         }
@@ -175,11 +175,11 @@ impl Host {
     }
 
     /// Makes this host the first member of a new cluster.
-    pub fn found(&mut self) {
+    pub fn bootstrap(&mut self) {
         let config = config::config(1, [0; 32]);
         let record = config.registers.values().next().map(|register| register.value.clone());
         self.member = record.and_then(|raw| Member::read(&raw).ok());
-        self.disk.keep(Some(config.ballot), Some(config.registers));
+        self.disk.store(Some(config.ballot), Some(config.registers));
     }
 
     /// Makes this host a member of an existing cluster.
@@ -189,7 +189,7 @@ impl Host {
             let member = Member::read(Member::record_in(raw)).expect("the leader admits with good records");
             (Member::register(&member.id), Register { stamp: Stamp::default(), value: raw.clone() })
         };
-        self.disk.keep(None, Some(admission.members.iter().map(register).collect()));
+        self.disk.store(None, Some(admission.members.iter().map(register).collect()));
     }
 
     /// Returns the configuration for the agent's next start.

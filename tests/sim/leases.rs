@@ -37,7 +37,7 @@ fn key(name: &str) -> Key {
 }
 
 /// Injected bug: rewrites a Lease write to expect the version on the leader's disk, which defeats the compare-and-swap.
-pub fn agree(asked: &mut LeaseWrite, disk: &Registers) {
+pub fn bypass_version_check(asked: &mut LeaseWrite, disk: &Registers) {
     let there = [format!("~{}", asked.register), asked.register.clone()];
     let Some(is) = there.iter().find_map(|name| version_of(&disk.get(name)?.value)) else { return };
     let Some((record, object)) = asked.record.as_deref().and_then(Record::read) else { return };
@@ -106,7 +106,7 @@ impl Contest {
         while self.world.now < end {
             self.world.run_until(self.world.now + POLL_INTERVAL)?;
             for (host, id, result) in std::mem::take(&mut self.world.heard) {
-                self.hear(host, id, result)?;
+                self.on_response(host, id, result)?;
             }
             for n in 0..self.candidates.len() {
                 self.act(n)?;
@@ -145,9 +145,9 @@ impl Contest {
             candidate.sure = Duration::ZERO;
         }
         let host = candidate.host;
-        self.world.give(host, Input::Request { id, request: Request { change, dry_run: false, user: None } })?;
+        self.world.deliver(host, Input::Request { id, request: Request { change, dry_run: false, user: None } })?;
         for (host, id, result) in std::mem::take(&mut self.world.heard) {
-            self.hear(host, id, result)?;
+            self.on_response(host, id, result)?;
         }
         Ok(())
     }
@@ -202,7 +202,7 @@ impl Contest {
         Some((Change::Update { key: key("contest"), object, when: Precondition::unchanged(&entry) }, false))
     }
 
-    fn hear(&mut self, host: usize, id: RequestId, result: Result<Committed, Rejected>) -> Result<(), String> {
+    fn on_response(&mut self, host: usize, id: RequestId, result: Result<Committed, Rejected>) -> Result<(), String> {
         let now = self.world.now;
         let Some(n) = self.candidates.iter().position(|c| c.asked.is_some_and(|(asked, ..)| asked == id)) else {
             return Ok(());
@@ -255,7 +255,7 @@ fn contest(seed: u64, agreeable: bool) -> Result<BTreeMap<&'static str, u64>, St
     let mut contest = Contest::new(seed);
     contest.world.agreeable = agreeable;
     contest.run(Duration::from_secs(60))?;
-    contest.world.calm_down()?;
+    contest.world.stop_faults()?;
     contest.run(Duration::from_secs(45))?;
     // After a release, another candidate takes over.
     let writes = |contest: &Contest| {
@@ -323,11 +323,11 @@ impl QuietCluster {
     }
 
     /// Submits a change to a host and waits for the response.
-    fn ask(&mut self, host: usize, change: Change) -> Result<Committed, Rejected> {
+    fn submit(&mut self, host: usize, change: Change) -> Result<Committed, Rejected> {
         self.asks += 1;
         let id = RequestId(self.asks);
         let request = Request { change, dry_run: false, user: None };
-        self.world.give(host, Input::Request { id, request }).expect("invariants hold");
+        self.world.deliver(host, Input::Request { id, request }).expect("invariants hold");
         for _ in 0..100 {
             if let Some(at) = self.world.heard.iter().position(|(_, heard, _)| *heard == id) {
                 return self.world.heard.remove(at).2;
@@ -344,7 +344,7 @@ impl QuietCluster {
             object["metadata"][field] = value.clone();
         }
         let written = write::create_value(&kinds::LEASE, "default", object).expect("valid object");
-        self.ask(host, Change::Create { key: key(name), object: written.object })
+        self.submit(host, Change::Create { key: key(name), object: written.object })
     }
 
     fn shown(&self, host: usize, name: &str) -> Option<Value> {
@@ -355,11 +355,11 @@ impl QuietCluster {
         let entry = self.world.hosts[host].view.get(&key(name)).expect("object exists").clone();
         let mut object = entry.value();
         object["spec"]["holderIdentity"] = holder.into();
-        self.ask(host, Change::Update { key: key(name), object, when: Precondition::unchanged(&entry) })
+        self.submit(host, Change::Update { key: key(name), object, when: Precondition::unchanged(&entry) })
     }
 
     fn delete(&mut self, host: usize, name: &str) -> Result<Committed, Rejected> {
-        self.ask(host, Change::Delete { key: key(name), options: DeleteOptions::default() })
+        self.submit(host, Change::Delete { key: key(name), options: DeleteOptions::default() })
     }
 
     fn leader(&self) -> usize {
@@ -411,7 +411,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
     calm.hold(0, "a", "first").expect("write succeeds");
     calm.pass(1);
     let change = Change::Update { key: key("a"), object: stale.value(), when: Precondition::unchanged(&stale) };
-    assert!(matches!(calm.ask(2, change), Err(Rejected::Stale { .. })));
+    assert!(matches!(calm.submit(2, change), Err(Rejected::Stale { .. })));
     // Write concurrently, so that no node knows of the others' writes.
     let all: Vec<_> =
         (0..3).map(|host| calm.world.hosts[host].view.get(&key("a")).expect("object exists").clone()).collect();
@@ -420,7 +420,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
         object["spec"]["holderIdentity"] = format!("at-once-{host}").into();
         let change = Change::Update { key: key("a"), object, when: Precondition::unchanged(&entry) };
         let request = Request { change, dry_run: false, user: None };
-        calm.world.give(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request }).expect("it goes on");
+        calm.world.deliver(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request }).expect("it goes on");
     }
     calm.pass(3);
     let heard = std::mem::take(&mut calm.world.heard);
@@ -465,27 +465,27 @@ fn finalizers_owners_and_namespaces_hold_for_leases_too() {
     let mut object = marked.entry.value();
     object["metadata"]["finalizers"] = json!([]);
     let change = Change::Update { key: key("held"), object, when: Precondition::unchanged(&marked.entry) };
-    assert!(calm.ask(0, change).expect("the last finalizer goes").removed);
+    assert!(calm.submit(0, change).expect("the last finalizer goes").removed);
     // A Lease is garbage-collected with its owner.
     let owner = Key::new(&kinds::CONFIG_MAP, "default", "owner");
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owner"}});
     let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object");
-    let made = calm.ask(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
+    let made = calm.submit(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
     let reference = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": made.entry.uid}]);
     calm.create(1, "owned", &json!({"ownerReferences": reference})).expect("create succeeds");
-    calm.ask(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");
+    calm.submit(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");
     calm.pass(10);
     assert!((0..3).all(|host| calm.shown(host, "owned").is_none()));
     // A Lease is deleted with its namespace.
     let shop = Key::cluster(&kinds::NAMESPACE, "shop");
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
     let written = write::create_value(&kinds::NAMESPACE, "", object).expect("valid object");
-    calm.ask(2, Change::Create { key: shop.clone(), object: written.object }).expect("create succeeds");
+    calm.submit(2, Change::Create { key: shop.clone(), object: written.object }).expect("create succeeds");
     let inside = Key::new(&kinds::LEASE, "shop", "inside");
     let object = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "inside"}});
     let written = write::create_value(&kinds::LEASE, "shop", object).expect("valid object");
-    calm.ask(2, Change::Create { key: inside.clone(), object: written.object }).expect("create succeeds");
-    calm.ask(2, Change::Delete { key: shop.clone(), options: DeleteOptions::default() }).expect("it is marked");
+    calm.submit(2, Change::Create { key: inside.clone(), object: written.object }).expect("create succeeds");
+    calm.submit(2, Change::Delete { key: shop.clone(), options: DeleteOptions::default() }).expect("it is marked");
     calm.pass(10);
     for host in &calm.world.hosts {
         assert!(host.view.get(&inside).is_none() && host.view.get(&shop).is_none());

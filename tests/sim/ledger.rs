@@ -89,7 +89,7 @@ impl Ledger {
     }
 
     /// Records the first publication of a pod. Returns whether its creationTimestamp is far from that time.
-    pub fn bear(&mut self, now: Duration, pod: &Entry) -> bool {
+    pub fn record_new_pod(&mut self, now: Duration, pod: &Entry) -> bool {
         self.born.insert(pod.uid, now);
         let dated = pod.typed::<Pod>().and_then(|pod| pod.metadata.creation_timestamp);
         let wrong = dated.is_none_or(|at| !TIMESTAMP_TOLERANCE.contains(&(Wall::of(&at).0 - (WALL + now).0)));

@@ -70,10 +70,10 @@ const SEEDS: u64 = 200;
 #[test]
 fn every_seed_keeps_every_promise() {
     let mut slowest = 0.0_f64;
-    seeds::all_keep_every_promise("", SEEDS, rare::NAMES, |seed| {
+    seeds::check_all_seeds("", SEEDS, rare::NAMES, |seed| {
         let mut world = World::new(seed, SimConfig::default());
         let kept = world.run();
-        slowest = slowest.max(world.calm_seconds());
+        slowest = slowest.max(world.seconds_since_faults());
         Outcome { kept, counts: world.counts(), node_seconds: world.node_seconds() }
     });
     println!("converged at most {slowest:.0} s after faults stopped");
@@ -87,13 +87,13 @@ fn history(seed: u64) -> String {
 
 #[test]
 fn a_seed_fixes_everything() {
-    seeds::each_fixes_everything(2, history);
+    seeds::check_deterministic(2, history);
 }
 
 #[test]
 #[ignore = "long: a hundred seeds twice"]
 fn long_a_hundred_seeds_fix_everything() {
-    seeds::each_fixes_everything(100, history);
+    seeds::check_deterministic(100, history);
 }
 
 #[test]

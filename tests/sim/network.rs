@@ -64,25 +64,25 @@ struct Link {
 
 impl Network {
     /// Blocks these directions until the partition is healed. Returns the partition's id.
-    pub fn cut(&mut self, ways: BTreeSet<Direction>) -> u64 {
+    pub fn partition(&mut self, ways: BTreeSet<Direction>) -> u64 {
         self.made += 1;
         self.cuts.insert(self.made, ways);
         self.made
     }
 
     /// Heals one partition. Returns whether it existed.
-    pub fn mend(&mut self, cut: u64) -> bool {
+    pub fn heal(&mut self, cut: u64) -> bool {
         self.cuts.remove(&cut).is_some()
     }
 
     /// Heals all partitions, and stops loss and duplication.
-    pub fn calm_down(&mut self) {
+    pub fn heal_all(&mut self) {
         self.cuts.clear();
         (self.loss, self.twice) = (0, 0);
     }
 
     /// Returns the number of active partitions.
-    pub fn cuts(&self) -> usize {
+    pub fn partition_count(&self) -> usize {
         self.cuts.len()
     }
 

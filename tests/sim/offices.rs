@@ -51,7 +51,7 @@ fn make_pod(world: &mut World, host: usize) -> Key {
     let object = write::create_value(key.kind, &key.namespace, manifest).expect("a good manifest").object;
     let change = Change::Create { key: key.clone(), object };
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId(u64::MAX), request }).expect("invariants hold");
+    world.deliver(host, Input::Request { id: RequestId(u64::MAX), request }).expect("invariants hold");
     key
 }
 
@@ -75,7 +75,7 @@ fn a_leader_that_is_about_to_stop_is_followed_at_once() {
     let mut world = world(3, LEVEL);
     let before = leader(&world).expect("a leader exists");
     assert!(world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership));
-    world.give(before, Input::Leave).expect("invariants hold");
+    world.deliver(before, Input::Leave).expect("invariants hold");
     pass(&mut world, 300);
     assert!(leader(&world).is_some_and(|now| now != before), "another leads");
     assert!(!world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership));
@@ -90,7 +90,7 @@ fn a_leader_on_a_full_disk_leaves_its_office_and_takes_none_over() {
     let next = leader(&world).expect("a leader exists");
     assert_ne!(next, before);
     // Only the third node can take over.
-    world.give(next, Input::Leave).expect("invariants hold");
+    world.deliver(next, Input::Leave).expect("invariants hold");
     pass(&mut world, 2_500);
     assert!(leader(&world).is_some_and(|now| now != before && now != next), "{:?}", leader(&world));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::quiet::{
-    cut_power, in_full_service, is_unreachable, leader, pass, print, shuffled, wait, wait_for_good, with_pods,
+    cut_power, in_full_service, is_unreachable, leader, pass, print, shuffled, wait, wait_until_stable, with_pods,
 };
 use crate::world::SimEvent;
 
@@ -27,11 +27,11 @@ fn power_cycle(seed: u64, count: usize) -> Duration {
     for host in shuffled(&mut world) {
         let pause = world.random.random_range(0..longest);
         pass(&mut world, pause);
-        let docker = world.pause(0, 3_000);
-        world.at(docker, SimEvent::DockerBack(host));
+        let docker = world.random_delay(0, 3_000);
+        world.schedule(docker, SimEvent::DockerBack(host));
         world.bring_back(host).expect("invariants hold");
     }
-    wait_for_good(&mut world, 60_000, |world| in_full_service(world, 2 * count))
+    wait_until_stable(&mut world, 60_000, |world| in_full_service(world, 2 * count))
 }
 
 fn power_cycles(count: usize, seeds: u64) {
@@ -57,7 +57,7 @@ fn long_all_that_are_powered_up_at_once_are_in_full_service_soon() {
 /// elsewhere.
 fn power_cut(seed: u64, count: usize) -> (Duration, Duration) {
     let mut world = with_pods(seed, count);
-    let phase = world.pause(0, 1_000);
+    let phase = world.random_delay(0, 1_000);
     pass(&mut world, u64::try_from(phase.as_millis()).expect("short"));
     // Pick the leader for every other seed.
     let led = leader(&world).filter(|_| seed.is_multiple_of(2));

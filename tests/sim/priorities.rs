@@ -8,7 +8,7 @@ use skein_base::ids::Uid;
 use skein_object::{Key, kinds};
 
 use crate::quiet::{leader, wait};
-use crate::stories::{make, pass, world};
+use crate::stories::{create_object, pass, world};
 use crate::world::World;
 
 /// Creates a Deployment whose pods each request three of a node's four CPUs.
@@ -17,7 +17,7 @@ fn deploy(world: &mut World, host: usize, name: &str, replicas: usize, class: &s
     let spec = json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": {
         "metadata": {"labels": labels}, "spec": {"terminationGracePeriodSeconds": 5, "priorityClassName": class,
             "containers": [{"name": "main", "image": "app:1", "resources": {"requests": {"cpu": "3"}}}]}}});
-    make(world, host, &Key::new(&kinds::DEPLOYMENT, "default", name), json!({ "spec": spec }));
+    create_object(world, host, &Key::new(&kinds::DEPLOYMENT, "default", name), json!({ "spec": spec }));
 }
 
 /// Returns the running pods of an app, as `host` sees them.
@@ -30,7 +30,7 @@ fn running(world: &World, host: usize, app: &str) -> BTreeSet<Uid> {
 /// Creates three hosts that are full of low-priority pods.
 fn full() -> (World, BTreeSet<Uid>) {
     let mut world = world(3);
-    make(&mut world, 0, &Key::cluster(&kinds::PRIORITY_CLASS, "high"), json!({"value": 100}));
+    create_object(&mut world, 0, &Key::cluster(&kinds::PRIORITY_CLASS, "high"), json!({"value": 100}));
     deploy(&mut world, 0, "low", 3, "");
     wait(&mut world, 30_000, |world| (0..3).all(|host| running(world, host, "low").len() == 3));
     pass(&mut world, 10);
@@ -63,13 +63,13 @@ fn a_side_without_a_leader_has_nobody_make_room() {
     let lead = leader(&world).expect("a leader exists");
     let alone = (lead + 1) % 3;
     let others = (0..3).filter(|host| *host != alone);
-    let cut = world.network.cut(others.flat_map(|host| [(host, alone), (alone, host)]).collect());
+    let cut = world.network.partition(others.flat_map(|host| [(host, alone), (alone, host)]).collect());
     pass(&mut world, 20);
     deploy(&mut world, alone, "high", 1, "high");
     pass(&mut world, 30);
     let here: BTreeSet<Uid> = world.hosts[alone].docker.running().collect();
     assert_eq!(low.intersection(&here).count(), 1, "the local pod keeps running");
     assert!(running(&world, alone, "high").is_empty());
-    world.network.mend(cut);
+    world.network.heal(cut);
     wait(&mut world, 60_000, |world| running(world, lead, "high").len() == 1);
 }

@@ -50,7 +50,7 @@ fn make(world: &mut World, key: &Key, mut object: Value) {
     let written = write::create_value(key.kind, &key.namespace, object).expect("valid object");
     let request =
         Request { change: Change::Create { key: key.clone(), object: written.object }, dry_run: false, user: None };
-    world.give(0, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
+    world.deliver(0, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 
 /// Advances the simulation by `millis` milliseconds.
@@ -75,7 +75,7 @@ pub fn wait(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Dur
 ///
 /// # Panics
 /// Panics if that does not start within `timeout_ms` milliseconds.
-pub fn wait_for_good(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Duration {
+pub fn wait_until_stable(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Duration {
     let (since, mut last) = (world.now, world.now);
     while world.now < last + Duration::from_secs(30) {
         if !is_so(world) {

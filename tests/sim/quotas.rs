@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, Kind, kinds, write};
 use skein_state::store::Change;
 
-use crate::stories::{ask, pass, world};
+use crate::stories::{submit_change, pass, world};
 use crate::world::World;
 
 fn make(world: &mut World, host: usize, kind: &'static Kind, name: &str, mut object: Value) {
@@ -13,7 +13,7 @@ fn make(world: &mut World, host: usize, kind: &'static Kind, name: &str, mut obj
     object["kind"] = kind.kind.into();
     object["metadata"]["name"] = name.into();
     let object = write::create_value(kind, "default", object).expect("valid object").object;
-    ask(world, host, Change::Create { key: Key::new(kind, "default", name), object });
+    submit_change(world, host, Change::Create { key: Key::new(kind, "default", name), object });
 }
 
 /// Returns the number of ConfigMaps in a host's quota status, excluding the one that every namespace has.
@@ -30,14 +30,14 @@ fn each_side_counts_what_it_sees_and_the_sum_is_right_after_the_heal() {
     make(&mut world, 1, &kinds::CONFIG_MAP, "before", json!({}));
     pass(&mut world, 5);
     assert_eq!([0, 1, 2].map(|host| counted(&world, host)), [1, 1, 1]);
-    let cut = world.network.cut([(0, 2), (2, 0), (1, 2), (2, 1)].into_iter().collect());
+    let cut = world.network.partition([(0, 2), (2, 0), (1, 2), (2, 1)].into_iter().collect());
     pass(&mut world, 20);
     for (host, name) in [(0, "a"), (1, "b"), (2, "c"), (2, "d"), (2, "e")] {
         make(&mut world, host, &kinds::CONFIG_MAP, name, json!({}));
     }
     pass(&mut world, 10);
     assert_eq!([0, 1, 2].map(|host| counted(&world, host)), [3, 3, 4], "a caretaker counts too");
-    assert!(world.network.mend(cut));
+    assert!(world.network.heal(cut));
     pass(&mut world, 10);
     assert_eq!([0, 1, 2].map(|host| counted(&world, host)), [6, 6, 6]);
 }

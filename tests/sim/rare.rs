@@ -108,7 +108,7 @@ fn leads(host: &Host) -> bool {
 impl World {
     /// Counts the rare states that currently hold. All of them involve several hosts.
     pub fn count_rare_states(&mut self) {
-        if self.is_alone() {
+        if self.is_single_node() {
             return;
         }
         let hosts = &self.hosts;
@@ -127,14 +127,14 @@ impl World {
             ("all agents down", members > 0 && running == 0),
             ("most agents down", members > 1 && 0 < running && 2 * running < members),
             ("nobody leads", running > 0 && !hosts.iter().any(leads)),
-            ("two cuts at once", self.network.cuts() > 1),
+            ("two cuts at once", self.network.partition_count() > 1),
             ("chain of three", numbers.clone().any(chain)),
             ("host reached by nobody", numbers.clone().any(alone)),
-            ("leader cut off from most", numbers.clone().any(|at| leads(&hosts[at]) && self.is_cut_off(at))),
-            ("clock wrong and cut off from most", numbers.clone().any(|at| wrong(&hosts[at]) && self.is_cut_off(at))),
+            ("leader cut off from most", numbers.clone().any(|at| leads(&hosts[at]) && self.is_in_minority(at))),
+            ("clock wrong and cut off from most", numbers.clone().any(|at| wrong(&hosts[at]) && self.is_in_minority(at))),
             ("leader by a wrong clock", any(&|host| leads(host) && wrong(host))),
             ("most clocks wrong", 2 * hosts.iter().filter(|host| wrong(host)).count() > hosts.len()),
-            ("node goes by the others' clock", any(&goes_by_the_others)),
+            ("node goes by the others' clock", any(&reports_clock_skew)),
             ("leader on a slow disk", any(&|host| leads(host) && host.disk.slow)),
             ("docker down under an agent", any(&|host| host.node.is_some() && !host.docker_up)),
             ("disk far behind", any(&|host| host.disk.pending.len() >= DISK_BACKLOG_BATCHES)),
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// Returns whether `host` cannot reach a majority of hosts, counting itself.
-    fn is_cut_off(&self, host: usize) -> bool {
+    fn is_in_minority(&self, host: usize) -> bool {
         let count = self.hosts.len();
         let reached = (0..count).filter(|other| *other == host || self.network.is_open(host, *other)).count();
         2 * reached <= count
@@ -168,7 +168,7 @@ impl World {
         let states = [
             ("leader crashes", leads(&self.hosts[host])),
             ("crash right after the start", early),
-            ("crash while cut off from most", self.is_cut_off(host)),
+            ("crash while cut off from most", self.is_in_minority(host)),
             ("crash while its docker is down", !self.hosts[host].docker_up),
         ];
         for (name, _) in states.into_iter().filter(|(_, is)| *is) {
@@ -207,7 +207,7 @@ impl World {
         let states = [
             ("answered with a refusal", !acknowledged),
             ("acknowledged while nobody leads", acknowledged && !self.hosts.iter().any(leads)),
-            ("acknowledged while cut off from most", acknowledged && self.is_cut_off(host)),
+            ("acknowledged while cut off from most", acknowledged && self.is_in_minority(host)),
         ];
         for (name, _) in states.into_iter().filter(|(_, is)| *is) {
             self.trace.count(name);
@@ -232,7 +232,7 @@ fn has_pod_to_stop(host: &Host) -> bool {
 }
 
 /// Returns whether a node reports that its clock is skewed and that it follows the cluster's time.
-pub fn goes_by_the_others(host: &Host) -> bool {
+pub fn reports_clock_skew(host: &Host) -> bool {
     let node = host.view.get(&Key::cluster(&kinds::NODE, host.name()));
     node.is_some_and(|node| node.json.windows(13).any(|text| text == b"\"ClockSkewed\""))
 }

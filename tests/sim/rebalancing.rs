@@ -5,7 +5,7 @@ use serde_json::json;
 use skein_object::{Key, kinds};
 
 use crate::quiet::leader;
-use crate::stories::{make, pass, world};
+use crate::stories::{create_object, pass, world};
 use crate::world::World;
 
 /// Returns the number of running pods of an app on each host, as the first host sees them.
@@ -30,7 +30,7 @@ fn pods_move_one_by_one_after_a_while_unless_they_are_to_stay() {
         let template = json!({"metadata": {"labels": {"app": app}, "annotations": {"skein.dev/rebalance": moves}},
             "spec": {"volumes": volumes, "containers": [{"name": "main", "image": "app:1"}]}});
         let spec = json!({"replicas": replicas, "selector": {"matchLabels": {"app": app}}, "template": template});
-        make(&mut world, 0, &Key::new(&kinds::DEPLOYMENT, "default", app), json!({"spec": spec}));
+        create_object(&mut world, 0, &Key::new(&kinds::DEPLOYMENT, "default", app), json!({"spec": spec}));
     }
     pass(&mut world, 20);
     world.heal();

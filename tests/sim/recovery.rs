@@ -26,7 +26,7 @@ fn generations(world: &World) -> Vec<u64> {
 
 fn ask(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
+    world.deliver(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 
 fn web() -> Key {
@@ -57,7 +57,7 @@ fn ready(world: &World, host: usize) -> serde_json::Value {
 }
 
 fn recover(world: &mut World, host: usize, force: bool) {
-    world.give(host, Input::Recover { id: RequestId(7), force }).expect("invariants hold");
+    world.deliver(host, Input::Recover { id: RequestId(7), force }).expect("invariants hold");
 }
 
 /// Takes down the hosts `gone` and checks that no leader remains.

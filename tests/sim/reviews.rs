@@ -6,13 +6,13 @@ use skein_node::Node;
 use skein_object::{Key, Kind, kinds, write};
 use skein_state::store::{Change, Entry};
 
-use crate::stories::{ask, pass, world};
+use crate::stories::{submit_change, pass, world};
 use crate::world::World;
 
 fn make(world: &mut World, host: usize, kind: &'static Kind, namespace: &str, object: Value) {
     let name = object["metadata"]["name"].as_str().expect("a name").to_owned();
     let object = write::create_value(kind, namespace, object).expect("a good manifest").object;
-    ask(world, host, Change::Create { key: Key::new(kind, namespace, name), object });
+    submit_change(world, host, Change::Create { key: Key::new(kind, namespace, name), object });
 }
 
 /// Registers a webhook for new pods, and creates a ReplicaSet of three.
@@ -102,7 +102,7 @@ fn an_answer_to_a_leader_that_is_none_any_more_counts_for_nothing() {
     let leader = |world: &World| world.hosts.iter().position(|h| h.node.as_ref().is_some_and(|n| n.leads().is_some()));
     let before = leader(&world).expect("a leader exists");
     assert!(world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership) && pods(&world, before).is_empty());
-    world.give(before, skein_node::Input::Leave).expect("invariants hold");
+    world.deliver(before, skein_node::Input::Leave).expect("invariants hold");
     pass(&mut world, 30);
     assert_ne!(leader(&world), Some(before));
     assert_eq!(pods(&world, before).len(), 3, "those of the next leader, and no more");

@@ -5,7 +5,7 @@ use serde_json::json;
 use skein_object::{Key, kinds};
 
 use crate::quiet::{leader, wait};
-use crate::stories::{make, pass, world};
+use crate::stories::{create_object, pass, world};
 use crate::world::World;
 
 #[test]
@@ -13,12 +13,12 @@ fn workers_follow_their_queue_whoever_leads() {
     let (mut world, key) = (world(3), Key::new(&kinds::DEPLOYMENT, "default", "w"));
     let template =
         json!({"metadata": {"labels": {"app": "w"}}, "spec": {"containers": [{"name": "main", "image": "app:1"}]}});
-    make(&mut world, 0, &key, json!({"spec": {"selector": {"matchLabels": {"app": "w"}}, "template": template}}));
+    create_object(&mut world, 0, &key, json!({"spec": {"selector": {"matchLabels": {"app": "w"}}, "template": template}}));
     let queue = json!({"metric": {"name": "queue"}, "target": {"type": "AverageValue", "averageValue": "10"}});
     let spec = json!({"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "w"},
         "minReplicas": 0, "maxReplicas": 9, "metrics": [{"type": "External", "external": queue}],
         "behavior": {"scaleDown": {"stabilizationWindowSeconds": 60}}});
-    make(&mut world, 0, &Key::new(&kinds::HORIZONTAL_POD_AUTOSCALER, "default", "w"), json!({"spec": spec}));
+    create_object(&mut world, 0, &Key::new(&kinds::HORIZONTAL_POD_AUTOSCALER, "default", "w"), json!({"spec": spec}));
     let size = |world: &World, host: usize| world.hosts[host].view.get(&key)?.value()["spec"]["replicas"].as_i64();
     let running = |world: &World| world.hosts.iter().map(|host| host.docker.running().count()).sum::<usize>();
     world.load = 40;

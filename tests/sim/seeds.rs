@@ -19,7 +19,7 @@ pub struct Outcome {
 /// Runs `default_seeds` seeds, or as many as `SKEIN_SEEDS` specifies. `settings` are the variables that
 /// [`replay`](crate::replay) needs besides the seed. The `counted` counters must end up non-zero, since a fault that
 /// never occurs proves nothing.
-pub fn all_keep_every_promise(settings: &str, gate: u64, counted: &[&str], mut run: impl FnMut(u64) -> Outcome) {
+pub fn check_all_seeds(settings: &str, gate: u64, counted: &[&str], mut run: impl FnMut(u64) -> Outcome) {
     let seeds = number("SKEIN_SEEDS").unwrap_or(gate);
     let mut counts: BTreeMap<&'static str, u64> = BTreeMap::new();
     let (mut simulated, before) = (0.0, cpu_seconds());
@@ -44,7 +44,7 @@ pub fn all_keep_every_promise(settings: &str, gate: u64, counted: &[&str], mut r
 }
 
 /// Runs each of the first `seeds` seeds twice and compares the traces that `run` returns.
-pub fn each_fixes_everything(seeds: u64, run: impl Fn(u64) -> String) {
+pub fn check_deterministic(seeds: u64, run: impl Fn(u64) -> String) {
     for seed in 0..seeds {
         assert_eq!(run(seed), run(seed), "seed {seed} is not deterministic");
     }

@@ -10,7 +10,7 @@ use skein_object::{Key, hold, kinds, write};
 use skein_state::store::{Change, Precondition};
 
 use crate::quiet::leader;
-use crate::stories::{ask, pass, world};
+use crate::stories::{submit_change, pass, world};
 use crate::world::World;
 
 const SIZE: usize = 3;
@@ -30,7 +30,7 @@ fn running_set(annotations: &Value) -> World {
                 "terminationGracePeriodSeconds": 2, "containers": [{"name": "main", "image": "app:1"}]}}},
     });
     let written = write::create_value(&kinds::STATEFUL_SET, "default", object).expect("valid object");
-    ask(&mut world, 0, Change::Create { key: db(), object: written.object });
+    submit_change(&mut world, 0, Change::Create { key: db(), object: written.object });
     pass(&mut world, 40);
     assert_eq!(pods(&world, 0).len(), SIZE);
     world
@@ -58,7 +58,7 @@ fn one_with_a_pod(world: &World) -> (usize, usize) {
 fn resize(world: &mut World, host: usize, replicas: usize) {
     let mut object = world.hosts[host].view.get(&db()).expect("object exists").value();
     object["spec"]["replicas"] = replicas.into();
-    ask(world, host, Change::Update { key: db(), object, when: Precondition::default() });
+    submit_change(world, host, Change::Update { key: db(), object, when: Precondition::default() });
 }
 
 #[test]

@@ -26,16 +26,16 @@ pub fn pass(world: &mut World, seconds: u64) {
 }
 
 /// Submits a change to a host and ignores the response.
-pub fn ask(world: &mut World, host: usize, change: Change) {
+pub fn submit_change(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
+    world.deliver(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 
 /// Creates an object on a host.
-pub fn make(world: &mut World, host: usize, key: &Key, mut object: Value) {
+pub fn create_object(world: &mut World, host: usize, key: &Key, mut object: Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"] = json!({"name": key.name, "namespace": key.namespace});
     let written = write::create_value(key.kind, &key.namespace, object).expect("valid object");
-    ask(world, host, Change::Create { key: key.clone(), object: written.object });
+    submit_change(world, host, Change::Create { key: key.clone(), object: written.object });
 }

@@ -83,7 +83,7 @@ struct HostApi {
 
 impl HostApi {
     /// Publishes a snapshot from the agent's `incarnation`th start.
-    fn show(&mut self, incarnation: u64, view: Snapshot) -> Result<(), Violation> {
+    fn publish(&mut self, incarnation: u64, view: Snapshot) -> Result<(), Violation> {
         if let Some((_, inbox, _)) = self.api.as_ref().filter(|(of, ..)| *of == incarnation) {
             self.truth.published(&view)?;
             inbox.snapshot.send_replace(view);
@@ -139,7 +139,7 @@ impl Scenario {
             self.pass(CLIENT_INTERVAL).await?;
             self.watch().await?;
         }
-        self.world.calm_down()?;
+        self.world.stop_faults()?;
         self.pass(Duration::from_secs(10)).await?;
         self.agree().await
     }
@@ -204,14 +204,14 @@ impl Scenario {
         };
         self.asks += 1;
         let request = Request { change, dry_run: false, user: None };
-        self.world.give(host, Input::Request { id: RequestId(self.asks), request })
+        self.world.deliver(host, Input::Request { id: RequestId(self.asks), request })
     }
 
     /// Advances time and delivers the published snapshots to the watchers.
     async fn pass(&mut self, time: Duration) -> Result<(), Violation> {
         self.world.run_until(self.world.now + time)?;
         for (host, incarnation, view) in self.world.shown.replace(Vec::new()).into_iter().flatten() {
-            self.seats[host].show(incarnation, view)?;
+            self.seats[host].publish(incarnation, view)?;
             // Occasionally read between two snapshots.
             if self.random.random_bool(0.2) {
                 self.read(host).await?;

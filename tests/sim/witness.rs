@@ -28,7 +28,7 @@ fn world() -> World {
 
 fn ask(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
-    world.give(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
+    world.deliver(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
 
 /// Applies a Deployment whose pods tolerate every taint.
@@ -50,7 +50,7 @@ fn is_ready(value: &serde_json::Value) -> bool {
 }
 
 /// Returns the node of each ready pod of an app, as `host` sees them.
-fn places(world: &World, host: usize, app: &str) -> Vec<String> {
+fn pod_nodes(world: &World, host: usize, app: &str) -> Vec<String> {
     let pods = world.hosts[host].view.list(&kinds::POD, None);
     let ready = pods.filter(|pod| pod.labels.get("app").is_some_and(|value| value == app) && is_ready(&pod.value()));
     let mut nodes: Vec<String> = ready.filter_map(|pod| pod.node.clone()).collect();
@@ -74,7 +74,7 @@ fn a_witness_is_ready_and_votes_and_runs_nothing() {
     assert_eq!(world.hosts[lead].disk.ballot.voters.members.len(), 3);
     apply(&mut world, WITNESS, "web", 4);
     pass(&mut world, 60);
-    assert_eq!(places(&world, 0, "web"), ["n1", "n1", "n3", "n3"]);
+    assert_eq!(pod_nodes(&world, 0, "web"), ["n1", "n1", "n3", "n3"]);
 }
 
 #[test]
@@ -90,13 +90,13 @@ fn with_a_witness_either_of_two_nodes_may_be_lost() {
         assert_eq!(leader(&world), Some(left), "the witness lets the other node lead");
         pass(&mut world, 60);
         let name = world.hosts[left].name().to_owned();
-        assert_eq!(places(&world, WITNESS, "web"), [&*name, &*name]);
+        assert_eq!(pod_nodes(&world, WITNESS, "web"), [&*name, &*name]);
         assert!(!world.hosts[left].node.as_ref().is_some_and(Node::is_caretaker));
         apply(&mut world, left, "new", 2);
         pass(&mut world, 60);
-        assert_eq!(places(&world, left, "new").len(), 2, "it schedules");
+        assert_eq!(pod_nodes(&world, left, "new").len(), 2, "it schedules");
         world.bring_back(lost).expect("invariants hold");
         pass(&mut world, 60);
-        assert_eq!(places(&world, lost, "web").len(), 2);
+        assert_eq!(pod_nodes(&world, lost, "web").len(), 2);
     }
 }

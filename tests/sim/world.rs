@@ -155,9 +155,9 @@ impl World {
     pub fn new(seed: u64, plan: SimConfig) -> Self {
         let mut world = Self::of(seed, plan, plan.nodes.unwrap_or(if seed % 3 == 2 { 5 } else { 3 }));
         if seed % 2 == 1 && plan.bug.is_none() {
-            world.let_clocks_go_wrong(seed);
+            world.enable_clock_faults(seed);
         }
-        if world.is_alone() {
+        if world.is_single_node() {
             (world.respite, world.leisure) = (15_000, 2_500);
         }
         if plan.bug == Some(Bug::ForgottenCeiling) {
@@ -170,7 +170,7 @@ impl World {
     pub fn of(seed: u64, plan: SimConfig, count: usize) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let hosts = (0..count).map(|index| {
-            let knobs = if random.random_bool(0.5) { Knobs::lying() } else { Knobs::default() };
+            let knobs = if random.random_bool(0.5) { Knobs::faulty() } else { Knobs::default() };
             let mut docker = FakeRuntime::new(random.random(), knobs);
             docker.set_image("app:1", Image::default());
             Host::new(index, docker)
@@ -200,23 +200,23 @@ impl World {
             load: 0,
             webhook: |change| Some(Ok(change)),
         };
-        world.hosts[0].found();
-        world.begin();
+        world.hosts[0].bootstrap();
+        world.schedule_initial_events();
         world
     }
 
-    fn begin(&mut self) {
+    fn schedule_initial_events(&mut self) {
         for index in 0..self.hosts.len() {
-            let phase = self.pause(0, 100);
-            self.at(phase, SimEvent::Tick(index));
-            let pause = self.pause(200, 4_000);
-            self.at(pause, if index == 0 { SimEvent::Restart(0) } else { SimEvent::Join(index) });
+            let phase = self.random_delay(0, 100);
+            self.schedule(phase, SimEvent::Tick(index));
+            let pause = self.random_delay(200, 4_000);
+            self.schedule(pause, if index == 0 { SimEvent::Restart(0) } else { SimEvent::Join(index) });
         }
-        self.at(LINK_POLL_INTERVAL, SimEvent::Links);
-        self.at(FENCER_INTERVAL, SimEvent::Fencers);
-        self.at(Duration::from_secs(1), SimEvent::PeriodicCheck);
-        self.at(Duration::from_secs(2), SimEvent::User);
-        self.at(Duration::from_secs(4), SimEvent::Fault);
+        self.schedule(LINK_POLL_INTERVAL, SimEvent::Links);
+        self.schedule(FENCER_INTERVAL, SimEvent::Fencers);
+        self.schedule(Duration::from_secs(1), SimEvent::PeriodicCheck);
+        self.schedule(Duration::from_secs(2), SimEvent::User);
+        self.schedule(Duration::from_secs(4), SimEvent::Fault);
     }
 
     /// Runs the fault phase and then waits for convergence.
@@ -224,11 +224,11 @@ impl World {
     /// # Errors
     /// Returns the name of the violated invariant and the details.
     pub fn run(&mut self) -> Result<(), String> {
-        self.run_until(self.storm_end())?;
-        self.calm_down()?;
-        let short = self.plan.bug.is_some() && !self.is_alone();
-        let last = self.storm_end() + if short { BUG_CONVERGENCE_TIMEOUT } else { CONVERGENCE_TIMEOUT };
-        if self.is_alone() {
+        self.run_until(self.fault_phase_end())?;
+        self.stop_faults()?;
+        let short = self.plan.bug.is_some() && !self.is_single_node();
+        let last = self.fault_phase_end() + if short { BUG_CONVERGENCE_TIMEOUT } else { CONVERGENCE_TIMEOUT };
+        if self.is_single_node() {
             // Run to the end, to check that nothing goes wrong later either.
             self.run_until(last - CONVERGENCE_CHECK_INTERVAL)?;
         }
@@ -251,12 +251,12 @@ impl World {
     }
 
     /// Returns whether there is only one host.
-    pub fn is_alone(&self) -> bool {
+    pub fn is_single_node(&self) -> bool {
         self.hosts.len() == 1
     }
 
-    fn storm_end(&self) -> Duration {
-        if self.is_alone() { SINGLE_NODE_FAULT_PHASE } else { FAULT_PHASE }
+    fn fault_phase_end(&self) -> Duration {
+        if self.is_single_node() { SINGLE_NODE_FAULT_PHASE } else { FAULT_PHASE }
     }
 
     /// Returns the event counters.
@@ -273,8 +273,8 @@ impl World {
     }
 
     /// Returns the time since faults stopped, in seconds.
-    pub fn calm_seconds(&self) -> f64 {
-        self.now.saturating_sub(self.storm_end()).as_secs_f64()
+    pub fn seconds_since_faults(&self) -> f64 {
+        self.now.saturating_sub(self.fault_phase_end()).as_secs_f64()
     }
 
     /// Returns the trace.
@@ -313,22 +313,22 @@ impl World {
             let clock = host.clock(next);
             for observation in host.docker.poll(clock) {
                 self.line(format!("docker {index}: {observation:?}"));
-                self.give(index, Input::Observed(observation))?;
+                self.deliver(index, Input::Observed(observation))?;
             }
             self.enforce_run_leases(index);
             invariants::always(&self.hosts[index])?;
             invariants::twice::check(&self.hosts, &self.ledger)?;
         } else if let Some((_, due)) = self.due.pop_first() {
-            self.happen(due)?;
+            self.dispatch(due)?;
         }
         Ok(ControlFlow::Continue(()))
     }
 
-    fn happen(&mut self, due: SimEvent) -> Result<(), String> {
+    fn dispatch(&mut self, due: SimEvent) -> Result<(), String> {
         match due {
             SimEvent::Tick(host) => {
-                self.at(TICK, SimEvent::Tick(host));
-                return self.give(host, Input::Tick);
+                self.schedule(TICK, SimEvent::Tick(host));
+                return self.deliver(host, Input::Tick);
             }
             SimEvent::Disk(host, incarnation, id) => return self.disk_done(host, incarnation, id),
             SimEvent::Saved(host, incarnation, id) => return self.saved(host, incarnation, id),
@@ -339,35 +339,35 @@ impl World {
                     if is_durable {
                         host.disk.grant = Some(*envelope);
                     }
-                    return self.give(index, Input::GrantSaved { is_durable });
+                    return self.deliver(index, Input::GrantSaved { is_durable });
                 }
             }
             SimEvent::Frame(frame) => return self.arrive(*frame),
             SimEvent::Links => return self.poll_links(),
             SimEvent::Wake(host) => return self.wake(host),
             SimEvent::Fencers => {
-                self.at(FENCER_INTERVAL, SimEvent::Fencers);
+                self.schedule(FENCER_INTERVAL, SimEvent::Fencers);
                 (0..self.hosts.len()).for_each(|host| self.enforce_run_leases(host));
             }
             SimEvent::PeriodicCheck => {
-                self.at(Duration::from_secs(1), SimEvent::PeriodicCheck);
+                self.schedule(Duration::from_secs(1), SimEvent::PeriodicCheck);
                 self.count_rare_states();
                 return if self.plan.watermark.is_some() {
                     // A node that was offline past the GC watermark may undo its deletions.
                     Ok(())
                 } else {
-                    invariants::now_and_then(&self.hosts, &self.ledger)
+                    invariants::periodic(&self.hosts, &self.ledger)
                 };
             }
             SimEvent::User => return self.user(),
             SimEvent::Fault => return self.fault(),
-            SimEvent::Clock => self.set_a_clock(),
-            SimEvent::Join(host) => return self.ask_to_join(host),
+            SimEvent::Clock => self.set_random_clock(),
+            SimEvent::Join(host) => return self.request_join(host),
             SimEvent::Restart(host) => return self.start_agent(host),
             SimEvent::DockerBack(host) => self.docker_back(host),
             SimEvent::FastDisk(host) => self.hosts[host].disk.slow = false,
             SimEvent::Heal(cut) => {
-                if self.network.mend(cut) {
+                if self.network.heal(cut) {
                     self.line(format!("partition {cut} is healed"));
                 }
             }
@@ -375,13 +375,13 @@ impl World {
                 let answer = (self.webhook)(review.change);
                 let asked = self.hosts[host].incarnation == incarnation;
                 if let Some(result) = answer.filter(|_| asked) {
-                    return self.give(host, Input::Reviewed { id: review.id, result });
+                    return self.deliver(host, Input::Reviewed { id: review.id, result });
                 }
             }
             SimEvent::Measured(host, MetricsRequest { questions, rivals, .. }) => {
                 let answer = Ok(vec![(String::new(), Quantity::units(self.load))]);
                 let answers = questions.into_iter().map(|question| (question, answer.clone())).collect();
-                return self.give(host, Input::Measured(CollectedMetrics { answers, rivals, ..CollectedMetrics::default() }));
+                return self.deliver(host, Input::Measured(CollectedMetrics { answers, rivals, ..CollectedMetrics::default() }));
             }
             SimEvent::EndLoss => (self.network.loss, self.network.twice) = (0, 0),
         }
@@ -389,7 +389,7 @@ impl World {
     }
 
     /// Schedules an event after `delay`.
-    pub fn at(&mut self, delay: Duration, due: SimEvent) {
+    pub fn schedule(&mut self, delay: Duration, due: SimEvent) {
         self.sequence += 1;
         self.due.insert((self.now + delay, self.sequence), due);
     }
@@ -398,7 +398,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the name of the violated invariant and the details.
-    pub fn give(&mut self, index: usize, input: Input) -> Result<(), String> {
+    pub fn deliver(&mut self, index: usize, input: Input) -> Result<(), String> {
         let host = &mut self.hosts[index];
         let now = host.clock(self.now);
         let Some(node) = &mut host.node else { return Ok(()) };
@@ -412,13 +412,13 @@ impl World {
         let effects = node.handle(now, input);
         self.execute(index, effects)?;
         if self.hosts[index].node.as_ref().is_some_and(Node::has_work) {
-            return self.give(index, Input::Continue);
+            return self.deliver(index, Input::Continue);
         }
         Ok(())
     }
 
     /// Records a host's current snapshot, if recording is enabled.
-    pub fn note_shown(&mut self, index: usize) {
+    pub fn record_published(&mut self, index: usize) {
         let host = &self.hosts[index];
         if let Some(shown) = &mut self.shown {
             shown.push((index, host.incarnation, host.view.clone()));
@@ -431,12 +431,12 @@ impl World {
             self.trace.count("stalls");
             self.line(format!("n{} is stalled for {time:?}", index + 1));
             self.hosts[index].stalled = Some(Vec::new());
-            self.at(time, SimEvent::Wake(index));
+            self.schedule(time, SimEvent::Wake(index));
         }
     }
 
     /// Returns whether a host runs a pod that must never run twice.
-    pub fn runs_what_holds(&self, index: usize) -> bool {
+    pub fn runs_leased_pod(&self, index: usize) -> bool {
         self.hosts[index].docker.running().any(|pod| self.ledger.slots.contains_key(&pod))
     }
 
@@ -444,7 +444,7 @@ impl World {
     pub fn wake(&mut self, index: usize) -> Result<(), String> {
         let meanwhile = self.hosts[index].stalled.take().into_iter().flatten();
         for input in meanwhile.collect::<Vec<_>>() {
-            self.give(index, input)?;
+            self.deliver(index, input)?;
         }
         Ok(())
     }
@@ -480,7 +480,7 @@ impl World {
         host.node = Some(node);
         host.docker.restart_agent(now);
         let incarnation = host.incarnation;
-        self.note_shown(index);
+        self.record_published(index);
         self.note_start(index);
         self.line(format!("n{} starts, incarnation {incarnation}", index + 1));
         self.execute(index, effects)

@@ -47,7 +47,7 @@ impl World {
         host.disk.busy_until = host.disk.busy_until.max(done);
         host.disk.pending.push_back((id, records));
         let incarnation = host.incarnation;
-        self.at(done - self.now, SimEvent::Disk(index, incarnation, id));
+        self.schedule(done - self.now, SimEvent::Disk(index, incarnation, id));
     }
 
     fn disk_delay(&mut self, index: usize, urgent: bool) -> Duration {
@@ -65,7 +65,7 @@ impl World {
         if let (false, Some((id, _))) = (full, self.hosts[index].disk.pending.back()) {
             self.disk_done(index, self.hosts[index].incarnation, *id)?;
         }
-        self.give(index, Input::Disk { error: full.then(|| "it is full".to_owned()) })
+        self.deliver(index, Input::Disk { error: full.then(|| "it is full".to_owned()) })
     }
 
     pub fn disk_done(&mut self, index: usize, incarnation: u64, id: PersistId) -> Result<(), String> {
@@ -80,7 +80,7 @@ impl World {
                 host.disk.durable.extend(records.into_iter().filter(|r| !self.plan.loses(r)));
             }
         }
-        self.give(index, Input::Persisted(id))
+        self.deliver(index, Input::Persisted(id))
     }
 
     pub fn save(
@@ -97,7 +97,7 @@ impl World {
         host.disk.saving_until = done;
         host.disk.saving.push_back((id, ballot, registers));
         let incarnation = host.incarnation;
-        self.at(done - self.now, SimEvent::Saved(index, incarnation, id));
+        self.schedule(done - self.now, SimEvent::Saved(index, incarnation, id));
     }
 
     pub fn saved(&mut self, index: usize, incarnation: u64, id: SaveId) -> Result<(), String> {
@@ -108,8 +108,8 @@ impl World {
         while host.disk.saving.front().is_some_and(|(saving, _, _)| *saving <= id) {
             let Some((_, ballot, registers)) = host.disk.saving.pop_front() else { break };
             let ballot = ballot.filter(|_| self.plan.bug != Some(Bug::ForgottenBallots));
-            host.disk.keep(ballot, registers);
+            host.disk.store(ballot, registers);
         }
-        self.give(index, Input::Saved(id))
+        self.deliver(index, Input::Saved(id))
     }
 }

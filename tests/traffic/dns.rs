@@ -81,7 +81,7 @@ fn dig_is_answered_over_udp_and_tcp_by_host_and_pods() {
         let _host_tcp = std::net::TcpListener::bind("0.0.0.0:53").expect("the port is free");
         let pod = Pod::new(5);
         let traffic = Traffic::start().await;
-        traffic.show(Routes { names: cluster().into(), ..Routes::default() });
+        traffic.set_routes(Routes { names: cluster().into(), ..Routes::default() });
         serve(&traffic, vec![outside().await]).await;
         let check = || {
             for transport in ["+notcp", "+tcp"] {
@@ -110,7 +110,7 @@ fn dig_is_answered_over_udp_and_tcp_by_host_and_pods() {
 fn long_answers_are_cut_over_udp_and_whole_over_tcp() {
     machine(|| async {
         let traffic = Traffic::start().await;
-        traffic.show(Routes { names: cluster().into(), ..Routes::default() });
+        traffic.set_routes(Routes { names: cluster().into(), ..Routes::default() });
         serve(&traffic, vec![outside().await]).await;
         blocking(|| {
             for name in ["crowd.shop.svc.cluster.local", "many.example.com"] {
@@ -138,7 +138,7 @@ fn a_pod_finds_services_by_their_short_names() {
         let endpoints = vec![Endpoint { address: SocketAddrV4::new(server.address, 8080), node: None }];
         let backends = Backends { service: "shop/web:80".into(), endpoints, ..Backends::default() };
         let listeners = BTreeMap::from([(tcp(vip(1, 80)), Arc::new(backends))]);
-        traffic.show(Routes { listeners: listeners.into(), names: cluster().into(), ..Routes::default() });
+        traffic.set_routes(Routes { listeners: listeners.into(), names: cluster().into(), ..Routes::default() });
         serve(&traffic, vec![outside().await]).await;
         client.resolv_conf(RESOLV_CONF);
         for name in ["web", "web.shop", "web.shop.svc", "web.shop.svc.cluster.local", "web.shop.svc.cluster.local."] {
@@ -162,9 +162,9 @@ fn names_change_with_the_routes() {
     machine(|| async {
         let traffic = Traffic::start().await;
         serve(&traffic, vec![]).await;
-        traffic.show(Routes { names: cluster().into(), ..Routes::default() });
+        traffic.set_routes(Routes { names: cluster().into(), ..Routes::default() });
         blocking(|| assert_eq!(short("web.shop.svc.cluster.local"), "10.96.7.1"));
-        traffic.show(Routes::default());
+        traffic.set_routes(Routes::default());
         blocking(|| assert!(dig("web.shop.svc.cluster.local").contains("NXDOMAIN")));
     });
 }

@@ -54,7 +54,7 @@ fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
                 client.within(move || TcpStream::connect_timeout(&to.into(), Duration::from_millis(500)).is_ok());
             assert_eq!(reached, allowed, "{peers} {ports:?} {is_known}");
             run(&format!("nft {} table inet test", flushes.next().expect("it has no end")));
-            firewall.doubt().await;
+            firewall.recheck().await;
         }
     });
 }

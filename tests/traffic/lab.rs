@@ -182,7 +182,7 @@ pub fn greet(mut stream: TcpStream, name: &str) {
 }
 
 /// Sends the server's name, then echoes.
-pub fn parrot(mut stream: TcpStream, name: &str) {
+pub fn greet_and_echo(mut stream: TcpStream, name: &str) {
     let _ = stream.write_all(name.as_bytes());
     let mut buffer = [0; 4_096];
     while let Ok(length @ 1..) = stream.read(&mut buffer) {
@@ -197,7 +197,7 @@ pub fn mirror(mut stream: TcpStream, _: &str) {
 }
 
 /// Sends 20 MB to a [`mirror`], half-closes, and asserts that everything comes back.
-pub fn there_and_back(address: SocketAddrV4) {
+pub fn assert_round_trip(address: SocketAddrV4) {
     let mut stream = TcpStream::connect(address).expect("a connection");
     let sent: Vec<u8> = (0..20_000_000_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let (mut writer, copy) = (stream.try_clone().expect("clone succeeds"), sent.clone());
@@ -212,7 +212,7 @@ pub fn there_and_back(address: SocketAddrV4) {
 }
 
 /// Connects and reads until end of stream.
-pub fn hear(address: SocketAddrV4) -> std::io::Result<String> {
+pub fn fetch(address: SocketAddrV4) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(address), TEST_TIMEOUT)?;
     stream.set_read_timeout(Some(TEST_TIMEOUT))?;
     let mut text = String::new();
@@ -230,11 +230,11 @@ pub fn call(address: SocketAddrV4) -> std::io::Result<(TcpStream, String)> {
 }
 
 /// Sends a datagram and waits for the reply.
-pub fn ask(address: SocketAddrV4, text: &str) -> std::io::Result<String> {
-    ask_within(TEST_TIMEOUT, address, text)
+pub fn udp_request(address: SocketAddrV4, text: &str) -> std::io::Result<String> {
+    udp_request_within(TEST_TIMEOUT, address, text)
 }
 
-fn ask_within(timeout: Duration, address: SocketAddrV4, text: &str) -> std::io::Result<String> {
+fn udp_request_within(timeout: Duration, address: SocketAddrV4, text: &str) -> std::io::Result<String> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.set_read_timeout(Some(timeout))?;
     socket.connect(address)?;
@@ -251,7 +251,7 @@ fn ask_within(timeout: Duration, address: SocketAddrV4, text: &str) -> std::io::
 /// Returns whether datagrams are refused. A just-closed port may swallow one, because a child process that another test
 /// is starting briefly holds a copy of the socket.
 pub fn is_refused(address: SocketAddrV4) -> bool {
-    let answer = ask_within(Duration::from_millis(100), address, "?");
+    let answer = udp_request_within(Duration::from_millis(100), address, "?");
     answer.is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused)
 }
 
@@ -393,10 +393,10 @@ impl Traffic {
         let backends =
             |endpoints| Arc::new(Backends { service: "shop/web:http".into(), endpoints, ..Backends::default() });
         let listeners = listeners.into_iter().map(|(listen, endpoints)| (listen, backends(endpoints))).collect();
-        self.show(Routes { listeners, ..Routes::default() });
+        self.set_routes(Routes { listeners, ..Routes::default() });
     }
 
-    pub fn show(&self, routes: Routes) {
+    pub fn set_routes(&self, routes: Routes) {
         self.routes.send_replace(Arc::new(routes));
     }
 }

@@ -12,8 +12,8 @@ use skein_net::proxy::Config;
 use skein_routing::Routes;
 
 use crate::lab::{
-    TEST_TIMEOUT, Mesh, Pod, Traffic, ask, call, endpoint, eventually, far, greet, hear, machine, mirror, parrot, tcp,
-    there_and_back, udp, vip,
+    TEST_TIMEOUT, Mesh, Pod, Traffic, udp_request, call, endpoint, eventually, far, greet, fetch, machine, mirror, greet_and_echo, tcp,
+    assert_round_trip, udp, vip,
 };
 
 const NO_DELAY: Duration = Duration::ZERO;
@@ -34,7 +34,7 @@ fn a_service_reaches_pods_of_other_nodes() {
         let traffic = traffic(&[("n2", NO_DELAY), ("n3", NO_DELAY)]).await;
         traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(6, 8080), "n2"), endpoint(far(7, 8080), "n3")])]);
         open(vip(1, 80));
-        let names: Vec<_> = client.within(|| (0..40).map(|_| hear(vip(1, 80)).expect("an answer")).collect());
+        let names: Vec<_> = client.within(|| (0..40).map(|_| fetch(vip(1, 80)).expect("an answer")).collect());
         for pod in [&a, &b] {
             assert!(names.contains(&pod.address.to_string()), "{names:?}");
         }
@@ -56,8 +56,8 @@ fn pods_of_this_node_and_addresses_outside_of_the_pod_range_are_dialled_directly
             (tcp(vip(2, 80)), vec![endpoint(on_host, "n2")]),
         ]);
         open(vip(2, 80));
-        assert_eq!(blocking(|| hear(vip(1, 80))).expect("an answer"), "10.240.0.5");
-        assert_eq!(blocking(|| hear(vip(2, 80))).expect("an answer"), "host");
+        assert_eq!(blocking(|| fetch(vip(1, 80))).expect("an answer"), "10.240.0.5");
+        assert_eq!(blocking(|| fetch(vip(2, 80))).expect("an answer"), "host");
         assert_eq!(calls.load(Ordering::SeqCst), 0, "the mesh was not asked");
     });
 }
@@ -79,11 +79,11 @@ fn a_node_that_is_silent_gets_a_rival_and_one_that_is_gone_is_passed_over_at_onc
         for (last, limit_ms) in [(1, 1_500), (2, 240), (3, 240)] {
             for _ in 0..20 {
                 let start = Instant::now();
-                assert_eq!(blocking(|| hear(vip(last, 80))).expect("the client notices nothing"), "10.240.0.5");
+                assert_eq!(blocking(|| fetch(vip(last, 80))).expect("the client notices nothing"), "10.240.0.5");
                 assert!(start.elapsed() < Duration::from_millis(limit_ms), "{last}: {:?}", start.elapsed());
             }
         }
-        let error = blocking(|| hear(vip(4, 80))).expect_err("nobody answers");
+        let error = blocking(|| fetch(vip(4, 80))).expect_err("nobody answers");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     });
 }
@@ -92,7 +92,7 @@ fn a_node_that_is_silent_gets_a_rival_and_one_that_is_gone_is_passed_over_at_onc
 fn what_the_client_says_is_held_until_a_pod_has_answered() {
     machine(|| async {
         let a = Pod::new(5);
-        let _server = a.serve(8080, parrot);
+        let _server = a.serve(8080, greet_and_echo);
         let traffic = traffic(&[("slow", Duration::from_millis(400))]).await;
         traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(5, 8080), "slow")])]);
         open(vip(1, 80));
@@ -172,7 +172,7 @@ static LAST: std::sync::Mutex<Option<String>> = std::sync::Mutex::new(None);
 fn a_stream_that_is_cut_is_no_end() {
     machine(|| async {
         let a = Pod::new(5);
-        let _server = a.serve(8080, parrot);
+        let _server = a.serve(8080, greet_and_echo);
         let mesh = Mesh::of(&[("n2", NO_DELAY)]);
         let cut = mesh.cut.clone();
         let traffic = Traffic::on(Config { drain: Duration::from_millis(10), ..Config::default() }, mesh).await;
@@ -194,7 +194,7 @@ fn much_data_arrives_whole_while_both_sides_send() {
         let traffic = traffic(&[("n2", NO_DELAY)]).await;
         traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(5, 8080), "n2")])]);
         open(vip(1, 80));
-        blocking(|| there_and_back(vip(1, 80)));
+        blocking(|| assert_round_trip(vip(1, 80)));
     });
 }
 
@@ -213,10 +213,10 @@ fn datagrams_cross_too_and_find_another_node_when_one_is_gone() {
             (udp(vip(2, 53)), vec![endpoint(far(4, 5353), "gone"), there.clone()]),
             (udp(vip(3, 53)), vec![endpoint(far(4, 5353), "slow"), there]),
         ]);
-        eventually("the port is open", || ask(vip(3, 53), "?").is_ok());
+        eventually("the port is open", || udp_request(vip(3, 53), "?").is_ok());
         for n in 0..60 {
             let text = format!("question {n}");
-            let answer = blocking(|| ask(vip(n % 3 + 1, 53), &text)).expect("no datagram is lost");
+            let answer = blocking(|| udp_request(vip(n % 3 + 1, 53), &text)).expect("no datagram is lost");
             assert_eq!(answer, format!("10.240.0.5 {text}"));
         }
         blocking(|| {
@@ -242,7 +242,7 @@ fn datagrams_cross_too_and_find_another_node_when_one_is_gone() {
 fn pods_of_other_nodes_are_reached_by_their_addresses() {
     machine(|| async {
         let (client, a) = (Pod::new(5), Pod::new(6));
-        let _server = a.serve(8080, parrot);
+        let _server = a.serve(8080, greet_and_echo);
         a.echo(8080);
         let traffic = traffic(&[("n2", NO_DELAY)]).await;
         let range = |text: &str| text.parse().expect("a range");
@@ -251,7 +251,7 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
             (range("10.241.0.0/24"), "n2".to_owned()),
             (range("10.241.1.0/24"), "n3".to_owned()),
         ]);
-        traffic.show(Routes { pod_ranges, ..Routes::default() });
+        traffic.set_routes(Routes { pod_ranges, ..Routes::default() });
         let check = || {
             let (mut stream, name) = call(far(6, 8080)).expect("the pod answers");
             assert_eq!(name, "10.240.0.6");
@@ -262,11 +262,11 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
             assert_eq!(answer, "hello");
             // A closed port, a disconnected node and an unassigned address: each is accepted and then reset.
             for nobody in [[10, 241, 0, 6], [10, 241, 1, 6], [10, 242, 0, 6]] {
-                let error = hear(SocketAddrV4::new(nobody.into(), 8081)).expect_err("nobody is there");
+                let error = fetch(SocketAddrV4::new(nobody.into(), 8081)).expect_err("nobody is there");
                 assert_eq!(error.kind(), ErrorKind::ConnectionReset);
             }
             // UDP only works through Services.
-            let error = ask(far(6, 8080), "?").expect_err("they are refused");
+            let error = udp_request(far(6, 8080), "?").expect_err("they are refused");
             assert!(error.raw_os_error().is_some_and(|e| e == nix::libc::EHOSTUNREACH), "{error}");
         };
         eventually("the routes are known", || call(far(6, 8080)).is_ok());

@@ -15,8 +15,8 @@ use skein_routing::machine::Machine;
 use skein_routing::routes::{Backends, Endpoint, Listen};
 
 use crate::lab::{
-    GATEWAY, TEST_TIMEOUT, Pod, Server, Traffic, assert_refused, call, eventually, greet, hear, machine, mirror,
-    namespace_config, parrot, run, tcp, there_and_back, try_run, vip,
+    GATEWAY, TEST_TIMEOUT, Pod, Server, Traffic, assert_refused, call, eventually, greet, fetch, machine, mirror,
+    namespace_config, greet_and_echo, run, tcp, assert_round_trip, try_run, vip,
 };
 
 fn at(pod: &Pod) -> SocketAddrV4 {
@@ -24,7 +24,7 @@ fn at(pod: &Pod) -> SocketAddrV4 {
 }
 
 fn open(address: SocketAddrV4) {
-    eventually("the port is open", || hear(address).is_ok());
+    eventually("the port is open", || fetch(address).is_ok());
 }
 
 #[test]
@@ -38,16 +38,16 @@ fn a_virtual_address_answers_host_and_pods_beside_what_the_host_listens_on() {
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
         open(vip(1, 80));
 
-        assert_eq!(blocking(|| hear(vip(1, 80))).expect("the host is answered"), "10.240.0.5");
-        assert_eq!(b.within(|| hear(vip(1, 80))).expect("a pod is answered"), "10.240.0.5");
-        assert_eq!(a.within(|| hear(vip(1, 80))).expect("a pod reaches itself"), "10.240.0.5");
+        assert_eq!(blocking(|| fetch(vip(1, 80))).expect("the host is answered"), "10.240.0.5");
+        assert_eq!(b.within(|| fetch(vip(1, 80))).expect("a pod is answered"), "10.240.0.5");
+        assert_eq!(a.within(|| fetch(vip(1, 80))).expect("a pod reaches itself"), "10.240.0.5");
         for unused in [vip(1, 22), vip(1, 81), vip(2, 80), vip(2, 22)] {
-            blocking(|| assert_refused(|| hear(unused)));
-            b.within(move || assert_refused(|| hear(unused)));
+            blocking(|| assert_refused(|| fetch(unused)));
+            b.within(move || assert_refused(|| fetch(unused)));
         }
         assert_eq!((on_80.count(), on_22.count()), (0, 0), "the host's own servers saw nothing of it");
         let own = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 80);
-        assert_eq!(blocking(|| hear(own)).expect("the host's own server answers"), "host");
+        assert_eq!(blocking(|| fetch(own)).expect("the host's own server answers"), "host");
     });
 }
 
@@ -61,11 +61,11 @@ fn a_node_port_answers_on_every_address_of_the_host() {
         let local = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 30080);
         open(local);
         let bridge = SocketAddrV4::new(GATEWAY, 30080);
-        assert_eq!(blocking(|| hear(bridge)).expect("the host is answered"), "10.240.0.5");
-        assert_eq!(b.within(move || hear(bridge)).expect("a pod is answered"), "10.240.0.5");
+        assert_eq!(blocking(|| fetch(bridge)).expect("the host is answered"), "10.240.0.5");
+        assert_eq!(b.within(move || fetch(bridge)).expect("a pod is answered"), "10.240.0.5");
         traffic.route(&[]);
-        eventually("the port is closed", || hear(local).is_err());
-        blocking(|| assert_refused(|| hear(bridge)));
+        eventually("the port is closed", || fetch(local).is_err());
+        blocking(|| assert_refused(|| fetch(bridge)));
     });
 }
 
@@ -82,9 +82,9 @@ fn a_port_that_is_taken_is_opened_when_it_is_free_and_holds_up_no_other() {
         let local = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
         open(local(30081));
         open(vip(1, 80));
-        assert_eq!(blocking(|| hear(local(30080))).expect("somebody answers"), "host");
+        assert_eq!(blocking(|| fetch(local(30080))).expect("somebody answers"), "host");
         drop(taken);
-        eventually("the port is ours", || hear(local(30080)).is_ok_and(|name| name == "10.240.0.5"));
+        eventually("the port is ours", || fetch(local(30080)).is_ok_and(|name| name == "10.240.0.5"));
     });
 }
 
@@ -103,7 +103,7 @@ fn the_agents_ports_are_not_taken_though_they_are_free() {
         traffic.route(&[tcp(vip(1, 6443)), node(6443), outer(bridge), outer(last)].map(|listen| (listen, endpoints)));
         open(last);
         open(vip(1, 6443));
-        blocking(|| [local, bridge].into_iter().for_each(|address| assert_refused(|| hear(address))));
+        blocking(|| [local, bridge].into_iter().for_each(|address| assert_refused(|| fetch(address))));
     });
 }
 
@@ -123,10 +123,10 @@ fn a_host_port_is_opened_only_at_an_address_of_the_host() {
 
         let traffic = Traffic::start().await;
         let closed = || traffic.applied.borrow().1.closed.iter().map(|(listen, _)| *listen).collect::<Vec<_>>();
-        traffic.show(routes.clone());
+        traffic.set_routes(routes.clone());
         eventually("only the foreign address is refused", || closed() == [foreign]);
         routes.listeners.clear();
-        traffic.show(routes);
+        traffic.set_routes(routes);
         eventually("the pod does not inherit the Service's port", || closed() == [foreign, balancer]);
     });
 }
@@ -144,13 +144,13 @@ fn one_host_port_leads_to_another_pod_on_each_address() {
             )
         });
         let traffic = Traffic::start().await;
-        traffic.show(Routes {
+        traffic.set_routes(Routes {
             machine: Arc::new(Machine { ports: ports.collect(), ..Machine::default() }),
             ..Routes::default()
         });
         for (host, pod) in &pods {
             let address = SocketAddrV4::new(*host, 54_323);
-            eventually("its own pod answers", || hear(address).is_ok_and(|name| name == pod.address.to_string()));
+            eventually("its own pod answers", || fetch(address).is_ok_and(|name| name == pod.address.to_string()));
         }
     });
 }
@@ -166,7 +166,7 @@ fn six_hundred_connections_spread_over_three() {
         let counts = pods[0].within(|| {
             let mut counts = BTreeMap::<String, u32>::new();
             for _ in 0..600 {
-                *counts.entry(hear(vip(1, 80)).expect("an answer")).or_default() += 1;
+                *counts.entry(fetch(vip(1, 80)).expect("an answer")).or_default() += 1;
             }
             counts
         });
@@ -178,7 +178,7 @@ fn six_hundred_connections_spread_over_three() {
 fn without_a_ready_endpoint_connections_are_refused_at_once() {
     machine(|| async {
         let a = Pod::new(5);
-        let server = a.serve(8080, parrot);
+        let server = a.serve(8080, greet_and_echo);
         let traffic = Traffic::start().await;
         let listen = tcp(vip(1, 80));
         traffic.route(&[(listen, &[at(&a)])]);
@@ -228,7 +228,7 @@ fn a_failed_dial_is_repeated_elsewhere_before_the_client_notices() {
                 drop(second.take());
             }
             let start = Instant::now();
-            let name = blocking(|| hear(vip(1, 80))).expect("the client notices nothing");
+            let name = blocking(|| fetch(vip(1, 80))).expect("the client notices nothing");
             assert!(name == "10.240.0.5" || (name == "10.240.0.6" && n < 20), "{name}");
             // Allow for two unresponsive endpoints in a row and a busy machine.
             assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
@@ -245,9 +245,9 @@ fn when_no_endpoint_answers_the_connection_is_reset() {
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
         open(vip(1, 80));
         drop(server);
-        eventually("it is reset", || hear(vip(1, 80)).is_err_and(|e| e.kind() == ErrorKind::ConnectionReset));
+        eventually("it is reset", || fetch(vip(1, 80)).is_err_and(|e| e.kind() == ErrorKind::ConnectionReset));
         let _again = a.serve(8080, greet);
-        eventually("it is back", || hear(vip(1, 80)).is_ok());
+        eventually("it is back", || fetch(vip(1, 80)).is_ok());
     });
 }
 
@@ -298,7 +298,7 @@ fn much_data_arrives_whole_while_both_sides_send() {
         let traffic = Traffic::start().await;
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
         eventually("the port is open", || TcpStream::connect(vip(1, 80)).is_ok());
-        blocking(|| there_and_back(vip(1, 80)));
+        blocking(|| assert_round_trip(vip(1, 80)));
     });
 }
 
@@ -306,7 +306,7 @@ fn much_data_arrives_whole_while_both_sides_send() {
 fn beyond_the_limit_clients_wait_for_their_turn() {
     machine(|| async {
         let a = Pod::new(5);
-        let _server = a.serve(8080, parrot);
+        let _server = a.serve(8080, greet_and_echo);
         let traffic = Traffic::with(Config { connections: 2, ..Config::default() }).await;
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
         eventually("the port is open", || call(vip(1, 80)).is_ok());
@@ -328,7 +328,7 @@ fn beyond_the_limit_clients_wait_for_their_turn() {
 fn one_client_leaves_room_for_others() {
     machine(|| async {
         let [a, b] = [Pod::new(5), Pod::new(6)];
-        let _server = a.serve(8080, parrot);
+        let _server = a.serve(8080, greet_and_echo);
         let traffic = Traffic::with(Config { connections: 8, ..Config::default() }).await;
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
         eventually("the port is open", || call(vip(1, 80)).is_ok());
@@ -352,10 +352,10 @@ fn a_client_keeps_its_endpoint_where_the_service_asks_for_it() {
         let backends =
             Backends { service: "shop/web:80".into(), endpoints, affinity_seconds: Some(600), ..Backends::default() };
         let listeners = BTreeMap::from([(tcp(vip(1, 80)), Arc::new(backends))]);
-        traffic.show(Routes { listeners: listeners.into(), ..Routes::default() });
+        traffic.set_routes(Routes { listeners: listeners.into(), ..Routes::default() });
         open(vip(1, 80));
         for pod in &pods {
-            let names: Vec<_> = pod.within(|| (0..10).map(|_| hear(vip(1, 80)).expect("an answer")).collect());
+            let names: Vec<_> = pod.within(|| (0..10).map(|_| fetch(vip(1, 80)).expect("an answer")).collect());
             assert!(names.iter().all(|name| *name == names[0]), "{names:?}");
         }
     });
@@ -365,7 +365,7 @@ fn a_client_keeps_its_endpoint_where_the_service_asks_for_it() {
 fn open_connections_may_finish_when_the_proxy_stops_but_not_for_ever() {
     machine(|| async {
         let a = Pod::new(5);
-        let _server = a.serve(8080, parrot);
+        let _server = a.serve(8080, greet_and_echo);
         let drain = Duration::from_millis(700);
         let traffic = Traffic::with(Config { drain, ..Config::default() }).await;
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);

@@ -9,14 +9,14 @@ use skein_base::transport::Protocol;
 use skein_net::proxy::Config;
 use skein_routing::routes::Listen;
 
-use crate::lab::{GATEWAY, TEST_TIMEOUT, Pod, Traffic, ask, assert_refused, eventually, is_refused, machine, udp, vip};
+use crate::lab::{GATEWAY, TEST_TIMEOUT, Pod, Traffic, udp_request, assert_refused, eventually, is_refused, machine, udp, vip};
 
 fn at(pod: &Pod) -> SocketAddrV4 {
     SocketAddrV4::new(pod.address, 5353)
 }
 
 fn open(address: SocketAddrV4) {
-    eventually("the port is open", || ask(address, "?").is_ok());
+    eventually("the port is open", || udp_request(address, "?").is_ok());
 }
 
 #[test]
@@ -29,15 +29,15 @@ fn a_virtual_address_answers_host_and_pods_beside_what_the_host_listens_on() {
         let node = Listen::Node { protocol: Protocol::Udp, port: 30053 };
         traffic.route(&[(udp(vip(1, 53)), &[at(&a)]), (node, &[at(&a)])]);
         open(vip(1, 53));
-        assert_eq!(blocking(|| ask(vip(1, 53), "host")).expect("the host is answered"), "10.240.0.5 host");
-        assert_eq!(b.within(|| ask(vip(1, 53), "pod")).expect("a pod is answered"), "10.240.0.5 pod");
-        assert_eq!(a.within(|| ask(vip(1, 53), "self")).expect("a pod reaches itself"), "10.240.0.5 self");
+        assert_eq!(blocking(|| udp_request(vip(1, 53), "host")).expect("the host is answered"), "10.240.0.5 host");
+        assert_eq!(b.within(|| udp_request(vip(1, 53), "pod")).expect("a pod is answered"), "10.240.0.5 pod");
+        assert_eq!(a.within(|| udp_request(vip(1, 53), "self")).expect("a pod reaches itself"), "10.240.0.5 self");
         for address in [GATEWAY, Ipv4Addr::LOCALHOST] {
             let node = SocketAddrV4::new(address, 30053);
-            assert_eq!(blocking(|| ask(node, "node")).expect("the node port answers"), "10.240.0.5 node");
+            assert_eq!(blocking(|| udp_request(node, "node")).expect("the node port answers"), "10.240.0.5 node");
         }
-        blocking(|| assert_refused(|| ask(vip(1, 54), "?")));
-        b.within(|| assert_refused(|| ask(vip(2, 53), "?")));
+        blocking(|| assert_refused(|| udp_request(vip(1, 54), "?")));
+        b.within(|| assert_refused(|| udp_request(vip(2, 53), "?")));
         host.set_nonblocking(true).expect("socket option is set");
         assert!(host.recv(&mut [0; 9]).is_err(), "the host's own socket saw nothing of it");
     });
@@ -72,7 +72,7 @@ fn a_client_stays_with_its_endpoint_until_that_goes() {
             traffic.route(&[(listen, &[])]);
             // A datagram that arrives while the port is closing is silently lost.
             eventually("the port is closed", || is_refused(vip(1, 53)));
-            assert_refused(|| ask(vip(1, 53), "?"));
+            assert_refused(|| udp_request(vip(1, 53), "?"));
         });
     });
 }
@@ -147,9 +147,9 @@ fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
             answer
         };
         let before = blocking(seen_as);
-        flooder.within(|| (0..50).for_each(|_| drop(ask(vip(1, 53), "?").expect("an answer"))));
+        flooder.within(|| (0..50).for_each(|_| drop(udp_request(vip(1, 53), "?").expect("an answer"))));
         assert_eq!(blocking(seen_as), before);
-        blocking(|| ask(vip(2, 53), "?")).expect("the other Service has room");
+        blocking(|| udp_request(vip(2, 53), "?")).expect("the other Service has room");
     });
 }
 

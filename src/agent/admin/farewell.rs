@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use skein_auth::trust::TrustState;
 use skein_base::ids::NodeId;
 use skein_io::Call;
-use skein_io::safe_fs::unless_gone;
+use skein_io::safe_fs::ignore_not_found;
 use skein_net::mesh::{Directory, Mesh};
 use skein_node::Input;
 use skein_node::message::Message;
@@ -39,7 +39,7 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Asks disconnected members, round-robin, whether this node has been removed. They never connect to a removed node on
 /// their own.
-pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
+pub(crate) async fn poll(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
     for attempt in 0_usize.. {
         sleep(QUERY_INTERVAL).await;
         let members = Arc::clone(&directory.borrow());
@@ -48,7 +48,7 @@ pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, 
         let Ok((_, stream)) = mesh.call_address(&peer.addresses, Some(from), Call::Join, QUERY_INTERVAL).await else {
             continue;
         };
-        if let Ok(Ok(records)) = timeout(QUERY_INTERVAL, welcome::removal(stream)).await
+        if let Ok(Ok(records)) = timeout(QUERY_INTERVAL, welcome::read_removal(stream)).await
             && !records.is_empty()
         {
             node.send(Input::Received { from, messages: vec![Message::Members(records)] }).await.ok();
@@ -59,7 +59,7 @@ pub(crate) async fn ask(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, 
 /// Returns the removal message if node `me` has been removed.
 pub(crate) fn message(trust_state: &TrustState, me: &NodeId) -> Option<String> {
     let (member, removal) = trust_state.members.removal(me)?;
-    let by = trust_state.members.ever(&removal.by).map_or("its leader", |leader| &leader.name);
+    let by = trust_state.members.current_or_removed(&removal.by).map_or("its leader", |leader| &leader.name);
     Some(format!(
         "node {} was removed from its cluster at {} by {by}: to rejoin, run `agent join` with a new token",
         member.name, removal.at
@@ -77,8 +77,8 @@ pub(crate) fn wipe(dir: &Path, message: &str) -> anyhow::Result<()> {
         replace_file(&dir.join(FILE), message.as_bytes())?;
         std::fs::File::open(dir.join(FILE))?.sync_all()?;
         std::fs::File::open(dir)?.sync_all()?;
-        unless_gone(std::fs::remove_dir_all(dir.join("log")))?;
-        unless_gone(std::fs::remove_file(access::volatile_path(dir)))?;
+        ignore_not_found(std::fs::remove_dir_all(dir.join("log")))?;
+        ignore_not_found(std::fs::remove_file(access::volatile_path(dir)))?;
         for entry in std::fs::read_dir(dir)? {
             let entry = entry?;
             if CLUSTER_FILE_PREFIXES.iter().any(|name| entry.file_name().as_encoded_bytes().starts_with(name.as_bytes()))

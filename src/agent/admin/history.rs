@@ -104,7 +104,7 @@ pub fn read(dir: &Path, key: &Key) -> anyhow::Result<History> {
     let members = Members::of(genesis::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
     let edits = edits(dir, key)?;
     let node = |edit: &Edit| {
-        let name = edit.credit.node.clone().or_else(|| Some(members.ever(&edit.node)?.name.clone()));
+        let name = edit.credit.node.clone().or_else(|| Some(members.current_or_removed(&edit.node)?.name.clone()));
         name.unwrap_or_else(|| hex::encode(&edit.node.0[..4]))
     };
     let change = |edit: &Edit| Change {
@@ -123,7 +123,7 @@ pub fn read(dir: &Path, key: &Key) -> anyhow::Result<History> {
 ///
 /// # Errors
 /// As [`read`]. Also fails if the change cannot be reverted.
-pub fn undone(dir: &Path, key: &Key, shown: &Value, change: &str, force: bool) -> anyhow::Result<Value> {
+pub fn revert(dir: &Path, key: &Key, shown: &Value, change: &str, force: bool) -> anyhow::Result<Value> {
     Ok(store::undo(key, schema::list_map_keys, shown, &edits(dir, key)?, change, force)?)
 }
 
@@ -151,7 +151,7 @@ fn edits(dir: &Path, key: &Key) -> anyhow::Result<Vec<Edit>> {
     let log = DirFiles::open(dir.join("log")).and_then(|files| read_concurrently(&files));
     let log = log.with_context(|| format!("failed to read the write-ahead log in {}", dir.display()))?;
     let uid = |raw: &Vec<u8>| Record::read(raw.as_slice()).ok().and_then(|record| record.body.uid());
-    let named: BTreeSet<Uid> = log.records.iter().filter_map(|raw| born(raw, key)).collect();
+    let named: BTreeSet<Uid> = log.records.iter().filter_map(|raw| created_uid(raw, key)).collect();
     let records: Vec<_> = log.records.into_iter().filter(|raw| uid(raw).is_some_and(|u| named.contains(&u))).collect();
     let keys = if *key.kind == kinds::SECRET { super::backup::keys(dir)?.1 } else { store::SecretKeys::default() };
     let mut store = Store::open_with(reader()?, keys, false, records, clock::now()).0;
@@ -179,7 +179,7 @@ fn reader() -> anyhow::Result<store::Config> {
     })
 }
 
-fn born(raw: &[u8], key: &Key) -> Option<Uid> {
+fn created_uid(raw: &[u8], key: &Key) -> Option<Uid> {
     match Record::read(raw).ok()?.body {
         Body::Change { uid, birth: Some(birth), .. } | Body::Epoch { uid, birth, .. } if birth.key == *key => Some(uid),
         _ => None,

@@ -29,8 +29,8 @@ pub fn create(
     name: Option<&str>,
 ) -> anyhow::Result<String> {
     let (identity, places) = (identity(dir)?, AddressBook::read(dir));
-    no_worker(&identity)?;
-    let Some(places) = places else { bail!(none(dir)) };
+    ensure_not_worker(&identity)?;
+    let Some(places) = places else { bail!(no_agent_message(dir)) };
     let (members, mut addresses) = (members(dir)?, places.all());
     // A token holds only a few addresses, so put workers, which cannot admit nodes, last.
     addresses.sort_by_key(|address| places.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
@@ -50,7 +50,7 @@ pub fn create(
         role,
         from: from.filter(|from| from.prefix_len() > 0).map(|from| from.trunc()),
     };
-    if !Feature::JoinProofs.is_in(level(dir)?) {
+    if !Feature::JoinProofs.is_enabled(level(dir)?) {
         let needed = Feature::JoinProofs.level();
         anyhow::ensure!(name.is_none(), "--name needs feature level {needed}: upgrade all members first");
         return Ok(token.text(&key));
@@ -79,14 +79,14 @@ pub fn members(dir: &Path) -> anyhow::Result<Members> {
 ///
 /// # Errors
 /// Fails if the node is a worker or has been removed.
-pub fn trusted(dir: &Path) -> anyhow::Result<()> {
+pub fn ensure_trusted(dir: &Path) -> anyhow::Result<()> {
     if let Some(message) = super::farewell::read(dir) {
         bail!(message);
     }
-    identity(dir).map_or(Ok(()), |identity| no_worker(&identity))
+    identity(dir).map_or(Ok(()), |identity| ensure_not_worker(&identity))
 }
 
-pub(crate) fn no_worker(identity: &Identity) -> anyhow::Result<()> {
+pub(crate) fn ensure_not_worker(identity: &Identity) -> anyhow::Result<()> {
     let is_worker = genesis::role_of(identity) == Role::Worker;
     anyhow::ensure!(
         !is_worker,
@@ -126,17 +126,17 @@ fn registers(dir: &Path) -> anyhow::Result<Registers> {
 pub(crate) fn identity(dir: &Path) -> anyhow::Result<Identity> {
     // Opening the files would create the directory.
     if !dir.exists() {
-        bail!(none(dir));
+        bail!(no_agent_message(dir));
     }
     if let Some(message) = super::farewell::read(dir) {
         bail!(message);
     }
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     let identity = sealed::read(&files, IDENTITY).with_context(|| dir.display().to_string())?;
-    identity.with_context(|| none(dir))
+    identity.with_context(|| no_agent_message(dir))
 }
 
-fn none(dir: &Path) -> String {
+fn no_agent_message(dir: &Path) -> String {
     format!(
         "no agent has started with the data directory {}: start it first (agent up), or pass its directory with \
          --data",

@@ -87,7 +87,7 @@ fn socket(dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Fails if the agent is not running or refuses the command.
-pub fn ask(dir: &Path, command: &AdminCommand) -> anyhow::Result<String> {
+pub fn request(dir: &Path, command: &AdminCommand) -> anyhow::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(runtime.block_on(send(dir, command))?.0)
 }
@@ -127,17 +127,17 @@ impl AdminServer {
         };
         let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
         let serve = async |accepted: io::Result<(UnixStream, _)>| match accepted {
-            Ok((stream, _)) => drop(self.attend(stream).await),
+            Ok((stream, _)) => drop(self.serve_connection(stream).await),
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         };
         commands.for_each_concurrent(4, serve).await;
     }
 
-    async fn attend(&self, mut stream: UnixStream) -> io::Result<()> {
+    async fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
         let (command, trust_state) = (wire::read(&mut stream).await?, self.handle.trust_state());
-        let succession = || self.keyholder.succession().map_err(|error| error.to_string());
+        let succession = || self.keyholder.prepare_rotation().map_err(|error| error.to_string());
         let answer = match command {
-            AdminCommand::Upgrade(member) => return self.lead_to(&member, stream).await,
+            AdminCommand::Upgrade(member) => return self.forward_upgrade(&member, stream).await,
             AdminCommand::AwaitFence { node, volume } => {
                 let unconfirmed = || format!("node {node} has not confirmed that its pod is fenced");
                 self.feed.await_fence(&node, &volume).await.then(String::new).ok_or_else(unconfirmed)
@@ -150,23 +150,23 @@ impl AdminServer {
                 Ok(own.map(|own| skein_node::granted_report(&self.handle.snapshot(), &own.id)).unwrap_or_default())
             }
             AdminCommand::Pace(None) => Ok(format!("the cluster's pace is {}", if trust_state.slow { "slow" } else { "quick" })),
-            AdminCommand::Pace(Some(slow)) => self.give(&|| Ok(Order::Pace { slow })).await,
+            AdminCommand::Pace(Some(slow)) => self.submit(&|| Ok(Order::Pace { slow })).await,
             AdminCommand::Remove { node: Some(node), lost: true } if node == self.node => {
                 Err(format!("node {node} is this machine: to remove it as lost, run the command on another node"))
             }
             AdminCommand::Remove { node, lost } => {
                 let node = node.as_ref().unwrap_or(&self.node);
-                self.give(&|| Ok(Order::Remove { node: node.clone(), lost: lost.then(succession).transpose()? })).await
+                self.submit(&|| Ok(Order::Remove { node: node.clone(), lost: lost.then(succession).transpose()? })).await
             }
-            AdminCommand::Revoke(serial) => self.give(&|| Ok(Order::Revoke(serial.clone()))).await,
-            AdminCommand::RevokeUser(user) => self.give(&|| Ok(Order::RevokeUser(user.clone()))).await,
-            AdminCommand::RotateCa(overlap) => self.give(&|| Ok(Order::RotateCa { succession: succession()?, overlap })).await,
-            AdminCommand::RotateSecretKey => self.give(&|| Ok(Order::RotateKey)).await,
+            AdminCommand::Revoke(serial) => self.submit(&|| Ok(Order::Revoke(serial.clone()))).await,
+            AdminCommand::RevokeUser(user) => self.submit(&|| Ok(Order::RevokeUser(user.clone()))).await,
+            AdminCommand::RotateCa(overlap) => self.submit(&|| Ok(Order::RotateCa { succession: succession()?, overlap })).await,
+            AdminCommand::RotateSecretKey => self.submit(&|| Ok(Order::RotateKey)).await,
         };
         wire::write(&mut stream, &answer).await
     }
 
-    async fn lead_to(&self, member: &str, mut stream: UnixStream) -> io::Result<()> {
+    async fn forward_upgrade(&self, member: &str, mut stream: UnixStream) -> io::Result<()> {
         let far = if member == self.node { Ok(None) } else { self.calls.call(member, Call::Upgrade).await.map(Some) };
         wire::write(&mut stream, &far.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
         match far? {
@@ -181,7 +181,7 @@ impl AdminServer {
 
     /// Submits an order until it succeeds or is declined permanently. Each attempt rebuilds it, because the CA may have
     /// changed.
-    async fn give(&self, make: &(dyn Fn() -> Result<Order, String> + Sync)) -> Result<String, String> {
+    async fn submit(&self, make: &(dyn Fn() -> Result<Order, String> + Sync)) -> Result<String, String> {
         let end = Instant::now() + if self.handle.trust_state().slow { 5 * RETRY_TIMEOUT } else { RETRY_TIMEOUT };
         loop {
             let order = make()?;
@@ -208,10 +208,10 @@ fn list(trust_state: &TrustState, now: Wall) -> String {
     let made = trust_state.authorities().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
     for entry in trust_state.credentials.0.values() {
         let CredentialEntry::Seen { credential, used, .. } = entry else { continue };
-        let from = credential.node.and_then(|node| trust_state.members.ever(&node)).map_or("-", |member| &member.name);
+        let from = credential.node.and_then(|node| trust_state.members.current_or_removed(&node)).map_or("-", |member| &member.name);
         let former = made.filter(|made| credential.issued < *made);
         let overlap = || trust_state.authorities().and_then(|all| all.former.first()).map_or(Wall(0), |(_, until)| *until);
-        let until = match trust_state.until(credential).map(|until| former.map_or(until, |_| until.min(overlap()))) {
+        let until = match trust_state.valid_until(credential).map(|until| former.map_or(until, |_| until.min(overlap()))) {
             Some(until) if now <= until => until.to_string(),
             Some(_) => "ended".into(),
             None => "revoked".into(),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
 
-use skein_io::safe_fs::unless_gone;
+use skein_io::safe_fs::ignore_not_found;
 use skein_net::firewall::{Firewall, firewalld};
 use skein_runtime::docker;
 
@@ -29,7 +29,7 @@ const DATA_PATH_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 ///
 /// # Errors
 /// Fails if it does.
-pub fn is_alone(config: &Config) -> anyhow::Result<()> {
+pub fn ensure_no_peers(config: &Config) -> anyhow::Result<()> {
     let has_others = AddressBook::read(&config.data).is_some_and(|places| !places.others.is_empty());
     ensure!(
         !has_others,
@@ -50,23 +50,23 @@ pub async fn clean_up(mut config: Config, anyway: bool) -> anyhow::Result<()> {
         let dir = DataDir::open(&config.data)?;
         if is_member {
             genesis::adopt(&dir.files()?, &mut config)?;
-            of_a_member(&config, &dir, anyway).await?;
+            clean_up_member(&config, &dir, anyway).await?;
         } else {
             // The pods stopped when the node left, but their images remain.
-            docker::clear_up(&config.docker, &config.data).await.map_err(|why| anyhow!(why))?;
+            docker::remove_leftovers(&config.docker, &config.data).await.map_err(|why| anyhow!(why))?;
             farewell::wipe(&config.data, REMOVAL_MESSAGE)?;
-            data_path_has_ended().await;
+            wait_for_data_path_exit().await;
         }
         for name in DIRS {
-            unless_gone(std::fs::remove_dir_all(config.data.join(name)))
+            ignore_not_found(std::fs::remove_dir_all(config.data.join(name)))
                 .with_context(|| format!("failed to delete {name}"))?;
         }
         for name in FILES {
-            unless_gone(std::fs::remove_file(config.data.join(name)))?;
+            ignore_not_found(std::fs::remove_file(config.data.join(name)))?;
         }
     }
-    firewalld::forget().await;
-    warden::forget(&config.data);
+    firewalld::untrust().await;
+    warden::clean_up(&config.data);
     let plugins = ["plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
     for dir in plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &settings::SOCKET_DIR.into()])
     {
@@ -76,7 +76,7 @@ pub async fn clean_up(mut config: Config, anyway: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn of_a_member(config: &Config, dir: &DataDir, anyway: bool) -> anyhow::Result<()> {
+async fn clean_up_member(config: &Config, dir: &DataDir, anyway: bool) -> anyhow::Result<()> {
     let genesis = genesis::load(&mut dir.files()?, config, clock::now().wall)?;
     let pods = settings::docker_config(config, &genesis);
     docker::remove_all(&pods, anyway || genesis.identity.witness)
@@ -84,19 +84,19 @@ async fn of_a_member(config: &Config, dir: &DataDir, anyway: bool) -> anyhow::Re
         .map_err(|why| anyhow!("{why}; pass --force to continue without Docker"))?;
     let setup = settings::data_path(config, &genesis)?;
     farewell::wipe(&config.data, REMOVAL_MESSAGE)?;
-    data_path_has_ended().await;
+    wait_for_data_path_exit().await;
     // A killed data path leaves these links behind.
     for link in [&setup.firewall.link, &setup.firewall.tunnel] {
-        skein_io::iptables::shut_out(link).await.ok();
+        skein_io::iptables::revoke_forwarding(link).await.ok();
     }
     Firewall::new(setup.firewall).remove().await;
-    routes::keep_in_main(config, &genesis, false).await;
+    routes::set_main_table_rules(config, &genesis, false).await;
     Ok(())
 }
 
 /// Waits for the data path to exit. Its tunnel device disappears with the process, and it leaves its cgroup shortly
 /// after.
-async fn data_path_has_ended() {
+async fn wait_for_data_path_exit() {
     let is_tunnel = |link: nix::ifaddrs::InterfaceAddress| link.interface_name.starts_with("skt");
     let (end, mut is_there) = (Instant::now() + DATA_PATH_EXIT_TIMEOUT, true);
     while is_there && Instant::now() < end {

@@ -177,7 +177,7 @@ fn is_name_for(name: &str, requested: &str) -> bool {
 /// # Errors
 /// Fails if the data directory is damaged or cannot be read or written.
 pub fn load(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<BootState, BootstrapError> {
-    load_traced(files, config, wall, &|_| None)
+    load_with_recovery(files, config, wall, &|_| None)
 }
 
 /// Like [`load`], but can recover a cluster's first node that has lost its ballot and registers. `traces` returns the
@@ -185,7 +185,7 @@ pub fn load(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<BootSt
 ///
 /// # Errors
 /// See [`load`].
-pub fn load_traced(
+pub fn load_with_recovery(
     files: &mut dyn Files,
     config: &Config,
     wall: Wall,
@@ -195,7 +195,7 @@ pub fn load_traced(
     let fresh = known.is_none();
     let mut identity = match known {
         Some(identity) => identity,
-        None => found(files, config, wall)?,
+        None => create_cluster(files, config, wall)?,
     };
     let key = key_of(&identity.key)?;
     if protect_keys(&mut identity, &key, config.key_in)? {
@@ -206,10 +206,10 @@ pub fn load_traced(
     }
     let mut registry = known_registry(files)?;
     if registry.is_none() && identity.chain.len() == 1 && !matches!(read_vote(files), Ok(Some(_))) {
-        registry = traces(id_of(&key)).map(|traces| alone(&identity, id_of(&key), &traces));
+        registry = traces(id_of(&key)).map(|traces| sole_voter_registry(&identity, id_of(&key), &traces));
     }
     let vote = next_vote(files, registry.as_ref(), id_of(&key), wall)?;
-    let owed = !keep_vote(files, &vote)?;
+    let owed = !save_vote(files, &vote)?;
     Ok(BootState {
         cluster: cluster_of(&identity)?,
         settings: ClusterSettings { pods: identity.pods.unwrap_or(config.pods), services: identity.service_range },
@@ -244,19 +244,19 @@ pub struct SoleAuthor {
 }
 
 /// Rebuilds the registers of a cluster's first node. No other node has written to its WAL, so it is the only voter.
-fn alone(identity: &Identity, me: NodeId, traces: &SoleAuthor) -> Registry {
+fn sole_voter_registry(identity: &Identity, me: NodeId, traces: &SoleAuthor) -> Registry {
     tracing::warn!("ballot and registers are lost; no other node has written to the log, so this node is the only voter");
     let voters = Voters { term: traces.term, version: 1, members: [me].into(), ..Voters::default() };
     Registry { voters, registers: own_records(identity) }
 }
 
-fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity, BootstrapError> {
+fn create_cluster(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity, BootstrapError> {
     let key = SigningKey::from_bytes(&rand::random());
     let authority = Ca::new(KeyPair::generate()?, "skein", wall)?;
     let mut identity = Identity {
         key: hex::encode(key.to_bytes()),
         name: config.node_name.clone(),
-        cluster: ClusterId::founded_by(id_of(&key)).to_string(),
+        cluster: ClusterId::created_by(id_of(&key)).to_string(),
         tag: 1,
         pod_range: config.pod_range(0).expect("the pod range fits at least one node"),
         service_range: config.services,
@@ -270,7 +270,7 @@ fn found(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity,
     };
     protect_keys(&mut identity, &key, config.key_in)?;
     // An existing vote is left over from an interrupted attempt to create a cluster.
-    files::remove_if_there(files, VOTE).map_err(BootstrapError::Draft)?;
+    files::remove_if_exists(files, VOTE).map_err(BootstrapError::Draft)?;
     sealed::write(files, IDENTITY, &identity)?;
     Ok(identity)
 }
@@ -318,7 +318,7 @@ fn first_member(
 ///
 /// # Errors
 /// See [`load`].
-pub fn found_after(files: &mut dyn Files, config: &Config, term: Term, wall: Wall) -> Result<BootState, BootstrapError> {
+pub fn create_cluster_after(files: &mut dyn Files, config: &Config, term: Term, wall: Wall) -> Result<BootState, BootstrapError> {
     let mut genesis = load(files, config, wall)?;
     if let Some(ballot) = &mut genesis.vote.ballot {
         ballot.term = ballot.term.max(term);
@@ -350,7 +350,7 @@ pub struct Joined {
 /// # Errors
 /// Returns [`BootstrapError::NoMembership`] if the admission is for another machine or has no signature chain to the
 /// cluster's first node.
-pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, BootstrapError> {
+pub fn save_membership(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, BootstrapError> {
     let Joined { key, key_in, admission, authority, authority_key, witness, seeds } = joined;
     if let Some(key) = &authority_key {
         Ca::of_pem(&authority, key)?;
@@ -378,7 +378,7 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
     sealed::write(files, VOTE, &Vote { ballot: Some(Ballot::default()), ..Vote::default() })?;
     // Writing the identity is the commit point: the directory now belongs to a member.
     sealed::write(files, IDENTITY, &identity)?;
-    files::remove_if_there(files, JOINING).map_err(BootstrapError::Draft)?;
+    files::remove_if_exists(files, JOINING).map_err(BootstrapError::Draft)?;
     Ok(member)
 }
 
@@ -387,7 +387,7 @@ pub fn settle(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Resu
 ///
 /// # Errors
 /// Fails if the key cannot be read or stored.
-pub fn draft(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Result<SigningKey, BootstrapError> {
+pub fn joining_key(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Result<SigningKey, BootstrapError> {
     let key = match sealed::read::<Joining>(files, JOINING) {
         Ok(Some(draft)) if draft.cluster == cluster.to_string() => key_of(&draft.key)?,
         // A key from a damaged file or from an attempt to join another cluster is unknown to this cluster.
@@ -448,7 +448,7 @@ fn own_records(identity: &Identity) -> Registers {
 ///
 /// # Errors
 /// Fails if the registers or the identity cannot be read or written.
-pub fn endow(files: &mut dyn Files, genesis: &BootState, key_envelope: &KeyEnvelope) -> Result<(), BootstrapError> {
+pub fn install_keys(files: &mut dyn Files, genesis: &BootState, key_envelope: &KeyEnvelope) -> Result<(), BootstrapError> {
     let identity = Identity { key_envelope: serde_json::to_string(key_envelope).ok(), ..genesis.identity.clone() };
     let registry = Registry { registers: own_records(&identity), ..known_registry(files)?.unwrap_or_default() };
     sealed::write(files, REGISTERS, &registry)?;
@@ -485,7 +485,7 @@ fn next_vote(files: &dyn Files, registry: Option<&Registry>, me: NodeId, wall: W
 
 /// Makes the vote durable. Returns `false` if the disk is full or read-only: the agent then runs from memory, and sends
 /// nothing that depends on the vote until it is written.
-fn keep_vote(files: &mut dyn Files, vote: &Vote) -> Result<bool, BootstrapError> {
+fn save_vote(files: &mut dyn Files, vote: &Vote) -> Result<bool, BootstrapError> {
     use std::io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match sealed::write(files, VOTE, vote) {
         Ok(()) => Ok(true),
@@ -555,7 +555,7 @@ pub fn cluster_of(identity: &Identity) -> Result<ClusterId, BootstrapError> {
 ///
 /// # Errors
 /// Returns a message that names the conflicting flag.
-pub fn agree(config: &Config, settings: &ClusterSettings) -> Result<(), String> {
+pub fn check_ranges(config: &Config, settings: &ClusterSettings) -> Result<(), String> {
     let check = |what: &str, given: Option<Ipv4Net>, theirs: Ipv4Net| match given {
         Some(given) if given != theirs => {
             Err(format!("the cluster's {what} range is {theirs}, not {given}: leave --{what} out when joining"))

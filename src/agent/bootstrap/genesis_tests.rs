@@ -28,7 +28,7 @@ fn members(genesis: &BootState) -> Members {
 /// Joins a new machine to the cluster of `first` and returns its files.
 fn join(first: &BootState, name: &str) -> MemoryFiles {
     let mut files = MemoryFiles::default();
-    let key = draft(&mut files, first.cluster, KeyPlace::File).unwrap();
+    let key = joining_key(&mut files, first.cluster, KeyPlace::File).unwrap();
     let token = Token {
         cluster: first.cluster,
         issuer: first.node_id(),
@@ -47,7 +47,7 @@ fn join(first: &BootState, name: &str) -> MemoryFiles {
     let seeds = vec!["192.0.2.1:7443".parse().unwrap()];
     let joined =
         Joined { key, key_in: KeyPlace::File, admission, authority, authority_key: None, witness: false, seeds };
-    assert_eq!(settle(&mut files, first.cluster, joined).unwrap().tag, 2);
+    assert_eq!(save_membership(&mut files, first.cluster, joined).unwrap().tag, 2);
     files
 }
 
@@ -123,14 +123,14 @@ fn a_folder_of_the_release_before_becomes_a_cluster_of_one_member() {
     let authority = Ca::new(KeyPair::generate().unwrap(), "skein", WALL).unwrap();
     let key = SigningKey::from_bytes(&[7; 32]);
     let identity = serde_json::json!({
-        "key": hex::encode(key.to_bytes()), "name": "n1", "cluster": ClusterId::founded_by(id_of(&key)).to_string(),
+        "key": hex::encode(key.to_bytes()), "name": "n1", "cluster": ClusterId::created_by(id_of(&key)).to_string(),
         "tag": 1, "pod_range": "10.240.0.0/24", "service_range": "10.96.0.0/16",
         "authority_key": authority.key_pem(), "authority": authority.pem(),
     });
     sealed::write(&mut files, IDENTITY, &identity).unwrap();
     sealed::write(&mut files, VOTE, &serde_json::json!({"term": 41, "incarnation": 41})).unwrap();
     adopt(&files, &mut config("n1")).unwrap();
-    assert_eq!(cluster_in(&files).unwrap(), Some(ClusterId::founded_by(id_of(&key))));
+    assert_eq!(cluster_in(&files).unwrap(), Some(ClusterId::created_by(id_of(&key))));
     let first = start(&mut files, "n1");
     let ballot = first.vote.ballot.clone().unwrap();
     assert_eq!(ballot.term, Term(41));
@@ -233,10 +233,10 @@ fn a_joiner_is_a_member_without_a_vote_and_stays_one() {
 fn an_attempt_that_failed_is_taken_up_with_the_same_key() {
     let (here, there) = (ClusterId([1; 32]), ClusterId([2; 32]));
     let mut files = MemoryFiles::default();
-    let key = draft(&mut files, here, KeyPlace::File).unwrap();
+    let key = joining_key(&mut files, here, KeyPlace::File).unwrap();
     files.crash(0);
-    assert_eq!(draft(&mut files, here, KeyPlace::File).unwrap().to_bytes(), key.to_bytes());
-    assert_ne!(draft(&mut files, there, KeyPlace::File).unwrap().to_bytes(), key.to_bytes());
+    assert_eq!(joining_key(&mut files, here, KeyPlace::File).unwrap().to_bytes(), key.to_bytes());
+    assert_ne!(joining_key(&mut files, there, KeyPlace::File).unwrap().to_bytes(), key.to_bytes());
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn an_admission_of_another_machine_is_not_kept() {
     let record = first.registers.values().next().unwrap().value.clone();
     let admission = Admission { member: record.clone(), members: vec![record], settings: first.settings.clone() };
     let mut files = MemoryFiles::default();
-    let key = draft(&mut files, first.cluster, KeyPlace::File).unwrap();
+    let key = joining_key(&mut files, first.cluster, KeyPlace::File).unwrap();
     let authority = first.identity.authority.clone();
     let joined = Joined {
         key,
@@ -256,16 +256,16 @@ fn an_admission_of_another_machine_is_not_kept() {
         witness: false,
         seeds: Vec::new(),
     };
-    assert!(matches!(settle(&mut files, first.cluster, joined), Err(BootstrapError::NoMembership)));
+    assert!(matches!(save_membership(&mut files, first.cluster, joined), Err(BootstrapError::NoMembership)));
     assert!(files.read(IDENTITY).is_err());
 }
 
 #[test]
 fn ranges_that_are_given_must_be_the_clusters() {
     let settings = ClusterSettings { pods: "10.0.0.0/12".parse().unwrap(), services: "10.96.0.0/16".parse().unwrap() };
-    assert_eq!(agree(&config("n1"), &settings), Ok(()));
+    assert_eq!(check_ranges(&config("n1"), &settings), Ok(()));
     let other = Settings { pods: Some("10.240.0.0/12".parse().unwrap()), ..Settings::default() };
-    let why = agree(&other.complete("n1").unwrap(), &settings).unwrap_err();
+    let why = check_ranges(&other.complete("n1").unwrap(), &settings).unwrap_err();
     assert!(why.contains("10.0.0.0/12") && why.contains("10.240.0.0/12"), "{why}");
 }
 
@@ -298,7 +298,7 @@ fn a_founder_that_has_lost_all_but_its_log_goes_on_if_it_is_alone_there() {
     start(&mut files, "n1");
     lose(&mut files);
     let traces = |_| Some(SoleAuthor { term: Term(77) });
-    let second = load_traced(&mut files, &config("n1"), WALL, &traces).unwrap();
+    let second = load_with_recovery(&mut files, &config("n1"), WALL, &traces).unwrap();
     let ballot = second.vote.ballot.clone().unwrap();
     assert!(ballot.term > Term(77) && ballot.voters.only(&second.node_id()));
     assert_eq!(members(&second).iter().count(), 1);

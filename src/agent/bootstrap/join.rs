@@ -61,9 +61,9 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
         bail!("the join token is for node {assigned}, not {given}: leave --node-name out");
     }
     checks::role(config, token.role)?;
-    address::way_to(&token.addresses).await;
+    address::wait_for_route(&token.addresses).await;
     let key_in = config.key_in.unwrap_or(KeyPlace::File);
-    let key = genesis::draft(&mut files, token.cluster, key_in)?;
+    let key = genesis::joining_key(&mut files, token.cluster, key_in)?;
     let name = invitation.name.as_ref().unwrap_or(&config.node_name);
     let applicant = JoinClient { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };
     let stop = CancellationToken::new();
@@ -73,11 +73,11 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
     let (events, _nobody_calls) = mpsc::channel(1);
     let mesh_config = mesh::Config { key: key.clone(), listen, discover: false };
     let mesh = Mesh::start(mesh_config, Directory::new(), events, stop).await?;
-    let Admitted { admission, authority, authority_key, addresses } = ask_around(&mesh, &applicant, config).await?;
+    let Admitted { admission, authority, authority_key, addresses } = try_members(&mesh, &applicant, config).await?;
     let mut seeds = token.addresses.clone();
     seeds.extend(addresses.into_iter().filter(|a| !token.addresses.contains(a)));
     let joined = Joined { key, key_in, admission, authority, authority_key, witness: ticket.witness, seeds };
-    let member = genesis::settle(&mut files, token.cluster, joined)?;
+    let member = genesis::save_membership(&mut files, token.cluster, joined)?;
     tracing::info!(cluster = short(token.cluster), node = member.name, "joined");
     if member.name != *name {
         tracing::warn!("the cluster already has a node {name}; this one is named {}", member.name);
@@ -104,10 +104,10 @@ fn short(cluster: ClusterId) -> String {
 }
 
 /// Tries each member in turn until one admits this machine or the cluster refuses it.
-async fn ask_around(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) -> anyhow::Result<Admitted> {
+async fn try_members(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) -> anyhow::Result<Admitted> {
     let routes = routes::all().await;
     let check_settings = |settings: &ClusterSettings| {
-        genesis::agree(config, settings)?;
+        genesis::check_ranges(config, settings)?;
         let theirs = Config { pods: settings.pods, services: settings.services, ..config.clone() };
         checks::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
     };
@@ -118,7 +118,7 @@ async fn ask_around(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) ->
     }
     loop {
         for address in addresses {
-            match apply_at(mesh, applicant, *address, check_settings).await {
+            match try_member(mesh, applicant, *address, check_settings).await {
                 Ok(admitted) => return Ok(admitted),
                 Err(JoinError::Permanent(reason)) => return Err(anyhow!(reason)),
                 Err(JoinError::Transient(reason)) => {
@@ -136,7 +136,7 @@ async fn ask_around(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) ->
     }
 }
 
-async fn apply_at(
+async fn try_member(
     mesh: &Mesh,
     applicant: &JoinClient<'_>,
     address: SocketAddrV4,

@@ -132,23 +132,23 @@ impl JoinServer {
         };
         wire::write(&mut stream, &hello).await?;
         let application: Application = timeout(APPLICATION_TIMEOUT, wire::read(&mut stream)).await??;
-        let answer = self.judge(from, application, addresses).await;
+        let answer = self.decide(from, application, addresses).await;
         wire::write(&mut stream, &answer).await
     }
 
-    async fn judge(
+    async fn decide(
         &self,
         (id, address): (NodeId, Option<Ipv4Addr>),
         application: Application,
         addresses: Vec<SocketAddrV4>,
     ) -> JoinResponse {
         if application.protocol != PROTOCOL {
-            return JoinResponse::Refused(Declined::for_good(other_version(PROTOCOL, application.protocol)));
+            return JoinResponse::Refused(Declined::permanent(other_version(PROTOCOL, application.protocol)));
         }
         let Application { token, name, level, .. } = application;
         let request = JoinRequest { token, id, name, level, address };
         let (verdict_in, verdict) = oneshot::channel();
-        let stopping = || JoinResponse::Refused(Declined::for_now("the agent is shutting down: try again"));
+        let stopping = || JoinResponse::Refused(Declined::transient("the agent is shutting down: try again"));
         if self.joins.send((request, verdict_in)).await.is_err() {
             return stopping();
         }
@@ -210,7 +210,7 @@ impl JoinClient<'_> {
         if !self.invitation.accepts(&member) {
             return Err(JoinError::Transient("it is not one of the members that the token names".into()));
         }
-        hello.time.into_iter().for_each(clock::hear);
+        hello.time.into_iter().for_each(clock::on_peer_time);
         check_settings(&hello.settings).map_err(JoinError::Permanent)?;
         let (token, name) = (self.invitation.present(&self.id, &member), self.name.to_owned());
         let level = features::LEVEL;
@@ -227,7 +227,7 @@ impl JoinClient<'_> {
 ///
 /// # Errors
 /// Returns any I/O error on the stream.
-pub async fn removal(mut stream: Stream) -> io::Result<Vec<SignedMember>> {
+pub async fn read_removal(mut stream: Stream) -> io::Result<Vec<SignedMember>> {
     let hello: Hello = wire::read(&mut stream).await?;
     Ok(hello.removal.iter().filter_map(|text| hex::decode(text).ok()).collect())
 }

@@ -20,7 +20,7 @@ fn id(n: u8) -> NodeId {
 /// Returns the first member of the cluster created with key `n`.
 fn founder(n: u8) -> Member {
     Member {
-        cluster: ClusterId::founded_by(id(n)),
+        cluster: ClusterId::created_by(id(n)),
         id: id(n),
         name: "n1".into(),
         tag: 1,
@@ -37,7 +37,7 @@ fn settings() -> ClusterSettings {
 }
 
 fn token() -> Token {
-    let cluster = ClusterId::founded_by(id(1));
+    let cluster = ClusterId::created_by(id(1));
     Token {
         cluster,
         issuer: id(1),
@@ -111,7 +111,7 @@ async fn a_large_cluster_keeps_its_key() {
 async fn another_cluster_never_sees_the_token() {
     let (result, asked) = apply(2, |_, _| panic!("the node must not be asked"), |_| Ok(())).await;
     let Err(JoinError::Transient(why)) = result else { panic!("the other cluster was trusted") };
-    let ids = [1, 2].map(|n| ClusterId::founded_by(id(n)).to_string()[..16].to_owned());
+    let ids = [1, 2].map(|n| ClusterId::created_by(id(n)).to_string()[..16].to_owned());
     assert!(ids.iter().all(|id| why.contains(id)) && !asked, "{why}");
 }
 
@@ -124,9 +124,9 @@ async fn ranges_that_do_not_fit_end_it_before_the_token_is_shown() {
 
 #[tokio::test]
 async fn refusals_are_told_and_those_that_pass_are_told_apart() {
-    let refused = apply(1, |_, _| Err(Declined::for_good("the token is used")), |_| Ok(())).await.0;
+    let refused = apply(1, |_, _| Err(Declined::permanent("the token is used")), |_| Ok(())).await.0;
     assert_eq!(refused.err(), Some(JoinError::Permanent("the token is used".into())));
-    let passing = apply(1, |_, _| Err(Declined::for_now("no leader: try again")), |_| Ok(())).await.0;
+    let passing = apply(1, |_, _| Err(Declined::transient("no leader: try again")), |_| Ok(())).await.0;
     assert_eq!(passing.err(), Some(JoinError::Transient("no leader: try again".into())));
 }
 

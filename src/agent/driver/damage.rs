@@ -40,7 +40,7 @@ impl DamageReport {
         for torn in &recovered.torn {
             tracing::info!("{torn}: the write was never acknowledged");
         }
-        let named = recovered.damage.iter().map(|piece| format!("{}{}", piece.what, about(&piece.bytes)));
+        let named = recovered.damage.iter().map(|piece| format!("{}{}", piece.what, describe_subject(&piece.bytes)));
         let refused = report.refused.iter().map(|r| format!("record {} is refused: {}", r.index, r.reason));
         let fresh: Vec<String> = named.chain(refused).collect();
         for line in &fresh {
@@ -64,7 +64,7 @@ impl DamageReport {
 
     /// Returns whether the operator has accepted the loss by deleting the file. Checks at most once per
     /// `POLL_INTERVAL`.
-    pub fn is_given_up(&mut self, now: Mono) -> bool {
+    pub fn is_loss_accepted(&mut self, now: Mono) -> bool {
         if self.lines.is_empty() || now.since(self.looked) < POLL_INTERVAL {
             return false;
         }
@@ -96,7 +96,7 @@ impl DamageReport {
 }
 
 /// Returns a message suffix naming the object that a damaged frame was about, if it can still be parsed.
-fn about(bytes: &[u8]) -> String {
+fn describe_subject(bytes: &[u8]) -> String {
     let record = bytes.get(FRAME_HEADER_BYTES..).and_then(|payload| Record::read(payload).ok());
     let Some(record) = record else { return String::new() };
     match (record.body.uid(), &record.body) {
@@ -110,7 +110,7 @@ fn about(bytes: &[u8]) -> String {
 
 /// Scans the WAL of a node that has lost its ballot and registers. Returns `None` if another node has written records
 /// or the WAL is damaged.
-pub fn traces(dir: &DataDir, me: NodeId) -> Option<SoleAuthor> {
+pub fn sole_author_evidence(dir: &DataDir, me: NodeId) -> Option<SoleAuthor> {
     let recovered = read_concurrently(&dir.log_files().ok()?).ok()?;
     let mut term = Term(0);
     for raw in &recovered.records {
@@ -154,9 +154,9 @@ mod tests {
     fn who_removes_the_file_gives_up_what_is_lost() {
         let dir = tempfile::tempdir().unwrap();
         let mut damage = DamageReport::note(dir.path(), &lost("a"), &OpenReport::default(), Wall(0));
-        assert!(!damage.is_given_up(Mono(POLL_INTERVAL)));
+        assert!(!damage.is_loss_accepted(Mono(POLL_INTERVAL)));
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
-        assert!(!damage.is_given_up(Mono(POLL_INTERVAL)), "checks are rate limited");
-        assert!(damage.is_given_up(Mono(POLL_INTERVAL * 2)));
+        assert!(!damage.is_loss_accepted(Mono(POLL_INTERVAL)), "checks are rate limited");
+        assert!(damage.is_loss_accepted(Mono(POLL_INTERVAL * 2)));
     }
 }

@@ -144,7 +144,7 @@ struct Reader {
 
 impl Reader {
     fn read(&mut self, from: NodeId, lane: Lane, frame: &[u8]) -> Option<Input> {
-        match safely(lane, frame) {
+        match decode_catching_panics(lane, frame) {
             Ok(messages) => Some(Input::Received { from, messages }),
             Err(error) => {
                 if self.complained.insert(from) {
@@ -157,7 +157,7 @@ impl Reader {
 }
 
 /// Decodes a frame and catches panics, so that a peer's input cannot crash the agent even through a decoder bug.
-fn safely(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
+fn decode_catching_panics(lane: Lane, frame: &[u8]) -> Result<Vec<Message>, BadFrame> {
     catch_unwind(AssertUnwindSafe(|| decode_on(lane, frame)))
         .unwrap_or_else(|_| Err(BadFrame("the decoder panicked".into())))
 }

@@ -37,7 +37,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = DirFiles::open(directory.path().to_owned()).unwrap();
         assert_eq!(load(&files), None);
-        let envelope = KeyEnvelope::close(&"keys", "digest".into(), &key(1), &id(2)).unwrap();
+        let envelope = KeyEnvelope::encrypt(&"keys", "digest".into(), &key(1), &id(2)).unwrap();
         assert!(matches!(save(directory.path(), &envelope), Input::GrantSaved { is_durable: true }));
         assert_eq!(load(&files), Some(envelope.clone()));
         std::fs::write(directory.path().join(FILE), "damaged\n").unwrap();

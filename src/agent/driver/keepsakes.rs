@@ -18,13 +18,13 @@ impl DisplacedFiles {
     }
 
     /// Writes a file durably, or queues it until the disk is writable.
-    pub fn keep(&mut self, name: String, text: Vec<u8>) {
+    pub fn save(&mut self, name: String, text: Vec<u8>) {
         self.waiting.push((name, text));
-        self.try_again();
+        self.retry();
     }
 
     /// Retries the queued writes.
-    pub fn try_again(&mut self) {
+    pub fn retry(&mut self) {
         let dir = &self.dir;
         self.waiting.retain(|(name, text)| {
             let path = dir.join(name);
@@ -47,10 +47,10 @@ mod tests {
     fn what_the_disk_does_not_take_is_tried_again() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut displaced_files = DisplacedFiles::new(dir.path().join("later"));
-        displaced_files.keep("displaced-1.json".into(), b"{}".to_vec());
+        displaced_files.save("displaced-1.json".into(), b"{}".to_vec());
         assert_eq!(displaced_files.waiting.len(), 1);
         std::fs::create_dir(dir.path().join("later")).expect("a directory");
-        displaced_files.try_again();
+        displaced_files.retry();
         assert_eq!(displaced_files.waiting.len(), 0);
         assert_eq!(std::fs::read(dir.path().join("later/displaced-1.json")).expect("a file"), b"{}");
     }

@@ -147,7 +147,7 @@ impl Driver {
             let asked = if std::mem::take(&mut bulky) { self.inbox.requests.try_recv().ok() } else { None };
             let input = tokio::select! {
                            biased;
-                           Some(letter) = std::future::ready(asked) => callers.admit(letter),
+                           Some(letter) = std::future::ready(asked) => callers.on_request(letter),
                            () = shutdown.cancelled() => break,
                            () = signals.halting.cancelled(), if !halting => {
                                halting = true;
@@ -159,11 +159,11 @@ impl Driver {
                            }
                            Some(report) = self.reports.recv(), if !reported => {
                                reported = true;
-                               let Some(input) = self.heard(report) else { continue };
+                               let Some(input) = self.on_disk_report(report) else { continue };
                                input
                            }
                            Some(input) = self.urgent.recv() => {
-            self.learn_the_time(&input);
+            self.adopt_peer_clock(&input);
             input
             }
                            Some(observation) = self.observations.recv() => Input::Observed(observation),
@@ -185,11 +185,11 @@ impl Driver {
                                input
                            }
                            Some(Ok(input)) = self.reviews.join_next() => input,
-                           Some(join) = self.joins.recv() => callers.admit_member(join),
-                           Some(recovery) = self.inbox.recoveries.recv() => callers.admit_recovery(recovery),
-                           Some(order) = self.inbox.orders.recv() => callers.admit_order(order),
+                           Some(join) = self.joins.recv() => callers.on_join(join),
+                           Some(recovery) = self.inbox.recoveries.recv() => callers.on_recovery(recovery),
+                           Some(order) = self.inbox.orders.recv() => callers.on_order(order),
                            Some(note) = self.inbox.notes.recv() => note,
-                           Some(letter) = self.inbox.requests.recv() => callers.admit(letter),
+                           Some(letter) = self.inbox.requests.recv() => callers.on_request(letter),
                            () = std::future::ready(()), if self.node.has_work() => Input::Continue,
                        };
             let now = clock::now();
@@ -200,7 +200,7 @@ impl Driver {
             } else if took > SLOW_ITERATION_DEBUG {
                 tracing::debug!(milliseconds = took.as_millis(), "a turn of the node was slow");
             }
-            self.node.took(took);
+            self.node.record_iteration(took);
             self.execute(outputs, &mut callers);
             if self.node.has_shut_down() {
                 signals.halted.cancel();
@@ -224,20 +224,20 @@ impl Driver {
         tokio::task::spawn_blocking(move || drop((self.votes, self.writer))).await.ok();
     }
 
-    fn learn_the_time(&self, input: &Input) {
+    fn adopt_peer_clock(&self, input: &Input) {
         if let Input::Received { from, messages } = input
             && clock::is_guessed()
             && self.node.trust_state().members.is_trusted(from)
         {
             for message in messages {
                 if let Message::Clock(time) = message {
-                    clock::hear(*time);
+                    clock::on_peer_time(*time);
                 }
             }
         }
     }
 
-    fn heard(&mut self, report: DiskReport) -> Option<Input> {
+    fn on_disk_report(&mut self, report: DiskReport) -> Option<Input> {
         match report {
             DiskReport::Persisted(id) => return Some(Input::Persisted(id)),
             DiskReport::Saved(id) => return Some(Input::Saved(id)),
@@ -245,21 +245,21 @@ impl Driver {
             DiskReport::Failed(place, message) => {
                 tracing::error!("{message}: going on from memory, and refusing writes");
                 self.disk_errors.insert(place, message);
-                return Some(self.disk());
+                return Some(self.disk_input());
             }
             DiskReport::Recovered(place) => {
                 self.disk_errors.remove(&place);
-                self.displaced_files.try_again();
+                self.displaced_files.retry();
                 if self.disk_errors.is_empty() {
                     tracing::info!("the disk can be written again");
                 }
-                return Some(self.disk());
+                return Some(self.disk_input());
             }
         }
         None
     }
 
-    fn disk(&self) -> Input {
+    fn disk_input(&self) -> Input {
         Input::Disk { error: self.disk_errors.values().next().cloned() }
     }
 
@@ -268,11 +268,11 @@ impl Driver {
         if self.damage.lines().is_empty() {
             return;
         }
-        if self.damage.is_given_up(now.mono) {
+        if self.damage.is_loss_accepted(now.mono) {
             tracing::info!("the file {} is gone: what was lost is given up", damage::FILE);
-            self.node.forget_the_loss(now);
+            self.node.clear_data_loss(now);
         }
-        if self.node.is_whole() {
+        if self.node.is_complete() {
             // Without the damaged pieces, which else would be found again at the next start.
             self.writer.write(WalJob::Compact(self.node.records()));
             self.damage.clear();
@@ -286,7 +286,7 @@ impl Driver {
         for effect in others.into_iter().chain(actions) {
             match effect {
                 Effect::Persist { id, records, urgent } => self.writer.write(WalJob::Append { id, records, urgent }),
-                Effect::Displaced { name, text } => self.displaced_files.keep(name, text),
+                Effect::Displaced { name, text } => self.displaced_files.save(name, text),
                 Effect::Save { id, ballot, registers } => self.votes.save(id, ballot, registers),
                 Effect::Deadlines(deadlines) => self.board.write(&deadlines),
                 Effect::Send { to, lane, messages } => {
@@ -309,7 +309,7 @@ impl Driver {
                 Effect::Done { id, done } => drop(callers.ordering.remove(&id).map(|caller| caller.send(done))),
                 Effect::Route(routes) => drop(self.inbox.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
-                Effect::VolumeAction(volume_action) => self.runtime.see_to(volume_action),
+                Effect::VolumeAction(volume_action) => self.runtime.act_on_host(volume_action),
                 Effect::Peers(peers) => {
                     let peer = |(name, addresses)| Peer { name, addresses };
                     let directory = Arc::new(peers.into_iter().map(|(id, p)| (id, peer(p))).collect::<Directory>());
@@ -323,12 +323,12 @@ impl Driver {
                 }
                 Effect::Measure(survey) => {
                     let api = Arc::clone(&self.api);
-                    self.reviews.spawn(async move { Input::Measured(api.measure(survey).await) });
+                    self.reviews.spawn(async move { Input::Measured(api.collect_metrics(survey).await) });
                 }
                 // One that finds no room is asked for again.
                 Effect::Sign(unsigned) => drop(self.unsigned.try_send(unsigned)),
-                Effect::Admit { id, result } => callers.judge(id, result),
-                Effect::Recovered { id, result } => callers.recovered(id, result),
+                Effect::Admit { id, result } => callers.answer_join(id, result),
+                Effect::Recovered { id, result } => callers.answer_recovery(id, result),
             }
         }
     }
@@ -345,37 +345,37 @@ struct Callers {
 }
 
 impl Callers {
-    fn number(&mut self) -> RequestId {
+    fn next_id(&mut self) -> RequestId {
         let id = self.next;
         self.next = id.next();
         id
     }
 
-    fn admit(&mut self, (request, answer): PendingRequest) -> Input {
-        let id = self.number();
+    fn on_request(&mut self, (request, answer): PendingRequest) -> Input {
+        let id = self.next_id();
         self.waiting.insert(id, answer);
         Input::Request { id, request }
     }
 
-    fn admit_member(&mut self, (request, verdict): (JoinRequest, oneshot::Sender<JoinResult>)) -> Input {
-        let id = self.number();
+    fn on_join(&mut self, (request, verdict): (JoinRequest, oneshot::Sender<JoinResult>)) -> Input {
+        let id = self.next_id();
         self.joining.insert(id, verdict);
         Input::Join { id, request }
     }
 
-    fn admit_recovery(&mut self, (force, answer): RecoveryRequest) -> Input {
-        let id = self.number();
+    fn on_recovery(&mut self, (force, answer): RecoveryRequest) -> Input {
+        let id = self.next_id();
         self.recovering.insert(id, answer);
         Input::Recover { id, force }
     }
 
-    fn admit_order(&mut self, (order, done): (Order, oneshot::Sender<OrderResult>)) -> Input {
-        let id = self.number();
+    fn on_order(&mut self, (order, done): (Order, oneshot::Sender<OrderResult>)) -> Input {
+        let id = self.next_id();
         self.ordering.insert(id, done);
         Input::Order { id, order: Box::new(order) }
     }
 
-    fn recovered(&mut self, id: RequestId, result: Result<String, String>) {
+    fn answer_recovery(&mut self, id: RequestId, result: Result<String, String>) {
         if let Some(caller) = self.recovering.remove(&id) {
             let _ = caller.send(result);
         }
@@ -388,7 +388,7 @@ impl Callers {
         }
     }
 
-    fn judge(&mut self, id: RequestId, result: JoinResult) {
+    fn answer_join(&mut self, id: RequestId, result: JoinResult) {
         if let Some(caller) = self.joining.remove(&id) {
             let _ = caller.send(result);
         }

@@ -31,7 +31,7 @@ const MAX_MISSES: u32 = 3;
 /// `last` if the host still has it.
 pub fn find(given: Option<Ipv4Addr>, members: &[SocketAddrV4], last: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
     let mut ways = [DEFAULT_ROUTE_PROBE].into_iter().chain(members.iter().copied());
-    given.or_else(|| ways.find_map(source)).or_else(|| last.filter(|last| is_here(*last)))
+    given.or_else(|| ways.find_map(source)).or_else(|| last.filter(|last| is_local(*last)))
 }
 
 /// Returns the source address for reaching `to`, unless it is a loopback address.
@@ -50,7 +50,7 @@ fn route(to: SocketAddrV4) -> Option<Ipv4Addr> {
     }
 }
 
-fn is_here(address: Ipv4Addr) -> bool {
+fn is_local(address: Ipv4Addr) -> bool {
     !address.is_loopback() && UdpSocket::bind((address, 0)).is_ok()
 }
 
@@ -66,14 +66,14 @@ pub fn of_node(address: Ipv4Addr, pods: Ipv4Net) -> Ipv4Addr {
 }
 
 /// Waits until there is a route to at least one of `members`.
-pub async fn way_to(members: &[SocketAddrV4]) {
+pub async fn wait_for_route(members: &[SocketAddrV4]) {
     let Some(first) = members.first() else { return };
     let what = format!("the network: this host has no route to the cluster's members ({})", first.ip());
     waiting::until(&what, || members.iter().any(|member| route(*member).is_some())).await;
 }
 
 /// Logs a warning that the host has no usable address.
-pub fn complain(port: u16) {
+pub fn warn_no_address(port: u16) {
     tracing::warn!(
         "this host has no route to the outside, so other nodes cannot reach it; pods still run, and the API is \
          served at https://{NO_ADDRESS}:{port}. An address is picked up as soon as one appears; on a network without a \
@@ -103,7 +103,7 @@ pub async fn follow(
         let now = found.unwrap_or(if lacking < MAX_MISSES { last } else { NO_ADDRESS });
         if now != last {
             if now == NO_ADDRESS {
-                complain(port);
+                warn_no_address(port);
             }
             address.send_replace(now);
         }
@@ -118,7 +118,7 @@ mod tests {
     fn a_given_address_counts_and_a_lost_one_does_not() {
         let [given, lost] = ["192.0.2.7", "192.0.2.8"].map(|text| text.parse::<Ipv4Addr>().unwrap());
         assert_eq!(find(Some(given), &[], Some(lost)), Some(given));
-        assert!(!is_here(lost) && !is_here(NO_ADDRESS), "loopback does not count as a host address");
+        assert!(!is_local(lost) && !is_local(NO_ADDRESS), "loopback does not count as a host address");
         assert_ne!(find(None, &["127.0.0.1:7443".parse().unwrap()], Some(lost)), Some(lost));
     }
 

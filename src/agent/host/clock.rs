@@ -40,7 +40,7 @@ pub fn is_set() -> bool {
 }
 
 /// Sets the clock to the time of the last write in `dir`, as an estimate, and returns that time.
-pub fn go_on_from(dir: &Path) -> Wall {
+pub fn resume_from_last_write(dir: &Path) -> Wall {
     let last = last_written(dir).max(EPOCH);
     guess(last);
     last
@@ -58,11 +58,11 @@ fn guess(time: Wall) {
 
 /// Handles a time reported by a trusted member. While the local clock is an estimate it adopts the latest time, since
 /// every estimate is too early.
-pub fn hear(reported: Wall) {
+pub fn on_peer_time(reported: Wall) {
     let (mut guess, now) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
     guess.take_if(|guess| {
         now.mono > *guess.until.get_or_insert(now.mono + SYNC_WINDOW)
-            || Duration::from_micros(guess.zero.abs_diff(zero())) > STEP_THRESHOLD
+            || Duration::from_micros(guess.zero.abs_diff(boot_time())) > STEP_THRESHOLD
     });
     if let Some(guess) = guess.as_mut().filter(|_| reported > now.wall + STEP_THRESHOLD) {
         guess.zero = set(reported);
@@ -79,10 +79,10 @@ pub fn is_guessed() -> bool {
 fn set(time: Wall) -> i64 {
     let is_done = clock_settime(ClockId::CLOCK_REALTIME, time.since(Wall(0)).into()).is_ok();
     OFFSET_MICROS.store(if is_done { 0 } else { time.0.saturating_sub(host().0) }, Ordering::Relaxed);
-    zero()
+    boot_time()
 }
 
-fn zero() -> i64 {
+fn boot_time() -> i64 {
     host().0.saturating_sub((Wall(0) + read(ClockId::CLOCK_BOOTTIME)).0)
 }
 

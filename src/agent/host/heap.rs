@@ -29,7 +29,7 @@ const FOLLOW_UP_TRIMS: u32 = 12;
 const MAX_IDLE_CHECKS: u32 = 20;
 
 /// Configures glibc's allocator and starts the trimming thread. Must be called while the process is single-threaded.
-pub fn give_back() {
+pub fn start_trimming() {
     // SAFETY: no other thread exists yet that could allocate concurrently.
     unsafe {
         nix::libc::mallopt(nix::libc::M_ARENA_MAX, MAX_ARENAS);

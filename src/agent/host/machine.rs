@@ -26,7 +26,7 @@ pub fn names() -> Machine {
 
 /// Returns the default pids limit: a quarter of the kernel's maximum, so that a fork bomb in one container leaves the
 /// rest.
-pub fn share_of_processes() -> Option<u32> {
+pub fn default_pids_limit() -> Option<u32> {
     let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<u32>().ok();
     Some(read("pid_max")?.min(read("threads-max")?) / 4)
 }

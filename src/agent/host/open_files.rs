@@ -26,7 +26,7 @@ pub fn raise() {
 }
 
 /// Restores the conventional soft limit of 1024, for a process that outlives the agent.
-pub fn as_before() {
+pub fn restore_default() {
     const DEFAULT_SOFT_LIMIT: rlim_t = 1_024;
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         // Ignore the error: the process needs only a few files.

@@ -11,7 +11,7 @@ unsafe extern "C" {
 }
 
 /// Limits host lookups to `/etc/hosts` and DNS. Must be called while the process is single-threaded.
-pub fn choose() {
+pub fn use_builtin_resolvers() {
     // SAFETY: both arguments are NUL-terminated strings with static lifetime.
     unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }

@@ -27,7 +27,7 @@ pub type Route = (String, Ipv4Net);
 
 /// Lists all routes except default routes and the agent's own.
 pub async fn all() -> Vec<Route> {
-    let listed = with_kernel(async |kernel| {
+    let listed = with_netlink(async |kernel| {
         kernel.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute().try_collect::<Vec<_>>().await.ok()
     });
     listed.await.iter().flatten().filter_map(read).collect()
@@ -50,9 +50,9 @@ fn read(route: &RouteMessage) -> Option<Route> {
 
 /// Adds, or removes if `wanted` is false, policy rules that route the cluster's ranges through the main table. Without
 /// them a full-tunnel VPN would capture pod traffic.
-pub async fn keep_in_main(config: &Config, genesis: &BootState, wanted: bool) {
+pub async fn set_main_table_rules(config: &Config, genesis: &BootState, wanted: bool) {
     let stand_ins = Ipv4Net::new_assert(stand_in(config.pods.network()), config.pods.prefix_len().max(8));
-    with_kernel(async |kernel| {
+    with_netlink(async |kernel| {
         for range in [config.pods, config.services, stand_ins, link_network(genesis)] {
             let rule = kernel.rule().add().v4().destination_prefix(range.network(), range.prefix_len());
             let mut rule = rule.table_id(MAIN_TABLE).priority(RULE_PRIORITY).action(RuleAction::ToTable);
@@ -77,7 +77,7 @@ pub fn addresses() -> Vec<IpAddr> {
     found.filter_map(|found| Some(found.address?.as_sockaddr_in()?.ip().into())).collect()
 }
 
-async fn with_kernel<T>(ask: impl AsyncFnOnce(rtnetlink::Handle) -> Option<T>) -> Option<T> {
+async fn with_netlink<T>(ask: impl AsyncFnOnce(rtnetlink::Handle) -> Option<T>) -> Option<T> {
     let (connection, kernel, _) = rtnetlink::new_connection().ok()?;
     tokio::select! {
         () = connection => None,

@@ -17,15 +17,15 @@ use skein_state::store::{Change, MAX_OBJECT_BYTES};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reconciles the node's static pods until `shutdown`. Without a directory, the node has none.
-pub async fn keep(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: CancellationToken) {
+pub async fn reconcile(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: CancellationToken) {
     let mut logged = BTreeMap::new();
     while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         let errors = match dir.clone() {
-            None => carry_out(&handle, &node, Manifests::new()).await,
+            None => apply_manifests(&handle, &node, Manifests::new()).await,
             Some(dir) => {
                 let (name, place) = (node.clone(), dir.display().to_string());
                 match tokio::task::spawn_blocking(move || read_all(&name, &dir)).await {
-                    Ok(Ok(manifests)) => carry_out(&handle, &node, manifests).await,
+                    Ok(Ok(manifests)) => apply_manifests(&handle, &node, manifests).await,
                     // The disk may not be mounted yet, so leave running pods alone.
                     Ok(Err(error)) => [(place, error.to_string())].into(),
                     Err(_) => continue,
@@ -40,7 +40,7 @@ pub async fn keep(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: 
 }
 
 /// Applies the manifests and returns the errors by file name.
-async fn carry_out(handle: &Handle, node: &str, manifests: Manifests) -> BTreeMap<String, String> {
+async fn apply_manifests(handle: &Handle, node: &str, manifests: Manifests) -> BTreeMap<String, String> {
     let view = handle.snapshot();
     let node = view.get(&Key::cluster(&kinds::NODE, node));
     let changes = node.map(|node| static_pods::plan(&view, node, &manifests)).unwrap_or_default();

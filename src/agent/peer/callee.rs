@@ -171,7 +171,7 @@ impl CallServer {
         }
         let Some(worker) = trust_state.members.get(from) else { return false };
         let Some(what) = forbidden(&self.0.handle.snapshot(), &worker.name, call) else { return true };
-        self.0.handle.note_overstep(*from, what);
+        self.0.handle.report_forbidden_call(*from, what);
         false
     }
 

@@ -144,7 +144,7 @@ mod tests {
     impl Meters for Echo {}
 
     impl Sessions for Echo {
-        fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+        fn start_session(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
             Box::pin(async { Err("logs only".to_owned()) })
         }
     }

@@ -65,7 +65,7 @@ mod tests {
     }
 
     impl Sessions for Half {
-        fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+        fn start_session(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
             Box::pin(async { Err("meters only".to_owned()) })
         }
     }

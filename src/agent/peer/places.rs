@@ -62,7 +62,7 @@ impl AddressBook {
 }
 
 /// Updates `places` and the file whenever this host's address or the mesh directory changes.
-pub async fn keep(
+pub async fn maintain(
     dir: PathBuf,
     (given, mesh_port): (Option<Ipv4Addr>, u16),
     mut here: watch::Receiver<Ipv4Addr>,

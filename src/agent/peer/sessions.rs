@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use skein_io::{Call, SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Sessions, Stream, SessionChannel, talk};
+use skein_io::{Call, SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Sessions, Stream, SessionChannel, session_pair};
 
 use super::reach::ClusterContainers;
 
@@ -30,14 +30,14 @@ const MAX_FRAME_BYTES: usize = 64 * 1024;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Sessions for ClusterContainers {
-    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+    fn start_session(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         if node == self.node {
-            return self.local.begin(node, session);
+            return self.local.start_session(node, session);
         }
         let call = self.calls.call(node, Call::Session(session));
         let node = node.to_owned();
         Box::pin(async move {
-            let begun = timeout(START_TIMEOUT, async { begin(call.await?).await }).await;
+            let begun = timeout(START_TIMEOUT, async { start_remote(call.await?).await }).await;
             let silent = || format!("node {node} does not answer");
             begun.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
         })
@@ -45,14 +45,14 @@ impl Sessions for ClusterContainers {
 }
 
 /// Waits until the remote side has started the session, then spawns a task that forwards its frames.
-async fn begin(stream: Stream) -> io::Result<Result<SessionChannel, String>> {
+async fn start_remote(stream: Stream) -> io::Result<Result<SessionChannel, String>> {
     let (mut reader, writer) = halves(stream);
     let first = reader.next().await.ok_or(io::ErrorKind::UnexpectedEof)?;
     if let Frame::Ended(SessionEnd::Failed(reason)) = decode(first?)? {
         return Ok(Err(reason));
     }
-    let (here, there) = talk();
-    tokio::spawn(carry(reader, writer, there));
+    let (here, there) = session_pair();
+    tokio::spawn(forward_frames(reader, writer, there));
     Ok(Ok(here))
 }
 
@@ -62,10 +62,10 @@ async fn begin(stream: Stream) -> io::Result<Result<SessionChannel, String>> {
 /// Returns any I/O error on the stream.
 pub async fn serve(local: &dyn skein_io::Containers, session: Session, stream: Stream) -> io::Result<()> {
     let (reader, mut writer) = halves(stream);
-    match local.begin("", session).await {
+    match local.start_session("", session).await {
         Ok(talk) => {
             writer.send(encode(Frame::Output(Bytes::new()))).await?;
-            carry(reader, writer, talk).await
+            forward_frames(reader, writer, talk).await
         }
         Err(reason) => {
             writer.send(encode(Frame::Ended(SessionEnd::Failed(reason)))).await?;
@@ -84,7 +84,7 @@ fn halves<T: AsyncRead + AsyncWrite>(stream: T) -> (Reader<T>, Writer<T>) {
 }
 
 /// Forwards frames in both directions. When one side disconnects, the other is closed.
-async fn carry<T: AsyncRead + AsyncWrite>(
+async fn forward_frames<T: AsyncRead + AsyncWrite>(
     mut reader: Reader<T>,
     mut writer: Writer<T>,
     mut talk: SessionChannel,
@@ -98,7 +98,7 @@ async fn carry<T: AsyncRead + AsyncWrite>(
     };
     let saying = async {
         while let Some(frame) = talk.hear.recv().await {
-            for part in parts(frame) {
+            for part in split_frame(frame) {
                 writer.send(encode(part)).await?;
             }
         }
@@ -111,7 +111,7 @@ async fn carry<T: AsyncRead + AsyncWrite>(
 }
 
 /// Splits data that is too long for one frame.
-fn parts(frame: Frame) -> Vec<Frame> {
+fn split_frame(frame: Frame) -> Vec<Frame> {
     let cut = |bytes: Bytes, make: fn(Bytes) -> Frame| {
         let ends = (0..bytes.len().max(1)).step_by(MAX_CHUNK_BYTES);
         ends.map(|at| make(bytes.slice(at..bytes.len().min(at + MAX_CHUNK_BYTES)))).collect()
@@ -185,12 +185,12 @@ mod tests {
     impl Meters for Echo {}
 
     impl Sessions for Echo {
-        fn begin(&self, _: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+        fn start_session(&self, _: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
             Box::pin(async move {
                 if session == forward(81) {
                     return Err("connection refused".into());
                 }
-                let (here, mut there) = talk();
+                let (here, mut there) = session_pair();
                 tokio::spawn(async move {
                     while let Some(frame) = there.hear.recv().await {
                         let answer = match frame {
@@ -231,7 +231,7 @@ mod tests {
 
     async fn begin_on(node: &str, port: u16) -> Result<SessionChannel, String> {
         let reach = ClusterContainers { node: "n1".into(), local: Arc::new(Echo), calls: Arc::new(FakeMesh) };
-        reach.begin(node, forward(port)).await
+        reach.start_session(node, forward(port)).await
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use skein_auth::trust::authority::ADMIN;
 use skein_auth::trust::{Context, Kubeconfig};
 use skein_handle::Handle;
-use skein_io::safe_fs::unless_gone;
+use skein_io::safe_fs::ignore_not_found;
 use skein_object::kinds;
 use skein_state::store::Snapshot;
 
@@ -48,14 +48,14 @@ impl KubeconfigWriter {
     pub fn prepare(&self) -> std::io::Result<()> {
         let (link, target) = (self.dir.join(FILE), volatile_path(&self.dir));
         if !self.in_memory {
-            return unless_gone(std::fs::remove_file(target)).map(drop);
+            return ignore_not_found(std::fs::remove_file(target)).map(drop);
         }
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(warden::runtime_dir(&self.dir))?;
         if std::fs::read_link(&link).is_ok_and(|known| known == target) {
             return Ok(());
         }
         let draft = link.with_extension("tmp");
-        unless_gone(std::fs::remove_file(&draft))?;
+        ignore_not_found(std::fs::remove_file(&draft))?;
         symlink(target, &draft)?;
         std::fs::rename(draft, link)
     }

@@ -36,7 +36,7 @@ impl AtRest {
     /// Returns the form in which `text` is stored.
     pub fn protect(&self, label: &str, text: &str) -> String {
         if self.is_on {
-            format!("{PREFIX}{}", hex::encode(self.key.close(label, text.as_bytes())))
+            format!("{PREFIX}{}", hex::encode(self.key.encrypt(label, text.as_bytes())))
         } else {
             text.into()
         }
@@ -45,6 +45,6 @@ impl AtRest {
     /// Reverses [`AtRest::protect`]; `None` if the text is damaged or another machine's.
     pub fn reveal(&self, label: &str, stored: &str) -> Option<String> {
         let Some(encrypted) = stored.strip_prefix(PREFIX) else { return Some(stored.into()) };
-        String::from_utf8(self.key.open(label, &hex::decode(encrypted).ok()?)?).ok()
+        String::from_utf8(self.key.decrypt(label, &hex::decode(encrypted).ok()?)?).ok()
     }
 }

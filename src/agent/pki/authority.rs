@@ -90,7 +90,7 @@ impl CaProvider {
     ///
     /// # Errors
     /// Fails if a key or certificate cannot be generated.
-    pub fn succession(&self) -> anyhow::Result<CaRotation> {
+    pub fn prepare_rotation(&self) -> anyhow::Result<CaRotation> {
         let (key, now) = (KeyPair::generate()?, clock::now().wall);
         let (next, bridge) = match self.signer() {
             Some(signer) => signer.successor(key, now)?,
@@ -107,7 +107,7 @@ impl CaProvider {
 
 /// Hands the CA key from the identity file to the leader, then stores a copy of this node's key envelope in its place.
 /// Returns when the event loop stops.
-pub(crate) async fn keep(handle: Handle, mut files: DirFiles, mut identity: Identity, ca_key: Option<String>) {
+pub(crate) async fn sync_identity(handle: Handle, mut files: DirFiles, mut identity: Identity, ca_key: Option<String>) {
     let mut trust_states = handle.trust_states();
     loop {
         let (trust_state, mut again) = (handle.trust_state(), false);

@@ -82,22 +82,22 @@ pub struct NodeCerts {
 impl NodeCerts {
     /// Returns whether the server certificate covers `names` and `addresses`. One issued for the last address remains
     /// usable while the host has none.
-    fn serves(&self, names: &[String], addresses: &[IpAddr]) -> bool {
+    fn covers(&self, names: &[String], addresses: &[IpAddr]) -> bool {
         self.names == names && addresses.iter().all(|address| self.addresses.contains(address))
     }
 
     /// Returns whether at most a third of the lifetime remains, or a wrong clock put the issue time more than an hour
     /// in the future.
-    fn is_old(&self, now: Wall) -> bool {
+    fn needs_renewal(&self, now: Wall) -> bool {
         now >= self.issued + ADMIN_LIFETIME * 2 / 3 || self.issued.0 > now.0 + 3_600_000_000
     }
 
     /// Returns whether the certificates are revoked, were signed by a former CA, or predate admin certificates that
     /// name their member.
-    fn is_void(&self, trust_state: &TrustState, now: Wall) -> bool {
+    fn is_invalid(&self, trust_state: &TrustState, now: Wall) -> bool {
         let Some(authorities) = trust_state.authorities() else { return false };
         let admin = Credential::of_pem(&self.admin.certificate).filter(|admin| admin.node.is_some());
-        self.authority.as_ref() != Some(&authorities.current) || !admin.is_some_and(|admin| trust_state.holds(&admin, now))
+        self.authority.as_ref() != Some(&authorities.current) || !admin.is_some_and(|admin| trust_state.is_valid(&admin, now))
     }
 }
 
@@ -231,8 +231,8 @@ impl NodeCertManager {
         let (names, addresses) = self.wanted(address);
         let (now, authority) = (clock::now().wall, Some(self.keyholder.authorities().current));
         if let Some(kept) = &self.kept {
-            self.show(kept)?;
-            if kept.serves(&names, &addresses) && !kept.is_old(now) && !kept.is_void(&self.keyholder.trust_state(), now) {
+            self.publish(kept)?;
+            if kept.covers(&names, &addresses) && !kept.needs_renewal(now) && !kept.is_invalid(&self.keyholder.trust_state(), now) {
                 return Ok(());
             }
         }
@@ -244,14 +244,14 @@ impl NodeCertManager {
             names: names.clone(),
             addresses: addresses.clone(),
         };
-        let signed = self.have_signed(&request, now).await?;
+        let signed = self.obtain_signatures(&request, now).await?;
         let pair = |certificate, key: &KeyPair| CertKeyPair { certificate, key: key.serialize_pem() };
         let (server, admin) = (pair(signed.server, &server), pair(signed.admin, &admin));
         let kept = NodeCerts { names, addresses, issued: now, authority, server, admin };
-        if kept.is_void(&self.keyholder.trust_state(), now) {
+        if kept.is_invalid(&self.keyholder.trust_state(), now) {
             return Err("the newly signed certificates are not valid".into());
         }
-        self.show(&kept)?;
+        self.publish(&kept)?;
         self.kept = Some(kept);
         self.store();
         Ok(())
@@ -273,28 +273,28 @@ impl NodeCertManager {
 
     /// Waits until the host has a name that the certificate lacks, or the certificate needs renewal (for example after
     /// a clock jump).
-    async fn outgrown(&self, address: Ipv4Addr) {
+    async fn wait_until_stale(&self, address: Ipv4Addr) {
         loop {
             sleep(NAME_CHECK_INTERVAL).await;
             let (names, addresses) = self.wanted(address);
             if !self
                 .kept
                 .as_ref()
-                .is_some_and(|kept| kept.serves(&names, &addresses) && !kept.is_old(clock::now().wall))
+                .is_some_and(|kept| kept.covers(&names, &addresses) && !kept.needs_renewal(clock::now().wall))
             {
                 return;
             }
         }
     }
 
-    fn show(&self, kept: &NodeCerts) -> Result<(), String> {
+    fn publish(&self, kept: &NodeCerts) -> Result<(), String> {
         self.api.set(&kept.server.certificate, &kept.server.key).map_err(|e| e.to_string())?;
-        let new = Some((kept.admin.clone(), self.keyholder.authorities().believed(clock::now().wall)));
+        let new = Some((kept.admin.clone(), self.keyholder.authorities().trusted_pem(clock::now().wall)));
         self.admin.send_if_modified(|admin| std::mem::replace(admin, new.clone()) != new);
         Ok(())
     }
 
-    async fn have_signed(&self, request: &SignRequest, now: Wall) -> Result<SignResponse, String> {
+    async fn obtain_signatures(&self, request: &SignRequest, now: Wall) -> Result<SignResponse, String> {
         if let Some(authority) = self.keyholder.signer() {
             return sign(Some(&authority), &self.node.0, request, now);
         }
@@ -304,7 +304,7 @@ impl NodeCertManager {
         };
         let mut refusals = BTreeMap::new();
         for name in names {
-            match timeout(SIGN_TIMEOUT, ask(&*self.calls, &name, request)).await {
+            match timeout(SIGN_TIMEOUT, request_signing(&*self.calls, &name, request)).await {
                 Ok(Ok(Ok(signed))) => return Ok(signed),
                 Ok(Ok(Err(refusal))) => refusals.insert(name, refusal),
                 Ok(Err(error)) => refusals.insert(name, error.to_string()),
@@ -339,7 +339,7 @@ impl NodeCertManager {
                 };
                 tokio::select! {
                     () = sleep(pause) => {}
-                    () = self.outgrown(here) => {}
+                    () = self.wait_until_stale(here) => {}
                     changed = trust_states.changed() => if changed.is_err() { return },
                     changed = address.changed() => if changed.is_err() { return },
                 }
@@ -349,14 +349,14 @@ impl NodeCertManager {
     }
 }
 
-async fn ask(calls: &dyn Calls, node: &str, request: &SignRequest) -> io::Result<Result<SignResponse, String>> {
+async fn request_signing(calls: &dyn Calls, node: &str, request: &SignRequest) -> io::Result<Result<SignResponse, String>> {
     let mut stream = calls.call(node, Call::Sign).await?;
     wire::write(&mut stream, request).await?;
     wire::read(&mut stream).await
 }
 
 /// Returns the `given` names, those in the Node's annotation, and the host's own names and addresses.
-pub fn more_names(given: &[String], view: &Snapshot, node: &str) -> Vec<String> {
+pub fn extra_names(given: &[String], view: &Snapshot, node: &str) -> Vec<String> {
     let node = view.get(&Key::cluster(&kinds::NODE, node)).map(|node| node.value()).unwrap_or_default();
     let annotated = node["metadata"]["annotations"][API_NAMES].as_str().unwrap_or_default().split(',').map(str::trim);
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();

@@ -36,14 +36,14 @@ pub async fn run(handle: Handle, keyholder: CaProvider, shutdown: CancellationTo
             if refused { view.revision() } else { view.last_change(&CERTIFICATE_SIGNING_REQUEST) }
         };
         let mut refused = false;
-        while let Some(view) = handle.until(|view| done != Some(news(view, refused))).await {
+        while let Some(view) = handle.wait_until(|view| done != Some(news(view, refused))).await {
             refused = false;
-            for entry in view.list(&CERTIFICATE_SIGNING_REQUEST, None).filter(|entry| waits(&entry.value())) {
+            for entry in view.list(&CERTIFICATE_SIGNING_REQUEST, None).filter(|entry| is_pending(&entry.value())) {
                 let Some(authority) = keyholder.public_signer() else {
                     refused = true;
                     break;
                 };
-                let status = decided(&entry.value(), &authority, clock::now().wall);
+                let status = signed_status(&entry.value(), &authority, clock::now().wall);
                 if let Err(why) = handle.commit(change(entry, status), false).await {
                     // The request changed in the meantime, and is retried with the next snapshot.
                     tracing::debug!(request = %entry.key, refused = %why, "failed to write the signed certificate; will retry");
@@ -61,7 +61,7 @@ fn change(entry: &Entry, status: Value) -> Change {
 }
 
 /// Returns whether a request is approved, is for this signer, and is not yet signed, denied or failed.
-fn waits(request: &Value) -> bool {
+fn is_pending(request: &Value) -> bool {
     let has = |name: &str| {
         let mut conditions = request["status"]["conditions"].as_array().into_iter().flatten();
         conditions.any(|c| c["type"] == name && c["status"] != "False")
@@ -71,7 +71,7 @@ fn waits(request: &Value) -> bool {
 }
 
 /// Returns the request's new status, with either the certificate or a `Failed` condition.
-fn decided(request: &Value, authority: &Ca, now: Wall) -> Value {
+fn signed_status(request: &Value, authority: &Ca, now: Wall) -> Value {
     let mut status = request["status"].clone();
     match issue(&request["spec"], authority, now) {
         Ok(certificate) => status["certificate"] = STANDARD.encode(certificate).into(),
@@ -108,16 +108,16 @@ mod tests {
     #[test]
     fn only_what_is_approved_and_undecided_is_signed() {
         let is = |name: &str| json!({"type": name, "status": "True"});
-        assert!(waits(&request(&json!([is("Approved")]))));
+        assert!(is_pending(&request(&json!([is("Approved")]))));
         for conditions in [json!([]), json!([is("Approved"), is("Denied")]), json!([is("Approved"), is("Failed")])] {
-            assert!(!waits(&request(&conditions)), "{conditions}");
+            assert!(!is_pending(&request(&conditions)), "{conditions}");
         }
         let mut other = request(&json!([is("Approved")]));
         other["spec"]["signerName"] = "example.com/other".into();
-        assert!(!waits(&other));
+        assert!(!is_pending(&other));
         let mut signed = request(&json!([is("Approved")]));
         signed["status"]["certificate"] = "eA==".into();
-        assert!(!waits(&signed));
+        assert!(!is_pending(&signed));
     }
 
     #[test]
@@ -126,7 +126,7 @@ mod tests {
         let authority = Ca::new(key, "test", Wall::from_secs(1_763_882_730)).expect("an authority");
         let mut request = request(&json!([{"type": "Approved", "status": "True"}]));
         let failed = |request: &Value| {
-            let status = decided(request, &authority, Wall::from_secs(1_763_882_730));
+            let status = signed_status(request, &authority, Wall::from_secs(1_763_882_730));
             status["conditions"][1]["message"].as_str().expect("a reason").to_owned()
         };
         assert!(failed(&request).contains("the signing request"));

@@ -29,7 +29,7 @@ const PASS_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// Fails if the agent does not respond.
 pub fn are_stored(dir: &Path) -> anyhow::Result<bool> {
-    Ok(Feature::ClusterSettings.is_in(orders::ask(dir, &AdminCommand::Level)?.parse()?))
+    Ok(Feature::ClusterSettings.is_enabled(orders::request(dir, &AdminCommand::Level)?.parse()?))
 }
 
 /// Checks that LAN addresses lie outside the cluster's own ranges.
@@ -51,16 +51,16 @@ pub fn check_ranges(dir: &Path, setting: Setting, value: &str) -> anyhow::Result
 
 /// Stores the nodes' flags in the cluster whenever this node is the leader. Returns when the event loop stops.
 pub(super) async fn store(handle: &Handle, node: &str) -> Option<()> {
-    handle.trust_states().wait_for(|trust_state| Feature::ClusterSettings.is_in(trust_state.level)).await.ok()?;
+    handle.trust_states().wait_for(|trust_state| Feature::ClusterSettings.is_enabled(trust_state.level)).await.ok()?;
     loop {
-        let view = handle.until(|view| leads(view, node)).await?;
+        let view = handle.wait_until(|view| leads(view, node)).await?;
         let (change, mut read) = spawn_blocking(move || Reader::track(&view, store_flags)).await.ok()?;
         let is_refused = match change {
             Some(change) => handle.commit(change, false).await.is_err(),
             None => false,
         };
         sleep(PASS_INTERVAL).await;
-        let changed = handle.until(|view| read.is_stale(view));
+        let changed = handle.wait_until(|view| read.is_stale(view));
         if is_refused {
             timeout(RETRY_INTERVAL, changed).await.ok();
         } else {

@@ -28,7 +28,7 @@ use skein_state::storage::Volume;
 
 use crate::config::{Config, DOMAIN};
 
-use super::{Derived, StatusWriter, follow};
+use super::{Derived, StatusWriter, derive_value};
 
 /// Maximum time a starting container waits for the data path to apply its configuration.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,11 +62,11 @@ impl RouteFeed {
         let routing =
             routing::Config { node: node.clone(), cluster_domain: DOMAIN.into(), service_range: config.services };
         Self {
-            web: follow(&handle, GatewayConfig::of),
-            policy: follow(&handle, move |reader| Policy::of(reader, &node, own_pods, dns)),
-            machine: follow(&handle, move |reader| Machine::of(reader, &same)),
-            writers: follow(&handle, move |reader| Writers::of(reader, &own)),
-            generations: follow(&handle, writers::generations),
+            web: derive_value(&handle, GatewayConfig::of),
+            policy: derive_value(&handle, move |reader| Policy::of(reader, &node, own_pods, dns)),
+            machine: derive_value(&handle, move |reader| Machine::of(reader, &same)),
+            writers: derive_value(&handle, move |reader| Writers::of(reader, &own)),
+            generations: derive_value(&handle, writers::generations),
             routing,
             connected: watch::Sender::default(),
             fenced: watch::Sender::default(),
@@ -91,7 +91,7 @@ impl RouteFeed {
     pub async fn run(self: Arc<Self>, door: DataPathClient, mut attached: UnixStream, status_writer: Arc<StatusWriter>) {
         loop {
             let ((reader, writer), applied) = (attached.split(), Notify::new());
-            let Err(mut error) = tokio::try_join!(self.send_updates(writer, &applied), self.hear(reader, &applied, &status_writer))
+            let Err(mut error) = tokio::try_join!(self.send_updates(writer, &applied), self.receive_reports(reader, &applied, &status_writer))
             else {
                 return;
             };
@@ -153,7 +153,7 @@ impl RouteFeed {
             drop(view);
             send(&mut writer, &AgentCommand::Heartbeat).await?;
             loop {
-                let new_slices = self.handle.until(|view| view.last_change(&kinds::ENDPOINT_SLICE) != slices);
+                let new_slices = self.handle.wait_until(|view| view.last_change(&kinds::ENDPOINT_SLICE) != slices);
                 tokio::select! {
                     Ok(()) = services.changed() => break,
                     Ok(()) = members.changed() => break,
@@ -173,7 +173,7 @@ impl RouteFeed {
         }
     }
 
-    async fn hear(&self, mut reader: ReadHalf<'_>, applied: &Notify, status_writer: &StatusWriter) -> io::Result<()> {
+    async fn receive_reports(&self, mut reader: ReadHalf<'_>, applied: &Notify, status_writer: &StatusWriter) -> io::Result<()> {
         loop {
             match receive(&mut reader).await? {
                 Report::Applied => applied.notify_one(),

@@ -22,7 +22,7 @@ pub(super) use steward::StatusWriter;
 ///
 /// # Errors
 /// Fails if the process was not started by an agent or the data path cannot start.
-pub fn carry(log: impl FnOnce(Reporter, bool)) -> anyhow::Result<()> {
+pub fn run_data_path(log: impl FnOnce(Reporter, bool)) -> anyhow::Result<()> {
     let mut given = Vec::new();
     std::io::stdin().read_to_end(&mut given)?;
     let (setup, voice): (Setup, _) = (serde_json::from_slice(&given)?, Reporter::default());
@@ -58,7 +58,7 @@ struct Derived<T> {
 
 /// Spawns a task that recomputes a value whenever its inputs change, using at most a third of the time. It stops with
 /// the event loop.
-fn follow<T: Eq + Send + Sync + 'static>(
+fn derive_value<T: Eq + Send + Sync + 'static>(
     handle: &Handle,
     compute: impl Fn(&Reader) -> T + Clone + Send + 'static,
 ) -> Derived<T> {
@@ -75,7 +75,7 @@ fn follow<T: Eq + Send + Sync + 'static>(
             }
             seen_in.send_replace(Some(at));
             tokio::time::sleep(began.elapsed() * 2).await;
-            let stale = handle.until(|view| {
+            let stale = handle.wait_until(|view| {
                 let is_stale = read.is_stale(view);
                 if !is_stale {
                     seen_in.send_replace(Some(view.revision()));

@@ -62,14 +62,14 @@ impl StatusWriter {
     /// Runs until the event loop stops.
     pub async fn run(self: Arc<Self>) {
         tokio::select! {
-            _ = self.describe() => {}
+            _ = self.update_node() => {}
             _ = self.wake() => {}
             _ = self.lead() => {}
             _ = super::cluster_settings::store(&self.handle, &self.node) => {}
         }
     }
 
-    async fn describe(&self) -> Option<()> {
+    async fn update_node(&self) -> Option<()> {
         let (mut state, mut said) = (self.state.subscribe(), RecentEvents::default());
         let key = Key::cluster(&kinds::NODE, &self.node);
         loop {
@@ -82,9 +82,9 @@ impl StatusWriter {
                 let carries = if tunnel { "trunks,packets" } else { "trunks" };
                 let takes = (members::DATA_PATH, format!("{carries},{}", members::FENCING));
                 let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
-                said.only(
+                said.sync(
                     &self.handle,
-                    [complaints(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat(),
+                    [error_events(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat(),
                 );
                 if !self.commit(members::annotate(node, &all).into_iter().collect()).await {
                     wait = RETRY_INTERVAL;
@@ -93,7 +93,7 @@ impl StatusWriter {
             let differs =
                 |view: &Snapshot| view.get(&key).map(|node| node.revision) != node.as_ref().map(|node| node.revision);
             tokio::select! {
-                changed = self.handle.until(differs) => drop(changed?),
+                changed = self.handle.wait_until(differs) => drop(changed?),
                 _ = state.changed() => {}
                 () = sleep(wait) => {}
             }
@@ -116,16 +116,16 @@ impl StatusWriter {
     async fn lead(&self) -> Option<()> {
         let mut said = RecentEvents::default();
         loop {
-            let view = self.handle.until(|view| leads(view, &self.node)).await?;
+            let view = self.handle.wait_until(|view| leads(view, &self.node)).await?;
             let (began, now) = (Instant::now(), clock::now().wall);
             let plan = move || Reader::track(&view, |reader| duties::plan(reader, now));
             let (duties, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
             let rest = began.elapsed() * 4;
-            said.only(&self.handle, duties.notes);
+            said.sync(&self.handle, duties.notes);
             let due = duties.again.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
             let wait = if self.commit(duties.changes).await { due } else { RETRY_INTERVAL };
             sleep(rest).await;
-            timeout(wait, self.handle.until(|view| read.is_stale(view))).await.ok();
+            timeout(wait, self.handle.wait_until(|view| read.is_stale(view))).await.ok();
         }
     }
 
@@ -137,7 +137,7 @@ impl StatusWriter {
     }
 }
 
-fn complaints(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
+fn error_events(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
     let closed = errors.closed.iter().take(MAX_CLOSED_PORTS);
     let closed =
         closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("failed to open {listen}: {why}")));
@@ -159,7 +159,7 @@ struct RecentEvents(BTreeMap<(Uid, String), Instant>);
 
 impl RecentEvents {
     /// Records those `notes` that are new or due for a repeat, and forgets Events that no longer apply.
-    fn only(&mut self, handle: &Handle, notes: Vec<Note>) {
+    fn sync(&mut self, handle: &Handle, notes: Vec<Note>) {
         let before = std::mem::take(&mut self.0);
         for note in notes {
             let key = (note.uid, note.message.clone());

@@ -36,7 +36,7 @@ impl Api {
         }
         let (operation, action) = (Operation::Create, Some(action));
         let asked = ProposedWrite { operation, key, part: Part::Spec, action, who, dry_run, options: &options };
-        self.mutate_and_judge(&asked, object).await
+        self.mutate_and_validate(&asked, object).await
     }
 
     /// Admits an exec, attach, port-forward or proxy request, and returns its warnings. Other subresources pass.
@@ -65,16 +65,16 @@ impl Api {
             dry_run: false,
             options: &Value::Null,
         };
-        let admitted = self.mutate_and_judge(&asked, &object).await?;
+        let admitted = self.mutate_and_validate(&asked, &object).await?;
         if admitted.object != object {
             return Err(Status::internal(format!("admission webhooks may not modify {kind}")));
         }
         Ok(admitted.warnings)
     }
 
-    async fn mutate_and_judge(&self, asked: &ProposedWrite<'_>, object: &Value) -> Result<Mutated, Status> {
+    async fn mutate_and_validate(&self, asked: &ProposedWrite<'_>, object: &Value) -> Result<Mutated, Status> {
         let mut mutated = self.mutate(asked, Objects { new: object, old: &Value::Null }).await?;
-        let warnings = self.judge(asked, Objects { new: &mutated.object, old: &Value::Null }).await?;
+        let warnings = self.validate(asked, Objects { new: &mutated.object, old: &Value::Null }).await?;
         mutated.warnings.extend(warnings);
         Ok(mutated)
     }

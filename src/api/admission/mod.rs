@@ -31,14 +31,14 @@ pub use proposed::{Action, Mutated, Objects, ProposedWrite};
 
 impl Api {
     /// Returns whether the rules of any mutating webhook match the request, ignoring the object's content.
-    pub(super) fn is_mutated(&self, asked: &ProposedWrite<'_>) -> bool {
-        let hooks = self.hooks.now(&self.handle);
+    pub(super) fn has_mutators(&self, asked: &ProposedWrite<'_>) -> bool {
+        let hooks = self.hooks.current(&self.handle);
         !asked.is_exempt() && hooks.mutating.iter().any(|hook| self.form(&hook.reach, asked).is_some())
     }
 
     /// Returns whether the rules of any validating webhook or policy match the request, ignoring the object's content.
-    pub(super) fn is_judged(&self, asked: &ProposedWrite<'_>) -> bool {
-        let hooks = self.hooks.now(&self.handle);
+    pub(super) fn has_validators(&self, asked: &ProposedWrite<'_>) -> bool {
+        let hooks = self.hooks.current(&self.handle);
         let policies = hooks.policies.iter().map(|(policy, _)| &policy.reach);
         let mut all = hooks.validating.iter().map(|hook| &hook.reach).chain(policies);
         !asked.is_exempt() && all.any(|reach| self.form(reach, asked).is_some())
@@ -49,7 +49,7 @@ impl Api {
     /// # Errors
     /// A webhook's denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
     pub(super) async fn mutate(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Mutated, Status> {
-        let hooks = self.hooks.now(&self.handle);
+        let hooks = self.hooks.current(&self.handle);
         let mut mutated = Mutated { object: objects.new.clone(), warnings: Vec::new() };
         // The object after each webhook's call. With `reinvocationPolicy: IfNeeded`, a webhook is called again if
         // others changed it since.
@@ -60,8 +60,8 @@ impl Api {
                     continue;
                 }
                 let now = Objects { new: &mutated.object, ..objects };
-                let Some(form) = self.concerned(hook, asked, now)? else { continue };
-                if let Some(answer) = self.ask(hook, form, asked, now).await? {
+                let Some(form) = self.match_webhook(hook, asked, now)? else { continue };
+                if let Some(answer) = self.call_webhook(hook, form, asked, now).await? {
                     mutated.warnings.extend(answer.warnings);
                     if !answer.patch.is_empty() && !mutated.object.is_null() {
                         mutated.object = patch::apply(hook, asked, form, mutated.object.take(), &answer.patch)?;
@@ -78,13 +78,13 @@ impl Api {
     ///
     /// # Errors
     /// The first denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
-    pub(super) async fn judge(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
-        let hooks = self.hooks.now(&self.handle);
-        let mut warnings = self.judge_by_policies(&hooks.policies, asked, objects)?;
+    pub(super) async fn validate(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
+        let hooks = self.hooks.current(&self.handle);
+        let mut warnings = self.validate_by_policies(&hooks.policies, asked, objects)?;
         let mut calls = Vec::new();
         for hook in &hooks.validating {
-            if let Some(form) = self.concerned(hook, asked, objects)? {
-                calls.push(self.ask(hook, form, asked, objects));
+            if let Some(form) = self.match_webhook(hook, asked, objects)? {
+                calls.push(self.call_webhook(hook, form, asked, objects));
             }
         }
         for answer in join_all(calls).await {
@@ -95,7 +95,7 @@ impl Api {
 
     /// Returns the kind and version in which a webhook receives the request, or `None` if its rules or selectors do not
     /// match.
-    fn concerned(
+    fn match_webhook(
         &self,
         hook: &Hook,
         asked: &ProposedWrite<'_>,
@@ -114,18 +114,18 @@ impl Api {
 
     /// Calls one webhook. Returns `None` if its `matchConditions` are false, or if it fails and has
     /// `failurePolicy: Ignore`.
-    async fn ask(
+    async fn call_webhook(
         &self,
         hook: &Hook,
         form: &'static Kind,
         asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
     ) -> Result<Option<review::Allowed>, Status> {
-        let [new, old] = asked.shown(objects, form);
+        let [new, old] = asked.convert_objects(objects, form);
         let uid = uid().map_err(Status::internal)?;
         let review = Review { asked, form, new: &new, old: &old, uid: &uid };
         let question = review.request();
-        match hook.conditions.hold(&question["request"]) {
+        match hook.conditions.evaluate(&question["request"]) {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(why) if hook.ignores_failure => {

@@ -21,7 +21,7 @@ impl Api {
     ///
     /// # Errors
     /// The first denial.
-    pub(super) fn judge_by_policies(
+    pub(super) fn validate_by_policies(
         &self,
         policies: &[(Policy, Vec<Binding>)],
         asked: &ProposedWrite<'_>,
@@ -34,10 +34,10 @@ impl Api {
             if by_policy == Ok(false) {
                 continue;
             }
-            let [new, old] = asked.shown(objects, form);
+            let [new, old] = asked.convert_objects(objects, form);
             let mut request = Review { asked, form, new: &new, old: &old, uid: "" }.request()["request"].take();
             request.as_object_mut().map(|members| members.remove("uid"));
-            let conditions = policy.conditions.hold(&request);
+            let conditions = policy.conditions.evaluate(&request);
             if conditions == Ok(false) {
                 continue;
             }
@@ -54,7 +54,7 @@ impl Api {
                     }
                     (_, Err(MatchError::Selector(why)), _) => misconfigured(policy, why),
                     (.., Err(why)) => failed(policy, why.clone()),
-                    _ => self.judged_by(policy, binding, asked, &request, &namespace),
+                    _ => self.evaluate_binding(policy, binding, asked, &request, &namespace),
                 };
                 for denied in denials {
                     let (by, through) = (&policy.name, &binding.name);
@@ -82,11 +82,11 @@ impl Api {
         form: &'static Kind,
     ) -> Result<bool, MatchError> {
         let Some(reach) = &binding.reach else { return Ok(true) };
-        let form = if reach.names_nothing() { Some(form) } else { self.form(reach, asked) };
+        let form = if reach.has_no_rules() { Some(form) } else { self.form(reach, asked) };
         form.map_or(Ok(false), |form| self.selects(reach, asked, objects, form))
     }
 
-    fn judged_by(
+    fn evaluate_binding(
         &self,
         policy: &Policy,
         binding: &Binding,
@@ -95,7 +95,7 @@ impl Api {
         namespace: &Value,
     ) -> Vec<Denied> {
         let (Some((version, kind)), Some(wanted)) = (&policy.params, &binding.params) else {
-            return policy.judge(request, &Value::Null, namespace);
+            return policy.validate(request, &Value::Null, namespace);
         };
         let failure = |message: String| misconfigured(policy, &message);
         let Some(kind) = self.kind(version, kind) else {
@@ -113,8 +113,8 @@ impl Api {
                 }
             };
         }
-        let shown = |entry: &Arc<Entry>| if kind.is_custom() { entry.value() } else { view::show(kind, entry.value()) };
-        found.iter().flat_map(|entry| policy.judge(request, &shown(entry), namespace)).collect()
+        let shown = |entry: &Arc<Entry>| if kind.is_custom() { entry.value() } else { view::from_stored(kind, entry.value()) };
+        found.iter().flat_map(|entry| policy.validate(request, &shown(entry), namespace)).collect()
     }
 
     /// Looks up a built-in or custom kind by `apiVersion` and `kind`.

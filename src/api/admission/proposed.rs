@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use skein_auth::trust::User;
-use skein_object::admission::{MatchError, Operation, RequestMatcher, forms};
+use skein_object::admission::{MatchError, Operation, RequestMatcher, served_versions};
 use skein_object::kinds::NAMESPACE;
 use skein_object::write::Part;
 use skein_object::{Key, Kind, view};
@@ -72,7 +72,7 @@ impl ProposedWrite<'_> {
     }
 
     /// Converts the new and old objects to the version `form`.
-    pub(super) fn shown(&self, objects: Objects<'_>, form: &'static Kind) -> [Value; 2] {
+    pub(super) fn convert_objects(&self, objects: Objects<'_>, form: &'static Kind) -> [Value; 2] {
         [objects.new, objects.old].map(|object| {
             if object.is_null() { Value::Null } else { converted(self.part, object.clone(), self.key.kind, form) }
         })
@@ -91,12 +91,12 @@ impl Api {
     pub(super) fn form(&self, reach: &RequestMatcher, asked: &ProposedWrite<'_>) -> Option<&'static Kind> {
         let (operation, kind, subresource) = (asked.operation, asked.key.kind, asked.subresource());
         if !kind.is_custom() {
-            return reach.form(operation, kind, subresource, forms(kind));
+            return reach.matching_version(operation, kind, subresource, served_versions(kind));
         }
         let crds = self.crds();
         let mut same = crds.catalog.definitions().filter(|d| d.group == kind.group && d.plural == kind.plural);
         let versions = same.next().into_iter().flat_map(|definition| &definition.versions);
-        reach.form(operation, kind, subresource, versions.map(|version| version.kind))
+        reach.matching_version(operation, kind, subresource, versions.map(|version| version.kind))
     }
 
     /// Returns whether the object, in the version `form`, and its namespace match the selectors of `reach`.
@@ -122,5 +122,5 @@ pub(super) fn converted(part: Part, mut object: Value, from: &'static Kind, to: 
         object["apiVersion"] = to.api_version().into();
         return object;
     }
-    view::show(to, view::store(from, object))
+    view::from_stored(to, view::to_stored(from, object))
 }

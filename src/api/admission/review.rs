@@ -60,7 +60,7 @@ impl Review<'_> {
             "requestKind": gvk(asked.key.kind),
             "requestResource": gvr(asked.key.kind),
             "name": asked.key.name,
-            "operation": asked.operation.word(),
+            "operation": asked.operation.as_str(),
             "userInfo": user,
             "object": new,
             "oldObject": old,
@@ -105,7 +105,7 @@ impl Review<'_> {
             ));
         }
         if response["allowed"] != true {
-            return Ok(Err(refusal(&hook.name, &response["status"])));
+            return Ok(Err(denial(&hook.name, &response["status"])));
         }
         let warnings = response["warnings"].as_array().into_iter().flatten();
         let warnings = warnings.filter_map(|w| w.as_str().map(str::to_owned)).collect();
@@ -133,7 +133,7 @@ impl Review<'_> {
 }
 
 /// Builds the `Status` for a denial, with upstream's message.
-fn refusal(name: &str, status: &Value) -> Status {
+fn denial(name: &str, status: &Value) -> Status {
     let denied = format!("admission webhook {name:?} denied the request");
     let text = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
     let message = match (text("message"), text("reason")) {

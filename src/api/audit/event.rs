@@ -70,12 +70,12 @@ impl HttpInfo {
     pub fn of(uri: &axum::http::Uri, headers: &HeaderMap, from: Option<SocketAddr>, received: Wall) -> Self {
         let agent = headers.get(header::USER_AGENT).map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned());
         let uri = uri.path_and_query().map_or("/", |path| path.as_str());
-        Self { received, uri: cut(uri, MAX_PATH), agent: cut(&agent.unwrap_or_default(), MAX_TEXT), from }
+        Self { received, uri: truncate(uri, MAX_PATH), agent: truncate(&agent.unwrap_or_default(), MAX_TEXT), from }
     }
 }
 
 /// Truncates `text` to `max` bytes and appends `...` if it was longer.
-fn cut(text: &str, most: usize) -> String {
+fn truncate(text: &str, most: usize) -> String {
     let end = text.floor_char_boundary(most);
     if end == text.len() { text.to_owned() } else { format!("{}...", &text[..end]) }
 }
@@ -101,7 +101,7 @@ pub fn event(outside: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
         "auditID": Uid::derived(&[b"audit", &nonce]).to_string(),
         "stage": if trace.long { "ResponseStarted" } else { "ResponseComplete" },
         "requestURI": outside.uri,
-        "verb": cut(&asked.verb, MAX_TEXT),
+        "verb": truncate(&asked.verb, MAX_TEXT),
         "user": trace.user.as_ref().map_or_else(|| json!({}), user),
         "sourceIPs": outside.from.map(|at| vec![at.ip().to_string()]).unwrap_or_default(),
         "userAgent": outside.agent,
@@ -149,7 +149,7 @@ fn object(asked: &RequestInfo) -> Value {
         ("subresource", &asked.subresource),
     ];
     let given = members.into_iter().filter(|(_, text)| !text.is_empty());
-    given.map(|(name, text)| (name.to_owned(), cut(text, MAX_TEXT).into())).collect::<serde_json::Map<_, _>>().into()
+    given.map(|(name, text)| (name.to_owned(), truncate(text, MAX_TEXT).into())).collect::<serde_json::Map<_, _>>().into()
 }
 
 #[cfg(test)]

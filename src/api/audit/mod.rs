@@ -185,7 +185,7 @@ impl Writer {
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
-                    let rest = [lock(&self.refused).rest(), lock(&self.unprivileged).drain()].concat();
+                    let rest = [lock(&self.refused).drain(), lock(&self.unprivileged).drain()].concat();
                     rest.iter().for_each(|event| self.take(&line(event)));
                     return self.flush();
                 }
@@ -316,7 +316,7 @@ mod tests {
         (text, events)
     }
 
-    fn outside(path: &str) -> HttpInfo {
+    fn http_info(path: &str) -> HttpInfo {
         let from = Some("192.0.2.7:5".parse().unwrap());
         HttpInfo::of(&path.parse().unwrap(), &HeaderMap::new(), from, Wall::from_secs(1))
     }
@@ -331,7 +331,7 @@ mod tests {
         for (user, times) in [(Some(jane), 1), (Some(User::anonymous()), 4_000), (None, 4_000)] {
             let code = if user.is_none() { 401 } else { 403 };
             let trace = Trace { asked: Some(asked.clone()), user, ..Trace::default() };
-            (0..times).for_each(|_| audit.record(&outside("/api/v1/pods"), &trace, code, now()));
+            (0..times).for_each(|_| audit.record(&http_info("/api/v1/pods"), &trace, code, now()));
         }
         drop(audit);
         let (text, events) = read(dir.path());
@@ -349,7 +349,7 @@ mod tests {
         let audit = Audit::open(dir.path(), 100_000).unwrap();
         let asked = RequestInfo { resource: "pods", name: name.into(), ..RequestInfo::default() };
         let trace = Trace { asked: Some(asked), allowed: true, ..Trace::default() };
-        audit.record(&outside("/api/v1/pods"), &trace, 200, now());
+        audit.record(&http_info("/api/v1/pods"), &trace, 200, now());
         drop(audit);
         let (text, events) = read(dir.path());
         assert_eq!(events.len(), 1);

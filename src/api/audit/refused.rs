@@ -60,11 +60,11 @@ impl Refused {
     /// Returns the summary events once the window is over.
     pub fn due(&mut self, now: Wall) -> Vec<Value> {
         let over = self.since.is_some_and(|since| now >= since + WINDOW || now < since);
-        if over { self.rest() } else { Vec::new() }
+        if over { self.drain() } else { Vec::new() }
     }
 
     /// Returns the pending summary events and starts a new window.
-    pub fn rest(&mut self) -> Vec<Value> {
+    pub fn drain(&mut self) -> Vec<Value> {
         let Self { counts, .. } = mem::take(self);
         let counted = counts.into_iter().filter(|(_, count)| count.times > 0);
         let events = counted.map(|(from, Count { times, mut event })| {
@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    fn ask(refused: &mut Refused, from: &str, now: Wall) -> Option<Value> {
+    fn request(refused: &mut Refused, from: &str, now: Wall) -> Option<Value> {
         let from = from.parse::<std::net::IpAddr>().unwrap();
         refused.count(Some((from, 5).into()), now, || json!({"sourceIPs": [from.to_string()]}))
     }
@@ -92,22 +92,22 @@ mod tests {
     #[test]
     fn the_first_is_told_and_the_others_are_counted() {
         let (mut refused, now) = (Refused::default(), Wall::from_secs(1_000));
-        assert!(ask(&mut refused, "192.0.2.1", now).is_some());
-        assert_eq!((0..399).find_map(|_| ask(&mut refused, "192.0.2.1", now)), None);
-        assert!(ask(&mut refused, "192.0.2.2", now).is_some());
+        assert!(request(&mut refused, "192.0.2.1", now).is_some());
+        assert_eq!((0..399).find_map(|_| request(&mut refused, "192.0.2.1", now)), None);
+        assert!(request(&mut refused, "192.0.2.2", now).is_some());
         assert_eq!(refused.due(Wall::from_secs(1_599)), [Value::Null; 0]);
         let expected = json!({"sourceIPs": ["192.0.2.1"], "annotations": {COUNT: "399"}});
         assert_eq!(refused.due(Wall::from_secs(1_600)), [expected]);
-        assert!(ask(&mut refused, "192.0.2.1", Wall::from_secs(1_600)).is_some(), "a new window starts");
+        assert!(request(&mut refused, "192.0.2.1", Wall::from_secs(1_600)).is_some(), "a new window starts");
     }
 
     #[test]
     fn many_addresses_cost_few_lines() {
         let (mut refused, now) = (Refused::default(), Wall::from_secs(1_000));
-        let asked = (0..10_000_u32).filter_map(|n| ask(&mut refused, &std::net::Ipv4Addr::from(n).to_string(), now));
+        let asked = (0..10_000_u32).filter_map(|n| request(&mut refused, &std::net::Ipv4Addr::from(n).to_string(), now));
         assert_eq!(asked.count(), MAX_ADDRESSES);
         let others = json!({"sourceIPs": [], "annotations": {COUNT: (10_000 - MAX_ADDRESSES).to_string()}});
-        assert_eq!(refused.rest(), [others]);
-        assert_eq!(refused.rest(), [Value::Null; 0]);
+        assert_eq!(refused.drain(), [others]);
+        assert_eq!(refused.drain(), [Value::Null; 0]);
     }
 }

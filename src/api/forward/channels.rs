@@ -46,7 +46,7 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
         let head = [message(at, &number), message(at + 1, &number)];
         let (say, input_rx) = mpsc::channel(QUEUE_CAPACITY);
         inputs.push(say);
-        tasks.spawn(carry(target.clone(), port, (at, head), input_rx, out.clone()));
+        tasks.spawn(forward_port(target.clone(), port, (at, head), input_rx, out.clone()));
     }
     drop(out);
     let listening = async {
@@ -80,7 +80,7 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
 }
 
 /// Forwards one port.
-async fn carry(
+async fn forward_port(
     target: Target,
     port: u16,
     (channel, head): (u8, [Message; 2]),
@@ -90,7 +90,7 @@ async fn carry(
     for first in head {
         let _ = out.send(first).await;
     }
-    let carried = target.carry(port, input_rx, &out, |bytes| message(channel, bytes)).await;
+    let carried = target.forward(port, input_rx, &out, |bytes| message(channel, bytes)).await;
     if let Err(ForwardError::Unreached(why) | ForwardError::Broken(why)) = carried {
         let _ = out.send(message(channel + 1, why.as_bytes())).await;
     }

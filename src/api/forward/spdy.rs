@@ -113,7 +113,7 @@ impl Reader {
             SYN_STREAM => {
                 let stream = number(0)? & 0x7fff_ffff;
                 let block = payload.get(10..).ok_or(ProtocolError("a frame is too short"))?;
-                Some(ClientFrame::Open { stream, headers: parse(&self.unpack(block)?)?, fin })
+                Some(ClientFrame::Open { stream, headers: parse(&self.decompress(block)?)?, fin })
             }
             RST_STREAM => Some(ClientFrame::Reset(number(0)? & 0x7fff_ffff)),
             PING => Some(ClientFrame::Ping(number(0)?)),
@@ -124,7 +124,7 @@ impl Reader {
     }
 
     /// Decompresses a header block. All blocks of a connection form one zlib stream.
-    fn unpack(&mut self, block: &[u8]) -> Result<Vec<u8>, ProtocolError> {
+    fn decompress(&mut self, block: &[u8]) -> Result<Vec<u8>, ProtocolError> {
         let broken = ProtocolError("failed to decompress headers");
         let (mut unpacked, start) = (Vec::with_capacity(1024), self.headers.total_in());
         loop {
@@ -239,7 +239,7 @@ mod tests {
         packer
     }
 
-    fn said(reader: &mut Reader) -> Vec<ClientFrame> {
+    fn read_all(reader: &mut Reader) -> Vec<ClientFrame> {
         std::iter::from_fn(|| reader.next().unwrap()).collect()
     }
 
@@ -258,7 +258,7 @@ mod tests {
         .concat();
         let mut whole = Reader::new();
         whole.push(&bytes);
-        let expected = said(&mut whole);
+        let expected = read_all(&mut whole);
         assert_eq!(expected.len(), 7);
         let ClientFrame::Open { stream: 3, headers, fin: false } = &expected[2] else { panic!("{expected:?}") };
         assert_eq!((headers["streamtype"].as_str(), headers["port"].as_str()), ("data", "80"));
@@ -267,9 +267,9 @@ mod tests {
         for at in 1..bytes.len() {
             let mut reader = Reader::new();
             reader.push(&bytes[..at]);
-            let mut read = said(&mut reader);
+            let mut read = read_all(&mut reader);
             reader.push(&bytes[at..]);
-            read.extend(said(&mut reader));
+            read.extend(read_all(&mut reader));
             assert_eq!(read, expected, "cut at {at}");
         }
     }
@@ -279,7 +279,7 @@ mod tests {
         let (mut writer, mut reader) = (Writer::new(), Reader::new());
         for stream in [1, 3, 5] {
             let reply = writer.reply(stream);
-            assert_eq!(reader.unpack(&reply[12..]).unwrap(), [0; 4]);
+            assert_eq!(reader.decompress(&reply[12..]).unwrap(), [0; 4]);
         }
     }
 

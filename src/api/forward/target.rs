@@ -55,7 +55,7 @@ impl Target {
     ///
     /// # Errors
     /// [`ForwardError`] with the kubelet's message.
-    pub async fn carry<T>(
+    pub async fn forward<T>(
         &self,
         port: u16,
         mut input: mpsc::Receiver<Frame>,
@@ -63,7 +63,7 @@ impl Target {
         wrap: impl Fn(&[u8]) -> T,
     ) -> Result<(), ForwardError> {
         let session = Session::Forward { container: self.container.clone(), port };
-        let begun = self.containers.begin(&self.node, session).await;
+        let begun = self.containers.start_session(&self.node, session).await;
         let SessionChannel { say, mut hear } = begun.map_err(|why| ForwardError::Unreached(self.failed(port, &why)))?;
         let up = async {
             while let Some(frame) = input.recv().await {

@@ -66,7 +66,7 @@ impl Session<'_> {
                     Ok(None) => break,
                     Err(error) => return tracing::debug!(pod = %self.target.pod, %error, "port-forward ended"),
                 };
-                if !self.hear(said, &mut writer).await {
+                if !self.handle_frame(said, &mut writer).await {
                     return;
                 }
             }
@@ -74,7 +74,7 @@ impl Session<'_> {
     }
 
     /// Handles one frame. Returns whether the session continues.
-    async fn hear(&mut self, said: ClientFrame, writer: &mut Writer) -> bool {
+    async fn handle_frame(&mut self, said: ClientFrame, writer: &mut Writer) -> bool {
         while let Some(Ok(ended)) = self.tasks.try_join_next() {
             self.inputs.remove(&ended);
         }
@@ -124,7 +124,7 @@ impl Session<'_> {
         self.tasks.spawn(async move {
             let failed = match port.parse() {
                 Ok(port) => {
-                    match target.carry(port, input_rx, &out, |bytes| spdy::data(stream, bytes, false)).await {
+                    match target.forward(port, input_rx, &out, |bytes| spdy::data(stream, bytes, false)).await {
                         Err(ForwardError::Unreached(why)) => why,
                         // kubectl aborts the whole session on any error message. A broken connection, such as one reset
                         // by the server, says nothing about the next one, so just close it.
@@ -165,9 +165,9 @@ mod tests {
         for (stream, kind) in [(error, "error"), (data, "data")] {
             let headers = [("streamtype", kind), ("requestid", request.as_str()), ("port", port)];
             let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-            assert!(session.hear(ClientFrame::Open { stream, headers, fin: kind == "error" }, &mut writer).await);
+            assert!(session.handle_frame(ClientFrame::Open { stream, headers, fin: kind == "error" }, &mut writer).await);
         }
-        assert!(session.hear(ClientFrame::Data { stream: data, bytes: "x".into(), fin: true }, &mut writer).await);
+        assert!(session.handle_frame(ClientFrame::Data { stream: data, bytes: "x".into(), fin: true }, &mut writer).await);
         let ends = |frame: &Bytes, stream: u32| frame.starts_with(&stream.to_be_bytes()) && frame[4] == 1;
         loop {
             let frame = frames.recv().await.expect("the session goes on");

@@ -71,7 +71,7 @@ impl Documents {
         if kinds.is_empty() {
             return Err(Status::no_such_path());
         }
-        let document = Document::pack(&openapi::custom_document(&kinds), name)?;
+        let document = Document::compress(&openapi::custom_document(&kinds), name)?;
         let mut kept = kept();
         if kept.len() == MAX_CACHED_DOCUMENTS {
             kept.remove(0);

@@ -29,7 +29,7 @@ impl Document {
     ///
     /// # Errors
     /// 500 if compression fails, which should not happen.
-    pub fn pack(text: &str, hash: String) -> Result<Self, Status> {
+    pub fn compress(text: &str, hash: String) -> Result<Self, Status> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(text.as_bytes()).map_err(Status::internal)?;
         Ok(Self { gzipped: encoder.finish().map_err(Status::internal)?.into(), hash })
@@ -39,7 +39,7 @@ impl Document {
     ///
     /// # Errors
     /// 406 if the client does not accept JSON.
-    pub fn answer(&self, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
+    pub fn serve(&self, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
         negotiate(headers, FULL_ONLY)?;
         let document = self;
         let etag = format!("\"{}\"", document.hash);

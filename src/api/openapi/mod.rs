@@ -45,7 +45,7 @@ impl OpenApi {
     /// 406 if the client does not accept JSON.
     pub async fn index(&self, headers: &HeaderMap, crds: &Catalog) -> Result<Response<Body>, Status> {
         negotiate(headers, FULL_ONLY)?;
-        let made = self.made().await?;
+        let made = self.built().await?;
         let mut index: Value = serde_json::from_slice(&made.index).map_err(Status::internal)?;
         Documents::add_to_index(&mut index, crds);
         Ok(answer::with_type(StatusCode::OK, "application/json", json::write(&index)))
@@ -62,22 +62,22 @@ impl OpenApi {
         headers: &HeaderMap,
         params: &Params,
     ) -> Result<Response<Body>, Status> {
-        let made = self.made().await?;
-        made.documents.get(&(group, version)).ok_or_else(Status::no_such_path)?.answer(headers, params)
+        let made = self.built().await?;
+        made.documents.get(&(group, version)).ok_or_else(Status::no_such_path)?.serve(headers, params)
     }
 
-    async fn made(&self) -> Result<&Built, Status> {
-        let make = || async { tokio::task::spawn_blocking(make).await.map_err(Status::internal)? };
+    async fn built(&self) -> Result<&Built, Status> {
+        let make = || async { tokio::task::spawn_blocking(build).await.map_err(Status::internal)? };
         self.0.get_or_try_init(make).await
     }
 }
 
-fn make() -> Result<Built, Status> {
+fn build() -> Result<Built, Status> {
     let mut documents = BTreeMap::new();
     for (group, version) in openapi::group_versions() {
         let text =
             openapi::document(group, version).ok_or_else(|| Status::internal("no OpenAPI document for a served group"))?;
-        let Document { gzipped, .. } = Document::pack(&text, String::new())?;
+        let Document { gzipped, .. } = Document::compress(&text, String::new())?;
         documents.insert((group, version), (text, gzipped));
     }
     let index = openapi::index(|group, version| documents[&(group, version)].0.as_str());

@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use skein_io::{Frame, MAX_CHUNK_BYTES, Stream, SessionChannel};
 
 /// Adapts a port-forward session to a byte stream.
-pub fn carry(mut talk: SessionChannel) -> Stream {
+pub fn from_session(mut talk: SessionChannel) -> Stream {
     let (here, there) = duplex(2 * MAX_CHUNK_BYTES);
     tokio::spawn(async move {
         let (mut reader, mut writer) = split(there);
@@ -53,7 +53,7 @@ pub fn carry(mut talk: SessionChannel) -> Stream {
 ///
 /// # Errors
 /// Fails if the handshake does.
-pub async fn encrypted(stream: Stream) -> io::Result<Stream> {
+pub async fn tls_unverified(stream: Stream) -> io::Result<Stream> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
@@ -106,14 +106,14 @@ impl ServerCertVerifier for AcceptAnyCert {
 
 #[cfg(test)]
 mod tests {
-    use skein_io::{SessionEnd, talk};
+    use skein_io::{SessionEnd, session_pair};
 
     use super::*;
 
     #[tokio::test]
     async fn bytes_go_both_ways_and_the_end_is_told() {
-        let (here, mut there) = talk();
-        let mut stream = carry(here);
+        let (here, mut there) = session_pair();
+        let mut stream = from_session(here);
         stream.write_all(b"question").await.unwrap();
         assert_eq!(there.hear.recv().await, Some(Frame::Input("question".into())));
         there.say.send(Frame::Output("answer".into())).await.unwrap();
@@ -125,8 +125,8 @@ mod tests {
 
     #[tokio::test]
     async fn who_stops_talking_still_hears() {
-        let (here, mut there) = talk();
-        let mut stream = carry(here);
+        let (here, mut there) = session_pair();
+        let mut stream = from_session(here);
         stream.shutdown().await.unwrap();
         assert_eq!(there.hear.recv().await, Some(Frame::InputEnd));
         there.say.send(Frame::Output("late".into())).await.unwrap();

@@ -6,7 +6,7 @@
 mod carry;
 mod place;
 
-pub use carry::encrypted;
+pub use carry::tls_unverified;
 pub use place::find;
 
 use axum::body::Body;
@@ -31,7 +31,7 @@ const STRIPPED_HEADERS: [HeaderName; 6] = [CONNECTION, TE, TRAILER, TRANSFER_ENC
 /// # Errors
 /// 404 if the object does not exist, 400 or 503 if it cannot be reached. Any response from the backend is passed
 /// through.
-pub async fn pass(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Response<Body>, Status> {
+pub async fn proxy(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Response<Body>, Status> {
     let rest = rest(head.uri.path(), key.kind.namespaced);
     if rest.is_empty() && [Method::GET, Method::HEAD].contains(&head.method) {
         return Ok(redirect_with_slash(&head.uri));
@@ -48,7 +48,7 @@ pub async fn pass(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Respo
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = Uri::from(path);
-    *request.headers_mut() = passed_on(&head.headers);
+    *request.headers_mut() = forwarded_headers(&head.headers);
     request.headers_mut().insert(HOST, HeaderValue::from_str(&place.host).map_err(Status::internal)?);
     let upgrade = head.headers.get(UPGRADE).cloned();
     if let Some(wanted) = &upgrade {
@@ -60,7 +60,7 @@ pub async fn pass(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Respo
         return Ok(switch(head, response.map(Body::new)));
     }
     let (mut answer, body) = response.into_parts();
-    answer.headers = passed_on(&answer.headers);
+    answer.headers = forwarded_headers(&answer.headers);
     Ok(Response::from_parts(answer, Body::new(body)))
 }
 
@@ -101,7 +101,7 @@ pub fn rest(path: &str, namespaced: bool) -> &str {
     })
 }
 
-fn passed_on(headers: &HeaderMap) -> HeaderMap {
+fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
     let own = |name: &HeaderName| STRIPPED_HEADERS.contains(name) || name.as_str().starts_with("impersonate-");
     headers.iter().filter(|(name, _)| !own(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
@@ -129,6 +129,6 @@ mod tests {
         for name in ["authorization", "impersonate-user", "connection", "accept"] {
             headers.insert(HeaderName::from_static(name), HeaderValue::from_static("x"));
         }
-        assert_eq!(passed_on(&headers).keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["accept"]);
+        assert_eq!(forwarded_headers(&headers).keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["accept"]);
     }
 }

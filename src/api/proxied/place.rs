@@ -16,7 +16,7 @@ use skein_state::store::Snapshot;
 use crate::containers::running;
 use crate::status::Status;
 
-use super::carry::{carry, encrypted};
+use super::carry::{from_session, tls_unverified};
 
 /// An HTTP backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,13 +44,13 @@ impl Backend {
         let stream: Stream = match &self.way {
             Transport::Pod { node, container, port } => {
                 let session = Session::Forward { container: container.clone(), port: *port };
-                carry(containers.begin(node, session).await?)
+                from_session(containers.start_session(node, session).await?)
             }
             Transport::Address(address) => {
                 Box::new(TcpStream::connect(address).await.map_err(|e| format!("dial tcp {address}: {e}"))?)
             }
         };
-        if self.tls { encrypted(stream).await.map_err(|e| e.to_string()) } else { Ok(stream) }
+        if self.tls { tls_unverified(stream).await.map_err(|e| e.to_string()) } else { Ok(stream) }
     }
 }
 
@@ -63,7 +63,7 @@ struct SchemeNamePort<'a> {
 }
 
 /// Parses like upstream's `SplitSchemeNamePort`.
-fn named(text: &str) -> Option<SchemeNamePort<'_>> {
+fn split_scheme_name_port(text: &str) -> Option<SchemeNamePort<'_>> {
     let parts: Vec<&str> = text.split(':').collect();
     match *parts.as_slice() {
         [name] => Some(SchemeNamePort { tls: false, name, port: "" }),
@@ -81,7 +81,7 @@ fn named(text: &str) -> Option<SchemeNamePort<'_>> {
 /// 404 if the object does not exist, 400 for an invalid name or unscheduled pod, 503 without an endpoint or port.
 pub fn find(view: &Snapshot, key: &Key) -> Result<Backend, Status> {
     let invalid = || Status::bad_request(format!("invalid {} request {:?}", key.kind.singular, &*key.name));
-    let SchemeNamePort { tls, name, port } = named(&key.name).ok_or_else(invalid)?;
+    let SchemeNamePort { tls, name, port } = split_scheme_name_port(&key.name).ok_or_else(invalid)?;
     let key = Key::new(key.kind, &*key.namespace, name);
     let object = view.get(&key).ok_or_else(|| Status::not_found(&key))?.value();
     let (way, host) = match key.kind {
@@ -105,11 +105,11 @@ fn pod(key: &Key, pod: &Value, port: &str) -> Result<(Transport, String), Status
         port.parse().map_err(|_| Status::bad_request(format!("invalid port {port:?} of pod {}", key.name)))?
     };
     let host = pod["status"]["podIP"].as_str().unwrap_or(&key.name);
-    Ok((into(key, pod, number)?, format!("{host}:{number}")))
+    Ok((pod_transport(key, pod, number)?, format!("{host}:{number}")))
 }
 
 /// Returns the transport to a port of a running pod.
-fn into(key: &Key, pod: &Value, port: u16) -> Result<Transport, Status> {
+fn pod_transport(key: &Key, pod: &Value, port: u16) -> Result<Transport, Status> {
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty());
     let node = node.ok_or_else(|| Status::bad_request(format!("pod {} does not have a host assigned", key.name)))?;
     let container =
@@ -130,7 +130,7 @@ fn service(view: &Snapshot, key: &Key, service: &Value, port: &str) -> Result<(T
     let host = format!("{address}:{number}");
     let found = pod.as_ref().and_then(|pod| view.get(pod));
     match (pod, found) {
-        (Some(pod), Some(entry)) => Ok((into(pod, &entry.value(), *number)?, host)),
+        (Some(pod), Some(entry)) => Ok((pod_transport(pod, &entry.value(), *number)?, host)),
         _ => Ok((Transport::Address(SocketAddrV4::new(*address, *number)), host)),
     }
 }
@@ -182,7 +182,7 @@ mod tests {
             let key = Key::of(&object).expect("a known kind");
             let revision = Revision((n as u64 + 2) << 16);
             let entry = Arc::new(Entry::of(key.clone(), revision, &object));
-            view.show(&key, Some(entry), revision);
+            view.publish(&key, Some(entry), revision);
         }
         view
     }
@@ -211,9 +211,9 @@ mod tests {
 
     #[test]
     fn names_have_schemes_and_ports() {
-        assert_eq!(named("https:web:443"), Some(SchemeNamePort { tls: true, name: "web", port: "443" }));
-        assert_eq!(named("web:http"), Some(SchemeNamePort { tls: false, name: "web", port: "http" }));
-        assert_eq!((named("ftp:web:1"), named(":80"), named("a:b:c:d")), (None, None, None));
+        assert_eq!(split_scheme_name_port("https:web:443"), Some(SchemeNamePort { tls: true, name: "web", port: "443" }));
+        assert_eq!(split_scheme_name_port("web:http"), Some(SchemeNamePort { tls: false, name: "web", port: "http" }));
+        assert_eq!((split_scheme_name_port("ftp:web:1"), split_scheme_name_port(":80"), split_scheme_name_port("a:b:c:d")), (None, None, None));
     }
 
     #[test]

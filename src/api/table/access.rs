@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 
-use super::format::{NONE, UNSET, count, items, lasting, len, or};
+use super::format::{NONE, UNSET, count, items, human_duration, len, or};
 use super::printer::{AGE, NAME, Printer, age, boolean, integer, name, text, wide};
 
 pub(super) const ROLE_BINDINGS: Printer = Printer {
@@ -170,7 +170,7 @@ fn binding(object: &Value, now: Wall) -> Vec<Value> {
 
 fn signing_request(object: &Value, now: Wall) -> Vec<Value> {
     let spec = &object["spec"];
-    let duration = spec["expirationSeconds"].as_u64().map_or_else(|| NONE.to_owned(), lasting);
+    let duration = spec["expirationSeconds"].as_u64().map_or_else(|| NONE.to_owned(), human_duration);
     vec![
         name(object),
         age(object, now),

@@ -34,7 +34,7 @@ pub fn elapsed(then: Wall, now: Wall) -> String {
 }
 
 /// Formats a duration given in seconds.
-pub fn lasting(seconds: u64) -> String {
+pub fn human_duration(seconds: u64) -> String {
     human(seconds)
 }
 

@@ -165,7 +165,7 @@ pub fn of_cells(kind: &'static Kind, cells: Vec<Value>, object: &Value, include:
     let shown = match include {
         Include::None => Value::Null,
         Include::Metadata => partial_metadata(object),
-        Include::Object => view::show(kind, object.clone()),
+        Include::Object => view::from_stored(kind, object.clone()),
     };
     members([("cells", cells.into()), ("object", shown)])
 }

@@ -112,7 +112,7 @@ impl Summary {
                 continue;
             }
             self.reason = if terminated.is_object() {
-                format!("Init:{}", ended(terminated))
+                format!("Init:{}", termination_reason(terminated))
             } else if !waiting.is_empty() && waiting != "PodInitializing" {
                 format!("Init:{waiting}")
             } else {
@@ -141,7 +141,7 @@ impl Summary {
             if !waiting.is_empty() {
                 self.reason = waiting.to_owned();
             } else if state["terminated"].is_object() {
-                self.reason = ended(&state["terminated"]);
+                self.reason = termination_reason(&state["terminated"]);
             } else if container["ready"] == true && state["running"].is_object() {
                 running = true;
                 self.ready += 1;
@@ -183,7 +183,7 @@ fn is_sidecar(container: &Value) -> bool {
 }
 
 /// Returns the status text for a terminated container.
-fn ended(terminated: &Value) -> String {
+fn termination_reason(terminated: &Value) -> String {
     let signal = count(&terminated["signal"]);
     match or(&terminated["reason"], "") {
         "" if signal != 0 => format!("Signal:{signal}"),

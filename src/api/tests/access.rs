@@ -159,20 +159,20 @@ async fn every_door_opens_to_its_own_right_and_to_no_other() {
     for endpoint in &endpoints {
         let name = format!("{} {}", endpoint.method, endpoint.path);
         let plain = || request(endpoint).body(Body::from("{}")).unwrap();
-        let nobody = cluster.ask_as(None, plain()).await;
+        let nobody = cluster.send_as(None, plain()).await;
         assert_eq!((nobody.0, &nobody.1["reason"]), (403, &json!("Forbidden")), "{name}: {}", nobody.1);
         assert!(nobody.1["message"].as_str().unwrap().contains("\"system:anonymous\" cannot"), "{}", nobody.1);
-        assert_eq!(cluster.ask_as(None, with_token(endpoint, &expired)).await.0, 401, "{name}, expired");
-        assert_eq!(cluster.ask_as(None, with_token(endpoint, "rubbish")).await.0, 401, "{name}, rubbish");
+        assert_eq!(cluster.send_as(None, with_token(endpoint, &expired)).await.0, 401, "{name}, expired");
+        assert_eq!(cluster.send_as(None, with_token(endpoint, "rubbish")).await.0, 401, "{name}, rubbish");
         // Recreate these, since some endpoints delete all accounts or bindings.
         cluster.bind("jane", "key").await;
         let robot = cluster.token("robot", Duration::ZERO, Duration::from_secs(3600)).await;
-        assert_eq!(cluster.ask_as(None, with_token(endpoint, &robot)).await.0, 403, "{name}, without a role");
+        assert_eq!(cluster.send_as(None, with_token(endpoint, &robot)).await.0, 403, "{name}, without a role");
         // A permission for something else.
         let mut other = endpoint.rule.clone();
         other[0]["verbs"] = json!(["other"]);
         cluster.role("key", &other).await;
-        assert_eq!(cluster.ask_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong verb");
+        assert_eq!(cluster.send_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong verb");
         let mut other = endpoint.rule.clone();
         for part in ["resources", "nonResourceURLs"] {
             if endpoint.rule[0][part].is_array() {
@@ -180,9 +180,9 @@ async fn every_door_opens_to_its_own_right_and_to_no_other() {
             }
         }
         cluster.role("key", &other).await;
-        assert_eq!(cluster.ask_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong thing");
+        assert_eq!(cluster.send_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong thing");
         cluster.role("key", &endpoint.rule).await;
-        let (code, answer) = cluster.ask_as(Some(&jane()), plain()).await;
+        let (code, answer) = cluster.send_as(Some(&jane()), plain()).await;
         assert!(code != 401 && code != 403, "{name}: {code} {answer}");
     }
     for path in OPEN {
@@ -192,11 +192,11 @@ async fn every_door_opens_to_its_own_right_and_to_no_other() {
                 .fold(Request::get(*path), |request, token| request.header("authorization", format!("Bearer {token}")));
             request.body(Body::empty()).unwrap()
         };
-        assert_eq!(cluster.ask_as(None, request(None)).await.0, 200, "{path}");
-        assert_eq!(cluster.ask_as(None, request(Some("rubbish"))).await.0, 401, "{path}, rubbish");
-        assert_eq!(cluster.ask_as(None, request(Some(&expired))).await.0, 401, "{path}, expired");
+        assert_eq!(cluster.send_as(None, request(None)).await.0, 200, "{path}");
+        assert_eq!(cluster.send_as(None, request(Some("rubbish"))).await.0, 401, "{path}, rubbish");
+        assert_eq!(cluster.send_as(None, request(Some(&expired))).await.0, 401, "{path}, expired");
         let robot = cluster.token("robot", Duration::ZERO, Duration::from_secs(3600)).await;
-        assert_eq!(cluster.ask_as(None, request(Some(&robot))).await.0, 200, "{path}, without a role");
+        assert_eq!(cluster.send_as(None, request(Some(&robot))).await.0, 200, "{path}, without a role");
     }
 }
 
@@ -222,7 +222,7 @@ async fn a_refusal_is_in_upstreams_words() {
     let cluster = Cluster::new().await;
     let ask = async |method: &str, path: &str| {
         let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
-        cluster.ask_as(Some(&jane()), request).await
+        cluster.send_as(Some(&jane()), request).await
     };
     let (code, status) = ask("GET", PODS).await;
     let words = "pods is forbidden: User \"jane\" cannot list resource \"pods\" in API group \"\" in the namespace \
@@ -251,11 +251,11 @@ async fn sessions_take_the_right_to_create_them() {
         cluster.role("key", &json!([{"apiGroups": [""], "resources": ["pods/exec"], "verbs": [verb]}])).await;
         for method in [Method::GET, Method::POST] {
             let request = Request::builder().method(method).uri(format!("{PODS}/web/exec?command=ls&stdout=true"));
-            let (found, answer) = cluster.ask_as(Some(&jane()), request.body(Body::empty()).unwrap()).await;
+            let (found, answer) = cluster.send_as(Some(&jane()), request.body(Body::empty()).unwrap()).await;
             assert_eq!(found, code, "{verb}: {answer}");
         }
         let request = Request::get(format!("{PODS}/web/log")).body(Body::empty()).unwrap();
-        assert_eq!(cluster.ask_as(Some(&jane()), request).await.0, 403, "{verb}");
+        assert_eq!(cluster.send_as(Some(&jane()), request).await.0, 403, "{verb}");
     }
 }
 
@@ -286,7 +286,7 @@ async fn a_token_is_made_and_proves_its_account_until_that_is_gone() {
     let everybody = json!([{"apiGroups": ["authentication.k8s.io"], "resources": ["*"], "verbs": ["create"]}]);
     cluster.role("everybody", &everybody).await;
     cluster.bind("system:serviceaccount:default:robot", "everybody").await;
-    let (code, answer) = cluster.ask_as(None, as_robot(&token)).await;
+    let (code, answer) = cluster.send_as(None, as_robot(&token)).await;
     assert_eq!((code, &answer["status"]["userInfo"]["username"]), (201, &json!("system:serviceaccount:default:robot")));
     let groups = json!(["system:serviceaccounts", "system:serviceaccounts:default", "system:authenticated"]);
     assert_eq!(answer["status"]["userInfo"]["groups"], groups);
@@ -304,14 +304,14 @@ async fn a_token_is_made_and_proves_its_account_until_that_is_gone() {
     // A token for another audience is not accepted by this API.
     let (_, made) = cluster.post(&path, &ask(json!({"audiences": ["vault"]}))).await;
     let elsewhere = made["status"]["token"].as_str().unwrap().to_owned();
-    assert_eq!(cluster.ask_as(None, as_robot(&elsewhere)).await.0, 401);
+    assert_eq!(cluster.send_as(None, as_robot(&elsewhere)).await.0, 401);
     assert_eq!(review(json!({"token": elsewhere, "audiences": ["vault"]})).await["audiences"], json!(["vault"]));
 
     assert_eq!(cluster.delete(&format!("{accounts}/robot"), &Value::Null).await.0, 200);
-    assert_eq!(cluster.ask_as(None, as_robot(&token)).await.0, 401);
+    assert_eq!(cluster.send_as(None, as_robot(&token)).await.0, 401);
     // Recreating the account does not revive the token.
     assert_eq!(cluster.post(accounts, &account).await.0, 201);
-    assert_eq!(cluster.ask_as(None, as_robot(&token)).await.0, 401);
+    assert_eq!(cluster.send_as(None, as_robot(&token)).await.0, 401);
 }
 
 #[tokio::test]
@@ -336,7 +336,7 @@ async fn a_token_that_is_bound_to_a_pod_dies_with_it() {
     let token = made["status"]["token"].as_str().unwrap();
     let ask = async || {
         let request = Request::get("/apis").header("authorization", format!("Bearer {token}"));
-        cluster.ask_as(None, request.body(Body::empty()).unwrap()).await.0
+        cluster.send_as(None, request.body(Body::empty()).unwrap()).await.0
     };
     assert_eq!(ask().await, 403, "known, and without rights");
     cluster.delete(&format!("{PODS}/web"), &json!({"gracePeriodSeconds": 0})).await;
@@ -351,7 +351,7 @@ async fn acting_for_others_is_a_right_of_its_own() {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        cluster.ask_as(Some(user), request.body(Body::empty()).unwrap()).await
+        cluster.send_as(Some(user), request.body(Body::empty()).unwrap()).await
     };
     cluster.bind_view("jane").await;
     let bob = User { name: "bob".into(), ..User::default() };
@@ -390,7 +390,7 @@ async fn nobody_grants_what_they_do_not_have() {
     cluster.bind("jane", "own").await;
     let send = async |method: &str, path: &str, media: &str, body: &Value| {
         let request = Request::builder().method(method).uri(path).header("content-type", media);
-        cluster.ask_as(Some(&jane()), request.body(Body::from(body.to_string())).unwrap()).await
+        cluster.send_as(Some(&jane()), request.body(Body::from(body.to_string())).unwrap()).await
     };
     let json = "application/json";
     let role = |verb: &str| {
@@ -439,7 +439,7 @@ async fn to_decide_for_a_signer_is_a_right_of_its_own() {
         let request =
             Request::patch(format!("{requests}/a/{part}")).header("content-type", "application/merge-patch+json");
         let body = Body::from(json!({"status": status}).to_string());
-        cluster.ask_as(Some(&jane()), request.body(body).unwrap()).await
+        cluster.send_as(Some(&jane()), request.body(body).unwrap()).await
     };
     let approved = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "x"}]});
     let (code, status) = decide("approval", approved.clone()).await;
@@ -463,7 +463,7 @@ async fn what_is_applied_into_being_takes_the_right_to_create() {
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}}).to_string();
         let request =
             Request::patch(format!("{MAPS}/a?fieldManager=x")).header("content-type", "application/apply-patch+yaml");
-        cluster.ask_as(Some(&jane()), request.body(Body::from(map)).unwrap()).await.0
+        cluster.send_as(Some(&jane()), request.body(Body::from(map)).unwrap()).await.0
     };
     assert_eq!(apply().await, 403);
     cluster.config_map("a", "x").await;
@@ -489,7 +489,7 @@ async fn a_selector_names_what_is_listed_and_not_what_is_created() {
     let path = format!("{MAPS}?fieldSelector=metadata.name=a");
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "b"}}).to_string();
     let create = Request::post(&path).header("content-type", "application/json").body(Body::from(map)).unwrap();
-    assert_eq!(cluster.ask_as(Some(&jane()), create).await.0, 403);
-    assert_eq!(cluster.ask_as(Some(&jane()), Request::get(&path).body(Body::empty()).unwrap()).await.0, 200);
-    assert_eq!(cluster.ask_as(Some(&jane()), Request::get(MAPS).body(Body::empty()).unwrap()).await.0, 403);
+    assert_eq!(cluster.send_as(Some(&jane()), create).await.0, 403);
+    assert_eq!(cluster.send_as(Some(&jane()), Request::get(&path).body(Body::empty()).unwrap()).await.0, 200);
+    assert_eq!(cluster.send_as(Some(&jane()), Request::get(MAPS).body(Body::empty()).unwrap()).await.0, 403);
 }

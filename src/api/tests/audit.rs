@@ -24,7 +24,7 @@ async fn a_write_is_logged_although_its_client_disconnects() {
     let (api, admin) = (audited(handle, dir.path()), admin());
     // The server drops the handler when the connection closes, but the node has the write by then.
     tokio::select! {
-        _ = api.answer(create_namespace(), Some(&admin)) => panic!("the write should stay pending"),
+        _ = api.handle_as(create_namespace(), Some(&admin)) => panic!("the write should stay pending"),
         write = door.requests.recv() => assert!(write.is_some()),
     }
     drop(api);
@@ -39,10 +39,10 @@ async fn a_user_without_rights_cannot_flush_the_log() {
     let (dir, (handle, door)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
     tokio::spawn(fake::run(door));
     let api = audited(handle, dir.path());
-    assert_eq!(api.answer(create_namespace(), Some(&admin())).await.status(), 201);
+    assert_eq!(api.handle_as(create_namespace(), Some(&admin())).await.status(), 201);
     let pod = User { name: "pod".into(), groups: vec!["system:authenticated".into()], ..User::default() };
     for path in ["/api/v1/secrets", "/api"].repeat(1_000) {
-        api.answer(Request::get(path).body(Body::empty()).unwrap(), Some(&pod)).await;
+        api.handle_as(Request::get(path).body(Body::empty()).unwrap(), Some(&pod)).await;
     }
     drop(api);
     let events = events(dir.path());

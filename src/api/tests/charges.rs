@@ -33,7 +33,7 @@ impl Node {
         if let (None, Some(old)) = (&entry, view.get(key).map(|old| old.uid)) {
             view.set_gone(old, false);
         }
-        view.show(key, entry.clone(), revision);
+        view.publish(key, entry.clone(), revision);
         self.shown.send_replace(view.clone());
         entry
     }
@@ -93,7 +93,7 @@ fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
 }
 
 /// Creates a pod through one node. The other node sees it after a delay.
-async fn make(nodes: &[Node; 2], at: usize, number: u8) -> bool {
+async fn create_pod(nodes: &[Node; 2], at: usize, number: u8) -> bool {
     let (key, uid) = (Key::new(&POD, "shop", format!("p{number}")), Uid::random([number; 16]));
     let pod = json!({"metadata": {"name": key.name, "uid": uid}, "spec": {"containers": [{"name": "a"}]}});
     let cost = Cost::of(&POD, &pod);
@@ -112,15 +112,15 @@ async fn make(nodes: &[Node; 2], at: usize, number: u8) -> bool {
 #[tokio::test]
 async fn two_nodes_never_spend_the_same() {
     let nodes = nodes(10, true);
-    let made = join_all((0..60).map(|n| make(&nodes, usize::from(n % 2), n))).await;
+    let made = join_all((0..60).map(|n| create_pod(&nodes, usize::from(n % 2), n))).await;
     assert_eq!(made.iter().filter(|made| **made).count(), 10);
     // A deletion frees quota immediately, although its charge is still in the ledger.
     let gone = made.iter().position(|made| *made).unwrap();
     let gone = Key::new(&POD, "shop", format!("p{gone}"));
-    assert!(!make(&nodes, 0, 100).await);
+    assert!(!create_pod(&nodes, 0, 100).await);
     nodes.iter().for_each(|node| drop(node.show(&gone, None)));
-    assert!(make(&nodes, 1, 101).await);
-    assert!(!make(&nodes, 0, 102).await);
+    assert!(create_pod(&nodes, 1, 101).await);
+    assert!(!create_pod(&nodes, 0, 102).await);
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn without_a_leader_each_node_goes_by_what_it_sees() {
     let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein_node::CARETAKER);
     let caretaker = json!({"metadata": {"name": lease.name, "uid": Uid([2; 16])}});
     nodes.iter().for_each(|node| drop(node.show(&lease, Some(&caretaker))));
-    let made = join_all((0..40).map(|n| make(&nodes, 0, n))).await;
+    let made = join_all((0..40).map(|n| create_pod(&nodes, 0, n))).await;
     assert_eq!(made.iter().filter(|made| **made).count(), 10, "one node alone does not exceed it either");
-    assert!(!make(&nodes, 1, 100).await, "the other node has seen the pods");
+    assert!(!create_pod(&nodes, 1, 100).await, "the other node has seen the pods");
 }

@@ -74,7 +74,7 @@ async fn serving_many(cluster: Cluster, max_connections: usize) -> Served {
 
 impl Served {
     /// Connects as admin over HTTP/1.1 and sends a GET. The caller reads the response.
-    pub(super) async fn ask(&self, path: &str) -> TlsStream<TcpStream> {
+    pub(super) async fn send_get(&self, path: &str) -> TlsStream<TcpStream> {
         let client = Client { alpn: &[], signed_by: Some(&self.authority), ..ANONYMOUS };
         let mut stream = self.connect(client).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: {NAME}\r\n\r\n");

@@ -22,7 +22,7 @@ async fn with_editor() -> Cluster {
 async fn as_jane(cluster: &Cluster, method: &str, path: &str, media: &str, body: &Value) -> (u16, Value) {
     let request = Request::builder().method(method).uri(format!("{SERVICES}{path}"));
     let request = request.header("content-type", format!("application/{media}")).body(Body::from(body.to_string()));
-    cluster.ask_as(Some(&User { name: "jane".into(), ..User::default() }), request.unwrap()).await
+    cluster.send_as(Some(&User { name: "jane".into(), ..User::default() }), request.unwrap()).await
 }
 
 #[tokio::test]

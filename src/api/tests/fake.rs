@@ -120,12 +120,12 @@ fn show(snapshot: &mut Snapshot, key: &Key, mut object: Value) -> Committed {
     let revision = Revision(snapshot.revision().0 + (10 << 16));
     object["metadata"]["resourceVersion"] = revision.to_string().into();
     let entry = Arc::new(Entry::of(key.clone(), revision, &object));
-    snapshot.show(key, Some(Arc::clone(&entry)), revision);
+    snapshot.publish(key, Some(Arc::clone(&entry)), revision);
     Committed { entry, removed: false }
 }
 
 fn remove(snapshot: &mut Snapshot, entry: &Entry) -> Committed {
     let revision = Revision(snapshot.revision().0 + (10 << 16));
-    snapshot.show(&entry.key, None, revision);
+    snapshot.publish(&entry.key, None, revision);
     Committed { entry: Arc::new(entry.clone()), removed: true }
 }

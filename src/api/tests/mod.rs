@@ -64,7 +64,7 @@ impl Meters for FakeLogs {
 }
 
 impl Sessions for FakeLogs {
-    fn begin(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+    fn start_session(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         sessions::begin(node, session)
     }
 }
@@ -99,13 +99,13 @@ impl Cluster {
     }
 
     async fn answer(&self, request: Request<Body>) -> Response<Body> {
-        self.api.answer(request, Some(&admin())).await
+        self.api.handle_as(request, Some(&admin())).await
     }
 
     /// Sends a request as `user` or anonymously. Returns the status code and JSON body, or only the code for a watch.
-    async fn ask_as(&self, user: Option<&User>, request: Request<Body>) -> (u16, Value) {
+    async fn send_as(&self, user: Option<&User>, request: Request<Body>) -> (u16, Value) {
         let endless = request.uri().query().is_some_and(|query| query.contains("watch"));
-        let response = self.api.answer(request, user).await;
+        let response = self.api.handle_as(request, user).await;
         let code = response.status().as_u16();
         let plain = response.headers().get("content-type").is_some_and(|media| media == "application/json");
         if !plain || endless && code == 200 {

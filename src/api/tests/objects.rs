@@ -339,7 +339,7 @@ async fn anybody_may_see_version_and_health_and_nothing_else() {
         (MAPS, 403),
         ("/nothing", 403),
     ] {
-        let response = cluster.api.answer(Request::get(path).body(Body::empty()).unwrap(), None).await;
+        let response = cluster.api.handle_as(Request::get(path).body(Body::empty()).unwrap(), None).await;
         assert_eq!(response.status(), code, "{path}");
     }
     assert_eq!(cluster.send(Method::GET, "/readyz", &[], "").await, (200, "ok".into()));

@@ -17,7 +17,7 @@ async fn pods_that_break_what_is_audited_are_let_in_and_noted() {
     on_host["spec"]["hostPID"] = true.into();
     for (path, object) in [("/api/v1/namespaces", namespace), (PODS, on_host)] {
         let request = Request::post(path).header("content-type", "application/json");
-        let answer = api.answer(request.body(Body::from(object.to_string())).unwrap(), Some(&admin())).await;
+        let answer = api.handle_as(request.body(Body::from(object.to_string())).unwrap(), Some(&admin())).await;
         assert_eq!((answer.status().as_u16(), answer.headers().get("warning")), (201, None));
     }
     drop(api);

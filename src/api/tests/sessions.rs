@@ -10,7 +10,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use skein_io::{SessionEnd, Frame, talk};
+use skein_io::{SessionEnd, Frame, session_pair};
 
 use super::*;
 
@@ -35,7 +35,7 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<S
             Session::Forward { port: 82, .. } => return Ok(resets()),
             Session::Forward { port, .. } => return Err(format!("dial tcp 127.0.0.1:{port}: connection refused")),
         };
-        let (here, mut there) = talk();
+        let (here, mut there) = session_pair();
         tokio::spawn(async move {
             if let Some(said) = first {
                 there.say.send(Frame::Output(said.into())).await?;
@@ -62,7 +62,7 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<S
 
 /// Returns a connection that is reset on its first input.
 fn resets() -> SessionChannel {
-    let (here, mut there) = talk();
+    let (here, mut there) = session_pair();
     tokio::spawn(async move {
         there.hear.recv().await;
         let _ = there.say.send(Frame::Ended(SessionEnd::Failed("Connection reset by peer".into()))).await;
@@ -96,7 +96,7 @@ async fn open(cluster: &Cluster, path: &str, protocols: &'static str) -> Result<
     tokio::spawn(async move {
         let service = service_fn(move |request: Request<hyper::body::Incoming>| {
             let api = Arc::clone(&api);
-            async move { Ok::<_, std::convert::Infallible>(api.answer(request.map(Body::new), Some(&admin())).await) }
+            async move { Ok::<_, std::convert::Infallible>(api.handle_as(request.map(Body::new), Some(&admin())).await) }
         });
         let builder = auto::Builder::new(TokioExecutor::new());
         let _ = builder.serve_connection_with_upgrades(TokioIo::new(server), service).await;
@@ -126,7 +126,7 @@ async fn all(socket: &mut Socket) -> Vec<(u8, String)> {
     messages
 }
 
-fn say(bytes: &[u8]) -> Message {
+fn binary(bytes: &[u8]) -> Message {
     Message::Binary(bytes.to_vec().into())
 }
 
@@ -135,11 +135,11 @@ async fn a_command_is_talked_to_until_it_ends() {
     let cluster = with_pod().await;
     let path = "web/exec?command=hello&command=3&stdin=true&stdout=true&stderr=true";
     let mut socket = open(&cluster, path, V5).await.unwrap();
-    socket.send(say(b"\x04{\"Width\":80,\"Height\":24}")).await.unwrap();
-    socket.send(say(b"\0typed")).await.unwrap();
+    socket.send(binary(b"\x04{\"Width\":80,\"Height\":24}")).await.unwrap();
+    socket.send(binary(b"\0typed")).await.unwrap();
     // The Python client sends input as text messages.
     socket.send(Message::Text("\0text".into())).await.unwrap();
-    socket.send(say(b"\xff\0")).await.unwrap();
+    socket.send(binary(b"\xff\0")).await.unwrap();
     let mut said = all(&mut socket).await;
     let (channel, status) = said.pop().unwrap();
     let status: Value = serde_json::from_str(&status).unwrap();
@@ -155,10 +155,10 @@ async fn input_that_nobody_reads_any_more_costs_no_output() {
     let mut socket = open(&cluster, "web/exec?command=hello&command=0&stdin=1&stdout=1", V5).await.unwrap();
     // More than the connection can buffer, so the output waits until it is read.
     let big = [&[0][..], &vec![b'x'; 500_000]].concat();
-    socket.send(say(&big)).await.unwrap();
-    socket.send(say(b"\xff\0")).await.unwrap();
+    socket.send(binary(&big)).await.unwrap();
+    socket.send(binary(b"\xff\0")).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
-    socket.send(say(b"\0late")).await.unwrap();
+    socket.send(binary(b"\0late")).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
     let said = all(&mut socket).await;
     assert_eq!(said.iter().filter(|(channel, _)| *channel == 1).map(|(_, text)| text.len()).max(), Some(500_000));
@@ -169,7 +169,7 @@ async fn input_that_nobody_reads_any_more_costs_no_output() {
 async fn a_session_that_is_cut_off_says_so() {
     let cluster = with_pod().await;
     let mut socket = open(&cluster, "web/exec?command=hello&stdin=1&stdout=1", V5).await.unwrap();
-    socket.send(say(b"\xff\0")).await.unwrap();
+    socket.send(binary(b"\xff\0")).await.unwrap();
     let (channel, status) = all(&mut socket).await.pop().unwrap();
     assert_eq!(channel, 3);
     assert!(status.contains("the connection to node n2 was lost"), "{status}");
@@ -218,7 +218,7 @@ async fn ports_have_channels_each() {
     let cluster = with_pod().await;
     let mut socket =
         open(&cluster, "web/portforward?ports=80,81", "v5.channel.k8s.io, v4.channel.k8s.io").await.unwrap();
-    socket.send(say(b"\0ping")).await.unwrap();
+    socket.send(binary(b"\0ping")).await.unwrap();
     let mut said = Vec::new();
     while said.len() < 6 {
         let Some(Ok(Message::Binary(bytes))) = socket.next().await else { panic!("closed: {said:?}") };

@@ -63,7 +63,7 @@ async fn a_socket_that_does_not_read_is_cut_off_and_holds_nothing() {
     let served = serving(Cluster::with_stall_timeout(Duration::from_millis(300)).await).await;
     let cluster = &served.cluster;
     cluster.config_map("a", "x").await;
-    let mut slow = served.ask(&format!("{MAPS}?watch=true")).await;
+    let mut slow = served.send_get(&format!("{MAPS}?watch=true")).await;
     let mut first = [0; 16];
     slow.read_exact(&mut first).await.unwrap();
     assert!(first.starts_with(b"HTTP/1.1 200"));
@@ -114,7 +114,7 @@ async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() 
     let before = resident();
     let mut slow = Vec::new();
     for _ in 0..STALLED_CLIENTS {
-        slow.push(served.ask(&format!("{MAPS}?watch=true")).await);
+        slow.push(served.send_get(&format!("{MAPS}?watch=true")).await);
     }
     let mut most = 0;
     for round in 0..2_000 {

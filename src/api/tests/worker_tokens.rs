@@ -30,7 +30,7 @@ fn is_accepted(sources: &Value, audiences: &[&str], issued: Wall, life: Option<D
         let (key, uid) = (Key::new(kind, "shop", name), Uid::derived(&[name.as_bytes()]).to_string());
         let object = json!({"metadata": {"name": name, "namespace": "shop", "uid": uid}, "spec": spec});
         let revision = Revision(view.revision().0 + 1);
-        view.show(&key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
+        view.publish(&key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
         BoundObject { name: name.into(), uid }
     });
     let records = [signed_member(1, 1), Member { role: Role::Worker, ..member(2, 1) }.sign(&key(1))];

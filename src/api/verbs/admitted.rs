@@ -14,7 +14,7 @@ use crate::refusals;
 use crate::state::Api;
 use crate::status::Status;
 
-use super::options::{Options, shown_options};
+use super::options::{Options, admission_options};
 
 /// The media type in which a mutated object is decoded again.
 const JSON: &str = "application/json";
@@ -37,17 +37,17 @@ pub struct Request<'a> {
 }
 
 impl Request<'_> {
-    fn asked<'b>(&'b self, operation: Operation, key: &'b Key, part: Part) -> ProposedWrite<'b> {
+    fn proposed<'b>(&'b self, operation: Operation, key: &'b Key, part: Part) -> ProposedWrite<'b> {
         let (dry_run, options) = (self.options.dry_run, self.shown_options);
         ProposedWrite { operation, key, part, action: None, who: self.who, dry_run, options }
     }
 
     /// Converts an object to the request's version, or to a Scale for that subresource.
-    fn shown(&self, part: Part, object: &Value) -> Value {
+    fn to_request_version(&self, part: Part, object: &Value) -> Value {
         match part {
             _ if object.is_null() => Value::Null,
             Part::Scale => self.lens.rules().scale(object),
-            _ => view::show(self.lens.kind(), object.clone()),
+            _ => view::from_stored(self.lens.kind(), object.clone()),
         }
     }
 
@@ -55,29 +55,29 @@ impl Request<'_> {
     ///
     /// # Errors
     /// A validation error or an admission denial.
-    pub async fn created(&self, namespace: &str, body: &[u8], media: &str, suffix: &str) -> Result<Written, Status> {
+    pub async fn admit_create(&self, namespace: &str, body: &[u8], media: &str, suffix: &str) -> Result<Written, Status> {
         let (kind, rules, validation) = (self.lens.kind(), self.lens.rules(), self.options.validation);
         let unnamed = Key::new(kind, namespace, "");
         let refuse = |e| refusals::of_write(e, &unnamed);
         let named = |written: &Written| {
             Key::new(kind, namespace, written.object["metadata"]["name"].as_str().unwrap_or_default())
         };
-        let mutated = self.is_mutated(&self.asked(Operation::Create, &unnamed, Part::Spec));
+        let mutated = self.may_be_mutated(&self.proposed(Operation::Create, &unnamed, Part::Spec));
         let first = if mutated { rules.lenient() } else { rules };
         let mut written = write::create(first, namespace, body, media, validation, suffix).map_err(refuse)?;
         let key = named(&written);
-        let asked = self.asked(Operation::Create, &key, Part::Spec);
+        let asked = self.proposed(Operation::Create, &key, Part::Spec);
         self.api.classify(&asked, &mut written.object)?;
         if mutated {
             let make = |object: &[u8]| write::create(rules, namespace, object, JSON, FieldValidation::Ignore, suffix);
-            written = self.mutated(&asked, written, &Value::Null, make).await?;
+            written = self.mutate(&asked, written, &Value::Null, make).await?;
             self.api.classify(&asked, &mut written.object)?;
         }
-        write::note(rules, None, &mut written.object, &self.options.by(Part::Spec));
+        write::track_update(rules, None, &mut written.object, &self.options.by(Part::Spec));
         // A webhook may have renamed it.
         let key = named(&written);
-        let asked = self.asked(Operation::Create, &key, Part::Spec);
-        self.judged(&asked, &mut written, &Value::Null).await?;
+        let asked = self.proposed(Operation::Create, &key, Part::Spec);
+        self.validate(&asked, &mut written, &Value::Null).await?;
         Ok(written)
     }
 
@@ -85,7 +85,7 @@ impl Request<'_> {
     ///
     /// # Errors
     /// A validation error or an admission denial.
-    pub async fn changed(
+    pub async fn admit_update(
         &self,
         key: &Key,
         part: Part,
@@ -93,20 +93,20 @@ impl Request<'_> {
         compute: impl Fn(Rules<'_>, &Value) -> Result<Written, WriteError>,
     ) -> Result<Written, Status> {
         let rules = self.lens.rules();
-        let asked = self.asked(Operation::Update, key, part);
-        let mutated = self.is_mutated(&asked);
+        let asked = self.proposed(Operation::Update, key, part);
+        let mutated = self.may_be_mutated(&asked);
         let first = if mutated { rules.lenient() } else { rules };
         let mut written = compute(first, current).map_err(|e| refusals::of_write(e, key))?;
         if mutated {
             let make = |object: &[u8]| write::update(rules, current, object, JSON, part, FieldValidation::Ignore);
-            written = self.mutated(&asked, written, current, make).await?;
+            written = self.mutate(&asked, written, current, make).await?;
         }
         // The status is a separate, frequently written register. Recording its field manager would rewrite the object
         // each time.
         if !part.is_status() {
-            write::note(rules, Some(current), &mut written.object, &self.options.by(part));
+            write::track_update(rules, Some(current), &mut written.object, &self.options.by(part));
         }
-        self.judged(&asked, &mut written, current).await?;
+        self.validate(&asked, &mut written, current).await?;
         Ok(written)
     }
 
@@ -114,7 +114,7 @@ impl Request<'_> {
     ///
     /// # Errors
     /// A validation error or an admission denial.
-    pub async fn applied(
+    pub async fn admit_apply(
         &self,
         key: &Key,
         current: Option<&Value>,
@@ -123,8 +123,8 @@ impl Request<'_> {
     ) -> Result<Written, Status> {
         let rules = self.lens.rules();
         let operation = if current.is_some() { Operation::Update } else { Operation::Create };
-        let asked = self.asked(operation, key, how.part);
-        let mutated = self.is_mutated(&asked);
+        let asked = self.proposed(operation, key, how.part);
+        let mutated = self.may_be_mutated(&asked);
         let first = if mutated { rules.lenient() } else { rules };
         let mut written = write::apply(first, key, current, body, how).map_err(|e| refusals::of_write(e, key))?;
         let old = current.unwrap_or(&Value::Null);
@@ -135,7 +135,7 @@ impl Request<'_> {
                 Some(current) => write::update(rules, current, object, JSON, how.part, FieldValidation::Ignore),
                 None => write::create(rules, &key.namespace, object, JSON, FieldValidation::Ignore, ""),
             };
-            written = self.mutated(&asked, written, old, make).await?;
+            written = self.mutate(&asked, written, old, make).await?;
             if written.object["metadata"]["name"] != *key.name {
                 return Err(Status::bad_request("admission webhooks may not change the name of an applied object"));
             }
@@ -143,28 +143,28 @@ impl Request<'_> {
             // Fields added by webhooks have no manager.
             written.object["metadata"]["managedFields"] = owners;
         }
-        self.judged(&asked, &mut written, old).await?;
+        self.validate(&asked, &mut written, old).await?;
         Ok(written)
     }
 
     /// Returns whether a webhook or LimitRange may mutate the object.
-    fn is_mutated(&self, asked: &ProposedWrite<'_>) -> bool {
-        self.api.is_mutated(asked) || self.api.is_completed(asked)
+    fn may_be_mutated(&self, asked: &ProposedWrite<'_>) -> bool {
+        self.api.has_mutators(asked) || self.api.has_limit_defaults(asked)
     }
 
     /// Runs mutating admission, then decodes and validates the result as if the client had sent it.
-    async fn mutated(
+    async fn mutate(
         &self,
         asked: &ProposedWrite<'_>,
         first: Written,
         current: &Value,
         make: impl Fn(&[u8]) -> Result<Written, WriteError>,
     ) -> Result<Written, Status> {
-        let (mut new, old) = (self.shown(asked.part, &first.object), self.shown(asked.part, current));
-        self.api.complete(asked, &mut new);
+        let (mut new, old) = (self.to_request_version(asked.part, &first.object), self.to_request_version(asked.part, current));
+        self.api.apply_limit_defaults(asked, &mut new);
         let mut mutated = self.api.mutate(asked, Objects { new: &new, old: &old }).await?;
         // Containers added by webhooks need LimitRange defaults too.
-        self.api.complete(asked, &mut mutated.object);
+        self.api.apply_limit_defaults(asked, &mut mutated.object);
         let again = make(mutated.object.to_string().as_bytes()).map_err(|e| refusals::of_write(e, asked.key))?;
         let mut warnings = first.warnings;
         warnings.extend(again.warnings.into_iter().chain(mutated.warnings));
@@ -172,15 +172,15 @@ impl Request<'_> {
     }
 
     /// Runs validating admission. Quota comes last, so that only objects that will be created are charged.
-    async fn judged(&self, asked: &ProposedWrite<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
-        self.api.limit(asked, Objects { new: &written.object, old: current })?;
-        let warnings = self.api.secure(asked, Objects { new: &written.object, old: current }, self.notes)?;
+    async fn validate(&self, asked: &ProposedWrite<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
+        self.api.check_limits(asked, Objects { new: &written.object, old: current })?;
+        let warnings = self.api.check_pod_security(asked, Objects { new: &written.object, old: current }, self.notes)?;
         written.warnings.extend(warnings);
         self.api.check_default_class(asked, &written.object)?;
         self.api.check_growth(asked, &written.object, current)?;
-        if self.api.is_judged(asked) {
-            let (new, old) = (self.shown(asked.part, &written.object), self.shown(asked.part, current));
-            written.warnings.extend(self.api.judge(asked, Objects { new: &new, old: &old }).await?);
+        if self.api.has_validators(asked) {
+            let (new, old) = (self.to_request_version(asked.part, &written.object), self.to_request_version(asked.part, current));
+            written.warnings.extend(self.api.validate(asked, Objects { new: &new, old: &old }).await?);
         }
         if let Some(uid) = self.api.charge(asked, Objects { new: &written.object, old: current }).await? {
             written.object["metadata"]["uid"] = uid.to_string().into();
@@ -193,21 +193,21 @@ impl Request<'_> {
 ///
 /// # Errors
 /// An admission denial.
-pub async fn deleted(
+pub async fn admit_delete(
     api: &Api,
     key: &Key,
     who: &User,
     dry_run: bool,
     object: &Value,
 ) -> Result<Option<Vec<String>>, Status> {
-    let options = shown_options("DeleteOptions", dry_run, None);
+    let options = admission_options("DeleteOptions", dry_run, None);
     let asked =
         ProposedWrite { operation: Operation::Delete, key, part: Part::Spec, action: None, who, dry_run, options: &options };
     let objects = Objects { new: &Value::Null, old: object };
-    if !api.is_mutated(&asked) && !api.is_judged(&asked) {
+    if !api.has_mutators(&asked) && !api.has_validators(&asked) {
         return Ok(None);
     }
     let mut warnings = api.mutate(&asked, objects).await?.warnings;
-    warnings.extend(api.judge(&asked, objects).await?);
+    warnings.extend(api.validate(&asked, objects).await?);
     Ok(Some(warnings))
 }

@@ -14,8 +14,8 @@ use crate::state::{Api, Call};
 use crate::status::Status;
 
 use super::admitted::Request;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, commit_new, open, shown};
-use super::options::{Options, shown_options};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, commit_new, check_creatable, write_response};
+use super::options::{Options, admission_options};
 
 /// Applies an object or subresource.
 ///
@@ -24,7 +24,7 @@ use super::options::{Options, shown_options};
 /// `fieldManager`, or an error for an invalid body.
 pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Response<Body>, Status> {
     let (headers, params) = (&call.head.headers, &call.params);
-    let lens = api.lens(key.kind, headers, params)?;
+    let lens = api.renderer(key.kind, headers, params)?;
     let options = Options::parse("PatchOptions", headers, params)?;
     if params.text("fieldManager").is_none() {
         let message = "Required value: is required for apply patch";
@@ -32,7 +32,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
     }
     let how = ApplyOptions { part, validation: options.validation, by: options.by(part), force: params.flag("force") };
     let bytes = body::read(headers, call.body).await?;
-    let shown_options = shown_options("PatchOptions", options.dry_run, params.text("fieldManager"));
+    let shown_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
     let notes = call.head.extensions.get();
     let request = Request { api, lens: &lens, who: &call.who, options: &options, shown_options: &shown_options, notes };
     let mut snapshots = api.handle.snapshots();
@@ -44,11 +44,11 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         }
         let current = entry.map(|entry| lens.value(entry));
         if current.is_none() {
-            open(&lens)?;
+            check_creatable(&lens)?;
             // An apply that creates the object needs the create permission.
             api.authorize(&call.who, &RequestInfo::of_key("create", key))?;
         }
-        let written = request.applied(key, current.as_ref(), &bytes, how).await?;
+        let written = request.admit_apply(key, current.as_ref(), &bytes, how).await?;
         api.may_grant(&call.who, key, current.as_ref(), &written.object)?;
         if let (Some(entry), Some(revision)) = (entry, written.revision)
             && revision != entry.revision
@@ -58,7 +58,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         let code = if entry.is_some() { StatusCode::OK } else { StatusCode::CREATED };
         let warnings = written.warnings.clone();
         match commit(api, &call.user, key, part, entry.map(|e| &**e), written, options.dry_run).await {
-            Ok(committed) => return Ok(warn(shown(&lens, part, code, &committed), &warnings)),
+            Ok(committed) => return Ok(warn(write_response(&lens, part, code, &committed), &warnings)),
             // A concurrent write won. Retry on the next snapshot.
             Err(Rejected::Stale { .. } | Rejected::AlreadyExists { .. }) => {
                 drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);

@@ -25,7 +25,7 @@ pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Rejects a create if the kind's CRD is terminating.
-pub fn open(lens: &Renderer) -> Result<(), Status> {
+pub fn check_creatable(lens: &Renderer) -> Result<(), Status> {
     if lens.is_closed() { Err(Status::terminating_definition("create")) } else { Ok(()) }
 }
 
@@ -69,7 +69,7 @@ pub fn change_of(key: Key, part: Part, entry: &Entry, mut object: Value) -> Chan
 }
 
 /// Builds the response to a write of `part`.
-pub fn shown(lens: &Renderer, part: Part, code: StatusCode, committed: &Committed) -> Response<Body> {
+pub fn write_response(lens: &Renderer, part: Part, code: StatusCode, committed: &Committed) -> Response<Body> {
     match part {
         Part::Spec | Part::Status | Part::Approval | Part::EphemeralContainers | Part::Resize | Part::Finalize => {
             lens.object(code, &committed.entry)

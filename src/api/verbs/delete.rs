@@ -19,7 +19,7 @@ use crate::present::ListMeta;
 use crate::state::Api;
 use crate::status::{self, Details, Status};
 
-use super::admitted::deleted;
+use super::admitted::admit_delete;
 use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT};
 
 /// Number of concurrent deletions in a deletecollection, so that they share disk writes.
@@ -146,7 +146,7 @@ pub async fn delete(
     if *key.kind == PRIORITY_CLASS && classes::built_in(&key.name).is_some() {
         return Err(Status::forbidden(key, "this is a system priority class and cannot be deleted"));
     }
-    let lens = api.lens(key.kind, headers, params)?;
+    let lens = api.renderer(key.kind, headers, params)?;
     let options = Options::parse(headers, params, bytes)?;
     let (committed, warnings) = commit(api, &key.stored(), &options, who).await?;
     if committed.removed && !key.kind.is_shown_when_deleted {
@@ -171,13 +171,13 @@ pub async fn collection(
     bytes: &[u8],
     who: &User,
 ) -> Result<Response<Body>, Status> {
-    let lens = api.lens(kind, headers, params)?;
+    let lens = api.renderer(kind, headers, params)?;
     let options = Options::parse(headers, params, bytes)?;
     let filter = Filter::with(kind, lens.selectable(), params)?;
     let snapshot = api.handle.snapshot();
     let entries: Vec<_> = filter.select(&snapshot, kind.stored(), namespace).cloned().collect();
     let keys: Vec<Key> = entries.iter().map(|e| Key { kind: kind.stored(), ..e.key.clone() }).collect();
-    let deletions: Vec<_> = keys.iter().map(|key| commit_if_there(api, key, &options, who)).collect();
+    let deletions: Vec<_> = keys.iter().map(|key| commit_if_exists(api, key, &options, who)).collect();
     let deleted: Vec<_> = futures_util::stream::iter(deletions).buffered(MAX_CONCURRENT_DELETES).try_collect().await?;
     let (deleted, warnings): (Vec<_>, Vec<_>) = deleted.into_iter().flatten().unzip();
     let meta = ListMeta { revision: api.handle.snapshot().revision(), ..ListMeta::default() };
@@ -185,7 +185,7 @@ pub async fn collection(
 }
 
 /// Like `commit`, but treats an object that is already gone as success.
-async fn commit_if_there(
+async fn commit_if_exists(
     api: &Api,
     key: &Key,
     options: &Options,
@@ -212,7 +212,7 @@ pub(super) async fn commit(
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
         let mut deletion = options.against(entry)?;
-        let reviewed = deleted(api, key, who, options.dry_run, &entry.value()).await?;
+        let reviewed = admit_delete(api, key, who, options.dry_run, &entry.value()).await?;
         if reviewed.is_some() {
             // Admission allowed the deletion of this revision, not of any later one.
             deletion.when = Precondition::unchanged(entry);

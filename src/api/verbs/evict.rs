@@ -49,7 +49,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
         let pod = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
         options.against(pod)?;
         let spent = match budget(&snapshot, pod)? {
-            Some(budget) if !may_go_unasked(pod, budget) => spend(api, &snapshot, pod, budget, options.dry_run).await,
+            Some(budget) if !may_bypass_budget(pod, budget) => spend(api, &snapshot, pod, budget, options.dry_run).await,
             _ => Ok(()),
         };
         match spent {
@@ -115,7 +115,7 @@ fn budget<'a>(snapshot: &'a Snapshot, pod: &'a Entry) -> Result<Option<&'a Arc<E
 }
 
 /// Returns whether an unready pod may be evicted without spending the budget.
-fn may_go_unasked(pod: &Entry, budget: &Entry) -> bool {
+fn may_bypass_budget(pod: &Entry, budget: &Entry) -> bool {
     let conditions = pod.typed::<Pod>().and_then(|pod| pod.status?.conditions).unwrap_or_default();
     if conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True") {
         return false;
@@ -148,11 +148,11 @@ async fn spend(api: &Api, snapshot: &Snapshot, pod: &Entry, budget: &Entry, dry_
     let lease = snapshot.get(&at);
     let mut ledger = lease.map(|lease| disruption::entries(&lease.value(), now())).unwrap_or_default();
     let object = budget.value();
-    if let Some(why) = why_not(&object, &ledger) {
+    if let Some(why) = denial_reason(&object, &ledger) {
         return Err(SpendError::Failed(Status::too_many_requests(REFUSED, "DisruptionBudget", why)));
     }
     ledger.insert(pod.key.name.clone(), now().to_string());
-    let object = disruption::written(&object, &at, lease.map(|lease| lease.value()), &ledger);
+    let object = disruption::to_lease(&object, &at, lease.map(|lease| lease.value()), &ledger);
     let change = match lease {
         Some(lease) => Change::Update { key: at, object, when: Precondition::unchanged(lease) },
         None => Change::Create { key: at, object },
@@ -162,13 +162,13 @@ async fn spend(api: &Api, snapshot: &Snapshot, pod: &Entry, budget: &Entry, dry_
 }
 
 /// Returns the reason why a budget allows no disruption now, if any.
-fn why_not(budget: &Value, ledger: &Ledger) -> Option<String> {
+fn denial_reason(budget: &Value, ledger: &Ledger) -> Option<String> {
     let (name, status) = (budget["metadata"]["name"].as_str().unwrap_or_default(), &budget["status"]);
     let count = |name: &str| status[name].as_i64().unwrap_or_default();
     if count("observedGeneration") < budget["metadata"]["generation"].as_i64().unwrap_or(1) {
         return Some(format!("The disruption budget {name} is still being processed by the server."));
     }
-    let unknown = disruption::unknown_to(status, ledger);
+    let unknown = disruption::unaccounted(status, ledger);
     if ledger.len() < disruption::MAX_LEDGER_ENTRIES && count("disruptionsAllowed") > i64::try_from(unknown).unwrap_or(i64::MAX) {
         return None;
     }

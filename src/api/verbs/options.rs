@@ -67,7 +67,7 @@ fn user_agent(headers: &HeaderMap) -> String {
 }
 
 /// Builds a request's options in `meta.k8s.io/v1` format, for webhooks.
-pub fn shown_options(kind: &str, dry_run: bool, manager: Option<&str>) -> Value {
+pub fn admission_options(kind: &str, dry_run: bool, manager: Option<&str>) -> Value {
     let mut options = json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"});
     if dry_run {
         options["dryRun"] = json!(["All"]);

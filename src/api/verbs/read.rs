@@ -28,7 +28,7 @@ const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// 404 if it does not exist.
 pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
-    let lens = api.lens(key.kind, headers, params)?;
+    let lens = api.renderer(key.kind, headers, params)?;
     let snapshot = fresh(api, params.revision()?).await?;
     let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
     Ok(lens.object(StatusCode::OK, entry))
@@ -40,7 +40,7 @@ pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> 
 /// 404 if the object does not exist.
 pub fn scale(api: &Api, key: &Key, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let form = negotiate(headers, FULL_ONLY)?.form;
-    let lens = api.lens(key.kind, &HeaderMap::new(), &Params::default())?;
+    let lens = api.renderer(key.kind, &HeaderMap::new(), &Params::default())?;
     let snapshot = api.handle.snapshot();
     let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
     Ok(answer::document(form, StatusCode::OK, json::write(&lens.rules().scale(&lens.value(entry)))))
@@ -57,7 +57,7 @@ pub async fn collection(
     headers: &HeaderMap,
     params: &Params,
 ) -> Result<Response<Body>, Status> {
-    let lens = api.lens(kind, headers, params)?;
+    let lens = api.renderer(kind, headers, params)?;
     let scope = Scope { kind: kind.stored(), namespace, filter: Filter::with(kind, lens.selectable(), params)? };
     if params.flag("watch") {
         let options = Options::parse(params)?;
@@ -74,7 +74,7 @@ async fn list(api: &Api, scope: &Scope, lens: Renderer, params: &Params) -> Resu
     let token = params.text("continue").map(Token::parse).transpose()?;
     let snapshot = match &token {
         Some(token) => continued(api, token, params)?,
-        None => asked(api, params).await?,
+        None => requested_snapshot(api, params).await?,
     };
     let last = token.map(|t| t.last(scope.kind));
     let chunk = chunk(&snapshot, scope, last.as_ref(), limit);
@@ -119,7 +119,7 @@ fn continued(api: &Api, token: &Token, params: &Params) -> Result<Snapshot, Stat
 }
 
 /// Returns the snapshot selected by `resourceVersion` and `resourceVersionMatch`.
-async fn asked(api: &Api, params: &Params) -> Result<Snapshot, Status> {
+async fn requested_snapshot(api: &Api, params: &Params) -> Result<Snapshot, Status> {
     let invalid = |message: &str| Err(Status::invalid_options("ListOptions", "resourceVersionMatch", message));
     let asked = params.revision()?;
     match (params.text("resourceVersionMatch"), asked) {

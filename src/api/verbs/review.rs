@@ -42,7 +42,7 @@ pub async fn create(
     let user = call.who.clone();
     let decoded = read(&target, &options, call).await?;
     let mut object = decoded.object;
-    object["status"] = answer(api, &user, review, namespace.as_deref(), &object)?;
+    object["status"] = evaluate(api, &user, review, namespace.as_deref(), &object)?;
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
     }
@@ -61,16 +61,16 @@ pub(super) async fn read(target: &Target, options: &Options, call: Call) -> Resu
     })
 }
 
-fn answer(api: &Api, user: &User, review: &Review, namespace: Option<&str>, object: &Value) -> Result<Value, Status> {
+fn evaluate(api: &Api, user: &User, review: &Review, namespace: Option<&str>, object: &Value) -> Result<Value, Status> {
     let spec = &object["spec"];
     match review.question {
         ReviewType::SelfSubject => Ok(json!({"userInfo": info(user)})),
-        ReviewType::Token => whose(api, spec),
-        ReviewType::Rules => Ok(what(api, user, spec["namespace"].as_str().unwrap_or_default())),
+        ReviewType::Token => review_token(api, spec),
+        ReviewType::Rules => Ok(review_rules(api, user, spec["namespace"].as_str().unwrap_or_default())),
         ReviewType::Access { named } => {
             check(review, namespace, spec, named)?;
             let user = if named { &subject(spec) } else { user };
-            let decision = api.decide(user, &asked(spec));
+            let decision = api.decide(user, &attributes(spec));
             let mut status = json!({"allowed": decision.allowed});
             if !decision.reason.is_empty() {
                 status["reason"] = decision.reason.into();
@@ -91,7 +91,7 @@ fn info(user: &User) -> Value {
     info
 }
 
-fn whose(api: &Api, spec: &Value) -> Result<Value, Status> {
+fn review_token(api: &Api, spec: &Value) -> Result<Value, Status> {
     let token = spec["token"].as_str().unwrap_or_default();
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
@@ -119,7 +119,7 @@ pub(super) fn audiences(given: &Value) -> Vec<String> {
     if given.is_empty() { vec![ISSUER.to_owned()] } else { given }
 }
 
-fn what(api: &Api, user: &User, namespace: &str) -> Value {
+fn review_rules(api: &Api, user: &User, namespace: &str) -> Value {
     let listed = api.rules().1.list(user, namespace);
     let (paths, resources): (Vec<&PolicyRule>, Vec<&PolicyRule>) =
         listed.rules.iter().partition(|rule| rule.non_resource_urls.is_some());
@@ -160,7 +160,7 @@ fn subject(spec: &Value) -> User {
     }
 }
 
-fn asked(spec: &Value) -> Attributes<'_> {
+fn attributes(spec: &Value) -> Attributes<'_> {
     let (of, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     let member = |name: &str| of[name].as_str().unwrap_or_default();
     Attributes {

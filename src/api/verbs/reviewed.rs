@@ -13,7 +13,7 @@ use crate::refusals;
 use crate::state::{Api, REQUEST_TIMEOUT};
 use crate::status::Status;
 
-use super::options::shown_options;
+use super::options::admission_options;
 
 /// The groups of the controllers' ServiceAccounts, which are all in `kube-system`.
 const GROUPS: [&str; 3] = ["system:serviceaccounts", "system:serviceaccounts:kube-system", "system:authenticated"];
@@ -36,7 +36,7 @@ async fn reviewed(api: &Api, review: Review) -> Result<Change, Status> {
     let Change::Create { key, object } = review.change else { return Ok(review.change) };
     let name = format!("system:serviceaccount:kube-system:{}", review.by);
     let who = User { name, groups: GROUPS.map(str::to_owned).into(), ..User::default() };
-    let options = shown_options("CreateOptions", false, None);
+    let options = admission_options("CreateOptions", false, None);
     let asked = ProposedWrite {
         operation: Operation::Create,
         key: &key,
@@ -47,10 +47,10 @@ async fn reviewed(api: &Api, review: Review) -> Result<Change, Status> {
         options: &options,
     };
     let mut object = object;
-    if api.is_mutated(&asked) || api.is_completed(&asked) {
-        api.complete(&asked, &mut object);
+    if api.has_mutators(&asked) || api.has_limit_defaults(&asked) {
+        api.apply_limit_defaults(&asked, &mut object);
         let mut mutated = api.mutate(&asked, Objects { new: &object, old: &Value::Null }).await?.object;
-        api.complete(&asked, &mut mutated);
+        api.apply_limit_defaults(&asked, &mut mutated);
         let body = mutated.to_string();
         let written =
             write::create(key.kind, &key.namespace, body.as_bytes(), "application/json", FieldValidation::Ignore, "");
@@ -60,9 +60,9 @@ async fn reviewed(api: &Api, review: Review) -> Result<Change, Status> {
         }
         api.classify(&asked, &mut object)?;
     }
-    api.limit(&asked, Objects { new: &object, old: &Value::Null })?;
-    if api.is_judged(&asked) {
-        api.judge(&asked, Objects { new: &object, old: &Value::Null }).await?;
+    api.check_limits(&asked, Objects { new: &object, old: &Value::Null })?;
+    if api.has_validators(&asked) {
+        api.validate(&asked, Objects { new: &object, old: &Value::Null }).await?;
     }
     if let Some(uid) = api.charge(&asked, Objects { new: &object, old: &Value::Null }).await? {
         object["metadata"]["uid"] = uid.to_string().into();

@@ -51,7 +51,7 @@ pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, 
     let (view, now) = (api.handle.snapshot(), now());
     let account = view.get(key).ok_or_else(|| Status::not_found(key))?;
     let mut object = admitted.object;
-    let life = life(&object["spec"]["expirationSeconds"], key)?;
+    let life = lifetime(&object["spec"]["expirationSeconds"], key)?;
     let tokens = api.tokens.as_ref().ok_or_else(|| Status::unavailable("this API server does not issue tokens"))?;
     let kubernetes = bound(&view, account, &object["spec"]["boundObjectRef"])?;
     let audiences = audiences(&object["spec"]["audiences"]);
@@ -69,7 +69,7 @@ fn time(seconds: i64) -> Value {
     serde_json::to_value(Wall::from_secs(seconds).time()).expect("a time is plain data")
 }
 
-fn life(asked: &Value, key: &Key) -> Result<Duration, Status> {
+fn lifetime(asked: &Value, key: &Key) -> Result<Duration, Status> {
     let Some(seconds) = asked.as_i64() else { return Ok(DEFAULT_LIFETIME) };
     let invalid = |why: &str| {
         let message = format!("Invalid value: {seconds}: {why}");
@@ -101,7 +101,7 @@ fn bound(view: &Snapshot, account: &Entry, reference: &Value) -> Result<Kubernet
         return Ok(kubernetes);
     }
     let kind = reference["kind"].as_str().unwrap_or_default();
-    let find = |kind: &'static Kind, namespace: &str| found(view, kind, namespace, reference);
+    let find = |kind: &'static Kind, namespace: &str| find_bound_object(view, kind, namespace, reference);
     match kind {
         "Pod" => {
             let pod = find(&POD, &account.key.namespace)?;
@@ -125,7 +125,7 @@ fn bound(view: &Snapshot, account: &Entry, reference: &Value) -> Result<Kubernet
     Ok(kubernetes)
 }
 
-fn found<'a>(view: &'a Snapshot, kind: &'static Kind, namespace: &str, reference: &Value) -> Result<&'a Entry, Status> {
+fn find_bound_object<'a>(view: &'a Snapshot, kind: &'static Kind, namespace: &str, reference: &Value) -> Result<&'a Entry, Status> {
     let key = Key::new(kind, namespace, reference["name"].as_str().unwrap_or_default());
     let entry = view.get(&key).ok_or_else(|| Status::not_found(&key))?;
     match reference["uid"].as_str() {

@@ -19,8 +19,8 @@ use crate::status::Status;
 
 use super::admitted::Request;
 use super::apply::apply;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, commit_new, open, shown};
-use super::options::{Options, shown_options};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, commit_new, check_creatable, write_response};
+use super::options::{Options, admission_options};
 
 /// Maximum number of attempts to generate an unused name.
 const MAX_NAME_ATTEMPTS: usize = 8;
@@ -31,17 +31,17 @@ const MAX_NAME_ATTEMPTS: usize = 8;
 /// Fails if the body is invalid or the store rejects the object.
 pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call) -> Result<Response<Body>, Status> {
     let (headers, params) = (&call.head.headers, &call.params);
-    let lens = api.lens(kind, headers, params)?;
-    open(&lens)?;
+    let lens = api.renderer(kind, headers, params)?;
+    check_creatable(&lens)?;
     let options = Options::parse("CreateOptions", headers, params)?;
     let bytes = body::read(headers, call.body).await?;
     let media = body::media_type(headers);
-    let shown_options = shown_options("CreateOptions", options.dry_run, params.text("fieldManager"));
+    let shown_options = admission_options("CreateOptions", options.dry_run, params.text("fieldManager"));
     let notes = call.head.extensions.get();
     let request = Request { api, lens: &lens, who: &call.who, options: &options, shown_options: &shown_options, notes };
     for attempt in 1.. {
         let suffix = write::suffix(SysRng.try_next_u64().map_err(Status::internal)?);
-        let mut written = request.created(namespace, &bytes, &media, &suffix).await?;
+        let mut written = request.admit_create(namespace, &bytes, &media, &suffix).await?;
         let name = written.object["metadata"]["name"].as_str().unwrap_or_default();
         let generated = attempt < MAX_NAME_ATTEMPTS && name.ends_with(&suffix);
         let key = Key::new(kind.stored(), namespace, name);
@@ -68,7 +68,7 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
         return apply(api, key, part, call).await;
     }
     let form = if call.head.method == Method::PATCH { Some(patch_type(&media)?) } else { None };
-    let lens = api.lens(key.kind, headers, params)?;
+    let lens = api.renderer(key.kind, headers, params)?;
     let options = Options::parse(if form.is_some() { "PatchOptions" } else { "UpdateOptions" }, headers, params)?;
     if form.is_some() && params.tristate("force").is_some() {
         let message = "Forbidden: may not be specified for non-apply patch";
@@ -80,11 +80,11 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
         None => write::update(rules, current, &bytes, &media, part, options.validation),
     };
     let kind = if form.is_some() { "PatchOptions" } else { "UpdateOptions" };
-    let shown_options = shown_options(kind, options.dry_run, params.text("fieldManager"));
+    let shown_options = admission_options(kind, options.dry_run, params.text("fieldManager"));
     let notes = call.head.extensions.get();
     let request = Request { api, lens: &lens, who: &call.who, options: &options, shown_options: &shown_options, notes };
     let (committed, warnings) = modify(&request, key, part, compute).await?;
-    Ok(warn(shown(&lens, part, StatusCode::OK, &committed), &warnings))
+    Ok(warn(write_response(&lens, part, StatusCode::OK, &committed), &warnings))
 }
 
 fn patch_type(media: &str) -> Result<PatchType, Status> {
@@ -111,7 +111,7 @@ async fn modify(
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
         let before = lens.value(entry);
-        let written = request.changed(key, part, &before, &compute).await?;
+        let written = request.admit_update(key, part, &before, &compute).await?;
         api.may_grant(who, key, Some(&before), &written.object)?;
         if written.revision.is_some_and(|r| r != entry.revision) {
             break;

@@ -56,7 +56,7 @@ impl Hub {
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                _ = ticks.tick() => self.cut_off(),
+                _ = ticks.tick() => self.close_stalled(),
                 changed = snapshots.changed() => {
                     if changed.is_err() {
                         return self.each(|watcher| watcher.end());
@@ -84,9 +84,9 @@ impl Hub {
         }
     }
 
-    fn cut_off(&self) {
+    fn close_stalled(&self) {
         self.each(|watcher| {
-            if watcher.cut_off(self.stall_timeout) {
+            if watcher.close_if_stalled(self.stall_timeout) {
                 tracing::info!(kind = %watcher.scope.kind, "closed a watch that the client stopped reading");
             }
         });

@@ -76,16 +76,16 @@ pub(super) fn initial<'a>(scope: &'a Scope, snapshot: &'a Snapshot) -> impl Iter
 /// stops matching is DELETED.
 pub(super) fn lines(scope: &Scope, snapshot: &Snapshot, cursor: Revision) -> Result<Vec<Line>, TooOld> {
     let events = snapshot.events_since(scope.kind, cursor)?;
-    Ok(events.filter(|event| is_here(scope, event)).flat_map(|event| step(scope, event)).collect())
+    Ok(events.filter(|event| is_in_namespace(scope, event)).flat_map(|event| step(scope, event)).collect())
 }
 
 /// Returns whether an event of the scope's kind produces any line for it.
 pub(super) fn concerns(scope: &Scope, event: &WatchEvent) -> bool {
     let matches = |side: &Option<Arc<Entry>>| side.as_ref().is_some_and(|entry| scope.filter.matches(entry));
-    is_here(scope, event) && (matches(&event.new) || matches(&event.old))
+    is_in_namespace(scope, event) && (matches(&event.new) || matches(&event.old))
 }
 
-fn is_here(scope: &Scope, event: &WatchEvent) -> bool {
+fn is_in_namespace(scope: &Scope, event: &WatchEvent) -> bool {
     scope.namespace.as_ref().is_none_or(|namespace| *namespace == event.key().namespace)
 }
 

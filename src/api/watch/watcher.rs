@@ -75,7 +75,7 @@ impl Watcher {
     pub fn next(&self) -> Next {
         let mut state = self.state();
         if state.pending.is_empty() && state.behind && !state.ended {
-            self.read_on(&mut state);
+            self.catch_up(&mut state);
         }
         let next = state.pending.pop_front();
         // The client is reading, so restart the stall timer.
@@ -88,7 +88,7 @@ impl Watcher {
     }
 
     /// Reads the events between the cursor and the latest snapshot.
-    fn read_on(&self, state: &mut State) {
+    fn catch_up(&self, state: &mut State) {
         state.behind = false;
         let snapshot = self.snapshots.borrow().clone();
         match lines(&self.scope, &snapshot, state.cursor) {
@@ -117,7 +117,7 @@ impl Watcher {
         if state.ended {
             return;
         }
-        self.read_on(&mut state);
+        self.catch_up(&mut state);
         let revision = state.cursor;
         state.pending.push_back(Line::Bookmark { revision, initial_end: false });
     }
@@ -140,7 +140,7 @@ impl Watcher {
 
     /// Ends the watch and drops its pending lines if the client has read nothing for `stall_timeout`. Returns whether
     /// it did.
-    pub fn cut_off(&self, stall_timeout: Duration) -> bool {
+    pub fn close_if_stalled(&self, stall_timeout: Duration) -> bool {
         let mut state = self.state();
         if state.ended || state.waits_since.is_none_or(|since| since.elapsed() < stall_timeout) {
             return false;

@@ -12,7 +12,7 @@ use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE, ROLE_BINDING
 use crate::trust::User;
 
 use super::rule::one_line;
-use super::{Attributes, Rules, compact, covers};
+use super::{Attributes, Rules, compact, uncovered};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -61,7 +61,7 @@ fn role(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &V
             PolicyRule { api_groups: all(), resources: all(), verbs: verbs.clone(), ..PolicyRule::default() },
             PolicyRule { non_resource_urls: all(), verbs, ..PolicyRule::default() },
         ];
-        if !covers(&rules.list(user, "").rules, &everything).is_empty() {
+        if !uncovered(&rules.list(user, "").rules, &everything).is_empty() {
             return Err(EscalationError::Escalation("must have cluster-admin privileges to use an aggregationRule".into()));
         }
     }
@@ -92,7 +92,7 @@ fn may(rules: &Rules, user: &User, key: &Key, verb: &str, resource: &str, name: 
 
 fn confirm(rules: &Rules, user: &User, namespace: &str, wanted: &[PolicyRule]) -> Result<(), EscalationError> {
     let listed = rules.list(user, namespace);
-    let missing = covers(&listed.rules, wanted);
+    let missing = uncovered(&listed.rules, wanted);
     if missing.is_empty() {
         return Ok(());
     }

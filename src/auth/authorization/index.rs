@@ -102,7 +102,7 @@ impl Rules {
             self.within.entry(binding.namespace.clone()).or_default()
         };
         for subject in subjects {
-            let Some((who, text)) = who(subject, &binding.namespace) else { continue };
+            let Some((who, text)) = principal(subject, &binding.namespace) else { continue };
             grants.entry(who).or_default().push(Grant {
                 rules: rules.clone(),
                 binding: name.to_owned(),
@@ -194,7 +194,7 @@ fn resolution_errors(mut missing: Vec<String>) -> String {
 
 /// Returns a subject's principal and its description in Kubernetes' format. A ServiceAccount maps to the user name in
 /// its tokens.
-pub(super) fn who(subject: &Subject, namespace: &str) -> Option<(Principal, String)> {
+pub(super) fn principal(subject: &Subject, namespace: &str) -> Option<(Principal, String)> {
     let name = &subject.name;
     let text = format!("{} {name:?}", subject.kind);
     match subject.kind.as_str() {

@@ -11,7 +11,7 @@ use skein_object::Key;
 use skein_object::kinds::{CLUSTER_ROLE_BINDING, ROLE_BINDING};
 use skein_state::store::Snapshot;
 
-use super::index::{Principal, who};
+use super::index::{Principal, principal};
 
 const SYSTEM: &str = "kube-system";
 
@@ -44,7 +44,7 @@ impl PrivilegedAccounts {
         self.subjects.clear();
         for entry in view.list(&CLUSTER_ROLE_BINDING, None).chain(view.list(&ROLE_BINDING, Some(SYSTEM))) {
             let subjects = entry.typed::<Binding>().into_iter().flat_map(|binding| binding.subjects);
-            self.subjects.extend(subjects.filter_map(|subject| Some(who(&subject, &entry.key.namespace)?.0)));
+            self.subjects.extend(subjects.filter_map(|subject| Some(principal(&subject, &entry.key.namespace)?.0)));
         }
     }
 

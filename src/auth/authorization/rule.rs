@@ -50,13 +50,13 @@ fn is_path(pattern: &str, path: &str) -> bool {
 
 /// Returns the parts of `wanted` that `held` does not cover, split into one verb and one target per rule. Empty if
 /// everything is covered.
-pub fn covers(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
-    let apart = wanted.iter().flat_map(take_apart);
+pub fn uncovered(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
+    let apart = wanted.iter().flat_map(break_down);
     apart.filter(|one| !held.iter().any(|rule| covers_one(rule, one))).collect()
 }
 
 /// Splits a rule into single-verb, single-target rules, as Kubernetes does before comparing.
-fn take_apart(rule: &PolicyRule) -> Vec<PolicyRule> {
+fn break_down(rule: &PolicyRule) -> Vec<PolicyRule> {
     let mut all = Vec::new();
     let one = |text: &String| Some(vec![text.clone()]);
     let names = rule.resource_names.as_deref().unwrap_or_default();

@@ -25,7 +25,7 @@ fn view(objects: &[Value]) -> Snapshot {
         object["metadata"]["uid"] = Uid::derived(&[key.to_string().as_bytes()]).to_string().into();
         let revision = Revision(2 + at as u64);
         let entry = Arc::new(Entry::of(key.clone(), revision, &object));
-        view.show(&key, Some(entry), revision);
+        view.publish(&key, Some(entry), revision);
     }
     view
 }
@@ -51,7 +51,7 @@ fn jane() -> Value {
     json!([{"apiGroup": RBAC, "kind": "User", "name": "jane"}])
 }
 
-fn asked<'a>(verb: &'a str, resource: &'a str, namespace: &'a str, name: &'a str) -> Attributes<'a> {
+fn attributes<'a>(verb: &'a str, resource: &'a str, namespace: &'a str, name: &'a str) -> Attributes<'a> {
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     Attributes { verb, resource, subresource, namespace, name, ..Attributes::default() }
 }
@@ -67,25 +67,25 @@ fn rules_allow_what_they_list_and_nothing_else() {
         rules(&[role("Role", "shop", "reader", &read), bind("RoleBinding", "shop", ("Role", "reader"), &jane())]);
     let jane = user("jane", &["system:authenticated"]);
     for (asked, allowed) in [
-        (asked("get", "pods", "shop", "web"), true),
-        (asked("list", "pods", "shop", ""), true),
-        (asked("watch", "pods", "shop", ""), false),
-        (asked("get", "pods/log", "shop", "web"), true),
-        (asked("get", "pods/exec", "shop", "web"), false),
-        (asked("get", "pods", "other", "web"), false),
-        (asked("list", "pods", "", ""), false),
-        (asked("get", "configmaps", "shop", "one"), true),
-        (asked("get", "configmaps", "shop", "two"), false),
-        (asked("get", "configmaps", "shop", ""), false),
-        (Attributes { group: "apps", ..asked("patch", "deployments/scale", "shop", "web") }, true),
-        (Attributes { group: "apps", ..asked("patch", "deployments", "shop", "web") }, false),
-        (Attributes { group: "apps", ..asked("get", "pods", "shop", "web") }, false),
+        (attributes("get", "pods", "shop", "web"), true),
+        (attributes("list", "pods", "shop", ""), true),
+        (attributes("watch", "pods", "shop", ""), false),
+        (attributes("get", "pods/log", "shop", "web"), true),
+        (attributes("get", "pods/exec", "shop", "web"), false),
+        (attributes("get", "pods", "other", "web"), false),
+        (attributes("list", "pods", "", ""), false),
+        (attributes("get", "configmaps", "shop", "one"), true),
+        (attributes("get", "configmaps", "shop", "two"), false),
+        (attributes("get", "configmaps", "shop", ""), false),
+        (Attributes { group: "apps", ..attributes("patch", "deployments/scale", "shop", "web") }, true),
+        (Attributes { group: "apps", ..attributes("patch", "deployments", "shop", "web") }, false),
+        (Attributes { group: "apps", ..attributes("get", "pods", "shop", "web") }, false),
         (Attributes { verb: "get", path: Some("/version"), ..Attributes::default() }, false),
     ] {
         assert_eq!(rules.decide(&jane, &asked).allowed, allowed, "{asked:?}");
         assert!(!rules.decide(&user("john", &[]), &asked).allowed, "{asked:?}");
     }
-    let why = rules.decide(&jane, &asked("get", "pods", "shop", "web")).reason;
+    let why = rules.decide(&jane, &attributes("get", "pods", "shop", "web")).reason;
     assert_eq!(why, r#"RBAC: allowed by RoleBinding "b/shop" of Role "reader" to User "jane""#);
 }
 
@@ -99,8 +99,8 @@ fn a_cluster_role_counts_where_it_is_bound() {
     let jane = user("jane", &[]);
     for (objects, place, nodes, paths) in [(&within, true, false, false), (&everywhere, true, true, true)] {
         let rules = rules(objects);
-        assert_eq!(rules.decide(&jane, &asked("delete", "pods/status", "shop", "web")).allowed, place);
-        assert_eq!(rules.decide(&jane, &asked("list", "nodes", "", "")).allowed, nodes);
+        assert_eq!(rules.decide(&jane, &attributes("delete", "pods/status", "shop", "web")).allowed, place);
+        assert_eq!(rules.decide(&jane, &attributes("list", "nodes", "", "")).allowed, nodes);
         assert_eq!(rules.decide(&jane, &path).allowed, paths);
         assert!(!rules.decide(&jane, &Attributes { path: Some("/apis"), ..path }).allowed);
         assert!(!rules.decide(&jane, &Attributes { verb: "post", ..path }).allowed);
@@ -110,7 +110,7 @@ fn a_cluster_role_counts_where_it_is_bound() {
 #[test]
 fn subjects_are_users_groups_and_service_accounts() {
     let pods = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]);
-    let get = asked("get", "pods", "shop", "web");
+    let get = attributes("get", "pods", "shop", "web");
     for (subject, who) in [
         (json!({"kind": "Group", "name": "system:serviceaccounts:shop"}), user("x", &["system:serviceaccounts:shop"])),
         (json!({"kind": "ServiceAccount", "name": "robot"}), user("system:serviceaccount:shop:robot", &[])),
@@ -129,7 +129,7 @@ fn subjects_are_users_groups_and_service_accounts() {
 #[test]
 fn masters_need_no_rules_and_a_role_that_is_gone_is_named() {
     let rules = rules(&[bind("ClusterRoleBinding", "", ("ClusterRole", "gone"), &jane())]);
-    let get = asked("get", "pods", "shop", "web");
+    let get = attributes("get", "pods", "shop", "web");
     assert!(rules.decide(&user("root", &["system:masters"]), &get).allowed);
     let decision = rules.decide(&user("jane", &[]), &get);
     assert!(!decision.allowed);
@@ -138,10 +138,10 @@ fn masters_need_no_rules_and_a_role_that_is_gone_is_named() {
 
 #[test]
 fn refusals_are_upstreams() {
-    let list = asked("list", "pods", "default", "");
+    let list = attributes("list", "pods", "default", "");
     let words = r#"User "jane" cannot list resource "pods" in API group "" in the namespace "default""#;
     assert_eq!(list.refusal("jane"), words);
-    let scale = Attributes { group: "apps", ..asked("get", "deployments/scale", "", "web") };
+    let scale = Attributes { group: "apps", ..attributes("get", "deployments/scale", "", "web") };
     let words = r#"User "jane" cannot get resource "deployments/scale" in API group "apps" at the cluster scope"#;
     assert_eq!(scale.refusal("jane"), words);
     let path = Attributes { verb: "get", path: Some("/api"), ..Attributes::default() };
@@ -154,7 +154,7 @@ fn rules_are_read_again_when_a_role_changes_and_not_before() {
     let before = Versions::of(&view);
     let put = |view: &mut Snapshot, object: &Value, at: u64| {
         let key = Key::of(object).unwrap();
-        view.show(&key, Some(Arc::new(Entry::of(key.clone(), Revision(at), object))), Revision(at));
+        view.publish(&key, Some(Arc::new(Entry::of(key.clone(), Revision(at), object))), Revision(at));
     };
     let uid = Uid::derived(&[b"x"]).to_string();
     let map =
@@ -178,7 +178,7 @@ fn defaults_let_anybody_see_the_version_and_users_discover() {
     assert!(!rules.decide(&anybody, &path("/api")).allowed);
     assert!(rules.decide(&jane, &path("/apis/apps/v1")).allowed);
     assert!(!rules.decide(&jane, &path("/skein.dev/recover")).allowed);
-    let ask = Attributes { group: "authorization.k8s.io", ..asked("create", "selfsubjectaccessreviews", "", "") };
+    let ask = Attributes { group: "authorization.k8s.io", ..attributes("create", "selfsubjectaccessreviews", "", "") };
     assert!(rules.decide(&jane, &ask).allowed && !rules.decide(&anybody, &ask).allowed);
 }
 

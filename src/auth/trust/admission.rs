@@ -85,19 +85,19 @@ pub struct Declined {
 
 impl Declined {
     /// Creates a refusal that may be retried.
-    pub fn for_now(reason: impl Into<String>) -> Self {
+    pub fn transient(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), passing: true }
     }
 
     /// Creates a final refusal.
-    pub fn for_good(reason: impl Into<String>) -> Self {
+    pub fn permanent(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), passing: false }
     }
 }
 
 impl From<JoinRefusal> for Declined {
     fn from(refused: JoinRefusal) -> Self {
-        Self::for_good(refused.to_string())
+        Self::permanent(refused.to_string())
     }
 }
 

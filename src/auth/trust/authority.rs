@@ -55,14 +55,14 @@ impl CaBundle {
     }
 
     /// Returns the concatenated certificates of all CAs trusted at `now`, the current one first.
-    pub fn believed(&self, now: Wall) -> String {
+    pub fn trusted_pem(&self, now: Wall) -> String {
         let former = self.former.iter().filter(|(_, until)| now < *until).map(|(pem, _)| pem.as_str());
         [self.current.as_str()].into_iter().chain(former).collect()
     }
 
     /// Returns the bundle after a rotation to `successor`. No former CA is trusted beyond `until`.
     #[must_use]
-    pub fn followed_by(&self, successor: String, bridge: String, until: Wall, now: Wall) -> Self {
+    pub fn rotated(&self, successor: String, bridge: String, until: Wall, now: Wall) -> Self {
         let former = [(self.current.clone(), until)].into_iter().chain(self.former.iter().cloned());
         Self {
             current: successor,

@@ -90,7 +90,7 @@ impl CredentialEntry {
     }
 
     /// Returns the time after which this entry has no effect.
-    pub fn ends(&self) -> Wall {
+    pub fn expires_at(&self) -> Wall {
         match self {
             Self::Seen { credential, used, .. } if credential.node.is_some() => {
                 credential.expires.max(*used + ADMIN_LIFETIME)
@@ -107,20 +107,20 @@ pub struct Credentials(pub BTreeMap<String, CredentialEntry>);
 
 impl Credentials {
     /// Returns the time until which a certificate is valid, or `None` if it is revoked.
-    pub fn until(&self, credential: &Credential) -> Option<Wall> {
+    pub fn valid_until(&self, credential: &Credential) -> Option<Wall> {
         if matches!(self.0.get(&of_user(&credential.user)), Some(CredentialEntry::Barred { at, .. }) if credential.issued <= *at)
         {
             return None;
         }
         match self.0.get(&of_serial(&credential.serial)) {
             Some(CredentialEntry::Seen { revoked: true, .. }) => None,
-            Some(seen) => Some(seen.ends()),
+            Some(seen) => Some(seen.expires_at()),
             None => Some(credential.expires),
         }
     }
 
     /// Returns whether a use of the certificate at `now` should be recorded.
-    pub fn is_news(&self, credential: &Credential, now: Wall) -> bool {
+    pub fn should_record_use(&self, credential: &Credential, now: Wall) -> bool {
         !matches!(self.0.get(&of_serial(&credential.serial)), Some(CredentialEntry::Seen { used, .. }) if now < *used + USE_RECORD_INTERVAL)
     }
 }

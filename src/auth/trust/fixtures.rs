@@ -19,7 +19,7 @@ pub fn id(n: u8) -> NodeId {
 
 /// Returns the id of the cluster created by node 1.
 pub fn cluster() -> ClusterId {
-    ClusterId::founded_by(id(1))
+    ClusterId::created_by(id(1))
 }
 
 /// Returns the record of member `n`, admitted by member `by`.

@@ -52,15 +52,15 @@ pub fn digest_of(ring: &[KeyId], secrets: &BTreeSet<String>) -> String {
 /// Encrypts the keys of `secrets` for a worker. Returns `None` if `worker` is not a valid public key.
 pub fn encrypt(ring: &KeyRing, secrets: &BTreeSet<String>, leader: &SigningKey, worker: &NodeId) -> Option<KeyEnvelope> {
     let ids: Vec<KeyId> = ring.seals.iter().map(EncryptionKey::id).collect();
-    let keys = |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.of(name).0).collect::<Vec<u8>>());
+    let keys = |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.derive(name).0).collect::<Vec<u8>>());
     let digest = digest_of(&ids, secrets);
     let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).collect() };
-    KeyEnvelope::close(&content, digest, leader, worker)
+    KeyEnvelope::encrypt(&content, digest, leader, worker)
 }
 
 /// Decrypts a grant. Returns `None` if it is damaged or for another worker.
 pub fn decrypt(envelope: &KeyEnvelope, worker: &SigningKey) -> Option<Grant> {
-    let content: Content = envelope.open(worker)?;
+    let content: Content = envelope.decrypt(worker)?;
     let mut grant = Grant::new();
     for (name, keys) in content.secrets {
         let keys = STANDARD.decode(keys).ok().filter(|keys| keys.len() == 32 * content.ring.len())?;

@@ -187,7 +187,7 @@ impl Members {
     }
 
     /// Finds a current or removed member.
-    pub fn ever(&self, id: &NodeId) -> Option<&Member> {
+    pub fn current_or_removed(&self, id: &NodeId) -> Option<&Member> {
         self.get(id).or_else(|| Some(&self.removal(id)?.0))
     }
 
@@ -205,7 +205,7 @@ impl Members {
 impl Member {
     /// Returns whether this member created its cluster.
     pub fn is_founder(&self) -> bool {
-        self.by == self.id && self.cluster == ClusterId::founded_by(self.id)
+        self.by == self.id && self.cluster == ClusterId::created_by(self.id)
     }
 
     /// Returns the name of the quorum register that holds the record of `id`.

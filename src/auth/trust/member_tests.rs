@@ -40,7 +40,7 @@ fn cycles_and_self_made_members_are_left_out() {
 
 #[test]
 fn another_clusters_members_are_left_out() {
-    let foreign = Member { cluster: ClusterId::founded_by(id(9)), ..member(9, 9) }.sign(&key(9));
+    let foreign = Member { cluster: ClusterId::created_by(id(9)), ..member(9, 9) }.sign(&key(9));
     let claims = Member { cluster: cluster(), ..member(9, 9) }.sign(&key(9));
     assert_eq!(names(&[signed_member(1, 1), foreign, claims]), ["n1"]);
 }

@@ -107,7 +107,7 @@ mod tests {
     fn only_what_its_signer_wrote_is_read() {
         let key = SigningKey::from_bytes(&[1; 32]);
         let by = NodeId(key.verifying_key().to_bytes());
-        let cluster = ClusterId::founded_by(by);
+        let cluster = ClusterId::created_by(by);
         let recovery = Recovery { cluster, generation: next_generation(0, 77), term: Term(9), by, at: Wall(5) };
         let raw = recovery.sign(&key);
         assert_eq!(Recovery::read(&raw, cluster), Some(recovery.clone()));

@@ -44,7 +44,7 @@ impl Removal {
     }
 
     /// Returns whether the removed member's record with this incarnation and sequence number stays valid.
-    pub fn leaves(&self, incarnation: u64, seq: u64) -> bool {
+    pub fn keeps_record(&self, incarnation: u64, seq: u64) -> bool {
         self.lost.is_none_or(|last| (incarnation, seq) <= last)
     }
 }

@@ -81,7 +81,7 @@ impl KeyRing {
 
     /// Derives the keys of the given Secrets.
     pub fn grant(&self, secrets: &BTreeSet<String>) -> Grant {
-        let keys = |seal: &EncryptionKey| secrets.iter().map(|name| (name.clone(), seal.of(name))).collect();
+        let keys = |seal: &EncryptionKey| secrets.iter().map(|name| (name.clone(), seal.derive(name))).collect();
         self.seals.iter().map(|seal| (seal.id(), keys(seal))).collect()
     }
 
@@ -112,15 +112,15 @@ impl KeyEnvelope {
     }
 
     /// Encrypts `content` for the member `to`. Returns `None` if `to` is not a valid public key.
-    pub fn close(content: &impl Serialize, digest: String, key: &SigningKey, to: &NodeId) -> Option<Self> {
-        let sealed = EncryptionKey::between(key, to)?.close(&Self::register(to), &json(content));
+    pub fn encrypt(content: &impl Serialize, digest: String, key: &SigningKey, to: &NodeId) -> Option<Self> {
+        let sealed = EncryptionKey::between(key, to)?.encrypt(&Self::register(to), &json(content));
         let from = NodeId(key.verifying_key().to_bytes());
         Some(Self { from, digest, secrets: BTreeSet::new(), sealed: STANDARD.encode(sealed) })
     }
 
     /// Sets the Secrets that the envelope covers.
     #[must_use]
-    pub fn naming(self, secrets: BTreeSet<String>) -> Self {
+    pub fn with_secrets(self, secrets: BTreeSet<String>) -> Self {
         Self { secrets, ..self }
     }
 
@@ -130,9 +130,9 @@ impl KeyEnvelope {
     }
 
     /// Decrypts the envelope with the recipient's key.
-    pub fn open<T: DeserializeOwned>(&self, key: &SigningKey) -> Option<T> {
+    pub fn decrypt<T: DeserializeOwned>(&self, key: &SigningKey) -> Option<T> {
         let label = Self::register(&NodeId(key.verifying_key().to_bytes()));
-        let text = EncryptionKey::between(key, &self.from)?.open(&label, &STANDARD.decode(&self.sealed).ok()?)?;
+        let text = EncryptionKey::between(key, &self.from)?.decrypt(&label, &STANDARD.decode(&self.sealed).ok()?)?;
         serde_json::from_slice(&text).ok()
     }
 }

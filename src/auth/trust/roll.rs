@@ -37,13 +37,13 @@ impl TrustState {
 
     /// Returns the time until which a genuine certificate is valid, or `None` if it is revoked or its member was
     /// removed.
-    pub fn until(&self, credential: &Credential) -> Option<Wall> {
+    pub fn valid_until(&self, credential: &Credential) -> Option<Wall> {
         let is_gone = |node: NodeId| self.members.removal(&node).is_some();
-        self.credentials.until(credential).filter(|_| !credential.node.is_some_and(is_gone))
+        self.credentials.valid_until(credential).filter(|_| !credential.node.is_some_and(is_gone))
     }
 
     /// Returns whether a genuine certificate is valid at `now`.
-    pub fn holds(&self, credential: &Credential, now: Wall) -> bool {
-        self.until(credential).is_some_and(|until| now <= until)
+    pub fn is_valid(&self, credential: &Credential, now: Wall) -> bool {
+        self.valid_until(credential).is_some_and(|until| now <= until)
     }
 }

@@ -95,11 +95,11 @@ impl Token {
         let signature = key.sign(&signed(&bytes));
         bytes.extend(signature.to_bytes());
         bytes.extend(checksum(&bytes));
-        format!("{MARK}{}{}", if self.is_narrow() { RESTRICTED_VERSION } else { VERSION }, URL_SAFE_NO_PAD.encode(bytes))
+        format!("{MARK}{}{}", if self.is_restricted() { RESTRICTED_VERSION } else { VERSION }, URL_SAFE_NO_PAD.encode(bytes))
     }
 
     /// Returns whether the token restricts the role or the address range.
-    pub fn is_narrow(&self) -> bool {
+    pub fn is_restricted(&self) -> bool {
         self.role != Role::Voter || self.from.is_some()
     }
 
@@ -123,7 +123,7 @@ impl Token {
             return Err(BadToken::Damaged);
         }
         let (body, signature) = split_end(bytes, SIGNATURE_BYTES)?;
-        let token = Self::of_body(body).filter(|token| token.is_narrow() == is_narrow).ok_or(BadToken::Damaged)?;
+        let token = Self::of_body(body).filter(|token| token.is_restricted() == is_narrow).ok_or(BadToken::Damaged)?;
         token.verify(body, signature)?;
         Ok(token)
     }
@@ -143,7 +143,7 @@ impl Token {
             body.extend(address.ip().octets());
             body.extend(address.port().to_be_bytes());
         }
-        if self.is_narrow() {
+        if self.is_restricted() {
             let from = self.from.unwrap_or_default();
             body.push(self.role.number());
             body.extend(from.network().octets().into_iter().chain([from.prefix_len()]));
@@ -211,7 +211,7 @@ mod tests {
         let issuer = NodeId(key().verifying_key().to_bytes());
         let addresses = ["192.0.2.1:7443", "192.0.2.2:7443", "10.0.0.3:1"].map(|a| a.parse().unwrap());
         Token {
-            cluster: ClusterId::founded_by(issuer),
+            cluster: ClusterId::created_by(issuer),
             issuer,
             id: TokenId([9; 16]),
             expires: Wall::from_secs(1_800_000_000),

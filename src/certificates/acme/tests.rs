@@ -50,7 +50,7 @@ async fn store(mut door: Inbox, mut view: Snapshot) {
         object["metadata"]["uid"] = "00000000-0000-4000-8000-000000000001".into();
         let revision = view.revision().next();
         let entry = Arc::new(Entry::of(key.clone(), revision, &object));
-        view.show(&key, Some(Arc::clone(&entry)), revision);
+        view.publish(&key, Some(Arc::clone(&entry)), revision);
         door.snapshot.send_replace(view.clone());
         drop(answer.send(Ok(Committed { entry, removed: false })));
     }

@@ -17,7 +17,7 @@ impl Election {
     /// Becomes a follower without a leader. Pending proposals fail as lost.
     pub(super) fn step_down(&mut self) {
         self.retiring = false;
-        let deadline = Some(self.now + self.wait(None));
+        let deadline = Some(self.now + self.follower_timeout(None));
         let was = std::mem::replace(&mut self.part, RoleState::Follower(Follower { deadline, ..Follower::default() }));
         if let RoleState::Leader(leader) = was {
             for id in leader.proposals() {
@@ -28,7 +28,7 @@ impl Election {
 
     /// Accepts `leader` as the leader of `term` and resets the election timer. Returns whether its message should be
     /// processed.
-    fn hear(&mut self, leader: NodeId, term: Term) -> bool {
+    fn accept_leader(&mut self, leader: NodeId, term: Term) -> bool {
         let other = match &self.part {
             RoleState::Leader(_) => true,
             RoleState::Follower(follower) => follower.leader.is_some_and(|known| known != leader),
@@ -39,15 +39,15 @@ impl Election {
             return false;
         }
         if let RoleState::Follower(Follower { leader: Some(_), heard: Some(heard), gone: false, .. }) = self.part {
-            self.pace.silence(self.now, self.now.since(heard));
+            self.pace.record_silence(self.now, self.now.since(heard));
         }
-        let deadline = Some(self.now + self.wait(Some(&leader)));
+        let deadline = Some(self.now + self.follower_timeout(Some(&leader)));
         self.part = RoleState::Follower(Follower { leader: Some(leader), heard: Some(self.now), gone: false, deadline });
         true
     }
 
     pub(super) fn on_heartbeat(&mut self, from: NodeId, term: Term, voters: Voters, commit: u64) {
-        if !voters.members.contains(&from) || voters.term != term || !self.hear(from, term) {
+        if !voters.members.contains(&from) || voters.term != term || !self.accept_leader(from, term) {
             return;
         }
         self.learn(commit);
@@ -65,7 +65,7 @@ impl Election {
     pub(super) fn on_write(&mut self, from: NodeId, term: Term, after: u64, upto: u64, registers: Registers) {
         let numbered = |seq: u64| seq > after && seq <= upto;
         let sound = registers.values().all(|register| register.stamp.term == term && numbered(register.stamp.seq));
-        if !sound || newest(&registers).seq != upto || !self.hear(from, term) {
+        if !sound || newest(&registers).seq != upto || !self.accept_leader(from, term) {
             return;
         }
         let mine = self.holding.seq(term);
@@ -86,13 +86,13 @@ impl Election {
             return;
         }
         if let Some(learnt) = self.holding.learn(commit) {
-            self.show_learnt(learnt);
+            self.emit_committed(learnt);
         }
     }
 
     /// Emits the newly committed registers. A changed value needs no save of its own: the value is already on disk,
     /// only not the fact that it is committed.
-    pub(super) fn show_learnt(&mut self, CommitDelta { new, is_first }: CommitDelta) {
+    pub(super) fn emit_committed(&mut self, CommitDelta { new, is_first }: CommitDelta) {
         let is_read_from_disk = |key: &String| READ_FROM_DISK.iter().any(|prefix| key.starts_with(prefix));
         if is_first || new.is_empty() || new.keys().any(is_read_from_disk) {
             self.saver.registers_changed();
@@ -113,7 +113,7 @@ impl Election {
     /// Handles the death of a peer's agent. If it was the leader, the election starts before the timeout.
     pub(super) fn gone(&mut self, peer: NodeId) {
         self.pace.died(peer);
-        let soon = self.now + self.wait_gone(&peer);
+        let soon = self.now + self.leader_gone_timeout(&peer);
         if let RoleState::Follower(follower) = &mut self.part
             && follower.leader == Some(peer)
             && !follower.gone
@@ -130,16 +130,16 @@ impl Election {
     }
 
     /// Handles the election timeout: a voter starts a pre-vote, and a learner only forgets the leader.
-    pub(super) fn follower_waits(&mut self) {
+    pub(super) fn tick_follower(&mut self) {
         let RoleState::Follower(follower) = &self.part else { return };
         if follower.deadline.is_some_and(|deadline| self.now < deadline) {
             return;
         }
         if let (Some(leader), Some(heard), false) = (follower.leader, follower.heard, follower.gone) {
-            self.pace.gives_up(self.now, leader, heard);
+            self.pace.on_leader_timeout(self.now, leader, heard);
         }
         match self.votes() {
-            true if self.has_recalled() => self.ask(),
+            true if self.has_recalled() => self.start_pre_vote(),
             true => {}
             false => self.step_down(),
         }
@@ -147,7 +147,7 @@ impl Election {
 
     /// Returns whether a leader was heard from too recently to need another. The limit is a little below the election
     /// timeout, so that a node that has timed out is not refused just because this node got the last heartbeat later.
-    pub(super) fn is_led(&self) -> bool {
+    pub(super) fn has_live_leader(&self) -> bool {
         match &self.part {
             RoleState::Leader(_) => true,
             RoleState::Follower(Follower { heard: Some(heard), gone: false, .. }) => {

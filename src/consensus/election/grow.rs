@@ -25,9 +25,9 @@ impl Election {
         if !leader.established || !self.members.contains(&self.me) || !self.is_settled(leader) {
             return;
         }
-        if let Some(leaving) = self.leaving(leader) {
+        if let Some(leaving) = self.voter_to_remove(leader) {
             self.ballot.voters.remove(&leaving);
-        } else if let Some((coming, seat)) = self.coming(leader) {
+        } else if let Some((coming, seat)) = self.voter_to_add(leader) {
             self.ballot.voters.add(coming, seat);
         } else {
             return;
@@ -48,13 +48,13 @@ impl Election {
             Some(peer) => peer.voters == id && peer.seq(term) == leader.seq,
             None => *voter == self.me && own,
         };
-        own && id.term == term && (!self.obeys(Rule::SettledFirst) || self.ballot.voters.most(settled))
+        own && id.term == term && (!self.obeys(Rule::SettledFirst) || self.ballot.voters.has_majority(settled))
     }
 
     /// Returns the voter to remove, in this order: one that is no longer a member or has lost its hard state; a surplus
     /// one, preferably unreachable; or, if a replacement is ready, one that has long been silent or is a second choice.
     /// The leader never removes itself.
-    fn leaving(&self, leader: &Leader) -> Option<NodeId> {
+    fn voter_to_remove(&self, leader: &Leader) -> Option<NodeId> {
         let voters = &self.ballot.voters.members;
         let others = || voters.iter().filter(|voter| **voter != self.me).copied();
         let left = |voter: &NodeId| leader.peers.contains_key(voter) && self.voter(leader, voter).is_none();
@@ -90,7 +90,7 @@ impl Election {
 
     /// Returns the member to add, with its voter incarnation. It must be reachable and caught up. An odd set grows only
     /// if a second member can follow: an even set tolerates no more failures, and needs a larger quorum.
-    fn coming(&self, leader: &Leader) -> Option<(NodeId, u64)> {
+    fn voter_to_add(&self, leader: &Leader) -> Option<(NodeId, u64)> {
         let voters = &self.ballot.voters.members;
         if voters.len() >= self.wanted() {
             return None;

@@ -7,7 +7,7 @@ use skein_base::time::Mono;
 
 use super::machine::{Election, RoleState};
 use super::message::Message;
-use super::register::{MAX_VALUE, OVERHEAD, Register, Registers, Stamp, is_key, newest};
+use super::register::{MAX_VALUE, OVERHEAD, Register, Registers, Stamp, is_valid_key, newest};
 use super::rule::Rule;
 use super::transfer::{MAX_TRANSFERS, Transfer, payload};
 use super::voters::VotersId;
@@ -87,7 +87,7 @@ impl Leader {
 
 impl Election {
     /// Becomes the leader after winning the vote: restamps the configuration, sends heartbeats and starts the takeover.
-    pub(super) fn lead(&mut self, granted: &BTreeMap<NodeId, Stamp>) {
+    pub(super) fn become_leader(&mut self, granted: &BTreeMap<NodeId, Stamp>) {
         self.ballot.voters.term = self.ballot.term;
         self.saver.ballot_changed();
         self.part = RoleState::Leader(Box::new(Leader {
@@ -100,7 +100,7 @@ impl Election {
             next_heartbeat: self.now,
             asked: None,
         }));
-        self.meet_peers();
+        self.sync_peers();
         if let RoleState::Leader(leader) = &mut self.part {
             for (voter, held) in granted {
                 if let Some(peer) = leader.peers.get_mut(voter) {
@@ -109,7 +109,7 @@ impl Election {
                 }
             }
         }
-        self.leader_waits();
+        self.tick_leader();
         self.take_over();
         self.advance();
     }
@@ -123,7 +123,7 @@ impl Election {
     }
 
     /// Keeps exactly one peer entry for each member and voter.
-    fn meet_peers(&mut self) {
+    fn sync_peers(&mut self) {
         let RoleState::Leader(leader) = &mut self.part else { return };
         let all = self.members.union(&self.ballot.voters.members).copied().filter(|node| *node != self.me);
         let mut old = std::mem::take(&mut leader.peers);
@@ -131,7 +131,7 @@ impl Election {
     }
 
     pub(super) fn members_changed(&mut self) {
-        self.meet_peers();
+        self.sync_peers();
         self.advance();
     }
 
@@ -146,7 +146,7 @@ impl Election {
         let read = |voter: &NodeId| {
             *voter == self.me || self.voter(leader, voter).and_then(|peer| peer.held).is_some_and(|held| held <= mine)
         };
-        if self.obeys(Rule::ReadMajority) && !self.ballot.voters.most(read) {
+        if self.obeys(Rule::ReadMajority) && !self.ballot.voters.has_majority(read) {
             let newer = |peer: &Peer| peer.held.is_some_and(|held| held > mine);
             let holders: Vec<_> = leader.peers.iter().filter(|(_, p)| newer(p)).map(|(node, _)| *node).collect();
             for holder in holders {
@@ -164,7 +164,7 @@ impl Election {
         let answering: Vec<NodeId> =
             leader.peers.iter().filter(|(_, peer)| peer.held.is_some()).map(|(node, _)| *node).collect();
         for node in answering {
-            self.supply(node);
+            self.replicate_to(node);
         }
     }
 
@@ -210,18 +210,18 @@ impl Election {
             *peer = Peer { seat: Some(seat), transfer: peer.transfer, ..Peer::new(self.now) };
         }
         if !std::mem::take(&mut peer.gone) {
-            self.pace.silence(self.now, self.now.since(peer.heard));
+            self.pace.record_silence(self.now, self.now.since(peer.heard));
         }
         peer.heard = self.now;
         peer.voters = peer.voters.max(voters);
         peer.held = peer.held.max(Some(held));
         self.take_over();
-        self.supply(from);
+        self.replicate_to(from);
         self.advance();
     }
 
     /// Sends a member the writes that it lacks, unless they are in flight.
-    fn supply(&mut self, node: NodeId) {
+    fn replicate_to(&mut self, node: NodeId) {
         let (now, term) = (self.now, self.ballot.term);
         let RoleState::Leader(leader) = &mut self.part else { return };
         let Some(peer) = leader.peers.get(&node) else { return };
@@ -260,7 +260,7 @@ impl Election {
         let ready = |peer: &Peer| before > 0 && peer.sent.max(peer.seq(self.ballot.term)) == before;
         let ready: Vec<NodeId> = leader.peers.iter().filter(|(_, peer)| ready(peer)).map(|(node, _)| *node).collect();
         for node in ready {
-            self.supply(node);
+            self.replicate_to(node);
         }
         self.advance();
     }
@@ -275,7 +275,7 @@ impl Election {
             None => OVERHEAD + key.len() + value.len(),
         };
         let fits = value.len() <= MAX_VALUE && (growth == 0 || self.state_bytes() + growth <= self.capacity);
-        if is_key(key) && fits { Ok(()) } else { Err(ProposalError::OutOfBounds) }
+        if is_valid_key(key) && fits { Ok(()) } else { Err(ProposalError::OutOfBounds) }
     }
 
     /// Advances the commit index as far as a majority allows, and then changes the voters if that is due.
@@ -292,13 +292,13 @@ impl Election {
         };
         let reached = if self.obeys(Rule::WriteMajority) { self.ballot.voters.reached(seq) } else { own };
         if reached > leader.commit {
-            self.put_in_effect(reached);
+            self.commit_up_to(reached);
         }
         self.change_voters();
     }
 
     /// Commits the writes up to `seq`, answers their proposals and broadcasts the new commit index.
-    fn put_in_effect(&mut self, seq: u64) {
+    fn commit_up_to(&mut self, seq: u64) {
         let RoleState::Leader(leader) = &mut self.part else { return };
         leader.commit = seq;
         let later = leader.writes.split_off(&(seq + 1));
@@ -308,8 +308,8 @@ impl Election {
         }
         let known = Stamp { term: self.ballot.term, seq };
         let in_order = writes.values().map(|write| (&*write.key, &write.register));
-        let learnt = self.holding.put_in_effect(known, in_order);
-        self.show_learnt(learnt);
+        let learnt = self.holding.commit_writes(known, in_order);
+        self.emit_committed(learnt);
         for id in writes.into_values().filter_map(|write| write.proposal) {
             self.emit(Output::Decided { id, result: Ok(()) });
         }
@@ -329,13 +329,13 @@ impl Election {
     /// Sends heartbeats when they are due, and steps down if no majority has responded in time. That limit is longer
     /// than the followers' election timeout: they detect a dead leader first anyway, and a busy machine should not cost
     /// the leadership.
-    pub(super) fn leader_waits(&mut self) {
+    pub(super) fn tick_leader(&mut self) {
         let timeout = self.election_timeout() + self.timing.election_timeout;
         let RoleState::Leader(leader) = &self.part else { return };
         let heard = |voter: &NodeId| {
             *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.heard) <= timeout)
         };
-        if !self.ballot.voters.most(heard) {
+        if !self.ballot.voters.has_majority(heard) {
             return self.step_down();
         }
         if self.now < leader.next_heartbeat {

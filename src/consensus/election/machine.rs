@@ -143,7 +143,7 @@ impl Election {
     pub fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
         self.now = self.now.max(now);
         let stood_still = self.pace.on_input(self.now);
-        self.excuse(stood_still);
+        self.discount_stall(stood_still);
         match input {
             Input::Received { from, message } => self.receive(from, message),
             Input::Saved(id) => self.saved(id),
@@ -160,11 +160,11 @@ impl Election {
             Input::Propose { id, key, value } => self.propose(id, key, value),
             Input::Eligible(able) => self.able = able,
             Input::Resign => self.resign(),
-            Input::NewTerm => self.stand_again(),
+            Input::NewTerm => self.campaign_again(),
             Input::Begin(generation) => self.begin_generation(generation),
             Input::Tick => {}
         }
-        self.pass_time();
+        self.run_timers();
         self.finish()
     }
 
@@ -195,7 +195,7 @@ impl Election {
     }
 
     /// Returns the stamp up to which all writes are known to be committed in this run.
-    pub fn in_effect(&self) -> Stamp {
+    pub fn commit_stamp(&self) -> Stamp {
         self.holding.known()
     }
 
@@ -220,7 +220,7 @@ impl Election {
     }
 
     /// Moves the deadlines forward by the time this node was stalled. Messages sent in that time are only arriving now.
-    fn excuse(&mut self, time: Duration) {
+    fn discount_stall(&mut self, time: Duration) {
         match &mut self.part {
             RoleState::Follower(follower) if !follower.gone => {
                 follower.heard = follower.heard.map(|heard| heard + time);
@@ -246,7 +246,7 @@ impl Election {
             return;
         }
         if self.is_led_by_another(from) {
-            self.pace.lives(self.now, from);
+            self.pace.on_message(self.now, from);
         }
         self.record_peer_ack(from, &message);
         match message {
@@ -260,7 +260,7 @@ impl Election {
             return self.reject_stale(from, &message);
         }
         if binding && theirs > mine {
-            self.observe(theirs);
+            self.adopt_term(theirs);
         }
         match message {
             Message::PreVote { term, voters } => self.on_pre_vote(from, term, &voters),
@@ -310,19 +310,19 @@ impl Election {
     }
 
     /// Runs the timers that are due.
-    fn pass_time(&mut self) {
+    fn run_timers(&mut self) {
         self.send_recalls();
         match &self.part {
             RoleState::Follower(Follower { deadline: None, .. }) => {
-                let deadline = Some(self.now + self.wait(None));
+                let deadline = Some(self.now + self.follower_timeout(None));
                 self.part = RoleState::Follower(Follower { deadline, ..Follower::default() });
-                self.follower_waits();
+                self.tick_follower();
             }
-            RoleState::Follower(_) => self.follower_waits(),
-            RoleState::PreCandidate { again, .. } if self.now >= *again => self.ask(),
-            RoleState::Candidate { deadline, .. } if self.now >= *deadline => self.ask(),
-            RoleState::Candidate { again, .. } if self.now >= *again => self.ask_for_votes(),
-            RoleState::Leader(_) => self.leader_waits(),
+            RoleState::Follower(_) => self.tick_follower(),
+            RoleState::PreCandidate { again, .. } if self.now >= *again => self.start_pre_vote(),
+            RoleState::Candidate { deadline, .. } if self.now >= *deadline => self.start_pre_vote(),
+            RoleState::Candidate { again, .. } if self.now >= *again => self.request_votes(),
+            RoleState::Leader(_) => self.tick_leader(),
             _ => {}
         }
     }
@@ -390,11 +390,11 @@ impl Election {
     }
 
     /// Returns the time to wait for a heartbeat from `leader`. A sole voter does not wait.
-    pub(super) fn wait(&mut self, leader: Option<&NodeId>) -> Duration {
+    pub(super) fn follower_timeout(&mut self, leader: Option<&NodeId>) -> Duration {
         if self.is_sole() {
             return Duration::ZERO;
         }
-        self.election_timeout() + self.unable() + RANK_DELAY * self.rank(leader) + self.chance()
+        self.election_timeout() + self.ineligible_delay() + RANK_DELAY * self.rank(leader) + self.jitter()
     }
 
     /// Returns the current adaptive election timeout.
@@ -403,33 +403,33 @@ impl Election {
     }
 
     /// Returns the extra delay of an ineligible node, which lets others campaign first.
-    fn unable(&self) -> Duration {
+    fn ineligible_delay(&self) -> Duration {
         if self.able { Duration::ZERO } else { self.timing.election_timeout }
     }
 
     /// Returns the delay before campaigning when `leader` is known to be dead.
-    pub(super) fn wait_gone(&self, leader: &NodeId) -> Duration {
-        self.unable() + RANK_DELAY_LEADER_GONE * self.rank(Some(leader))
+    pub(super) fn leader_gone_timeout(&self, leader: &NodeId) -> Duration {
+        self.ineligible_delay() + RANK_DELAY_LEADER_GONE * self.rank(Some(leader))
     }
 
     /// Returns the time to wait for votes when there is a rival candidate. It is long enough for slow disks to respond,
     /// and differs enough between candidates that one tick does not end two waits.
-    pub(super) fn wait_for_rival(&self) -> Duration {
+    pub(super) fn split_vote_timeout(&self) -> Duration {
         self.election_timeout() / 2 + RANK_DELAY * self.rank(None)
     }
 
-    pub(super) fn chance(&mut self) -> Duration {
+    pub(super) fn jitter(&mut self) -> Duration {
         Duration::from_millis(self.rng.random_range(0..=MAX_JITTER.as_millis() as u64))
     }
 
     /// Adopts a newer term, whose leader is not known yet.
-    pub(super) fn observe(&mut self, term: Term) {
+    pub(super) fn adopt_term(&mut self, term: Term) {
         self.ballot.term = term;
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
         if let RoleState::Follower(follower) = &mut self.part {
             if let (Some(leader), Some(heard), false) = (follower.leader, follower.heard, follower.gone) {
-                self.pace.gives_up(self.now, leader, heard);
+                self.pace.on_leader_timeout(self.now, leader, heard);
             }
             follower.leader = None;
             follower.heard = None;

@@ -42,12 +42,12 @@ impl AdaptiveTimeout {
         if gap <= TICK + STALL_MARGIN {
             return Duration::ZERO;
         }
-        self.silence(now, gap);
+        self.record_silence(now, gap);
         gap - TICK
     }
 
     /// Records the silence of a peer that turned out to be alive.
-    pub fn silence(&mut self, now: Mono, silence: Duration) {
+    pub fn record_silence(&mut self, now: Mono, silence: Duration) {
         if now.since(self.since) >= WINDOW {
             let forgotten = now.since(self.since) >= 2 * WINDOW;
             self.longest = [Duration::ZERO, if forgotten { Duration::ZERO } else { self.longest[0] }];
@@ -60,7 +60,7 @@ impl AdaptiveTimeout {
 
     /// Records that this node, or others, consider `leader` dead. A leader that was heard just now is transferring
     /// leadership instead.
-    pub fn gives_up(&mut self, now: Mono, leader: NodeId, heard: Mono) {
+    pub fn on_leader_timeout(&mut self, now: Mono, leader: NodeId, heard: Mono) {
         self.given_up = Some((leader, heard)).filter(|_| now.since(heard) > TICK + STALL_MARGIN);
     }
 
@@ -71,11 +71,11 @@ impl AdaptiveTimeout {
 
     /// Records a message from `node` while another node leads. If it is the leader that was timed out, it was only
     /// slow.
-    pub fn lives(&mut self, now: Mono, node: NodeId) {
+    pub fn on_message(&mut self, now: Mono, node: NodeId) {
         if let Some((_, heard)) = self.given_up.take_if(|(given_up, _)| *given_up == node)
             && now.since(heard) <= MAX_BUSY_SILENCE
         {
-            self.silence(now, now.since(heard).max(FALSE_FAILOVER_SILENCE));
+            self.record_silence(now, now.since(heard).max(FALSE_FAILOVER_SILENCE));
         }
     }
 
@@ -106,7 +106,7 @@ mod tests {
         let mut pace = AdaptiveTimeout::default();
         for tick in 0..1_000 {
             assert_eq!(pace.on_input(at(tick * 110)), Duration::ZERO);
-            pace.silence(at(tick * 110), Duration::from_millis(220));
+            pace.record_silence(at(tick * 110), Duration::from_millis(220));
         }
         assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
@@ -120,7 +120,7 @@ mod tests {
         let hour = 3_600_000;
         for millis in (2_100..2 * hour + 3_000).step_by(100) {
             pace.on_input(at(millis));
-            pace.silence(at(millis), Duration::ZERO);
+            pace.record_silence(at(millis), Duration::ZERO);
             assert!(pace.get(MIN_TIMEOUT) > MIN_TIMEOUT || millis >= hour, "{millis}");
         }
         assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
@@ -131,7 +131,7 @@ mod tests {
         let mut pace = AdaptiveTimeout::default();
         pace.on_input(at(0));
         assert_eq!(pace.on_input(at(60_000)), Duration::from_millis(59_900));
-        pace.silence(at(60_000), Duration::from_secs(9));
+        pace.record_silence(at(60_000), Duration::from_secs(9));
         assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 
@@ -139,10 +139,10 @@ mod tests {
     fn a_leader_that_was_given_up_and_lives_was_only_slow() {
         let (slow, other) = (NodeId([1; 32]), NodeId([2; 32]));
         let mut pace = AdaptiveTimeout::default();
-        pace.gives_up(at(330), slow, at(0));
-        pace.lives(at(400), other);
+        pace.on_leader_timeout(at(330), slow, at(0));
+        pace.on_message(at(400), other);
         assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
-        pace.lives(at(500), slow);
+        pace.on_message(at(500), slow);
         assert_eq!(pace.get(MIN_TIMEOUT), Duration::from_secs(3));
     }
 
@@ -150,13 +150,13 @@ mod tests {
     fn a_leader_that_died_or_was_away_or_resigned_teaches_nothing() {
         let leader = NodeId([1; 32]);
         let mut pace = AdaptiveTimeout::default();
-        pace.gives_up(at(330), leader, at(0));
+        pace.on_leader_timeout(at(330), leader, at(0));
         pace.died(leader);
-        pace.lives(at(500), leader);
-        pace.gives_up(at(1_330), leader, at(1_000));
-        pace.lives(at(20_000), leader);
-        pace.gives_up(at(30_050), leader, at(30_000));
-        pace.lives(at(30_100), leader);
+        pace.on_message(at(500), leader);
+        pace.on_leader_timeout(at(1_330), leader, at(1_000));
+        pace.on_message(at(20_000), leader);
+        pace.on_leader_timeout(at(30_050), leader, at(30_000));
+        pace.on_message(at(30_100), leader);
         assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 }

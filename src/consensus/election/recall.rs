@@ -100,7 +100,7 @@ impl Election {
             return;
         }
         let known = self.peer_acks.entry(from).or_default();
-        *known = if known.seat == acked.seat { known.with(acked) } else { acked };
+        *known = if known.seat == acked.seat { known.merge(acked) } else { acked };
     }
 
     pub(super) fn on_recall(&mut self, from: NodeId, held: Stamp) {
@@ -115,7 +115,7 @@ impl Election {
 
     pub(super) fn on_recalled(&mut self, from: NodeId, acked: Option<AckedState>, registers: Registers) {
         self.recall.heard.insert(from);
-        self.take_back(registers);
+        self.restore_registers(registers);
         let durable = self.saver.durable();
         let forgotten = |acked: AckedState| {
             acked.seat == self.ballot.seat
@@ -126,18 +126,18 @@ impl Election {
             self.leave_seat();
         } else if acked.term > self.ballot.term {
             // No other node could add it as a voter again, so it continues above every term that it may have used.
-            self.observe(acked.term);
+            self.adopt_term(acked.term);
         }
     }
 
     /// Restores a sole voter's lost registers from another member, and then repeats the takeover.
-    fn take_back(&mut self, registers: Registers) {
+    fn restore_registers(&mut self, registers: Registers) {
         let stamp = newest(&registers);
         if !self.is_sole() || stamp <= self.holding.stamp() {
             return;
         }
         if stamp.term > self.ballot.term {
-            self.observe(stamp.term);
+            self.adopt_term(stamp.term);
         } else if !matches!(self.part, RoleState::Follower(_)) {
             self.step_down();
         }
@@ -159,7 +159,7 @@ impl Election {
 }
 
 impl AckedState {
-    fn with(self, other: Self) -> Self {
+    fn merge(self, other: Self) -> Self {
         Self {
             seat: self.seat,
             term: self.term.max(other.term),

@@ -51,13 +51,13 @@ impl Election {
             return;
         }
         // Queued messages and acknowledgments of the former generation no longer apply.
-        self.saver.forget_what_waits();
+        self.saver.clear_waiting();
         self.peer_acks.clear();
         self.recall = Recall::default();
         if first != self.me {
             self.holding.reset_stamps();
         }
-        self.holding.note(RECOVERY, proof);
+        self.holding.insert_local(RECOVERY, proof);
         self.saver.registers_changed();
         let mut voters = Voters { generation: number, term, version: 1, ..Voters::default() };
         voters.add(first, if first == self.me { self.ballot.seat } else { 0 });

@@ -64,7 +64,7 @@ pub struct Register {
 pub type Registers = BTreeMap<String, Register>;
 
 /// Returns whether `key` is valid for a proposal: 1 to [`MAX_KEY`] bytes, and not starting with the reserved `~`.
-pub(super) fn is_key(key: &str) -> bool {
+pub(super) fn is_valid_key(key: &str) -> bool {
     !key.is_empty() && key.len() <= MAX_KEY && !key.starts_with(PENDING)
 }
 
@@ -184,7 +184,7 @@ impl RegisterSet {
     }
 
     /// Inserts a register that no leader has written.
-    pub fn note(&mut self, key: &str, value: Vec<u8>) {
+    pub fn insert_local(&mut self, key: &str, value: Vec<u8>) {
         let register = Register { stamp: Stamp::default(), value };
         self.all.insert(key.to_owned(), register.clone());
         self.committed.insert(key.to_owned(), register);
@@ -249,7 +249,7 @@ impl RegisterSet {
     }
 
     /// Commits the leader's own writes, in order.
-    pub fn put_in_effect<'a>(
+    pub fn commit_writes<'a>(
         &mut self,
         known: Stamp,
         writes: impl IntoIterator<Item = (&'a str, &'a Register)>,

@@ -135,7 +135,7 @@ impl Saver {
     }
 
     /// Drops all held-back messages.
-    pub fn forget_what_waits(&mut self) {
+    pub fn clear_waiting(&mut self) {
         self.waiting.clear();
     }
 

@@ -12,11 +12,11 @@ use super::voters::Voters;
 
 impl Election {
     /// Starts a pre-vote. The term is incremented only once a majority would vote for this node.
-    pub(super) fn ask(&mut self) {
+    pub(super) fn start_pre_vote(&mut self) {
         if self.is_sole() {
             return self.campaign();
         }
-        let again = self.now + RESEND_INTERVAL + self.chance();
+        let again = self.now + RESEND_INTERVAL + self.jitter();
         self.part = RoleState::PreCandidate { granted: BTreeSet::from([self.me]), again };
         let question = Message::PreVote { term: self.ballot.term.next(), voters: self.ballot.voters.clone() };
         self.send_to_voters(&question);
@@ -26,14 +26,14 @@ impl Election {
         if term == self.ballot.term {
             // That term has already started.
             self.send(from, Message::Newer { term });
-        } else if self.may_vote(&from, voters) && !self.is_led() {
-            self.give_way();
+        } else if self.may_vote(&from, voters) && !self.has_live_leader() {
+            self.defer_campaign();
             self.send(from, Message::PreVoted { term });
         }
     }
 
     /// Delays this node's own campaign after granting a pre-vote, to avoid a split vote.
-    fn give_way(&mut self) {
+    fn defer_campaign(&mut self) {
         let later = self.now + PRE_VOTE_HOLDOFF;
         match &mut self.part {
             RoleState::PreCandidate { again, .. } => *again = later.max(*again),
@@ -48,7 +48,7 @@ impl Election {
             return;
         }
         granted.insert(from);
-        if self.ballot.voters.most(|voter| granted.contains(voter)) {
+        if self.ballot.voters.has_majority(|voter| granted.contains(voter)) {
             self.campaign();
         }
     }
@@ -58,13 +58,13 @@ impl Election {
         self.ballot.term = self.ballot.term.next();
         self.ballot.voted_for = Some(self.me);
         self.saver.ballot_changed();
-        let deadline = self.now + self.wait(None).max(self.election_timeout());
+        let deadline = self.now + self.follower_timeout(None).max(self.election_timeout());
         self.part = RoleState::Candidate { granted: BTreeMap::new(), again: self.now, deadline };
-        self.ask_for_votes();
+        self.request_votes();
     }
 
     /// Steps down and campaigns in the next term, as a follower does after [`Message::HandOver`].
-    pub(super) fn stand_again(&mut self) {
+    pub(super) fn campaign_again(&mut self) {
         if matches!(&self.part, RoleState::Leader(leader) if leader.established) && self.votes() {
             self.step_down();
             self.campaign();
@@ -72,7 +72,7 @@ impl Election {
     }
 
     /// Requests votes from the voters that have not responded.
-    pub(super) fn ask_for_votes(&mut self) {
+    pub(super) fn request_votes(&mut self) {
         let RoleState::Candidate { granted, again, .. } = &mut self.part else { return };
         *again = self.now + RESEND_INTERVAL;
         let silent: Vec<NodeId> =
@@ -90,7 +90,7 @@ impl Election {
     pub(super) fn on_vote(&mut self, from: NodeId, term: Term, voters: &Voters, before: Term) {
         let again = self.ballot.voted_for == Some(from);
         if term == before {
-            self.meet_rival();
+            self.on_rival();
         }
         let fresh = term > before || !self.obeys(Rule::VoteOnce);
         if term != self.ballot.term || !(again || fresh) || !self.may_vote(&from, voters) {
@@ -107,8 +107,8 @@ impl Election {
 
     /// Shortens the election deadline when another candidate runs in the same term: a split vote is not worth a full
     /// timeout.
-    fn meet_rival(&mut self) {
-        let soon = self.now + self.wait_for_rival();
+    fn on_rival(&mut self) {
+        let soon = self.now + self.split_vote_timeout();
         if let RoleState::Candidate { deadline, .. } = &mut self.part {
             *deadline = soon.min(*deadline);
         }
@@ -149,9 +149,9 @@ impl Election {
         let RoleState::Candidate { granted, .. } = &self.part else { return };
         let own = self.saver.durable().term == self.ballot.term || !self.obeys(Rule::SaveFirst);
         let has = |voter: &NodeId| granted.contains_key(voter) || (own && *voter == self.me);
-        if self.ballot.voters.most(has) || (own && !self.obeys(Rule::VoteMajority)) {
+        if self.ballot.voters.has_majority(has) || (own && !self.obeys(Rule::VoteMajority)) {
             let granted = granted.clone();
-            self.lead(&granted);
+            self.become_leader(&granted);
         }
     }
 

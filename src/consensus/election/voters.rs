@@ -67,7 +67,7 @@ impl Voters {
 
     /// Returns whether `has` holds for a majority of the voters. Any two majorities of one configuration share a voter,
     /// and so do majorities of two configurations that differ by one voter. All safety rests on this.
-    pub fn most(&self, has: impl Fn(&NodeId) -> bool) -> bool {
+    pub fn has_majority(&self, has: impl Fn(&NodeId) -> bool) -> bool {
         self.members.iter().filter(|node| has(node)).count() >= self.majority()
     }
 
@@ -148,7 +148,7 @@ mod tests {
             let nodes: Vec<u8> = (1..=n).collect();
             assert_eq!(voters(&nodes).majority(), majority, "{n} voters");
         }
-        assert!(!voters(&[]).most(|_| true));
+        assert!(!voters(&[]).has_majority(|_| true));
     }
 
     #[test]

@@ -197,7 +197,7 @@ impl Membership {
 
     /// Handles one input and returns the outputs, in order.
     pub fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
-        self.doubt_self(now);
+        self.discount_stall(now);
         match input {
             Input::Received { from, message } => self.received(now, from, message),
             Input::Refused(peer) => self.refused(now, peer),
@@ -218,7 +218,7 @@ impl Membership {
     }
 
     /// Shifts all deadlines if this node was stalled, so that the stall makes no member lost.
-    fn doubt_self(&mut self, now: Mono) {
+    fn discount_stall(&mut self, now: Mono) {
         let gap = self.last.map_or(Duration::ZERO, |last| now.since(last));
         self.last = Some(now);
         if !self.config.local_health {
@@ -239,16 +239,16 @@ impl Membership {
         match message {
             Message::Probe(number) => {
                 let answer = Output::Send { to: from, message: Message::Ack(number) };
-                std::iter::once(answer).chain(self.swim.news_for(now, from)).collect()
+                std::iter::once(answer).chain(self.swim.piggyback_for(now, from)).collect()
             }
             Message::Ack(number) => self.answered(now, from, number),
             Message::Ask { number, about } if self.is_member(&from) && self.is_member(&about) => {
                 let probe = next_number(&mut self.probe, now);
-                self.relays.ask(now, from, number, about, probe).into_iter().collect()
+                self.relays.start(now, from, number, about, probe).into_iter().collect()
             }
             Message::Ask { .. } => Vec::new(),
             Message::Told { number, answers } => self.on_indirect_ack(now, from, number, answers),
-            Message::News(rumours) => self.swim.heard(now, from, rumours, &self.config),
+            Message::News(rumours) => self.swim.on_rumours(now, from, rumours, &self.config),
         }
     }
 
@@ -265,7 +265,7 @@ impl Membership {
             return Vec::new();
         };
         peer.answered(number);
-        changed(from, peer, now, &self.config).into_iter().collect()
+        update_state(from, peer, now, &self.config).into_iter().collect()
     }
 
     fn refused(&mut self, now: Mono, id: NodeId) -> Vec<Output> {
@@ -273,15 +273,15 @@ impl Membership {
             return self.swim.refused(now, id, &self.config).into_iter().collect();
         };
         peer.refused(now);
-        changed(id, peer, now, &self.config).into_iter().collect()
+        update_state(id, peer, now, &self.config).into_iter().collect()
     }
 
     fn on_indirect_ack(&mut self, now: Mono, from: NodeId, number: u64, answers: bool) -> Vec<Output> {
         let mut out = Vec::new();
-        match self.peers.iter_mut().find(|(_, peer)| peer.is_asked(number)) {
+        match self.peers.iter_mut().find(|(_, peer)| peer.awaits_indirect_ack(number)) {
             Some((id, peer)) if answers => {
                 peer.vouched(from, now);
-                out.extend(changed(*id, peer, now, &self.config));
+                out.extend(update_state(*id, peer, now, &self.config));
             }
             Some(_) => {}
             None => self.swim.on_indirect_ack(now, from, number, answers, &mut out),
@@ -291,14 +291,14 @@ impl Membership {
 
     fn set_members(&mut self, now: Mono, members: &BTreeSet<NodeId>) -> Vec<Output> {
         if members.len() > self.config.direct {
-            self.set_many(members);
+            self.use_swim(members);
         } else {
-            self.set_few(now, members);
+            self.use_direct_probing(now, members);
         }
         Vec::new()
     }
 
-    fn set_few(&mut self, now: Mono, members: &BTreeSet<NodeId>) {
+    fn use_direct_probing(&mut self, now: Mono, members: &BTreeSet<NodeId>) {
         self.swim.set_members(BTreeMap::new());
         self.peers.retain(|id, _| members.contains(id));
         let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
@@ -310,13 +310,13 @@ impl Membership {
     }
 
     /// Switches to SWIM, carrying over the state known from direct probing.
-    fn set_many(&mut self, members: &BTreeSet<NodeId>) {
+    fn use_swim(&mut self, members: &BTreeSet<NodeId>) {
         let peers = std::mem::take(&mut self.peers);
         let standing = |id: &NodeId| match peers.get(id).map(|peer| (peer, peer.silent_since())) {
             Some((peer, Some(since))) if peer.state != State::Alive => {
                 MemberRecord::silent(self.me, peer.state, since, peer.refusal(), &self.config)
             }
-            _ => MemberRecord::well(),
+            _ => MemberRecord::alive(),
         };
         self.swim.set_members(members.iter().map(|id| (*id, standing(id))).collect());
     }
@@ -329,9 +329,9 @@ impl Membership {
                 peer.probed(now, number);
                 outputs.push(Output::Send { to: *id, message: Message::Probe(number) });
             }
-            outputs.extend(changed(*id, peer, now, &self.config));
+            outputs.extend(update_state(*id, peer, now, &self.config));
         }
-        self.ask_about_silent(now, &mut outputs);
+        self.probe_indirectly(now, &mut outputs);
         if self.peers.is_empty() {
             outputs.extend(self.swim.tick(now, &self.config, || next_number(&mut self.probe, now)));
         }
@@ -339,15 +339,15 @@ impl Membership {
     }
 
     /// Probes silent members indirectly: they may be alive behind a broken link.
-    fn ask_about_silent(&mut self, now: Mono, outputs: &mut Vec<Output>) {
+    fn probe_indirectly(&mut self, now: Mono, outputs: &mut Vec<Output>) {
         let well: Vec<NodeId> =
             self.peers.iter().filter(|(_, peer)| peer.state == State::Alive).map(|(id, _)| *id).collect();
         for (id, peer) in &mut self.peers {
-            if !peer.is_to_be_asked_about(now) {
+            if !peer.needs_indirect_probe(now) {
                 continue;
             }
             let number = next_number(&mut self.probe, now);
-            peer.asked(now, number);
+            peer.probed_indirectly(now, number);
             let helpers = well.iter().filter(|helper| *helper != id).sample(&mut self.random, HELPERS);
             let message = Message::Ask { number, about: *id };
             outputs.extend(helpers.into_iter().map(|to| Output::Send { to: *to, message: message.clone() }));
@@ -362,7 +362,7 @@ fn next_number(last: &mut u64, now: Mono) -> u64 {
 }
 
 /// Recomputes the state of a directly probed peer, and returns the change if there is one.
-fn changed(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Option<Output> {
+fn update_state(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Option<Output> {
     let silence = peer.silence(now);
     let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSAL_TTL);
     // A refused connection does not bring back a member that is already lost.

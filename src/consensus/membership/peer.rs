@@ -113,19 +113,19 @@ impl Peer {
     }
 
     /// Returns whether an indirect probe is due.
-    pub fn is_to_be_asked_about(&self, now: Mono) -> bool {
+    pub fn needs_indirect_probe(&self, now: Mono) -> bool {
         self.silence(now) >= INDIRECT_PROBE_DELAY && self.asked.is_none_or(|asked| now.since(asked) >= INDIRECT_PROBE_INTERVAL)
     }
 
     /// Records a sent indirect probe.
-    pub fn asked(&mut self, now: Mono, number: u64) {
+    pub fn probed_indirectly(&mut self, now: Mono, number: u64) {
         self.asked = Some(now);
         self.asks = [number, self.asks[0]];
         self.vouchers.retain(|_, at| now.since(*at) < VOUCH_TTL);
     }
 
     /// Returns whether `number` belongs to one of the last two indirect probes.
-    pub fn is_asked(&self, number: u64) -> bool {
+    pub fn awaits_indirect_ack(&self, number: u64) -> bool {
         number != 0 && self.asks.contains(&number)
     }
 

@@ -31,7 +31,7 @@ struct Relay {
 
 impl Relays {
     /// Probes `about` for `requester`, using the probe number `probe`. Ignores the request if too many are in flight.
-    pub fn ask(&mut self, now: Mono, asker: NodeId, number: u64, about: NodeId, probe: u64) -> Option<Output> {
+    pub fn start(&mut self, now: Mono, asker: NodeId, number: u64, about: NodeId, probe: u64) -> Option<Output> {
         if self.waiting.len() >= MAX_RELAYS {
             return None;
         }

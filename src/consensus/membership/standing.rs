@@ -33,7 +33,7 @@ pub(super) struct MemberRecord {
 
 impl MemberRecord {
     /// Creates the record of an unsuspected member.
-    pub fn well() -> Self {
+    pub fn alive() -> Self {
         Self {
             state: State::Alive,
             incarnation: 0,
@@ -49,11 +49,11 @@ impl MemberRecord {
     /// connection.
     pub fn silent(me: NodeId, state: State, since: Mono, refused: Option<Mono>, config: &Config) -> Self {
         let unreachable = (state != State::Alive).then(|| since + config.unreachable);
-        Self { state, accusers: [me].into(), accused: Some(since), unreachable, refused, ..Self::well() }
+        Self { state, accusers: [me].into(), accused: Some(since), unreachable, refused, ..Self::alive() }
     }
 
     /// Returns whether no node suspects the member.
-    pub fn is_well(&self) -> bool {
+    pub fn is_unsuspected(&self) -> bool {
         self.accusers.is_empty()
     }
 
@@ -68,7 +68,7 @@ impl MemberRecord {
     }
 
     /// Merges a rumor. Returns whether it contained anything new.
-    pub fn hear(&mut self, now: Mono, rumour: &Rumour) -> bool {
+    pub fn merge(&mut self, now: Mono, rumour: &Rumour) -> bool {
         if rumour.incarnation < self.incarnation {
             return false;
         }
@@ -101,15 +101,15 @@ impl MemberRecord {
     /// Returns whether a probe by `me` could change this record if `rumour` is true.
     pub fn is_questioned_by(&self, rumour: &Rumour, me: NodeId) -> bool {
         if rumour.accusers.is_empty() {
-            !self.is_well()
+            !self.is_unsuspected()
         } else {
             self.accusers.len() < MAX_ACCUSERS && !self.accusers.contains(&me)
         }
     }
 
     /// Clears all suspicions because the member has acked a probe from this node.
-    pub fn acquit(&mut self) {
-        if !self.is_well() {
+    pub fn clear_suspicion(&mut self) {
+        if !self.is_unsuspected() {
             (self.accused, self.unreachable, self.refused) = (None, None, None);
             self.accusers.clear();
         }
@@ -129,7 +129,7 @@ impl MemberRecord {
     }
 
     /// Applies the timeouts. Returns the new state if it has changed.
-    pub fn judge(&mut self, now: Mono, config: &Config) -> Option<State> {
+    pub fn update_state(&mut self, now: Mono, config: &Config) -> Option<State> {
         let count = if config.local_health { self.accusers.len().min(MAX_ACCUSERS) } else { MAX_ACCUSERS };
         let refuses = self.refused.is_some_and(|at| now.since(at) < REFUSAL_TTL);
         // If connections are refused, there is no agent that could refute.
@@ -154,7 +154,7 @@ impl MemberRecord {
     /// `ttl` after the last change.
     pub fn gossip_time(&self, now: Mono, most: Duration) -> Option<Mono> {
         let news = self.news.or(self.accused)?;
-        (!self.is_well() || now.since(news) < most).then_some(news)
+        (!self.is_unsuspected() || now.since(news) < most).then_some(news)
     }
 
     /// Moves all timers forward by `missed`, the time for which this node was stalled.

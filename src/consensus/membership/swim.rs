@@ -111,7 +111,7 @@ impl Swim {
     /// Sends the due direct and indirect probes, and applies the suspicion timeouts. `number` allocates probe numbers.
     pub fn tick(&mut self, now: Mono, config: &Config, mut number: impl FnMut() -> u64) -> Vec<Output> {
         let mut out = Vec::new();
-        self.judge_trials(now, &mut out);
+        self.expire_probes(now, &mut out);
         self.next = self.next.max(now - PROBE_INTERVAL * (MAX_PROBE_BURST - 1));
         while self.next <= now {
             self.next = self.next + PROBE_INTERVAL;
@@ -126,7 +126,7 @@ impl Swim {
             }
         }
         for (id, standing) in &mut self.standings {
-            out.extend(standing.judge(now, config).map(|state| Output::Changed { peer: *id, state }));
+            out.extend(standing.update_state(now, config).map(|state| Output::Changed { peer: *id, state }));
         }
         out
     }
@@ -134,7 +134,7 @@ impl Swim {
     fn probe(&mut self, now: Mono, peer: NodeId, number: u64, out: &mut Vec<Output>) {
         self.trials.push(PendingProbe { peer, number, sent: now, helpers: BTreeSet::new(), asked: None });
         out.push(Output::Send { to: peer, message: Message::Probe(number) });
-        out.extend(self.news_for(now, peer));
+        out.extend(self.piggyback_for(now, peer));
     }
 
     /// Returns the next member to probe: round-robin in a new random order each round, skipping those with a probe in
@@ -153,13 +153,13 @@ impl Swim {
         None
     }
 
-    fn judge_trials(&mut self, now: Mono, out: &mut Vec<Output>) {
+    fn expire_probes(&mut self, now: Mono, out: &mut Vec<Output>) {
         let multiplier = 1 + self.illness;
         let (mut failed, mut lone) = (Vec::new(), false);
         for mut trial in std::mem::take(&mut self.trials) {
             match trial.asked {
                 None if now.since(trial.sent) >= ACK_TIMEOUT * multiplier => {
-                    trial.helpers = self.some_well(&[trial.peer], HELPERS).into_iter().collect();
+                    trial.helpers = self.sample_unsuspected(&[trial.peer], HELPERS).into_iter().collect();
                     trial.asked = Some(now);
                     let message = Message::Ask { number: trial.number, about: trial.peer };
                     out.extend(trial.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
@@ -175,7 +175,7 @@ impl Swim {
             self.trials.push(trial);
         }
         if lone {
-            self.feel_worse();
+            self.degrade_health();
         }
         for peer in failed {
             self.accuse(now, peer, out);
@@ -183,17 +183,17 @@ impl Swim {
     }
 
     /// Samples `count` unsuspected members.
-    fn some_well(&mut self, but: &[NodeId], count: usize) -> Vec<NodeId> {
-        let well = self.standings.iter().filter(|(id, s)| s.is_well() && !but.contains(id));
+    fn sample_unsuspected(&mut self, but: &[NodeId], count: usize) -> Vec<NodeId> {
+        let well = self.standings.iter().filter(|(id, s)| s.is_unsuspected() && !but.contains(id));
         well.map(|(id, _)| *id).sample(&mut self.random, count)
     }
 
     /// Samples the members to which a rumor is sent at once.
-    fn audience(&mut self, but: &[NodeId]) -> Vec<NodeId> {
+    fn gossip_targets(&mut self, but: &[NodeId]) -> Vec<NodeId> {
         if self.workers.is_empty() {
-            return self.some_well(but, FANOUT);
+            return self.sample_unsuspected(but, FANOUT);
         }
-        let well = self.standings.iter().filter(|(id, s)| s.is_well() && !but.contains(id)).map(|(id, _)| *id);
+        let well = self.standings.iter().filter(|(id, s)| s.is_unsuspected() && !but.contains(id)).map(|(id, _)| *id);
         let (workers, trusted): (Vec<_>, Vec<_>) = well.partition(|id| self.workers.contains(id));
         let share = (SOURCES_PER_WORKER * workers.len()).div_ceil(trusted.len() + 1);
         let count = if self.workers.contains(&self.me) { FANOUT } else { share.max(FANOUT) };
@@ -205,7 +205,7 @@ impl Swim {
     fn accuse(&mut self, now: Mono, peer: NodeId, out: &mut Vec<Output>) {
         let me = self.me;
         if self.standings.get_mut(&peer).is_some_and(|standing| standing.accuse(now, me)) {
-            self.pass_on(peer, &[], out);
+            self.gossip(peer, &[], out);
         }
     }
 
@@ -217,10 +217,10 @@ impl Swim {
             self.trials.retain(|trial| trial.peer != from || trial.number > number);
             self.illness = self.illness.saturating_sub(1);
             let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
-            self.standings.entry(from).and_modify(MemberRecord::acquit);
+            self.standings.entry(from).and_modify(MemberRecord::clear_suspicion);
             if was_away && !self.workers.is_empty() && self.questioned.is_empty() {
                 // A partition may have healed, and no refutation will clear suspicions that only workers raised.
-                self.questioned.extend(self.standings.iter().filter(|(_, s)| !s.is_well()).map(|(id, _)| *id));
+                self.questioned.extend(self.standings.iter().filter(|(_, s)| !s.is_unsuspected()).map(|(id, _)| *id));
             }
         }
         answered
@@ -231,7 +231,7 @@ impl Swim {
     pub fn refused(&mut self, now: Mono, peer: NodeId, config: &Config) -> Option<Output> {
         let standing = self.standings.get_mut(&peer)?;
         standing.refused(now);
-        standing.judge(now, config).map(|state| Output::Changed { peer, state })
+        standing.update_state(now, config).map(|state| Output::Changed { peer, state })
     }
 
     /// Handles a helper's result of an indirect probe.
@@ -250,7 +250,7 @@ impl Swim {
     }
 
     /// Handles a member's rumors about others and about this node. Replies to stale suspicions with the newer record.
-    pub fn heard(&mut self, now: Mono, from: NodeId, rumours: Vec<Rumour>, config: &Config) -> Vec<Output> {
+    pub fn on_rumours(&mut self, now: Mono, from: NodeId, rumours: Vec<Rumour>, config: &Config) -> Vec<Output> {
         let (mut out, mut stale) = (Vec::new(), Vec::new());
         for rumour in rumours {
             let about = rumour.about;
@@ -274,13 +274,13 @@ impl Swim {
                 stale.push(standing.rumour(about));
                 continue;
             }
-            let was_well = standing.is_well();
-            if is_believed && standing.hear(now, &rumour) {
-                out.extend(standing.judge(now, config).map(|state| Output::Changed { peer: about, state }));
+            let was_well = standing.is_unsuspected();
+            if is_believed && standing.merge(now, &rumour) {
+                out.extend(standing.update_state(now, config).map(|state| Output::Changed { peer: about, state }));
                 // A worker can raise its own incarnation at will, and must not flood the cluster that way.
                 let is_idle_talk = is_from_worker && was_well;
                 if !is_idle_talk && !self.workers.contains(&self.me) {
-                    self.pass_on(about, &[from], &mut out);
+                    self.gossip(about, &[from], &mut out);
                 }
             } else if (!is_believed || about == from)
                 && standing.is_questioned_by(&rumour, self.me)
@@ -301,19 +301,19 @@ impl Swim {
         if rumour.incarnation >= self.incarnation && accused {
             self.incarnation = rumour.incarnation.saturating_add(1);
             self.refuted = Some(now);
-            self.feel_worse();
-            let to = self.audience(&[from]);
-            out.extend(to.into_iter().map(|to| self.said(to, vec![self.own()])));
+            self.degrade_health();
+            let to = self.gossip_targets(&[from]);
+            out.extend(to.into_iter().map(|to| self.send_rumours(to, vec![self.own()])));
         } else if rumour.incarnation > self.incarnation {
             // An incarnation from an earlier run of this node.
             self.incarnation = rumour.incarnation;
         }
         if accused {
-            out.push(self.said(from, vec![self.own()]));
+            out.push(self.send_rumours(from, vec![self.own()]));
         }
     }
 
-    fn feel_worse(&mut self) {
+    fn degrade_health(&mut self) {
         if self.local_health {
             self.illness = (self.illness + 1).min(MAX_HEALTH_SCORE);
         }
@@ -323,35 +323,35 @@ impl Swim {
         Rumour { about: self.me, incarnation: self.incarnation, accusers: Vec::new() }
     }
 
-    fn pass_on(&mut self, about: NodeId, but: &[NodeId], out: &mut Vec<Output>) {
+    fn gossip(&mut self, about: NodeId, but: &[NodeId], out: &mut Vec<Output>) {
         let Some(rumour) = self.standings.get(&about).map(|standing| standing.rumour(about)) else { return };
-        let mut to = self.audience(but);
+        let mut to = self.gossip_targets(but);
         // Notify the suspect too, which is best placed to refute (Lifeguard's buddy system).
         if self.local_health && !rumour.accusers.is_empty() {
             to.push(about);
         }
-        out.extend(to.into_iter().map(|to| self.said(to, vec![rumour.clone()])));
+        out.extend(to.into_iter().map(|to| self.send_rumours(to, vec![rumour.clone()])));
     }
 
-    fn said(&self, to: NodeId, rumours: Vec<Rumour>) -> Output {
+    fn send_rumours(&self, to: NodeId, rumours: Vec<Rumour>) -> Output {
         Output::Send { to, message: Message::News(rumours) }
     }
 
     /// Returns the rumors to piggyback on a probe or an ack, if there are any: those about the recipient first, then
     /// the newest.
-    pub fn news_for(&self, now: Mono, to: NodeId) -> Option<Output> {
+    pub fn piggyback_for(&self, now: Mono, to: NodeId) -> Option<Output> {
         let standings = self.standings.iter();
         let mut news: Vec<_> = standings.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
         news.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
         let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own());
         let rest = news.iter().map(|(_, id, standing)| standing.rumour(*id));
         let rumours: Vec<Rumour> = own.into_iter().chain(rest).take(MAX_RUMOURS).collect();
-        (!rumours.is_empty()).then(|| self.said(to, rumours))
+        (!rumours.is_empty()).then(|| self.send_rumours(to, rumours))
     }
 
     /// Moves all timers forward by `missed`, the time for which this node was stalled, and worsens its health score.
     pub fn shift(&mut self, missed: Duration) {
-        self.feel_worse();
+        self.degrade_health();
         for trial in &mut self.trials {
             trial.sent = trial.sent + missed;
             trial.asked = trial.asked.map(|asked| asked + missed);

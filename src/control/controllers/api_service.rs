@@ -23,7 +23,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         Server::Local => ("True", "Local", "Local APIServices are always available".to_owned()),
         Server::Unsupported => ("False", "NotServed", NOT_SERVED.to_owned()),
         Server::Adapter(service) => {
-            let missing = needed().into_iter().filter(|(key, _)| view.get(key).is_none());
+            let missing = required_objects().into_iter().filter(|(key, _)| view.get(key).is_none());
             plan.changes.extend(missing.map(|(key, object)| Change::Create { key, object }));
             availability(view, &service)
         }
@@ -56,7 +56,7 @@ fn availability(view: &Snapshot, service: &Key) -> (&'static str, &'static str, 
     ("False", "MissingEndpoints", format!("endpoints for {which} have no addresses"))
 }
 
-fn needed() -> [(Key, Value); 4] {
+fn required_objects() -> [(Key, Value); 4] {
     let account = adapter::account();
     let metrics = json!({"apiGroups": [CUSTOM, EXTERNAL], "resources": ["*"], "verbs": ["get", "list"]});
     let settings = json!({"apiGroups": [""], "resources": ["configmaps"],

@@ -39,7 +39,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 }
 
 /// Returns the keys of the default roles and bindings.
-pub fn wanted() -> Vec<Key> {
+pub fn default_keys() -> Vec<Key> {
     defaults::all().keys().cloned().collect()
 }
 

@@ -26,20 +26,20 @@ pub fn may_without_leader(_: &Snapshot, change: &Change) -> bool {
 }
 
 /// Returns the CRDs that may have acquired names that another CRD has released.
-pub fn rivals(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+pub fn name_conflicts(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let names = |entry: &Entry| {
-        let heading = Definition::heading(&entry.json)?;
+        let heading = Definition::names_only(&entry.json)?;
         Some((heading.resource_names().map(str::to_owned).collect::<Vec<_>>(), heading.kind, heading.list_kind))
     };
     let kept = |before: &Entry| event.new.as_ref().is_some_and(|after| names(before) == names(after));
     match &event.old {
-        Some(before) if !kept(before) => neighbours(view, &before.key).map(|entry| entry.key.clone()).collect(),
+        Some(before) if !kept(before) => crds_in_group(view, &before.key).map(|entry| entry.key.clone()).collect(),
         _ => Vec::new(),
     }
 }
 
 /// Returns the CRD of a changed custom resource, if that CRD is terminating and waits for its resources to be deleted.
-pub fn definition_above(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+pub fn terminating_crd(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let definition = Some(event.key().kind).filter(|kind| kind.is_custom()).map(definition_of);
     definition.filter(|key| view.get(key).is_some_and(|d| d.terminating)).into_iter().collect()
 }
@@ -50,18 +50,18 @@ fn definition_of(kind: &Kind) -> Key {
 }
 
 /// Lists the CRDs in the same API group as `key`, including `key` itself.
-fn neighbours<'a>(view: &'a Snapshot, key: &Key) -> impl Iterator<Item = &'a std::sync::Arc<Entry>> {
+fn crds_in_group<'a>(view: &'a Snapshot, key: &Key) -> impl Iterator<Item = &'a std::sync::Arc<Entry>> {
     let group = key.name.split_once('.').map_or("", |(_, group)| group).to_owned();
     let all = view.list(&kinds::CUSTOM_RESOURCE_DEFINITION, None);
     all.filter(move |entry| entry.key.name.split_once('.').is_some_and(|(_, g)| g == group))
 }
 
 fn update_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
-    let headings = neighbours(view, &entry.key).filter_map(|e| Definition::heading(&e.json)).map(std::sync::Arc::new);
+    let headings = crds_in_group(view, &entry.key).filter_map(|e| Definition::names_only(&e.json)).map(std::sync::Arc::new);
     let catalog = Catalog::of(headings);
-    let Some(own) = Definition::heading(&entry.json) else { return Vec::new() };
+    let Some(own) = Definition::names_only(&entry.json) else { return Vec::new() };
     let object = entry.value();
-    let wanted = custom::status(&object["spec"], &catalog.taken(&own), &now.wall.to_string());
+    let wanted = custom::status(&object["spec"], &catalog.name_conflicts(&own), &now.wall.to_string());
     let mut status = json!(edit::map(&object["status"]));
     let mut differs = status["acceptedNames"] != wanted["acceptedNames"];
     status["acceptedNames"] = wanted["acceptedNames"].clone();
@@ -102,7 +102,7 @@ fn clean_up(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
     let is_its = |kind: &&'static Kind| kind.is_custom() && definition_of(kind) == entry.key;
     let mut left = view.kinds().find(is_its).into_iter().flat_map(|kind| view.list(kind, None)).peekable();
     if left.peek().is_none() {
-        edit::unfinalize(&mut object, CLEANUP);
+        edit::remove_finalizer(&mut object, CLEANUP);
         return vec![edit::update(entry, object)];
     }
     let mut changes = Vec::new();

@@ -30,7 +30,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let mut plan = Plan::default();
     let lease = view.get(&disruption::key(key)).map(|lease| lease.value());
     let ledger = lease.map(|lease| disruption::entries(&lease, now.wall)).unwrap_or_default();
-    for left in ledger.values().filter_map(|at| disruption::left(at, now.wall)) {
+    for left in ledger.values().filter_map(|at| disruption::remaining_micros(at, now.wall)) {
         plan.requeue_after(Duration::from_micros(left));
     }
     // A missing selector selects nothing; an empty one selects everything.
@@ -44,7 +44,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let healthy = number(pods.iter().filter(is_healthy).count());
 
     let old = entry.value();
-    let mut status = match wanted(view, &spec, &pods) {
+    let mut status = match expected_and_desired(view, &spec, &pods) {
         Ok((expected, desired)) => {
             let allowed = if expected > 0 { (healthy - desired).max(0) } else { 0 };
             let (value, reason) = if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
@@ -72,7 +72,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 
 /// Returns the budgets that select the pod, before or after the event.
 pub fn budgets_of_pod(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
-    event.old.iter().chain(&event.new).flat_map(|pod| counting(view, pod)).collect()
+    event.old.iter().chain(&event.new).flat_map(|pod| budgets_selecting(view, pod)).collect()
 }
 
 /// Returns the budget whose ledger changed.
@@ -94,10 +94,10 @@ pub fn budgets_of_scaled(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     }
     let below = view.owned_by(scaled.uid).map(|entry| entry.uid);
     let pods = below.chain([scaled.uid]).flat_map(|owner| view.controlled_by(owner, &kinds::POD));
-    pods.flat_map(|pod| counting(view, pod)).collect()
+    pods.flat_map(|pod| budgets_selecting(view, pod)).collect()
 }
 
-fn counting(view: &Snapshot, pod: &Entry) -> Vec<Key> {
+fn budgets_selecting(view: &Snapshot, pod: &Entry) -> Vec<Key> {
     let selects = |budget: &&Arc<Entry>| {
         let selector = budget.typed::<PodDisruptionBudget>().and_then(|b| b.spec?.selector);
         selector.is_some_and(|s| Selector::of_typed(&s).is_ok_and(|s| s.matches(&pod.labels)))
@@ -120,16 +120,16 @@ fn replicas(scaled: &Entry) -> Option<i64> {
 }
 
 /// Returns the budget's `expectedPods` and `desiredHealthy`.
-fn wanted(view: &Snapshot, spec: &PodDisruptionBudgetSpec, pods: &[&Arc<Entry>]) -> Result<(i32, i32), String> {
+fn expected_and_desired(view: &Snapshot, spec: &PodDisruptionBudgetSpec, pods: &[&Arc<Entry>]) -> Result<(i32, i32), String> {
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(most), _) => {
             let expected = scale(view, pods)?;
-            Ok((expected, (expected - share(most, expected)).max(0)))
+            Ok((expected, (expected - int_or_percent(most, expected)).max(0)))
         }
         (None, Some(IntOrString::Int(least))) => Ok((number(pods.len()), *least)),
         (None, Some(least)) => {
             let expected = scale(view, pods)?;
-            Ok((expected, share(least, expected)))
+            Ok((expected, int_or_percent(least, expected)))
         }
         (None, None) => Ok((number(pods.len()), 0)),
     }
@@ -155,7 +155,7 @@ fn scale(view: &Snapshot, pods: &[&Arc<Entry>]) -> Result<i32, String> {
 }
 
 /// Resolves a number or a percentage of `total`, rounded up.
-fn share(amount: &IntOrString, total: i32) -> i32 {
+fn int_or_percent(amount: &IntOrString, total: i32) -> i32 {
     match amount {
         IntOrString::Int(number) => *number,
         IntOrString::String(text) => {

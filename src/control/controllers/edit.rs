@@ -28,13 +28,13 @@ pub fn annotate(object: &mut Value, name: &str, value: &str) -> bool {
 }
 
 /// Removes an annotation. Returns whether it was present.
-pub fn unannotate(object: &mut Value, name: &str) -> bool {
+pub fn remove_annotation(object: &mut Value, name: &str) -> bool {
     let annotations = object["metadata"]["annotations"].as_object_mut();
     annotations.is_some_and(|a| a.remove(name).is_some())
 }
 
 /// Removes a finalizer.
-pub fn unfinalize(object: &mut Value, name: &str) {
+pub fn remove_finalizer(object: &mut Value, name: &str) {
     if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
         finalizers.retain(|f| f != name);
     }

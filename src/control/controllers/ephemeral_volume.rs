@@ -8,14 +8,14 @@ use skein_object::{Key, Note, NoteType, kinds};
 use skein_state::storage::{self, items, text};
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
-use super::volumes::doing;
+use super::volumes::plan_changes;
 use super::{Plan, note, pod};
 
 /// Creates the missing claims of the pod at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
-    let Some(entry) = view.get(key).filter(|entry| may_lack(entry)) else { return Plan::default() };
+    let Some(entry) = view.get(key).filter(|entry| may_need_claim(entry)) else { return Plan::default() };
     let object = entry.value();
-    doing(items(&object["spec"]["volumes"]).filter_map(|volume| {
+    plan_changes(items(&object["spec"]["volumes"]).filter_map(|volume| {
         let template = volume["ephemeral"].get("volumeClaimTemplate")?;
         let name = format!("{}-{}", key.name, text(&volume["name"]));
         let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, &key.namespace, name);
@@ -25,14 +25,14 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 }
 
 /// Returns whether `entry` is an active pod that may be missing a claim.
-pub fn may_lack(entry: &Entry) -> bool {
+pub fn may_need_claim(entry: &Entry) -> bool {
     *entry.key.kind == kinds::POD && !entry.ties.is_empty() && pod::active(entry)
 }
 
 /// Returns a newly created pod, or the pods of a deleted claim.
-pub fn lacking(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+pub fn pods_needing_claim(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     match (&event.old, &event.new) {
-        (None, Some(new)) if may_lack(new) => vec![new.key.clone()],
+        (None, Some(new)) if may_need_claim(new) => vec![new.key.clone()],
         (Some(old), None) if *old.key.kind == kinds::PERSISTENT_VOLUME_CLAIM => {
             view.tied(&kinds::POD, Some(&old.key.namespace), &old.key.name).map(|pod| pod.key.clone()).collect()
         }

@@ -14,7 +14,7 @@ use skein_base::time::Now;
 use skein_object::Key;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot, WatchEvent};
 
-use super::{BURST, Plan, computed, edit};
+use super::{BURST, Plan, is_projection, edit};
 
 /// Finalizer of an owner that is deleted after its dependents.
 const FOREGROUND: &str = "foregroundDeletion";
@@ -24,14 +24,14 @@ const ORPHAN: &str = "orphan";
 /// Reconciles the object at `key`: as an owner if it is terminating, otherwise as a dependent.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
-    if computed(entry) {
+    if is_projection(entry) {
         return Plan::default();
     }
     let object = entry.value();
     let changes = match () {
-        () if !entry.terminating => as_dependant(view, entry, object),
-        () if edit::has_finalizer(&object, ORPHAN) => let_go_of_dependants(view, entry, object),
-        () if edit::has_finalizer(&object, FOREGROUND) => wait_for_dependants(view, entry, object),
+        () if !entry.terminating => as_dependent(view, entry, object),
+        () if edit::has_finalizer(&object, ORPHAN) => orphan_dependents(view, entry, object),
+        () if edit::has_finalizer(&object, FOREGROUND) => wait_for_dependents(view, entry, object),
         () => Vec::new(),
     };
     Plan { changes, ..Plan::default() }
@@ -69,7 +69,7 @@ pub fn relatives(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let owners = before.iter().chain(after).filter_map(|uid| view.by_uid(*uid));
     keys.extend(owners.filter(|owner| owner.terminating).map(|owner| owner.key.clone()));
     // Dependents are deleted once the owner is gone, or as soon as it starts foreground deletion.
-    let waits = |e: Option<&Entry>| e.is_some_and(waits);
+    let waits = |e: Option<&Entry>| e.is_some_and(is_deleting_dependents);
     if let Some(entry) = new.or(old)
         && (new.is_none() || waits(old) != waits(new))
     {
@@ -79,7 +79,7 @@ pub fn relatives(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 }
 
 /// Returns whether the object is in foreground deletion.
-fn waits(entry: &Entry) -> bool {
+fn is_deleting_dependents(entry: &Entry) -> bool {
     entry.terminating && edit::has_finalizer(&entry.value(), FOREGROUND)
 }
 
@@ -135,12 +135,12 @@ fn owner(view: &Snapshot, namespace: &str, reference: &Value) -> OwnerState {
     }
     let owner = reference["uid"].as_str().and_then(|u| u.parse().ok()).and_then(|uid| view.by_uid(uid));
     let blocks = reference["blockOwnerDeletion"] == true;
-    if blocks && owner.is_some_and(|o| waits(o)) { OwnerState::WaitingForDependents } else { OwnerState::Solid }
+    if blocks && owner.is_some_and(|o| is_deleting_dependents(o)) { OwnerState::WaitingForDependents } else { OwnerState::Solid }
 }
 
 /// Deletes an object that has no live owner. If it has one, removes its references to the other owners instead, which
 /// would otherwise wait for it forever.
-fn as_dependant(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<Change> {
+fn as_dependent(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<Change> {
     let references = object["metadata"]["ownerReferences"].as_array();
     let owners: Vec<OwnerState> = references.into_iter().flatten().map(|r| owner(view, &entry.key.namespace, r)).collect();
     if owners.iter().all(|o| *o == OwnerState::Solid) {
@@ -156,9 +156,9 @@ fn as_dependant(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<C
         edit::retain_owners(&mut object, |r| owner(view, &entry.key.namespace, r) == OwnerState::Solid);
         return vec![edit::update(entry, object)];
     }
-    let mut dependants = view.owned_by(entry.uid).filter(|d| !computed(d)).peekable();
+    let mut dependants = view.owned_by(entry.uid).filter(|d| !is_projection(d)).peekable();
     if owners.contains(&OwnerState::WaitingForDependents) && dependants.peek().is_some() {
-        let circle = dependants.any(|d| waits(d));
+        let circle = dependants.any(|d| is_deleting_dependents(d));
         return foreground(entry, object, circle);
     }
     let propagation = match () {
@@ -190,23 +190,23 @@ fn delete(entry: &Entry, propagation: Propagation) -> Change {
 }
 
 /// Removes the finalizer once no dependent blocks the deletion. The dependents are deleted by their own reconciles.
-fn wait_for_dependants(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec<Change> {
+fn wait_for_dependents(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec<Change> {
     let uid = entry.uid.to_string();
     let blocks = |dependant: &Value| {
         let references = dependant["metadata"]["ownerReferences"].as_array();
         references.into_iter().flatten().any(|r| r["uid"] == uid.as_str() && r["blockOwnerDeletion"] == true)
     };
-    if view.owned_by(entry.uid).any(|d| !computed(d) && blocks(&d.value())) {
+    if view.owned_by(entry.uid).any(|d| !is_projection(d) && blocks(&d.value())) {
         return Vec::new();
     }
-    edit::unfinalize(&mut object, FOREGROUND);
+    edit::remove_finalizer(&mut object, FOREGROUND);
     vec![edit::update(entry, object)]
 }
 
 /// Removes the owner's reference from its dependents, then the finalizer once the snapshot shows none left.
-fn let_go_of_dependants(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec<Change> {
+fn orphan_dependents(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec<Change> {
     let uid = entry.uid.to_string();
-    let dependants = view.owned_by(entry.uid).filter(|d| !computed(d)).take(BURST);
+    let dependants = view.owned_by(entry.uid).filter(|d| !is_projection(d)).take(BURST);
     let changes: Vec<Change> = dependants
         .map(|dependant| {
             let mut object = dependant.value();
@@ -217,6 +217,6 @@ fn let_go_of_dependants(view: &Snapshot, entry: &Entry, mut object: Value) -> Ve
     if !changes.is_empty() {
         return changes;
     }
-    edit::unfinalize(&mut object, ORPHAN);
+    edit::remove_finalizer(&mut object, ORPHAN);
     vec![edit::update(entry, object)]
 }

@@ -73,7 +73,7 @@ use std::time::Duration;
 pub use affected::{affected, always, concerned};
 pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, reconcile_as_caretaker};
 pub use horizontal_pod_autoscaler::{
-    MetricResult, CollectedMetrics, ScaleHistory as Load, PodUsage, MetricQuery, MetricsRequest, plan as scale_by_load, survey,
+    MetricResult, CollectedMetrics, ScaleHistory as Load, PodUsage, MetricQuery, MetricsRequest, plan as scale_by_load, metrics_request,
 };
 pub use registry::Controller;
 pub use service_account_token::{Unsigned, holds_token};
@@ -106,7 +106,7 @@ impl Plan {
 
     /// Keeps only the changes that `allowed` accepts, and drops the token request because a caretaker signs no tokens.
     /// If any change is dropped, all Events are dropped too, since they may describe it.
-    fn only(mut self, may: impl FnMut(&Change) -> bool) -> Self {
+    fn restrict(mut self, may: impl FnMut(&Change) -> bool) -> Self {
         let before = self.changes.len();
         self.changes.retain(may);
         self.unsigned = None;
@@ -140,11 +140,11 @@ fn note(about: &Entry, kind: NoteType, component: &'static str, reason: &'static
 
 /// Returns whether the object is a projection, which every node computes locally. A projection is neither deleted nor
 /// waited for; it disappears with its source.
-fn computed(entry: &Entry) -> bool {
+fn is_projection(entry: &Entry) -> bool {
     class::is_projection(&entry.key, class::manager(|label| entry.labels.get(label).map(String::as_str)))
 }
 
 /// Returns whether objects can be created in `namespace`: it exists and is not terminating.
-fn open(view: &Snapshot, namespace: &str) -> bool {
+fn is_namespace_active(view: &Snapshot, namespace: &str) -> bool {
     view.get(&Key::cluster(&kinds::NAMESPACE, namespace)).is_some_and(|e| !e.terminating)
 }

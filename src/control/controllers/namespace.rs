@@ -10,14 +10,14 @@ use skein_object::kinds::{EVENT, NAMESPACE};
 use skein_object::write::FINALIZED;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
-use super::{BURST, Plan, computed, edit};
+use super::{BURST, Plan, is_projection, edit};
 
 /// Reconciles the namespace at `key`. If it is terminating, its contents are deleted as by a user, respecting grace
 /// periods and finalizers. It is removed once it is empty and has no finalizers.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let mut plan = Plan::default();
-    show_phase(&mut plan, entry);
+    update_phase(&mut plan, entry);
     if !entry.terminating {
         return plan;
     }
@@ -51,7 +51,7 @@ pub fn may_without_leader(_: &Snapshot, change: &Change) -> bool {
 }
 
 /// Updates `status.phase`, which kubectl shows as the namespace's status.
-fn show_phase(plan: &mut Plan, entry: &Entry) {
+fn update_phase(plan: &mut Plan, entry: &Entry) {
     let phase = if entry.terminating { "Terminating" } else { "Active" };
     if entry.phase.as_deref() != Some(phase) {
         let mut status = json!(edit::map(&entry.value()["status"]));
@@ -79,5 +79,5 @@ fn is_empty(view: &Snapshot, namespace: &str) -> bool {
 /// Lists the objects that block the removal of `namespace`. Events are excluded, or a worker could block it forever.
 fn contents<'a>(view: &'a Snapshot, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Entry>> {
     let namespaced = view.kinds().filter(|k| k.namespaced && **k != EVENT);
-    namespaced.flat_map(move |kind| view.list(kind, Some(namespace))).filter(|e| !computed(e))
+    namespaced.flat_map(move |kind| view.list(kind, Some(namespace))).filter(|e| !is_projection(e))
 }

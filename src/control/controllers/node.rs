@@ -67,7 +67,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Returns the state of the pod's node. An unscheduled pod is `Settled`.
-    pub fn standing(&mut self, pod: &Entry) -> NodeCertainty {
+    pub fn certainty(&mut self, pod: &Entry) -> NodeCertainty {
         self.known(pod).map_or(NodeCertainty::Settled, |known| known.standing)
     }
 

@@ -27,7 +27,7 @@ pub fn active(entry: &Entry) -> bool {
 }
 
 /// Returns the time at which the kubelet rejected the pod, if it failed that way without starting a container.
-pub fn refused_at(pod: &Pod) -> Option<Wall> {
+pub fn rejected_at(pod: &Pod) -> Option<Wall> {
     let status = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"))?;
     let refused = status.message.as_ref().is_some_and(|message| message.starts_with("Pod was rejected: "));
     status.start_time.as_ref().filter(|_| refused).map(Wall::of)

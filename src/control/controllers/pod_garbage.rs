@@ -25,22 +25,22 @@ const MISSING_SINCE: &str = "skein.dev/node-missing-since";
 /// Reconciles the pod at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
-    if job::is_forgotten(view, entry) {
-        return Plan { changes: vec![job::released(entry)], ..Plan::default() };
+    if job::is_orphaned(view, entry) {
+        return Plan { changes: vec![job::remove_tracking(entry)], ..Plan::default() };
     }
     let node = entry.node.as_ref().map(|node| view.get(&Key::cluster(&kinds::NODE, node.clone())));
     match node {
-        None if entry.terminating => Plan { changes: end(entry), ..Plan::default() },
-        Some(None) => lost_node(entry, now),
-        Some(Some(node)) if entry.terminating && node::is_down(node) => Plan { changes: end(entry), ..Plan::default() },
+        None if entry.terminating => Plan { changes: force_delete(entry), ..Plan::default() },
+        Some(None) => handle_missing_node(entry, now),
+        Some(Some(node)) if entry.terminating && node::is_down(node) => Plan { changes: force_delete(entry), ..Plan::default() },
         Some(Some(node)) if entry.terminating && cannot_write(node) && has_stopped(entry) => {
-            Plan { changes: end(entry), ..Plan::default() }
+            Plan { changes: force_delete(entry), ..Plan::default() }
         }
         _ if pod::finished(entry) && !entry.terminating => {
             let changes = trim(view);
-            if changes.is_empty() { found_node(entry) } else { Plan { changes, ..Plan::default() } }
+            if changes.is_empty() { clear_missing_node(entry) } else { Plan { changes, ..Plan::default() } }
         }
-        _ => found_node(entry),
+        _ => clear_missing_node(entry),
     }
 }
 
@@ -69,7 +69,7 @@ fn has_stopped(pod: &Entry) -> bool {
 
 /// Deletes a pod with no grace period, since no kubelet will complete the deletion. Returns no change if that was
 /// already done and only finalizers remain.
-fn end(entry: &Entry) -> Vec<Change> {
+fn force_delete(entry: &Entry) -> Vec<Change> {
     if entry.terminating && entry.value()["metadata"]["deletionGracePeriodSeconds"] == 0 {
         return Vec::new();
     }
@@ -78,7 +78,7 @@ fn end(entry: &Entry) -> Vec<Change> {
 }
 
 /// Records when the pod's Node was first found missing, and deletes the pod after the quarantine.
-fn lost_node(entry: &Arc<Entry>, now: Now) -> Plan {
+fn handle_missing_node(entry: &Arc<Entry>, now: Now) -> Plan {
     let mut plan = Plan::default();
     let mut object = entry.value();
     let since = edit::annotation(&object, MISSING_SINCE).and_then(|t| t.parse::<i64>().ok());
@@ -93,7 +93,7 @@ fn lost_node(entry: &Arc<Entry>, now: Now) -> Plan {
     match u64::try_from(left) {
         Ok(left) if left > 0 => plan.requeue_after(Duration::from_micros(left)),
         _ => {
-            let end = end(entry);
+            let end = force_delete(entry);
             let status_change = edit::disrupted(entry, Disruption::Orphaned, now.wall).filter(|_| !end.is_empty());
             plan.changes.extend(status_change.into_iter().chain(end));
         }
@@ -102,10 +102,10 @@ fn lost_node(entry: &Arc<Entry>, now: Now) -> Plan {
 }
 
 /// Removes the `MISSING_SINCE` annotation.
-fn found_node(entry: &Entry) -> Plan {
+fn clear_missing_node(entry: &Entry) -> Plan {
     let mut plan = Plan::default();
     let mut object = entry.value();
-    if edit::unannotate(&mut object, MISSING_SINCE) {
+    if edit::remove_annotation(&mut object, MISSING_SINCE) {
         plan.changes.push(edit::update(entry, object));
     }
     plan
@@ -114,5 +114,5 @@ fn found_node(entry: &Entry) -> Plan {
 /// Deletes the least recently changed finished pods beyond the threshold.
 fn trim(view: &Snapshot) -> Vec<Change> {
     let surplus = view.finished_pods().saturating_sub(MAX_FINISHED_PODS);
-    view.longest_finished().take(surplus.min(BURST)).flat_map(|e| end(e)).collect()
+    view.longest_finished().take(surplus.min(BURST)).flat_map(|e| force_delete(e)).collect()
 }

@@ -15,6 +15,6 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 }
 
 /// Returns the keys of the built-in classes.
-pub fn wanted() -> Vec<Key> {
+pub fn default_keys() -> Vec<Key> {
     classes::BUILT_IN.iter().map(|(name, ..)| Key::cluster(&PRIORITY_CLASS, *name)).collect()
 }

@@ -185,7 +185,7 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Of(&[&kinds::STATEFUL_SET]),
         owns: Some(Owns { kinds: &[&kinds::POD, &kinds::CONTROLLER_REVISION], selector: stateful_set::selector }),
         watches: &[
-            Watch { kind: Some(&kinds::POD), wakes: stateful_set::heir_of_name },
+            Watch { kind: Some(&kinds::POD), wakes: stateful_set::set_awaiting_name },
             Watch { kind: Some(&kinds::PERSISTENT_VOLUME_CLAIM), wakes: stateful_set::sets_of_claim },
         ],
         reconcile: stateful_set::reconcile,
@@ -219,8 +219,8 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Of(&[&kinds::CUSTOM_RESOURCE_DEFINITION]),
         owns: None,
         watches: &[
-            Watch { kind: Some(&kinds::CUSTOM_RESOURCE_DEFINITION), wakes: custom_resources::rivals },
-            Watch { kind: None, wakes: custom_resources::definition_above },
+            Watch { kind: Some(&kinds::CUSTOM_RESOURCE_DEFINITION), wakes: custom_resources::name_conflicts },
+            Watch { kind: None, wakes: custom_resources::terminating_crd },
         ],
         reconcile: custom_resources::reconcile,
         refused: None,
@@ -322,7 +322,7 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::ClusterRole,
         account: "clusterrole-aggregation-controller",
-        keys: Keys::Always(&[&kinds::CLUSTER_ROLE, &kinds::CLUSTER_ROLE_BINDING], cluster_role::wanted),
+        keys: Keys::Always(&[&kinds::CLUSTER_ROLE, &kinds::CLUSTER_ROLE_BINDING], cluster_role::default_keys),
         owns: None,
         watches: &[Watch { kind: Some(&kinds::CLUSTER_ROLE), wakes: cluster_role::aggregates }],
         reconcile: cluster_role::reconcile,
@@ -333,10 +333,10 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::ServiceAccountToken,
         account: "tokens-controller",
-        keys: Keys::Any(service_account_token::waits),
+        keys: Keys::Any(service_account_token::needs_token),
         owns: None,
         watches: &[
-            Watch { kind: Some(&kinds::SECRET), wakes: service_account_token::itself },
+            Watch { kind: Some(&kinds::SECRET), wakes: service_account_token::changed_secret },
             Watch { kind: Some(&kinds::SERVICE_ACCOUNT), wakes: service_account_token::secrets_of_account },
         ],
         reconcile: service_account_token::reconcile,
@@ -347,7 +347,7 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::PriorityClass,
         account: "priority-class-controller",
-        keys: Keys::Always(&[&kinds::PRIORITY_CLASS], priority_class::wanted),
+        keys: Keys::Always(&[&kinds::PRIORITY_CLASS], priority_class::default_keys),
         owns: None,
         watches: &[],
         reconcile: priority_class::reconcile,
@@ -360,7 +360,7 @@ pub const ROWS: &[Row] = &[
         account: "resourcequota-controller",
         keys: Keys::Of(&[&kinds::RESOURCE_QUOTA]),
         owns: None,
-        watches: &[Watch { kind: None, wakes: resource_quota::quotas_near }],
+        watches: &[Watch { kind: None, wakes: resource_quota::quotas_in_namespace }],
         reconcile: resource_quota::reconcile,
         refused: None,
         // Reports the usage on this side of a partition. A leader recounts later.
@@ -413,9 +413,9 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::EphemeralVolume,
         account: "ephemeral-volume-controller",
-        keys: Keys::Any(ephemeral_volume::may_lack),
+        keys: Keys::Any(ephemeral_volume::may_need_claim),
         owns: None,
-        watches: &[Watch { kind: None, wakes: ephemeral_volume::lacking }],
+        watches: &[Watch { kind: None, wakes: ephemeral_volume::pods_needing_claim }],
         reconcile: ephemeral_volume::reconcile,
         refused: Some(ephemeral_volume::refused),
         // The claims could not be bound without a leader.
@@ -424,9 +424,9 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::StorageDefaults,
         account: "storage-defaults-controller",
-        keys: Keys::Always(&[], storage_defaults::wanted),
+        keys: Keys::Always(&[], storage_defaults::default_keys),
         owns: None,
-        watches: &[Watch { kind: None, wakes: storage_defaults::missed }],
+        watches: &[Watch { kind: None, wakes: storage_defaults::affected_keys }],
         reconcile: storage_defaults::reconcile,
         refused: None,
         // The other side of a partition would create them too.
@@ -435,9 +435,9 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::VolumeSnapshot,
         account: "snapshot-controller",
-        keys: Keys::Any(snapshots::is_wanted),
+        keys: Keys::Any(snapshots::is_pending),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volume_snapshot::itself }],
+        watches: &[Watch { kind: None, wakes: volume_snapshot::changed_snapshot }],
         reconcile: volume_snapshot::reconcile,
         refused: None,
         // The claim may be on the other side of a partition.

@@ -34,14 +34,14 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     if !is_said {
         plan.changes.push(Change::Status { key: key.clone(), status, when: Precondition::same(entry) });
     }
-    if let Some(at) = tally.next_over(now.wall) {
+    if let Some(at) = tally.next_expiry(now.wall) {
         plan.requeue_after(Duration::from_micros(at.0.abs_diff(now.wall.0)) + REQUEUE_MARGIN);
     }
     plan
 }
 
 /// Returns the quotas of a namespace in which an object was created or deleted, or may have changed its usage.
-pub fn quotas_near(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+pub fn quotas_in_namespace(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let key = event.key();
     let counts = event.old.is_some() != event.new.is_some() || may_grow(key.kind);
     if !counts || !is_counted(key.kind) || view.tally(&key.namespace).is_none() {

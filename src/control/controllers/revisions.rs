@@ -90,8 +90,8 @@ impl Revisions {
     /// Gives the current template's revision the highest number. If several revisions match, the newest is used.
     fn put_current_last(&mut self, view: &Snapshot, owner: &Entry, label: &str) {
         let object = owner.value();
-        let template = plain(&object["spec"]["template"]);
-        let known = self.all.iter().rposition(|revision| plain(&revision.template) == template);
+        let template = normalized(&object["spec"]["template"]);
+        let known = self.all.iter().rposition(|revision| normalized(&revision.template) == template);
         let known = known.map(|at| self.all.remove(at));
         let above = self.all.last().map_or(0, |last| last.number).saturating_add(1);
         let current = match known {
@@ -182,11 +182,11 @@ impl Revision {
 }
 
 fn hash(template: &Value, collisions: i32) -> String {
-    names::of_template(&plain(template), collisions)
+    names::of_template(&normalized(template), collisions)
 }
 
 /// Returns the template without nulls and empty lists.
-fn plain(template: &Value) -> Value {
+fn normalized(template: &Value) -> Value {
     let mut plain = template.clone();
     edit::prune(&mut plain);
     plain

@@ -6,7 +6,7 @@ use skein_base::time::Now;
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Snapshot, WatchEvent};
 
-use super::{Plan, open};
+use super::{Plan, is_namespace_active};
 
 /// Name of the default ServiceAccount.
 pub const DEFAULT: &str = "default";
@@ -15,7 +15,7 @@ pub const DEFAULT: &str = "default";
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let mut plan = Plan::default();
     let account = Key::new(&kinds::SERVICE_ACCOUNT, key.name.clone(), DEFAULT);
-    if open(view, &key.name) && view.get(&account).is_none() {
+    if is_namespace_active(view, &key.name) && view.get(&account).is_none() {
         let metadata = json!({"name": DEFAULT, "namespace": key.name});
         let object = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata});
         plan.changes.push(Change::Create { key: account, object });

@@ -53,7 +53,7 @@ impl Unsigned {
 
 /// Requests a token for the Secret at `key` if it needs one and its account exists.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
-    let unsigned = view.get(key).filter(|secret| waits(secret)).and_then(|secret| {
+    let unsigned = view.get(key).filter(|secret| needs_token(secret)).and_then(|secret| {
         let account = view.get(&account_of(secret)?)?;
         Some(Unsigned { secret: Arc::clone(secret), account: Arc::clone(account) })
     });
@@ -68,13 +68,13 @@ pub fn holds_token(entry: &Entry) -> bool {
 }
 
 /// Returns whether `entry` is a token Secret without a token.
-pub fn waits(entry: &Entry) -> bool {
+pub fn needs_token(entry: &Entry) -> bool {
     holds_token(entry) && !entry.terminating && entry.value()["data"]["token"].as_str().is_none_or(str::is_empty)
 }
 
 /// Returns the changed Secret if it needs a token.
-pub fn itself(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
-    event.new.iter().filter(|secret| waits(secret)).map(|secret| secret.key.clone()).collect()
+pub fn changed_secret(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
+    event.new.iter().filter(|secret| needs_token(secret)).map(|secret| secret.key.clone()).collect()
 }
 
 /// Returns the Secrets that were waiting for a newly created ServiceAccount.
@@ -83,7 +83,7 @@ pub fn secrets_of_account(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
         return Vec::new();
     }
     let account = event.key();
-    let waiting = view.list(&kinds::SECRET, Some(&account.namespace)).filter(|secret| waits(secret));
+    let waiting = view.list(&kinds::SECRET, Some(&account.namespace)).filter(|secret| needs_token(secret));
     waiting.filter(|secret| account_of(secret).as_ref() == Some(account)).map(|secret| secret.key.clone()).collect()
 }
 
@@ -109,9 +109,9 @@ mod tests {
 
     #[test]
     fn only_secrets_that_wait_for_a_token_are_filled() {
-        assert!(waits(&entry(&json!({"type": TYPE}))));
-        assert!(waits(&entry(&json!({"type": TYPE, "data": {"extra": "eA=="}, "immutable": false}))));
-        assert!(!waits(&entry(&json!({"type": TYPE, "data": {"token": "eA=="}}))));
-        assert!(!waits(&entry(&json!({"type": "Opaque", "data": {"type": TYPE}}))));
+        assert!(needs_token(&entry(&json!({"type": TYPE}))));
+        assert!(needs_token(&entry(&json!({"type": TYPE, "data": {"extra": "eA=="}, "immutable": false}))));
+        assert!(!needs_token(&entry(&json!({"type": TYPE, "data": {"token": "eA=="}}))));
+        assert!(!needs_token(&entry(&json!({"type": "Opaque", "data": {"type": TYPE}}))));
     }
 }

@@ -7,7 +7,7 @@ use skein_state::storage::{self, PRIMARY, class, snapshots};
 use skein_state::store::{Snapshot, WatchEvent};
 
 use super::Plan;
-use super::volumes::doing;
+use super::volumes::plan_changes;
 
 /// Creates the default object at `key` if it is missing.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
@@ -19,20 +19,20 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
         let mut volumes = view.list(&kinds::PERSISTENT_VOLUME, None);
         volumes.find(|volume| volume.labels.contains_key(PRIMARY)).and_then(|_| snapshots::definition(key))
     };
-    doing(object.map(|object| storage::create(key.clone(), object)))
+    plan_changes(object.map(|object| storage::create(key.clone(), object)))
 }
 
 /// Returns the keys of all default storage objects.
-pub fn wanted() -> Vec<Key> {
+pub fn default_keys() -> Vec<Key> {
     let definitions = snapshots::PLURALS.map(snapshots::definition_key);
     definitions.into_iter().chain([Key::cluster(&kinds::STORAGE_CLASS, class::BUILT_IN)]).collect()
 }
 
 /// Returns all default keys when a local volume changes, or a StorageClass or CRD is deleted.
-pub fn missed(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
+pub fn affected_keys(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
     let may_miss = match &event.new {
         Some(new) => *new.key.kind == kinds::PERSISTENT_VOLUME && new.labels.contains_key(PRIMARY),
         None => [&kinds::STORAGE_CLASS, &kinds::CUSTOM_RESOURCE_DEFINITION].contains(&event.key().kind),
     };
-    if may_miss { wanted() } else { Vec::new() }
+    if may_miss { default_keys() } else { Vec::new() }
 }

@@ -20,13 +20,13 @@ const COMPONENT: &str = "taint-eviction-controller";
 /// Reconciles the pods of the node at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
-    let taints: Vec<Taint> = node::taints(entry).into_iter().filter(ends_pods).collect();
+    let taints: Vec<Taint> = node::taints(entry).into_iter().filter(evicts_pods).collect();
     let mut plan = Plan::default();
     if taints.is_empty() {
         return plan;
     }
     if taints.iter().any(|t| t.time_added.is_none()) {
-        plan.changes.push(edit::update(entry, timed(entry.value(), now.wall)));
+        plan.changes.push(edit::update(entry, with_time_added(entry.value(), now.wall)));
     }
     for pod in view.on_node(&key.name).filter(|e| !e.terminating) {
         let spec = pod.typed::<Pod>().and_then(|p| p.spec).unwrap_or_default();
@@ -45,14 +45,14 @@ pub fn node_of_pod(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
     node.map(|node| Key::cluster(&kinds::NODE, node)).into_iter().collect()
 }
 
-fn ends_pods(taint: &Taint) -> bool {
+fn evicts_pods(taint: &Taint) -> bool {
     taint.effect == NO_EXECUTE && !node::is_projected(taint)
 }
 
 /// Sets `timeAdded` on evicting taints, so that `tolerationSeconds` counts from the same time under any leader.
-fn timed(mut node: Value, now: Wall) -> Value {
+fn with_time_added(mut node: Value, now: Wall) -> Value {
     for taint in node["spec"]["taints"].as_array_mut().into_iter().flatten() {
-        let ends = serde_json::from_value(taint.clone()).is_ok_and(|t| ends_pods(&t));
+        let ends = serde_json::from_value(taint.clone()).is_ok_and(|t| evicts_pods(&t));
         if ends && taint["timeAdded"].is_null() {
             taint["timeAdded"] = now.to_string().into();
         }

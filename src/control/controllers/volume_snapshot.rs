@@ -8,11 +8,11 @@ use skein_state::storage::{Claim, snapshots};
 use skein_state::store::{Snapshot, WatchEvent};
 
 use super::Plan;
-use super::volumes::telling;
+use super::volumes::plan_event;
 
 /// Records an Event if no node can take the VolumeSnapshot at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
-    let Some(entry) = view.get(key).filter(|entry| snapshots::is_wanted(entry)) else { return Plan::default() };
+    let Some(entry) = view.get(key).filter(|entry| snapshots::is_pending(entry)) else { return Plan::default() };
     let Some(name) = entry.ties.first().filter(|name| !name.is_empty()) else { return Plan::default() };
     let why = match Claim::named(view, &key.namespace, name).map(|claim| claim.volume(view)) {
         None => "not found",
@@ -22,10 +22,10 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
         }
         Some(Some(_)) => return Plan::default(),
     };
-    telling(entry, Warning, "SnapshotContentCreationFailed", format!("persistentvolumeclaim {name:?} {why}"))
+    plan_event(entry, Warning, "SnapshotContentCreationFailed", format!("persistentvolumeclaim {name:?} {why}"))
 }
 
 /// Returns the changed VolumeSnapshot if it has not been taken yet.
-pub fn itself(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
-    event.new.iter().filter(|new| snapshots::is_wanted(new)).map(|new| new.key.clone()).collect()
+pub fn changed_snapshot(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
+    event.new.iter().filter(|new| snapshots::is_pending(new)).map(|new| new.key.clone()).collect()
 }

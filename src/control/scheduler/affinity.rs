@@ -45,9 +45,9 @@ impl<'a> Affinity<'a> {
         let beside = affinity.and_then(|a| a.pod_affinity.as_ref());
         let beside = beside.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_deref());
         Self {
-            beside: beside_whom(view, &own, beside.unwrap_or_default()),
-            apart: holding(view, &own, &own.anti_affinity),
-            refused: refusing(view, &own),
+            beside: affinity_domains(view, &own, beside.unwrap_or_default()),
+            apart: anti_affinity_domains(view, &own, &own.anti_affinity),
+            refused: existing_anti_affinity_domains(view, &own),
         }
     }
 
@@ -70,13 +70,13 @@ impl<'a> Affinity<'a> {
 
 /// Returns the domains that satisfy the affinity `terms`. As upstream, only pods that match all terms count. If there
 /// are none, a pod that matches its own terms may be the first.
-fn beside_whom(view: &View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Vec<(String, Option<BTreeSet<String>>)> {
+fn affinity_domains(view: &View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Vec<(String, Option<BTreeSet<String>>)> {
     let matchers: Vec<_> = terms.iter().map(|term| Matcher::of(term, &own.namespace)).collect();
     let all = |namespace: &str, labels: &BTreeMap<String, String>| {
         matchers.iter().all(|m| m.matches(view, namespace, labels))
     };
     let mut domains: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-    for (node, pod) in matchers.first().into_iter().flat_map(|first| first.found(view)) {
+    for (node, pod) in matchers.first().into_iter().flat_map(|first| first.matching_pods(view)) {
         if all(&pod.key.namespace, &pod.labels) {
             for term in terms {
                 let value = node.label(&term.topology_key).map(str::to_owned);
@@ -90,20 +90,20 @@ fn beside_whom(view: &View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Vec
 }
 
 /// Returns the domains in which one of `terms` matches a pod.
-fn holding<'a>(view: &'a View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Domains<'a> {
+fn anti_affinity_domains<'a>(view: &'a View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Domains<'a> {
     let mut domains = Domains::default();
     for term in terms {
-        Matcher::of(term, &own.namespace).found(view).for_each(|(node, _)| domains.add(&term.topology_key, node));
+        Matcher::of(term, &own.namespace).matching_pods(view).for_each(|(node, _)| domains.add(&term.topology_key, node));
     }
     domains
 }
 
 /// Returns the domains in which an existing pod's anti-affinity matches this pod.
-fn refusing<'a>(view: &'a View, own: &IncomingPod) -> Domains<'a> {
+fn existing_anti_affinity_domains<'a>(view: &'a View, own: &IncomingPod) -> Domains<'a> {
     let mut domains = Domains::default();
     // Replicas have identical terms, so cache the last result.
     let mut last = None;
-    for (node, namespace, terms) in view.shy(Some(&own.labels)) {
+    for (node, namespace, terms) in view.anti_affinity_pods(Some(&own.labels)) {
         for term in terms {
             let known = last.filter(|(asked, _)| *asked == (namespace, term)).map(|(_, refuses)| refuses);
             let refuses =
@@ -132,7 +132,7 @@ pub(super) fn preferences(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i6
     for (weight, term) in like.chain(dislike) {
         let matcher = Matcher::of(term, &own.namespace);
         let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
-        for domain in matcher.found(view).filter_map(|(node, _)| node.label(&term.topology_key)) {
+        for domain in matcher.matching_pods(view).filter_map(|(node, _)| node.label(&term.topology_key)) {
             *counts.entry(domain).or_default() += 1;
         }
         let count = |node: &NodeView| counts.get(node.label(&term.topology_key)?).copied();
@@ -167,21 +167,21 @@ impl<'a> Matcher<'a> {
 
     /// Returns whether the term matches a pod with `labels` in `namespace`.
     fn matches(&self, view: &View, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.selector.matches(labels) && self.is_about(view, namespace)
+        self.selector.matches(labels) && self.covers_namespace(view, namespace)
     }
 
-    fn is_about(&self, view: &View, namespace: &str) -> bool {
+    fn covers_namespace(&self, view: &View, namespace: &str) -> bool {
         let selected =
             |selector: &Selector| view.namespace_labels(namespace).is_some_and(|labels| selector.matches(labels));
         self.namespaces.contains(&namespace) || self.namespace_selector.as_ref().is_some_and(selected)
     }
 
     /// Returns the scheduled pods that match, each with its node.
-    fn found<'s, 'v: 's>(&'s self, view: &'v View) -> impl Iterator<Item = (&'v NodeView, &'s Entry)> {
+    fn matching_pods<'s, 'v: 's>(&'s self, view: &'v View) -> impl Iterator<Item = (&'v NodeView, &'s Entry)> {
         let only = match (self.namespaces.as_slice(), &self.namespace_selector) {
             ([only], None) => Some(*only),
             _ => None,
         };
-        view.pods(only, &self.selector).filter(|(_, pod)| self.is_about(view, &pod.key.namespace))
+        view.pods(only, &self.selector).filter(|(_, pod)| self.covers_namespace(view, &pod.key.namespace))
     }
 }

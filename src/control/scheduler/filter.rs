@@ -31,7 +31,7 @@ impl<'a> Filter<'a> {
             requirements: PodRequirements::of(pod),
             spread,
             affinity,
-            kept: view.kept_from(pod),
+            kept: view.reservations_against(pod),
             is_privileged: view.workers.is_privileged(pod),
             volumes: VolumeFilter::of(view, pod),
         }
@@ -80,6 +80,6 @@ impl<'a> Filter<'a> {
 }
 
 /// Returns whether the pod would not fit even if the node were empty.
-pub(super) fn is_hopeless(node: &NodeView, requirements: &PodRequirements<'_>) -> bool {
+pub(super) fn is_unresolvable(node: &NodeView, requirements: &PodRequirements<'_>) -> bool {
     !requirements.misfits(&node.node, &node.allocatable, &Usage::default()).is_empty()
 }

@@ -44,7 +44,7 @@ impl<T: Ord> ByLabel<T> {
 pub(super) const ANY: (&str, &str) = ("", "");
 
 /// Returns the labels under which to index `term`: every pod that it matches has at least one of them.
-pub(super) fn hooks(term: &PodAffinityTerm) -> Vec<(&str, &str)> {
+pub(super) fn index_labels(term: &PodAffinityTerm) -> Vec<(&str, &str)> {
     let Some(selector) = &term.label_selector else { return Vec::new() };
     if let Some(label) = pairs(selector.match_labels.as_ref()).last() {
         return vec![label];

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use sha2::{Digest, Sha256};
 
-pub use needs::needs;
+pub use needs::equivalence_hash;
 pub use preempt::{Preemption, PreemptionError, preempt};
 pub use queue::{Rank, is_waiting};
 pub use rebalance::misplaced;
@@ -66,7 +66,7 @@ fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'
     if let Some(why) = &filter.volumes.obstacle {
         return Err(Unschedulable { nodes: all, reasons: [(why.clone(), 0)].into(), preemption: None });
     }
-    let first = first_of(all, pod);
+    let first = start_index(all, pod);
     let rotated = view.nodes().skip(first).chain(view.nodes().take(first));
     let nodes: Vec<_> = rotated.filter(|node| filter.fits(node)).take(MAX_FEASIBLE_NODES).collect();
     if !nodes.is_empty() {
@@ -80,7 +80,7 @@ fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'
 }
 
 /// Returns the index at which `pod` starts searching among `nodes` nodes.
-fn first_of(nodes: usize, pod: &Pod) -> usize {
+fn start_index(nodes: usize, pod: &Pod) -> usize {
     let number = view::uid(pod).map_or(0, |uid| usize::from(u16::from_be_bytes([uid.0[14], uid.0[15]])));
     number.checked_rem(nodes).unwrap_or_default()
 }

@@ -10,13 +10,13 @@ use super::view::View;
 
 /// Returns a hash shared by pods that fit the same nodes and would preempt the same victims. Returns `None` if the
 /// result depends on the placement of other pods.
-pub fn needs(view: &View, pod: &Pod) -> Option<u64> {
+pub fn equivalence_hash(view: &View, pod: &Pod) -> Option<u64> {
     let spec = pod.spec.as_ref()?;
     let affinity = spec.affinity.as_ref();
     let minds_others = affinity.is_some_and(|a| a.pod_affinity.is_some() || a.pod_anti_affinity.is_some())
         || spec.topology_spread_constraints.iter().flatten().next().is_some()
         || spec.volumes.iter().flatten().any(|v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some())
-        || view.shy(pod.metadata.labels.as_ref()).next().is_some();
+        || view.anti_affinity_pods(pod.metadata.labels.as_ref()).next().is_some();
     if minds_others {
         return None;
     }

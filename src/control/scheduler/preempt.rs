@@ -26,10 +26,10 @@ use skein_object::{Key, Selector, disruption};
 use skein_state::store::Entry;
 
 use super::affinity::AFFINITY_MISMATCH;
-use super::filter::{Filter, is_hopeless};
+use super::filter::{Filter, is_unresolvable};
 use super::spread::NO_DOMAIN;
 use super::view::{Placement, View, priority};
-use super::{Unschedulable, first_of};
+use super::{Unschedulable, start_index};
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 const NO_HELP: &str = "Preemption is not helpful for scheduling";
@@ -117,7 +117,7 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
     let helps = view.nodes().any(|node| node.has_victims(priority));
     let (mut nodes, mut hopeless, mut spared) = (Vec::new(), 0, 0);
     for node in view.nodes() {
-        if is_hopeless(node, &requirements) {
+        if is_unresolvable(node, &requirements) {
             hopeless += 1;
         } else if helps && (node.has_victims(priority) || node.has_leaving()) {
             nodes.push(node.name.clone());
@@ -125,7 +125,7 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
             spared += 1;
         }
     }
-    let from = first_of(nodes.len(), pod);
+    let from = start_index(nodes.len(), pod);
     nodes.rotate_left(from);
     let reasons = [(NO_HELP, hopeless), (NO_VICTIMS, spared)].into_iter().filter(|(_, count)| *count > 0);
     (nodes, reasons.map(|(reason, count)| (reason.to_owned(), count)).collect())
@@ -134,7 +134,7 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
 /// Returns whether pods preempted for `pod` are still terminating.
 fn is_awaited(view: &View, pod: &Pod) -> bool {
     let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
-    let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| !is_hopeless(node, &PodRequirements::of(pod)))
+    let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| !is_unresolvable(node, &PodRequirements::of(pod)))
     else {
         return false;
     };
@@ -183,28 +183,28 @@ impl RemovedPod {
 fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, Vec<String>> {
     let others: Vec<Arc<Entry>> = view.preemptible(node, priority(pod)).cloned().collect();
     let absent = others.into_iter().filter_map(|entry| {
-        let lifted = view.lift(entry.uid)?;
+        let lifted = view.remove_pod(entry.uid)?;
         Some(RemovedPod { entry, lifted, breaks_budget: false })
     });
     let mut absent: Vec<RemovedPod> = absent.collect();
     absent.sort_by_cached_key(RemovedPod::importance);
     let why = misfits(view, pod, node);
     if !why.is_empty() {
-        absent.into_iter().for_each(|absent| view.put(absent.entry.uid, absent.lifted));
-        return Err(why.into_iter().map(helpless).collect());
+        absent.into_iter().for_each(|absent| view.restore(absent.entry.uid, absent.lifted));
+        return Err(why.into_iter().map(normalize_reason).collect());
     }
     charge_budgets(view, &mut absent);
     absent.sort_by_key(|absent| (absent.leaves(), !absent.breaks_budget));
     let mut gone = Vec::new();
     for absent in absent {
         let RemovedPod { entry, lifted, .. } = &absent;
-        view.put(entry.uid, lifted.clone());
+        view.restore(entry.uid, lifted.clone());
         if !misfits(view, pod, node).is_empty() {
-            view.lift(entry.uid);
+            view.remove_pod(entry.uid);
             gone.push(absent);
         }
     }
-    gone.iter().for_each(|absent| view.put(absent.entry.uid, absent.lifted.clone()));
+    gone.iter().for_each(|absent| view.restore(absent.entry.uid, absent.lifted.clone()));
     gone.retain(|absent| !absent.leaves());
     gone.sort_by_cached_key(RemovedPod::importance);
     let cost = cost(&gone);
@@ -216,7 +216,7 @@ fn misfits(view: &View, pod: &Pod, node: &str) -> Vec<String> {
 }
 
 /// Maps reasons that preemption cannot resolve to `NO_HELP`.
-fn helpless(reason: String) -> String {
+fn normalize_reason(reason: String) -> String {
     if [AFFINITY_MISMATCH, NO_DOMAIN].contains(&&*reason) { NO_HELP.into() } else { reason }
 }
 

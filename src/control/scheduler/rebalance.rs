@@ -24,7 +24,7 @@ pub fn misplaced(
     back: &BTreeSet<String>,
 ) -> Option<(Arc<Entry>, String)> {
     let (crowded, most) = view.siblings(set.uid).max_by_key(|(_, count)| *count).filter(|(_, most)| *most > 1)?;
-    let deployment = cluster.by_uid(set.controller?).filter(|owner| is_whole_deployment(owner))?;
+    let deployment = cluster.by_uid(set.controller?).filter(|owner| is_stable_deployment(owner))?;
     let mut there = cluster.controlled_by(set.uid, &kinds::POD).filter(|pod| pod.node.as_deref() == Some(crowded));
     let entry = there.find(|pod| may_move(view, pod))?;
     let mut substitute: Pod = entry.typed()?;
@@ -33,13 +33,13 @@ pub fn misplaced(
     let has = view.siblings(set.uid).find(|(node, _)| *node == to).map_or(0, |(_, count)| count);
     let namespace = cluster.get(&Key::cluster(&kinds::NAMESPACE, &set.key.namespace))?;
     let node = cluster.get(&Key::cluster(&kinds::NODE, &to))?;
-    let agree = [deployment, namespace, node].into_iter().all(|entry| agrees(entry));
+    let agree = [deployment, namespace, node].into_iter().all(|entry| allows_rebalance(entry));
     (super::is_waiting(&substitute) && has + 2 <= most && agree).then(|| (Arc::clone(entry), to))
 }
 
 /// Returns whether `entry` is a Deployment whose replicas are all updated and available, and which tolerates one
 /// unavailable pod.
-fn is_whole_deployment(entry: &Entry) -> bool {
+fn is_stable_deployment(entry: &Entry) -> bool {
     let object = entry.value();
     let (spec, status) = (&object["spec"], &object["status"]);
     let spare = &spec["strategy"]["rollingUpdate"]["maxUnavailable"];
@@ -54,9 +54,9 @@ fn may_move(view: &View, entry: &Entry) -> bool {
     let has_no_data =
         volumes.all(|v| ["configMap", "secret", "downwardAPI", "projected"].iter().any(|of| v[of].is_object()));
     let runs = !entry.terminating && entry.phase.as_deref() == Some("Running");
-    runs && has_no_data && agrees(entry) && !hold::holds(&pod) && view.budgets_of(entry).is_empty()
+    runs && has_no_data && allows_rebalance(entry) && !hold::holds(&pod) && view.budgets_of(entry).is_empty()
 }
 
-fn agrees(entry: &Entry) -> bool {
+fn allows_rebalance(entry: &Entry) -> bool {
     entry.value()["metadata"]["annotations"][REBALANCE] != "false"
 }

@@ -51,7 +51,7 @@ impl Cluster {
         self.revision += 1 << 16;
         object["metadata"]["uid"] = json!(Uid::derived(&[key.to_string().as_bytes()]).to_string());
         let entry = Entry::of(key.clone(), Revision(self.revision), &object);
-        self.snapshot.show(&key, Some(Arc::new(entry)), Revision(self.revision));
+        self.snapshot.publish(&key, Some(Arc::new(entry)), Revision(self.revision));
     }
 
     /// Adds a pod that is bound to `node`.
@@ -86,12 +86,12 @@ fn typed(name: &str, pod: Value) -> Pod {
 }
 
 /// Converts a pod to a snapshot entry.
-fn shown(pod: &Pod) -> Entry {
+fn to_entry(pod: &Pod) -> Entry {
     let object = serde_json::to_value(pod).unwrap();
     Entry::of(Key::of(&object).unwrap(), Revision(1), &object)
 }
 
-fn asking(cpu: &str) -> Value {
+fn requesting(cpu: &str) -> Value {
     json!({"spec": {"containers": [{"name": "c", "image": "x", "resources": {"requests": {"cpu": cpu}}}]}})
 }
 
@@ -107,49 +107,49 @@ fn a_cluster_without_nodes_says_so() {
 #[test]
 fn reasons_are_counted_as_upstream_counts_them() {
     let mut cluster = Cluster::of(1);
-    assert_eq!(cluster.place(asking("5")), Err("0/1 nodes are available: 1 Insufficient cpu.".into()));
+    assert_eq!(cluster.place(requesting("5")), Err("0/1 nodes are available: 1 Insufficient cpu.".into()));
     cluster.node("n2", json!({"taints": [{"key": "key", "value": "value", "effect": "NoSchedule"}]}));
     cluster.node("n3", json!({"taints": [{"key": "key", "value": "value", "effect": "NoExecute"}]}));
     cluster.node("n4", json!({"unschedulable": true}));
     assert_eq!(
-        cluster.place(asking("5")),
+        cluster.place(requesting("5")),
         Err("0/4 nodes are available: 1 Insufficient cpu, 1 node(s) were unschedulable, \
              2 node(s) had untolerated taint {key: value}."
             .into())
     );
-    assert_eq!(cluster.place(asking("4")), Ok("n1".into()));
+    assert_eq!(cluster.place(requesting("4")), Ok("n1".into()));
 }
 
 #[test]
 fn bound_pods_take_room_until_they_are_gone_or_finished() {
     let mut cluster = Cluster::of(1);
-    cluster.bound("a", "n1", asking("3"));
-    assert!(cluster.place(asking("2")).is_err());
-    let mut going = asking("3");
+    cluster.bound("a", "n1", requesting("3"));
+    assert!(cluster.place(requesting("2")).is_err());
+    let mut going = requesting("3");
     going["metadata"] = json!({"deletionTimestamp": "2025-01-01T00:00:00Z"});
     cluster.bound("a", "n1", going);
-    assert!(cluster.place(asking("2")).is_err(), "a pod that is being deleted is still there");
-    let mut finished = asking("3");
+    assert!(cluster.place(requesting("2")).is_err(), "a pod that is being deleted is still there");
+    let mut finished = requesting("3");
     finished["status"] = json!({"phase": "Succeeded"});
     cluster.bound("a", "n1", finished);
-    assert_eq!(cluster.place(asking("2")), Ok("n1".into()));
+    assert_eq!(cluster.place(requesting("2")), Ok("n1".into()));
 }
 
 #[test]
 fn several_pods_are_placed_in_one_pass() {
     let cluster = Cluster::of(3);
     let mut view = View::of(&cluster.snapshot);
-    let counts = burst(&mut view, (0..6).map(|i| typed(&format!("web-{i}"), asking("2"))));
+    let counts = burst(&mut view, (0..6).map(|i| typed(&format!("web-{i}"), requesting("2"))));
     assert_eq!(counts, by_node([("n1", 2), ("n2", 2), ("n3", 2)]));
-    assert!(schedule(&view, &typed("web-6", asking("2"))).is_err());
+    assert!(schedule(&view, &typed("web-6", requesting("2"))).is_err());
 }
 
 #[test]
 fn the_least_allocated_node_is_taken() {
     let mut cluster = Cluster::of(3);
-    cluster.bound("a", "n1", asking("2"));
-    cluster.bound("b", "n3", asking("1"));
-    assert_eq!(cluster.place(asking("1")), Ok("n2".into()));
+    cluster.bound("a", "n1", requesting("2"));
+    cluster.bound("b", "n3", requesting("1"));
+    assert_eq!(cluster.place(requesting("1")), Ok("n2".into()));
     // Pods without requests count too, or they would all land on one node.
     let mut cluster = Cluster::of(2);
     cluster.bound("a", "n1", json!({}));
@@ -159,13 +159,13 @@ fn the_least_allocated_node_is_taken() {
 #[test]
 fn in_a_large_cluster_not_all_nodes_are_compared() {
     let mut cluster = Cluster::of(250);
-    let pod = typed("new", asking("1"));
+    let pod = typed("new", requesting("1"));
     let view = View::of(&cluster.snapshot);
     assert_eq!(feasible(&view, &pod, &Filter::of(&view, &pod)).unwrap().len(), 100);
     for n in (1..=250).filter(|n| *n != 77) {
         cluster.node(&format!("n{n}"), json!({"unschedulable": true}));
     }
-    assert_eq!(cluster.place(asking("1")), Ok("n77".into()), "the only feasible node is found");
+    assert_eq!(cluster.place(requesting("1")), Ok("n77".into()), "the only feasible node is found");
 }
 
 /// Builds a pod of the ReplicaSet `set`, with the label that the Service `web` selects.
@@ -180,7 +180,7 @@ fn burst(view: &mut View, pods: impl IntoIterator<Item = Pod>) -> BTreeMap<Strin
     let mut counts = BTreeMap::new();
     for pod in pods {
         let node = schedule(view, &pod).unwrap();
-        view.assume(&shown(&pod), &node);
+        view.assume(&to_entry(&pod), &node);
         *counts.entry(node).or_default() += 1;
     }
     counts
@@ -258,13 +258,13 @@ fn replicas_are_spread() {
     let mut cluster = Cluster::of(2);
     cluster.bound("a", "n1", owned());
     // Even though the other node is busier.
-    cluster.bound("b", "n2", asking("1"));
+    cluster.bound("b", "n2", requesting("1"));
     assert_eq!(cluster.place(owned()), Ok("n2".into()));
     assert_eq!(cluster.place(json!({})), Ok("n1".into()));
     // Pods behind one Service are spread too.
     let mut cluster = Cluster::of(2);
     cluster.bound("a", "n1", labelled("web"));
-    cluster.bound("b", "n2", asking("1"));
+    cluster.bound("b", "n2", requesting("1"));
     assert_eq!(cluster.place(labelled("web")), Ok("n1".into()));
     cluster.show(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
         "spec": {"selector": {"app": "web"}}}));
@@ -274,7 +274,7 @@ fn replicas_are_spread() {
 #[test]
 fn preferences_and_soft_taints_count() {
     let mut cluster = Cluster::of(2);
-    cluster.bound("a", "n2", asking("1"));
+    cluster.bound("a", "n2", requesting("1"));
     let preferring = json!({"spec": {"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
         {"weight": 1, "preference": {"matchExpressions": [
             {"key": "topology.kubernetes.io/zone", "operator": "In", "values": ["b"]}]}}]}}}});
@@ -304,7 +304,7 @@ fn spread_constraints_are_kept() {
     };
     let mut cluster = Cluster::of(2);
     cluster.bound("a", "n1", labelled("web"));
-    cluster.bound("b", "n2", asking("3"));
+    cluster.bound("b", "n2", requesting("3"));
     for key in ["kubernetes.io/hostname", "topology.kubernetes.io/zone"] {
         assert_eq!(cluster.place(spreading(key, "DoNotSchedule")), Ok("n2".into()), "{key}");
         assert_eq!(cluster.place(spreading(key, "ScheduleAnyway")), Ok("n2".into()), "{key}");
@@ -409,15 +409,15 @@ fn the_most_important_pod_has_the_first_turn_then_the_oldest() {
 #[test]
 fn a_refreshed_view_is_the_view_of_the_newer_snapshot() {
     let mut cluster = Cluster::of(2);
-    cluster.bound("a", "n1", asking("1"));
+    cluster.bound("a", "n1", requesting("1"));
     let view = View::of(&cluster.snapshot);
     let seen = cluster.snapshot.revision();
-    cluster.bound("a", "n1", asking("3"));
-    cluster.bound("b", "n2", asking("4"));
-    let pod = typed("new", asking("2"));
+    cluster.bound("a", "n1", requesting("3"));
+    cluster.bound("b", "n2", requesting("4"));
+    let pod = typed("new", requesting("2"));
     assert_eq!(schedule(&view, &pod), Ok("n2".into()));
     let mut assumed = view.clone();
-    assumed.assume(&shown(&pod), "n1");
+    assumed.assume(&to_entry(&pod), "n1");
     for mut newer in [view, assumed] {
         cluster.snapshot.events_since(&kinds::POD, seen).unwrap().for_each(|event| newer.notice(event));
         newer.refresh(&cluster.snapshot);

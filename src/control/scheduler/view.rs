@@ -19,7 +19,7 @@ use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
 
 use super::images;
-use super::indexes::{ANY, ByLabel, hooks, pairs};
+use super::indexes::{ANY, ByLabel, index_labels, pairs};
 use super::workers::Workers;
 
 /// Longest grace period, in seconds, for which a pod waits for a terminating pod instead of preempting others.
@@ -155,7 +155,7 @@ impl View {
     }
 
     /// Drops the snapshot until the next refresh, so that old object versions can be freed.
-    pub fn rest(&mut self) {
+    pub fn release_snapshot(&mut self) {
         self.cluster = Snapshot::default();
     }
 
@@ -165,7 +165,7 @@ impl View {
         // The node name in the JSON is never read, so skip re-encoding it.
         let mut bound = pod.clone();
         (bound.node, bound.revision) = (Some(node.to_owned()), next);
-        self.cluster.show(&pod.key, Some(Arc::new(bound)), next);
+        self.cluster.publish(&pod.key, Some(Arc::new(bound)), next);
         self.refresh_pod(pod.uid);
         self.stale.1.insert(pod.uid);
     }
@@ -211,21 +211,21 @@ impl View {
     }
 
     /// Removes a pod for a preemption dry run. Pass the result to [`View::restore`] to undo that.
-    pub(super) fn lift(&mut self, uid: Uid) -> Option<Placement> {
+    pub(super) fn remove_pod(&mut self, uid: Uid) -> Option<Placement> {
         let lifted = self.count_out(uid)?;
         self.away.insert(uid);
         Some(lifted)
     }
 
     /// Restores a pod removed by [`View::remove_pod`].
-    pub(super) fn put(&mut self, uid: Uid, lifted: Placement) {
+    pub(super) fn restore(&mut self, uid: Uid, lifted: Placement) {
         self.away.remove(&uid);
         self.count_in(uid, lifted);
     }
 
     fn count_out(&mut self, uid: Uid) -> Option<Placement> {
         let (node, taken) = self.taken.remove(&uid)?;
-        taken.anti_affinity.iter().flat_map(hooks).for_each(|label| self.shy.remove(label, &uid));
+        taken.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.shy.remove(label, &uid));
         if let Some(controller) = taken.controller {
             self.count_sibling(controller, &node, -1);
         }
@@ -248,7 +248,7 @@ impl View {
             node.usage.add(&taken.requests, &taken.ports);
             node.scored = (node.scored.0.saturating_add(taken.scored.0), node.scored.1.saturating_add(taken.scored.1));
         }
-        taken.anti_affinity.iter().flat_map(hooks).for_each(|label| self.shy.add(label, uid));
+        taken.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.shy.add(label, uid));
         if let Some(controller) = taken.controller {
             self.count_sibling(controller, &name, 1);
         }
@@ -282,7 +282,7 @@ impl View {
     }
 
     /// Marks a preemption victim as terminating, before the snapshot shows it.
-    pub fn doom(&mut self, pod: Uid) {
+    pub fn assume_terminating(&mut self, pod: Uid) {
         if let Some((node, taken)) = self.count_out(pod) {
             self.count_in(pod, (node, PodInfo { leaves: true, ..taken }));
             self.stale.1.insert(pod);
@@ -290,7 +290,7 @@ impl View {
     }
 
     /// Returns the reservations that `pod` must respect.
-    pub(super) fn kept_from(&self, pod: &Pod) -> Vec<Reservation<'_>> {
+    pub(super) fn reservations_against(&self, pod: &Pod) -> Vec<Reservation<'_>> {
         let (own, priority) = (uid(pod), priority(pod));
         let others = self.nominated.iter().filter(|(uid, (_, taken))| Some(**uid) != own && taken.priority >= priority);
         others.map(|(_, (node, taken))| Reservation { node, taken }).collect()
@@ -381,7 +381,7 @@ impl View {
     }
 
     /// Returns the node, namespace and terms of each pod whose anti-affinity may match `labels`.
-    pub(super) fn shy(
+    pub(super) fn anti_affinity_pods(
         &self,
         labels: Option<&BTreeMap<String, String>>,
     ) -> impl Iterator<Item = (&NodeView, &str, &[PodAffinityTerm])> {

@@ -46,7 +46,7 @@ struct Unbound {
 
 impl Unbound {
     fn of(cluster: &Snapshot, claim: Claim) -> Option<Self> {
-        let class = claim.class(cluster).filter(|class| class.waits() && claim.volume_name().is_none())?;
+        let class = claim.class(cluster).filter(|class| class.waits_for_consumer() && claim.volume_name().is_none())?;
         Some(Self { candidates: claim.candidates(cluster), claim, class })
     }
 }
@@ -55,7 +55,7 @@ impl VolumeFilter {
     pub fn of(view: &View, pod: &Pod) -> Self {
         let mut all = Self::default();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            let claim = Claim::behind(view.cluster(), pod, volume);
+            let claim = Claim::for_pod_volume(view.cluster(), pod, volume);
             if let Err(why) = claim.and_then(|claim| claim.map_or(Ok(()), |claim| all.add(view, claim))) {
                 all.obstacle.get_or_insert(why);
             }
@@ -77,7 +77,7 @@ impl VolumeFilter {
             (Some(_), None) => {}
             (None, None) => {
                 let unbound = Unbound::of(cluster, claim).filter(|_| !view.is_cautious()).ok_or(UNBOUND)?;
-                if unbound.class.makes() == Some(VolumeKind::Local) && unbound.candidates.is_empty() {
+                if unbound.class.provisions() == Some(VolumeKind::Local) && unbound.candidates.is_empty() {
                     let source = unbound.claim.source(cluster, VolumeKind::Local);
                     let source = source.map_err(|why| format!("persistentvolumeclaim {name:?}: {why}"))?;
                     self.required_nodes.extend(source.map(|source| source.primary));
@@ -93,7 +93,7 @@ impl VolumeFilter {
     /// being drained.
     fn add_local(&mut self, view: &View, claim: &Claim, binding: VolumeBinding) {
         let cluster = view.cluster();
-        let is_drained = StorageNode::of(cluster, &binding.primary).is_some_and(|primary| primary.is_cordoned() && primary.answers());
+        let is_drained = StorageNode::of(cluster, &binding.primary).is_some_and(|primary| primary.is_cordoned() && primary.is_reachable());
         let is_idle = claim.users(cluster).next().is_none();
         if is_drained && is_idle && !view.is_cautious() && claim.replica_policy(cluster).replicas > 0 {
             self.moving = self.moving.saturating_add(claim.size());
@@ -124,7 +124,7 @@ impl VolumeFilter {
             self.obstacle.as_deref()
         } else if self.is_in_use {
             Some(IN_USE)
-        } else if self.required_nodes.iter().any(|primary| *primary != node.name) || !self.bound.iter().all(|v| v.reaches(&node.node))
+        } else if self.required_nodes.iter().any(|primary| *primary != node.name) || !self.bound.iter().all(|v| v.allows_node(&node.node))
         {
             Some(NODE_CONFLICT)
         } else if self.unbound.is_empty() && self.moving == 0 {
@@ -146,10 +146,10 @@ impl VolumeFilter {
         let mut lacks = BTreeMap::new();
         for Unbound { claim, class, candidates } in earlier.iter().chain(&self.unbound) {
             lacks.entry(claim.entry.uid).or_insert_with(|| {
-                if candidates.iter().any(|volume| volume.reaches(&node.node) && taken.insert(volume.name())) {
+                if candidates.iter().any(|volume| volume.allows_node(&node.node) && taken.insert(volume.name())) {
                     return None;
                 }
-                match class.makes().filter(|_| class.allows(&labels)) {
+                match class.provisions().filter(|_| class.allows(&labels)) {
                     None => return Some(NO_VOLUME),
                     Some(VolumeKind::Local) if free < claim.size() => return Some(NOT_ENOUGH_SPACE),
                     Some(VolumeKind::Local) => free -= claim.size(),

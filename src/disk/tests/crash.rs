@@ -57,7 +57,7 @@ fn workload(files: &MemoryFiles) -> Run {
         }
         for _ in 0..3 {
             writer.flush();
-            writer.hurry();
+            writer.make_due();
         }
     }
     let acknowledged =

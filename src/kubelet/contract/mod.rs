@@ -89,27 +89,27 @@ pub type Scenario = fn(&mut dyn Driver);
 
 /// All scenarios by name.
 pub const SCENARIOS: &[(&str, Scenario)] = &[
-    ("pod_starts_exits_restarts_stops_and_is_removed", a_pod_starts_exits_restarts_stops_and_goes),
-    ("container_ignoring_sigterm_is_killed_after_grace", a_deaf_container_is_killed_after_its_grace),
+    ("pod_starts_exits_restarts_stops_and_is_removed", pod_starts_exits_restarts_stops_and_is_removed),
+    ("container_ignoring_sigterm_is_killed_after_grace", container_ignoring_sigterm_is_killed_after_grace),
     ("a_container_killed_from_outside_is_reported", a_container_killed_from_outside_is_reported),
-    ("image_failures_are_classified", images_that_are_not_to_be_had_say_why),
-    ("create_and_start_failures_are_distinguished", a_container_that_cannot_start_says_at_which_step),
+    ("image_failures_are_classified", image_failures_are_classified),
+    ("create_and_start_failures_are_distinguished", create_and_start_failures_are_distinguished),
     ("a_second_create_finds_the_same_sandbox", a_second_create_finds_the_same_sandbox),
     ("a_second_start_of_an_attempt_finds_the_same_container", a_second_start_of_an_attempt_finds_the_same_container),
     ("a_dead_sandbox_is_reported_and_replaced", a_dead_sandbox_is_reported_and_replaced),
     (
         "finished_pod_releases_address_and_keeps_containers",
-        a_finished_pod_leaves_its_address_and_keeps_its_containers,
+        finished_pod_releases_address_and_keeps_containers,
     ),
     ("removing_twice_succeeds_twice", removing_twice_succeeds_twice),
     ("files_of_volumes_are_seen_and_follow_changes", files_of_volumes_are_seen_and_follow_changes),
     ("secrets_are_seen_and_follow_changes", secrets_are_seen_and_follow_changes),
-    ("probes_report_upstream_messages", probes_say_what_they_met),
+    ("probes_report_upstream_messages", probes_report_upstream_messages),
     ("a_new_agent_adopts_what_runs", a_new_agent_adopts_what_runs),
-    ("daemon_outage_is_reported_and_recovered", a_daemon_that_goes_away_is_said_so_and_found_again),
+    ("daemon_outage_is_reported_and_recovered", daemon_outage_is_reported_and_recovered),
 ];
 
-fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
+fn pod_starts_exits_restarts_stops_and_is_removed(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "lives");
     let address = pod.plan.address;
     let sandbox = pod.sandbox();
@@ -141,7 +141,7 @@ fn a_pod_starts_exits_restarts_stops_and_goes(driver: &mut dyn Driver) {
     pod.remove();
 }
 
-fn a_deaf_container_is_killed_after_its_grace(driver: &mut dyn Driver) {
+fn container_ignoring_sigterm_is_killed_after_grace(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "deaf");
     pod.sandbox();
     let (id, _) = pod.start("deaf", 0, &Behaviour::IgnoreTerm);
@@ -161,7 +161,7 @@ fn a_container_killed_from_outside_is_reported(driver: &mut dyn Driver) {
     pod.remove();
 }
 
-fn images_that_are_not_to_be_had_say_why(driver: &mut dyn Driver) {
+fn image_failures_are_classified(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "image");
     // Nothing listens on port 1 of this machine: the pull is refused at once.
     let absent = "127.0.0.1:1/skein/no-such-image:1";
@@ -181,7 +181,7 @@ fn images_that_are_not_to_be_had_say_why(driver: &mut dyn Driver) {
     pod.remove();
 }
 
-fn a_container_that_cannot_start_says_at_which_step(driver: &mut dyn Driver) {
+fn create_and_start_failures_are_distinguished(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "cannot");
     pod.sandbox();
     let mut spec = pod.container("web", 0, &Behaviour::Run);
@@ -234,7 +234,7 @@ fn a_dead_sandbox_is_reported_and_replaced(driver: &mut dyn Driver) {
     pod.remove();
 }
 
-fn a_finished_pod_leaves_its_address_and_keeps_its_containers(driver: &mut dyn Driver) {
+fn finished_pod_releases_address_and_keeps_containers(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "finished");
     pod.sandbox();
     let (id, _) = pod.start("work", 0, &Behaviour::Exit { code: 0, message: "all done".into() });
@@ -251,7 +251,7 @@ fn a_finished_pod_leaves_its_address_and_keeps_its_containers(driver: &mut dyn D
     heir.start("web", 0, &Behaviour::Run);
     heir.driver.restart_agent();
 
-    let mut pod = Pod::again(heir.driver, &finished);
+    let mut pod = Pod::resume(heir.driver, &finished);
     let listed = pod.listed().expect("its containers are still there");
     assert_eq!((&listed.sandbox, listed.sandboxed), (&None, false));
     assert_eq!(
@@ -309,7 +309,7 @@ fn follow_changes(driver: &mut dyn Driver, secret: bool) {
     pod.remove();
 }
 
-fn probes_say_what_they_met(driver: &mut dyn Driver) {
+fn probes_report_upstream_messages(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "probed");
     pod.sandbox();
     let (id, _) = pod.start("web", 0, &Behaviour::Serve { port: 8080 });
@@ -369,7 +369,7 @@ fn a_new_agent_adopts_what_runs(driver: &mut dyn Driver) {
     pod.remove();
 }
 
-fn a_daemon_that_goes_away_is_said_so_and_found_again(driver: &mut dyn Driver) {
+fn daemon_outage_is_reported_and_recovered(driver: &mut dyn Driver) {
     let mut pod = Pod::new(driver, "daemon");
     let sandbox = pod.sandbox();
     let (id, started) = pod.start("web", 0, &Behaviour::Run);

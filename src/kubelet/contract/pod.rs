@@ -42,7 +42,7 @@ impl<'a, D: Driver + ?Sized> Pod<'a, D> {
     }
 
     /// Creates a handle for an existing pod.
-    pub fn again(driver: &'a mut D, plan: &PodPlan) -> Self {
+    pub fn resume(driver: &'a mut D, plan: &PodPlan) -> Self {
         Self { driver, plan: plan.clone() }
     }
 

@@ -75,7 +75,7 @@ impl Default for Knobs {
 
 impl Knobs {
     /// Returns settings that frequently inject every fault seen with real Docker.
-    pub fn lying() -> Self {
+    pub fn faulty() -> Self {
         let ms = Duration::from_millis;
         Self {
             start: Latency(ms(100), ms(3_000)),
@@ -151,7 +151,7 @@ pub enum Life {
 pub type Faults = BTreeMap<&'static str, u64>;
 
 /// Returns `true` with a probability of `chance` per mille.
-pub(super) fn strikes(rng: &mut StdRng, chance: u32) -> bool {
+pub(super) fn occurs(rng: &mut StdRng, chance: u32) -> bool {
     chance > 0 && rng.random_range(0..1_000) < chance
 }
 

@@ -24,7 +24,7 @@ pub use daemon::Start;
 pub use knobs::{Faults, Image, Knobs, Latency, Life};
 
 use daemon::Daemon;
-use knobs::strikes;
+use knobs::occurs;
 
 /// A simulated runtime.
 #[derive(Debug)]
@@ -141,7 +141,7 @@ impl FakeRuntime {
         }
         let uid = pod.uid;
         if let PodStep::RemovePod { grace } = step {
-            self.hurry(uid, grace);
+            self.expedite(uid, grace);
         }
         let queue = self.queues.entry(uid).or_default();
         queue.steps.push_back((pod, step));
@@ -264,12 +264,12 @@ impl FakeRuntime {
     /// Reports an unsolicited event if the daemon and the agent are up.
     fn report_unsolicited(&mut self, pod: PodRef, event: PodEvent) {
         // Events of a pod that is being removed are suppressed.
-        if self.up && self.heard && !matches!(self.under_way(pod.uid), Some(PodStep::RemovePod { .. })) {
+        if self.up && self.heard && !matches!(self.in_flight(pod.uid), Some(PodStep::RemovePod { .. })) {
             self.report(pod, event);
         }
     }
 
-    fn under_way(&self, uid: Uid) -> Option<&PodStep> {
+    fn in_flight(&self, uid: Uid) -> Option<&PodStep> {
         self.queues.get(&uid)?.steps.front().map(|(_, step)| step)
     }
 
@@ -279,7 +279,7 @@ impl FakeRuntime {
             PodEvent::ContainerExited { .. } | PodEvent::ContainerStarted { .. } | PodEvent::ContainerRemoved { .. }
         );
         let observation = Observation::Pod { pod, event };
-        if repeatable && strikes(&mut self.rng, self.knobs.echo) {
+        if repeatable && occurs(&mut self.rng, self.knobs.echo) {
             self.fault("repeated report");
             let at = self.soon(self.knobs.late);
             self.at(at, Scheduled::Deliver(observation.clone()));

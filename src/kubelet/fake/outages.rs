@@ -5,7 +5,7 @@ use skein_base::time::Now;
 
 use crate::action::PodEvent;
 
-use super::knobs::strikes;
+use super::knobs::occurs;
 use super::{Scheduled, FakeRuntime, daemon};
 
 impl FakeRuntime {
@@ -16,8 +16,8 @@ impl FakeRuntime {
         self.fault("agent crash");
         for queue in std::mem::take(&mut self.queues).into_values() {
             let Some((pod, step)) = queue.steps.into_iter().next() else { continue };
-            if self.up && !queue.hanging && strikes(&mut self.rng, 500) {
-                self.carry_out(&pod, step);
+            if self.up && !queue.hanging && occurs(&mut self.rng, 500) {
+                self.execute(&pod, step);
             }
         }
         self.ready.clear();

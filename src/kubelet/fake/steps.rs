@@ -10,7 +10,7 @@ use crate::action::{
     ProbeId, ProbeKind, ProbeSpec, SandboxSpec, PodStep,
 };
 
-use super::knobs::{self, Life, strikes};
+use super::knobs::{self, Life, occurs};
 use super::{Scheduled, FakeRuntime};
 
 const NO_DAEMON: &str = "Cannot connect to the Docker daemon";
@@ -26,7 +26,7 @@ impl FakeRuntime {
         };
         let mut hanging = false;
         let at = match &step {
-            PodStep::CreateSandbox(_) | PodStep::StartContainer(_) if strikes(&mut self.rng, self.knobs.hang) => {
+            PodStep::CreateSandbox(_) | PodStep::StartContainer(_) if occurs(&mut self.rng, self.knobs.hang) => {
                 self.fault("hanging call");
                 hanging = true;
                 self.wait(self.knobs.hang_for)
@@ -50,7 +50,7 @@ impl FakeRuntime {
         };
         if let (true, Some((pod, step))) = (hanging && self.up, self.first(uid)) {
             // The step takes effect, but its success is never reported.
-            self.carry_out(&pod, step);
+            self.execute(&pod, step);
         }
         self.schedule(uid, at, hanging);
     }
@@ -69,8 +69,8 @@ impl FakeRuntime {
     }
 
     /// Shortens the in-flight pull or stop of a pod that is being removed.
-    pub(super) fn hurry(&mut self, uid: Uid, grace: Duration) {
-        let soonest = match self.under_way(uid) {
+    pub(super) fn expedite(&mut self, uid: Uid, grace: Duration) {
+        let soonest = match self.in_flight(uid) {
             Some(PodStep::PullImage { .. }) => self.now.mono,
             Some(PodStep::StopContainer { .. } | PodStep::RemovePod { .. }) => self.wait(grace),
             _ => return,
@@ -104,11 +104,11 @@ impl FakeRuntime {
             vec![failure(&step, NO_DAEMON)]
         } else if cut_short {
             vec![failure(&step, "the pull was cancelled because the pod is being removed")]
-        } else if !must && strikes(&mut self.rng, self.knobs.fail) {
+        } else if !must && occurs(&mut self.rng, self.knobs.fail) {
             self.fault("failed step");
             vec![failure(&step, "something went wrong")]
         } else {
-            self.carry_out(&pod, step)
+            self.execute(&pod, step)
         };
         // Responses to steps are reported even for a pod that is being removed.
         events.into_iter().for_each(|event| self.report(pod.clone(), event));
@@ -119,7 +119,7 @@ impl FakeRuntime {
     }
 
     /// Applies a step immediately and returns the resulting events.
-    pub(super) fn carry_out(&mut self, pod: &PodRef, step: PodStep) -> Vec<PodEvent> {
+    pub(super) fn execute(&mut self, pod: &PodRef, step: PodStep) -> Vec<PodEvent> {
         match step {
             PodStep::CreateSandbox(spec) => self.create_sandbox(pod, spec),
             PodStep::PullImage { image, always, never, .. } => vec![self.pull(image, always, never)],
@@ -166,7 +166,7 @@ impl FakeRuntime {
         let mut events: Vec<_> =
             exits.map(|((_, name, exit), id)| PodEvent::ContainerExited { name, id, exit }).collect();
         events.push(PodEvent::SandboxReady(sandbox));
-        if strikes(&mut self.rng, self.knobs.sandbox_death) {
+        if occurs(&mut self.rng, self.knobs.sandbox_death) {
             let at = self.soon(self.knobs.life);
             self.at(at, Scheduled::SandboxDeath { pod: pod.uid, id });
         }
@@ -238,22 +238,22 @@ impl FakeRuntime {
         let id = knobs::id(&mut self.rng);
         let started = self.now.wall;
         self.daemon.start(pod, spec, &id, life.clone(), (self.now.mono, started));
-        self.live(&id, life);
+        self.schedule_exit(&id, life);
         self.check_awaited_files(pod);
         PodEvent::ContainerStarted { name, attempt, id, image_id: format!("sha256:{}", spec.image), started }
     }
 
     /// Schedules the exit of a container that has just started.
-    fn live(&mut self, id: &str, life: Life) {
+    fn schedule_exit(&mut self, id: &str, life: Life) {
         let id = id.to_owned();
         if let Life::Exit { after, code, message } = life {
             let at = self.wait(after);
             self.at(at, Scheduled::Exit { id, code, message });
-        } else if strikes(&mut self.rng, self.knobs.crash) {
+        } else if occurs(&mut self.rng, self.knobs.crash) {
             self.fault("container crashed");
             let at = self.soon(self.knobs.life);
             self.at(at, Scheduled::Exit { id, code: 1, message: "crashed".into() });
-        } else if strikes(&mut self.rng, self.knobs.vanish) {
+        } else if occurs(&mut self.rng, self.knobs.vanish) {
             let at = self.soon(self.knobs.life);
             self.at(at, Scheduled::Vanish(id));
         }

@@ -22,11 +22,11 @@ fn spec(init: bool) -> serde_json::Value {
 }
 
 /// Runs the random scenario for `seed` and returns how often each fault was injected.
-fn play(seed: u64) -> BTreeMap<&'static str, u64> {
+fn run_scenario(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut rng = StdRng::seed_from_u64(seed);
     // Raise the crash and duplicate rates: a late event of a dead run must not affect its successor.
     let late = Latency(Duration::from_millis(100), Duration::from_secs(20));
-    let mut drive = Harness::lying(seed, Knobs { crash: 150, vanish: 50, echo: 400, late, ..Knobs::lying() });
+    let mut drive = Harness::with_faults(seed, Knobs { crash: 150, vanish: 50, echo: 400, late, ..Knobs::faulty() });
     drive.fake.set_image("far:1", Image { local: false, ..Image::default() });
     let mut alive = Vec::new();
     let (mut down, mut lost) = (false, false);
@@ -72,7 +72,7 @@ fn play(seed: u64) -> BTreeMap<&'static str, u64> {
     assert_eq!(drive.fake.overlaps(), [""; 0], "seed {seed}");
     // An attempt that was recorded only in a lost status may be repeated.
     assert!(lost || drive.fake.repeats().is_empty(), "seed {seed}: {:?}", drive.fake.repeats());
-    all_is_well(&mut drive, &alive, seed);
+    assert_converged(&mut drive, &alive, seed);
     drive.fake.faults().clone()
 }
 
@@ -92,7 +92,7 @@ fn heal(drive: &mut Harness) {
     drive.secs(1_500);
 }
 
-fn all_is_well(drive: &mut Harness, alive: &[String], seed: u64) {
+fn assert_converged(drive: &mut Harness, alive: &[String], seed: u64) {
     for name in alive {
         let status = drive.status(name);
         assert_eq!(status["phase"], "Running", "seed {seed} {name}: {status:#}");
@@ -115,7 +115,7 @@ fn all_is_well(drive: &mut Harness, alive: &[String], seed: u64) {
     listed.sort();
     expected.sort();
     assert_eq!(listed, expected, "seed {seed}: exactly the desired pods run");
-    drive.forget();
+    drive.clear();
     drive.secs(600);
     let steps: Vec<&PodStep> = drive.steps();
     assert_eq!((steps.len(), drive.statuses.len()), (0, 0), "seed {seed}: not quiet: {steps:?}");
@@ -125,7 +125,7 @@ fn all_is_well(drive: &mut Harness, alive: &[String], seed: u64) {
 fn whatever_happens_all_is_well_in_the_end() {
     let mut faults = BTreeMap::new();
     for seed in 0..60 {
-        for (fault, times) in play(seed) {
+        for (fault, times) in run_scenario(seed) {
             *faults.entry(fault).or_insert(0) += times;
         }
     }
@@ -146,7 +146,7 @@ fn whatever_happens_all_is_well_in_the_end() {
 #[test]
 fn the_same_seed_takes_the_same_course() {
     let course = |seed| {
-        let mut drive = Harness::lying(seed, Knobs::lying());
+        let mut drive = Harness::with_faults(seed, Knobs::faulty());
         for n in 0..5 {
             drive.pod(&format!("pod-{n}"), spec(true));
             drive.secs(20);

@@ -9,10 +9,10 @@ use crate::action::PodStep;
 use super::drive::Harness;
 
 /// Starts a pod whose containers each request one device, and returns the devices of the first container started.
-fn given(drive: &mut Harness, name: &str, lists: &[&str]) -> Vec<String> {
+fn assigned(drive: &mut Harness, name: &str, lists: &[&str]) -> Vec<String> {
     let container =
         |name: &str| json!([{"name": name, "image": "web:1", "resources": {"limits": {"a.example/d": "1"}}}]);
-    drive.forget();
+    drive.clear();
     drive.pod(name, lists.iter().map(|list| (*list, container(list))).collect());
     drive.secs(5);
     let started = drive.steps().into_iter().find_map(|step| match step {
@@ -27,14 +27,14 @@ fn no_two_pods_have_one_device_also_after_a_restart_of_the_agent() {
     let (one, two) = ("a.example/d=/dev/one", "a.example/d=/dev/two+gpu:0");
     let mut drive = Harness::new();
     drive.kubelet.config.options.devices = vec![one.parse().unwrap(), two.parse().unwrap()];
-    assert_eq!(given(&mut drive, "a", &["initContainers", "containers"]), [one]);
+    assert_eq!(assigned(&mut drive, "a", &["initContainers", "containers"]), [one]);
     assert_eq!(drive.node[0]["allocatable"]["a.example/d"], "2");
-    assert_eq!(given(&mut drive, "b", &["containers"]), [two]);
-    assert_eq!(given(&mut drive, "c", &["containers"]), [""; 0]);
+    assert_eq!(assigned(&mut drive, "b", &["containers"]), [two]);
+    assert_eq!(assigned(&mut drive, "c", &["containers"]), [""; 0]);
     assert_eq!(drive.status("c")["reason"], "UnexpectedAdmissionError");
     drive.delete("a", 1);
     drive.secs(5);
     drive.crash(Duration::from_secs(1));
     drive.secs(5);
-    assert_eq!(given(&mut drive, "d", &["containers"]), [one]);
+    assert_eq!(assigned(&mut drive, "d", &["containers"]), [one]);
 }

@@ -39,10 +39,10 @@ pub struct Harness {
 
 impl Harness {
     pub fn new() -> Self {
-        Self::lying(1, Knobs::default())
+        Self::with_faults(1, Knobs::default())
     }
 
-    pub fn lying(seed: u64, knobs: Knobs) -> Self {
+    pub fn with_faults(seed: u64, knobs: Knobs) -> Self {
         let mut fake = FakeRuntime::new(seed, knobs);
         fake.set_image("web:1", Image::default());
         fake.set_image("web:2", Image::default());
@@ -61,7 +61,7 @@ impl Harness {
             dead: false,
             saved: BTreeMap::new(),
         };
-        drive.give(Input::Changed);
+        drive.handle(Input::Changed);
         drive
     }
 
@@ -79,7 +79,7 @@ impl Harness {
             self.observe();
             if self.time >= self.next_tick {
                 self.next_tick = self.time + TICK;
-                self.give(Input::Tick);
+                self.handle(Input::Tick);
             }
         }
     }
@@ -90,16 +90,16 @@ impl Harness {
 
     fn observe(&mut self) {
         for observation in self.fake.poll(self.now()) {
-            self.give(Input::Observed(observation));
+            self.handle(Input::Observed(observation));
         }
     }
 
     /// Injects an observation that did not come from the fake runtime.
-    pub fn say(&mut self, observation: Observation) {
-        self.give(Input::Observed(observation));
+    pub fn inject(&mut self, observation: Observation) {
+        self.handle(Input::Observed(observation));
     }
 
-    pub fn give(&mut self, input: Input) {
+    pub fn handle(&mut self, input: Input) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             if self.dead {
@@ -107,7 +107,7 @@ impl Harness {
             }
             let now = self.now();
             for output in self.kubelet.handle(now, &self.view, input) {
-                if self.take(output) {
+                if self.apply_output(output) {
                     inputs.push(Input::Changed);
                 }
             }
@@ -115,7 +115,7 @@ impl Harness {
     }
 
     /// Applies an output as the node would. Returns whether the snapshot changed.
-    fn take(&mut self, output: Output) -> bool {
+    fn apply_output(&mut self, output: Output) -> bool {
         match output {
             Output::Act(action) => {
                 self.actions.push((self.time, action.clone()));
@@ -146,7 +146,7 @@ impl Harness {
             Output::Finished { key, uid } => {
                 assert!(self.view.by_uid(uid).is_some(), "{key} finished but is not in the snapshot");
                 self.finished.push(key.name.clone());
-                self.take_away(&key);
+                self.remove_object(&key);
                 true
             }
         }
@@ -156,15 +156,15 @@ impl Harness {
         self.view.get(key).map(|e| e.value())
     }
 
-    fn take_away(&mut self, key: &Key) {
+    fn remove_object(&mut self, key: &Key) {
         let revision = self.view.revision().next();
-        self.view.show(key, None, revision);
+        self.view.publish(key, None, revision);
     }
 
     /// Adds or replaces an object in the snapshot.
     pub fn apply(&mut self, object: Value) {
         world::show(&mut self.view, object);
-        self.give(Input::Changed);
+        self.handle(Input::Changed);
     }
 
     /// Adds a pod with `spec`, bound to this node.
@@ -193,8 +193,8 @@ impl Harness {
 
     /// Force-deletes a pod.
     pub fn force(&mut self, name: &str) {
-        self.take_away(&key(name));
-        self.give(Input::Changed);
+        self.remove_object(&key(name));
+        self.handle(Input::Changed);
     }
 
     pub fn status(&self, name: &str) -> Value {
@@ -239,8 +239,8 @@ impl Harness {
         self.dead = false;
         self.kubelet = Kubelet::new(self.kubelet.config.clone());
         self.fake.restart_agent(self.now());
-        self.forget();
-        self.give(Input::Changed);
+        self.clear();
+        self.handle(Input::Changed);
     }
 
     /// Kills the agent.
@@ -268,7 +268,7 @@ impl Harness {
     }
 
     /// Clears the recorded actions, Events and statuses.
-    pub fn forget(&mut self) {
+    pub fn clear(&mut self) {
         self.actions.clear();
         self.notes.clear();
         self.statuses.clear();

@@ -23,7 +23,7 @@ fn a_deleted_pod_is_not_ready_at_once_and_gone_after_its_grace() {
     assert_eq!(drive.finished, ["web"]);
     assert_eq!(drive.fake.listed(), []);
     assert_eq!(drive.statuses.last().unwrap().1["phase"], "Failed", "exit code 137 is a failure");
-    drive.forget();
+    drive.clear();
     drive.secs(60);
     assert_eq!(drive.actions, []);
 }
@@ -60,7 +60,7 @@ fn a_pod_that_is_bound_elsewhere_now_is_ended_here_and_its_object_left_alone() {
     drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
-    drive.forget();
+    drive.clear();
     // A later leader did not know of the binding and bound the pod again.
     drive.edit("web", |pod| {
         pod["spec"]["nodeName"] = json!("n2");
@@ -168,7 +168,7 @@ fn a_pod_past_its_deadline_fails() {
     let status = drive.status("web");
     assert_eq!((&status["phase"], &status["reason"]), (&json!("Failed"), &json!("DeadlineExceeded")));
     assert_eq!(status["message"], "Pod was active on the node longer than the specified deadline");
-    drive.forget();
+    drive.clear();
     drive.crash(Duration::from_secs(1));
     drive.secs(30);
     assert_eq!((drive.actions.len(), drive.statuses.len()), (0, 0), "a terminal pod stays terminal");

@@ -21,7 +21,7 @@ fn work(policy: &str) -> Value {
 }
 
 /// Asserts that only a pod's containers remain and that its status still has its IP.
-fn only_its_containers_are_left(drive: &Harness, name: &str) {
+fn assert_only_containers_remain(drive: &Harness, name: &str) {
     let listed = drive.fake.listed();
     let pod = listed.iter().find(|p| p.pod.name == name).expect("the pod is listed");
     assert_eq!((&pod.sandbox, pod.sandboxed, pod.containers.len()), (&None, false, 1), "{name}");
@@ -40,9 +40,9 @@ fn more_pods_end_on_a_node_than_it_has_addresses() {
     }
     drive.secs(4);
     for n in [0, 252, 253, 299] {
-        only_its_containers_are_left(&drive, &format!("work-{n}"));
+        assert_only_containers_remain(&drive, &format!("work-{n}"));
     }
-    drive.forget();
+    drive.clear();
     drive.secs(60);
     drive.crash(Duration::from_secs(1));
     drive.secs(60);
@@ -84,13 +84,13 @@ fn a_status_that_was_lost_tells_the_address_again() {
     drive.save();
     drive.secs(5);
     let address = drive.status("done")["podIP"].clone();
-    only_its_containers_are_left(&drive, "done");
+    assert_only_containers_remain(&drive, "done");
     drive.die();
     drive.lose();
     assert_eq!(drive.status("done")["phase"], "Running");
     drive.crash(Duration::from_secs(1));
     drive.secs(2);
-    only_its_containers_are_left(&drive, "done");
+    assert_only_containers_remain(&drive, "done");
     assert_eq!(drive.status("done")["podIP"], address);
     assert_eq!(drive.fake.starts().len(), 1, "its work is not done twice");
 }
@@ -105,14 +105,14 @@ fn a_finished_pod_reports_when_its_volumes_are_unmounted() {
     let has_sandbox = |status: &Value| status["conditions"][0]["status"] == "True";
     let finished = drive.statuses.iter().filter(|(_, status)| status["phase"] == "Succeeded");
     assert_eq!(Vec::from_iter(finished.map(|(_, status)| has_sandbox(status))), [true, false]);
-    only_its_containers_are_left(&drive, "done");
+    assert_only_containers_remain(&drive, "done");
 
     // The agent died after the unmount, before the second status was stored.
     drive.die();
     drive.edit("done", |pod| pod["status"]["conditions"][0]["status"] = json!("True"));
     drive.crash(Duration::from_secs(1));
     drive.secs(2);
-    only_its_containers_are_left(&drive, "done");
+    assert_only_containers_remain(&drive, "done");
 }
 
 #[test]

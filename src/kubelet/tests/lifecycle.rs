@@ -67,7 +67,7 @@ fn an_idle_node_writes_and_does_nothing() {
     }
     drive.secs(30);
     assert!((0..30).all(|n| drive.status(&format!("web-{n}"))["phase"] == "Running"));
-    drive.forget();
+    drive.clear();
     drive.secs(1200);
     assert_eq!((drive.actions.len(), drive.statuses.len(), drive.notes.len(), drive.node.len()), (0, 0, 0, 0));
 }
@@ -194,7 +194,7 @@ fn a_sidecar_starts_first_outlives_the_others_and_does_not_keep_a_job_alive() {
     drive.secs(2);
     assert_eq!(drive.status("app")["initContainerStatuses"][0]["restartCount"], 1);
     assert_eq!(drive.container("app")["restartCount"], 0);
-    drive.forget();
+    drive.clear();
     drive.delete("app", 30);
     drive.secs(3);
     assert!(matches!(drive.steps()[..], [PodStep::StopContainer { .. }, PodStep::RemovePod { .. }]), "{:?}", drive.steps());

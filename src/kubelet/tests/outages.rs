@@ -148,7 +148,7 @@ fn an_end_that_is_told_before_the_start_counts() {
     let exited = PodEvent::ContainerExited { name: name.clone(), id: id.clone(), exit };
     let started = PodEvent::ContainerStarted { name, attempt: 0, id, image_id: "i".into(), started: wall };
     for event in [exited, started] {
-        drive.say(Observation::Pod { pod: pod.clone(), event });
+        drive.inject(Observation::Pod { pod: pod.clone(), event });
     }
     assert_eq!(drive.container("web")["state"]["terminated"]["exitCode"], 4);
     assert_eq!(drive.status("web")["phase"], "Failed");
@@ -164,7 +164,7 @@ fn a_start_that_is_told_again_after_the_end_wakes_nobody() {
     drive.fake.kill(drive.now(), &id);
     drive.run(Duration::from_millis(1));
     let event = PodEvent::ContainerStarted { name, attempt: 0, id, image_id: "i".into(), started };
-    drive.say(Observation::Pod { pod, event });
+    drive.inject(Observation::Pod { pod, event });
     assert_eq!(drive.container("web")["state"]["terminated"]["exitCode"], 137);
 }
 
@@ -174,7 +174,7 @@ fn a_daemon_that_is_away_changes_nothing_if_containers_live() {
     drive.pod("web", web());
     drive.secs(2);
     let before = drive.status("web");
-    drive.forget();
+    drive.clear();
     drive.fake.stop_daemon(drive.now(), true);
     drive.secs(60);
     let ready = drive.node.last().unwrap()["conditions"][3].clone();
@@ -205,7 +205,7 @@ fn readiness_is_followed_while_the_daemon_is_away_and_nothing_is_restarted() {
     assert_eq!(before["containerStatuses"][0]["ready"], true);
     drive.fake.stop_daemon(drive.now(), true);
     drive.secs(10);
-    drive.forget();
+    drive.clear();
     drive.fake.set_healthy("app:1", false);
     drive.secs(5);
     assert_eq!(drive.container("web")["ready"], false);
@@ -248,7 +248,7 @@ fn commands_wait_for_the_daemon() {
     let before = drive.status("web");
     drive.fake.stop_daemon(drive.now(), true);
     drive.secs(1);
-    drive.forget();
+    drive.clear();
     drive.secs(120);
     assert_eq!((drive.actions.len(), drive.statuses.len(), drive.notes.len()), (0, 0, 0));
     drive.fake.start_daemon(drive.now());
@@ -310,7 +310,7 @@ fn a_dead_sandbox_is_replaced_with_all_that_was_in_it() {
 
 #[test]
 fn a_sandbox_that_fails_is_tried_again() {
-    let mut drive = Harness::lying(1, crate::fake::Knobs { fail: 1_000, ..Default::default() });
+    let mut drive = Harness::with_faults(1, crate::fake::Knobs { fail: 1_000, ..Default::default() });
     drive.pod("web", web());
     drive.secs(10);
     assert_eq!(drive.status("web")["phase"], "Pending");
@@ -323,13 +323,13 @@ fn reports_about_nobody_are_nothing() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
-    drive.forget();
+    drive.clear();
     let pod = crate::action::PodRef {
         namespace: "default".into(),
         name: "nobody".into(),
         uid: skein_base::ids::Uid([9; 16]),
     };
-    drive.say(Observation::Pod { pod, event: crate::action::PodEvent::PodRemoved });
+    drive.inject(Observation::Pod { pod, event: crate::action::PodEvent::PodRemoved });
     drive.secs(5);
     assert_eq!((drive.actions.len(), drive.statuses.len()), (0, 0));
 }

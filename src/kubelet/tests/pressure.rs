@@ -47,9 +47,9 @@ fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
     let used = PodUsage::Memory(pods.map(|(name, .., used)| (world::uid(&key(name)), used * MI)).into());
     for round in 1..=5 {
         drive.secs(5);
-        drive.say(left(50));
+        drive.inject(left(50));
         assert_eq!(drive.host_actions.len(), round);
-        (0..2).for_each(|_| drive.say(Observation::Measured(used.clone())));
+        (0..2).for_each(|_| drive.inject(Observation::Measured(used.clone())));
         assert_eq!(evicted(&drive), ["far-over", "over", "important"][..round.min(3)]);
     }
     let status = drive.status("over");
@@ -58,10 +58,10 @@ fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
         drive.condition("over", "DisruptionTarget")["message"],
         "The node was low on resource: memory. Threshold quantity: 100Mi, available: 50Mi. The pod was using 600Mi, request is 500Mi."
     );
-    drive.say(left(2_000));
+    drive.inject(left(2_000));
     assert_eq!(condition(&drive, 0), "True", "the condition holds for the transition period");
     drive.secs(300);
-    drive.say(left(2_000));
+    drive.inject(left(2_000));
     assert_eq!(condition(&drive, 0), "False");
 }
 
@@ -79,7 +79,7 @@ fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
         });
     let left = |drive: &mut Harness, mi| {
         let containers = Some(FsStats { capacity: 10_000 * MI, available: mi * MI });
-        drive.say(Observation::Gauged(Gauges { containers, images: images.to_vec(), ..Gauges::default() }));
+        drive.inject(Observation::Gauged(Gauges { containers, images: images.to_vec(), ..Gauges::default() }));
         std::mem::take(&mut drive.host_actions)
     };
     assert_eq!(left(&mut drive, 1_600), []);
@@ -88,9 +88,9 @@ fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
     assert_eq!(left(&mut drive, 400), [HostAction::RemoveImages(vec!["old".into()])]);
     assert!(matches!(left(&mut drive, 400)[..], [HostAction::MeasureDisk(_)]));
     assert_eq!(condition(&drive, 1), "True");
-    drive.say(written("web", 1, 500));
+    drive.inject(written("web", 1, 500));
     assert_eq!(evicted(&drive), [""; 0], "its volume is on another disk");
-    drive.say(written("web", 500, 0));
+    drive.inject(written("web", 500, 0));
     assert_eq!(evicted(&drive), ["web"]);
 }
 
@@ -107,9 +107,9 @@ fn a_pod_is_held_to_what_it_said_it_would_write() {
         drive.pod("web", spec);
         drive.pod("unlimited", web());
         drive.secs(5);
-        drive.say(Observation::Gauged(Gauges::default()));
+        drive.inject(Observation::Gauged(Gauges::default()));
         assert!(matches!(&drive.host_actions[..], [HostAction::MeasureDisk(pods)] if pods.len() == 1));
-        drive.say(written("web", container, volume));
+        drive.inject(written("web", container, volume));
         drive.secs(5);
         assert_eq!(drive.status("web")["message"], why);
     }

@@ -17,7 +17,7 @@ fn running(policy: &str) -> Harness {
     drive
 }
 
-fn ask(drive: &mut Harness, cpu: &Value) {
+fn request_cpu(drive: &mut Harness, cpu: &Value) {
     drive.edit("web", |pod| pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = cpu.clone());
     drive.secs(5);
 }
@@ -31,7 +31,7 @@ fn has(drive: &Harness) -> Value {
 fn a_container_is_restarted_only_if_it_wants_to_be() {
     for (policy, restarts) in [("NotRequired", 0), ("RestartContainer", 1)] {
         let mut drive = running(policy);
-        ask(&mut drive, &json!("500m"));
+        request_cpu(&mut drive, &json!("500m"));
         assert_eq!(has(&drive), json!(["500m", restarts]));
         let resizes =
             |step: &&PodStep| matches!(step, PodStep::ResizeContainer { resources, .. } if resources.cpu_shares == Some(512));
@@ -43,9 +43,9 @@ fn a_container_is_restarted_only_if_it_wants_to_be() {
 fn what_finds_no_room_waits_for_it_through_a_restart_of_the_agent() {
     let mut drive = running("NotRequired");
     let all = drive.node[0]["capacity"]["cpu"].clone();
-    ask(&mut drive, &json!("1000"));
+    request_cpu(&mut drive, &json!("1000"));
     assert_eq!(drive.condition("web", "PodResizePending")["reason"], "Infeasible");
-    ask(&mut drive, &all);
+    request_cpu(&mut drive, &all);
     drive.crash(Duration::from_secs(1));
     drive.secs(5);
     assert_eq!(drive.condition("web", "PodResizePending")["reason"], "Deferred");

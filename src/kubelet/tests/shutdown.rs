@@ -19,8 +19,8 @@ fn critical_pods_stop_last_and_only_what_can_be_replaced_fails() {
         drive.edit(name, |pod| pod["metadata"]["ownerReferences"] = owners.into());
     }
     drive.secs(5);
-    drive.forget();
-    drive.give(Input::Shutdown(Duration::from_secs(30)));
+    drive.clear();
+    drive.handle(Input::Shutdown(Duration::from_secs(30)));
     assert_eq!(drive.node[0]["conditions"][3]["message"], "node is shutting down");
     let in_time = |step: &&PodStep| matches!(step, PodStep::StopContainer { grace, .. } if grace.as_secs() == 20);
     assert!(drive.steps().len() == 2 && drive.steps().iter().all(in_time), "{:?}", drive.steps());

@@ -18,7 +18,7 @@ fn account(uid: u8) -> Value {
         "uid": format!("00000000-0000-4000-8000-0000000000{uid:02}")}})
 }
 
-fn asking() -> Value {
+fn pod_with_token() -> Value {
     let mut spec = web();
     spec["volumes"] = json!([{"name": "access", "projected": {"sources": [
         {"serviceAccountToken": {"path": "token", "expirationSeconds": LIFETIME_SECS}}]}}]);
@@ -51,7 +51,7 @@ fn written(drive: &Harness) -> Vec<Claims> {
 #[test]
 fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
     let mut drive = Harness::new();
-    drive.pod("web", asking());
+    drive.pod("web", pod_with_token());
     drive.secs(5);
     let why = "FailedMount: MountVolume.SetUp failed for volume \"access\" : failed to fetch token: serviceaccounts \
                \"default\" not found";
@@ -69,17 +69,17 @@ fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
 fn a_token_is_made_anew_at_four_fifths_of_its_life_and_not_before() {
     let mut drive = Harness::new();
     drive.apply(account(1));
-    drive.pod("web", asking());
+    drive.pod("web", pod_with_token());
     drive.secs(2);
     let before = first(&drive);
-    drive.forget();
+    drive.clear();
     drive.secs(LIFETIME_SECS * 4 / 5 - 10);
     assert_eq!(written(&drive), []);
     drive.secs(20);
     let after = written(&drive);
     assert_eq!(after.len(), 1);
     assert!(after[0].expires > before.expires && after[0].id != before.id);
-    drive.forget();
+    drive.clear();
     drive.secs(LIFETIME_SECS * 4);
     assert_eq!(drive.steps().len(), 5, "renewals continue");
     assert_eq!(drive.container("web")["restartCount"], 0);
@@ -89,9 +89,9 @@ fn a_token_is_made_anew_at_four_fifths_of_its_life_and_not_before() {
 fn another_account_of_the_name_gets_another_token_and_other_changes_do_not() {
     let mut drive = Harness::new();
     drive.apply(account(1));
-    drive.pod("web", asking());
+    drive.pod("web", pod_with_token());
     drive.secs(2);
-    drive.forget();
+    drive.clear();
     let mut same = account(1);
     same["metadata"]["annotations"] = json!({"a": "b"});
     drive.apply(same);

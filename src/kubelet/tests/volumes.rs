@@ -41,7 +41,7 @@ fn a_changed_config_map_is_written_once() {
     drive.apply(config("hello"));
     drive.pod("web", mounted());
     drive.secs(2);
-    drive.forget();
+    drive.clear();
     drive.apply(config("hello again"));
     drive.apply(json!({"apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"namespace": "default", "name": "other"}}));
@@ -71,7 +71,7 @@ fn labels_in_files_follow_the_pod() {
         {"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]}}]);
     drive.pod("web", spec);
     drive.secs(2);
-    drive.forget();
+    drive.clear();
     drive.edit("web", |pod| pod["metadata"]["labels"] = json!({"app": "web"}));
     drive.secs(1);
     let [PodStep::WriteVolumes(volumes)] = drive.steps()[..] else { panic!("{:?}", drive.actions) };

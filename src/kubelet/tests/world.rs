@@ -61,7 +61,7 @@ pub fn show(view: &mut Snapshot, mut object: Value) {
         meta["uid"] = json!(uid(&key));
     }
     let entry = Arc::new(Entry::of(key.clone(), revision, &object));
-    view.show(&key, Some(entry), revision);
+    view.publish(&key, Some(entry), revision);
 }
 
 /// Returns the UID assigned to the object with this key.

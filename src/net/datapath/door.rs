@@ -41,7 +41,7 @@ impl DataPathClient {
     /// # Errors
     /// Fails if the data path cannot be started.
     pub async fn attach(&self) -> io::Result<UnixStream> {
-        if let Ok(Ok(stream)) = timeout(ATTACH_TIMEOUT, self.greet()).await {
+        if let Ok(Ok(stream)) = timeout(ATTACH_TIMEOUT, self.handshake()).await {
             return Ok(stream);
         }
         let mut command = Command::new("/proc/self/exe");
@@ -55,10 +55,10 @@ impl DataPathClient {
         tokio::io::AsyncWriteExt::write_all(&mut input, &serde_json::to_vec(&*self.setup)?).await.map_err(failed)?;
         drop(input);
         receive::<Result<(), String>>(&mut output).await.map_err(failed)?.map_err(io::Error::other)?;
-        self.greet().await
+        self.handshake().await
     }
 
-    async fn greet(&self) -> io::Result<UnixStream> {
+    async fn handshake(&self) -> io::Result<UnixStream> {
         let mut stream = self.open(&Hello::Attach(self.setup.fingerprint()?)).await?;
         if receive(&mut stream).await? { Ok(stream) } else { Err(io::Error::other("another data path is running")) }
     }
@@ -86,13 +86,13 @@ impl DataPathClient {
     ///
     /// # Errors
     /// Fails if the agent's socket cannot be created.
-    pub fn lend(self, mesh: Arc<dyn Calls>) -> io::Result<impl Future<Output = ()>> {
+    pub fn relay_calls(self, mesh: Arc<dyn Calls>) -> io::Result<impl Future<Output = ()>> {
         let listener = estate::listen(&self.setup.agent_socket())?;
         Ok(async move {
             loop {
                 let mesh = Arc::clone(&mesh);
                 match listener.accept().await {
-                    Ok((near, _)) => self.spawn(async move { ways::carry(near, &*mesh).await }),
+                    Ok((near, _)) => self.spawn(async move { ways::relay(near, &*mesh).await }),
                     Err(_) => sleep(Duration::from_millis(100)).await,
                 }
             }

@@ -105,11 +105,11 @@ impl HostResources {
     }
 
     /// Hands everything over. Returns once the successor is serving, and fails if it exits first.
-    pub async fn bequeath(&self, mut heir: UnixStream) -> io::Result<()> {
+    pub async fn hand_over(&self, mut heir: UnixStream) -> io::Result<()> {
         let sockets = self.sockets.all();
         let (tunnel, places) = (self.tunnel.is_some(), sockets.keys().copied().collect());
         let fence = self.fencer.state().clone();
-        send(&mut heir, &HandoverReply::Granted { tunnel, places, seats: self.lan.seats(), fence }).await?;
+        send(&mut heir, &HandoverReply::Granted { tunnel, places, seats: self.lan.elections(), fence }).await?;
         send_file(&heir, &self.control).await?;
         send_file(&heir, &self.namespace.file().await?).await?;
         if let Some(tunnel) = &self.tunnel {
@@ -124,7 +124,7 @@ impl HostResources {
     /// Removes the host resources that would outlive the process, on a best-effort basis.
     pub async fn clear(&self, setup: &Setup) {
         Firewall::new(setup.firewall.clone()).remove().await;
-        iptables::shut_out(&setup.firewall.tunnel).await.ok();
+        iptables::revoke_forwarding(&setup.firewall.tunnel).await.ok();
         self.namespace.clone().close().await.ok();
         for socket in [&setup.socket, &setup.agent_socket()] {
             std::fs::remove_file(socket).ok();
@@ -135,7 +135,7 @@ impl HostResources {
 async fn open_tunnel(setup: &Setup, inherited: Option<std::os::fd::OwnedFd>) -> Option<Tunnel> {
     let opened = Tunnel::open(&setup.firewall.tunnel, setup.firewall.own_pods, inherited).await;
     // Without iptables, nothing drops forwarded packets, so errors can be ignored.
-    iptables::let_through(&setup.firewall.tunnel).await.ok();
+    iptables::allow_forwarding(&setup.firewall.tunnel).await.ok();
     opened
         .inspect_err(
             |error| tracing::warn!(%error, "failed to open the TUN device; other nodes' pod addresses are reachable only over TCP"),

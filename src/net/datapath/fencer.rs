@@ -67,8 +67,8 @@ impl Fencer {
     }
 
     /// Updates the fence from the agent's routes.
-    pub fn follow(&self, routes: &Routes) {
-        self.change(|fence| fence.follow(now(), routes));
+    pub fn on_routes(&self, routes: &Routes) {
+        self.change(|fence| fence.on_routes(now(), routes));
     }
 
     pub fn freshness(&self, session: &Session) -> Freshness {
@@ -78,7 +78,7 @@ impl Fencer {
     fn change(&self, change: impl FnOnce(&mut Fence)) {
         let mut fence = self.state();
         change(&mut fence);
-        replace_if_other(&self.addresses, fence.addresses());
+        send_if_changed(&self.addresses, fence.addresses());
         self.touched.send_replace(());
     }
 
@@ -103,21 +103,21 @@ impl Fencer {
             let routes = Arc::clone(&session.routes.borrow());
             let has_firewall = session.applied.borrow().1.firewall.is_none();
             let in_force = blocked.borrow_and_update().clone();
-            self.cut_off(&in_force, has_firewall, &mut killed);
+            self.enforce(&in_force, has_firewall, &mut killed);
             let new = self.state().query(now(), &routes, session.agent_away());
             if new.fenced != query.borrow().fenced {
                 for volume in new.fenced.keys().filter(|volume| !query.borrow().fenced.contains_key(*volume)) {
                     tracing::info!(%volume, "volume has moved to another node; fenced its local pods");
                 }
-                session.voice.say(Report::Fenced(own_name.clone(), new.fenced.clone()));
+                session.voice.send(Report::Fenced(own_name.clone(), new.fenced.clone()));
             }
             let mut members = if new == Query::default() { BTreeSet::new() } else { session.trusted_names() };
             members.retain(|member| routes.machine.fencing_peers.contains(member));
-            replace_if_other(&query, new);
+            send_if_changed(&query, new);
             links.retain(|member, _| members.contains(member));
             for member in members {
                 links.entry(member.clone()).or_insert_with(|| {
-                    let link = Arc::clone(&self).keep_asking(Arc::clone(&ways), has_agent, member, query.subscribe());
+                    let link = Arc::clone(&self).query_loop(Arc::clone(&ways), has_agent, member, query.subscribe());
                     AbortOnDropHandle::new(tokio::spawn(link))
                 });
             }
@@ -131,7 +131,7 @@ impl Fencer {
 
     /// Kills the superseded pods that the firewall cannot block, and records which pods are fenced by either means.
     /// `killed` holds the containers already found to be gone.
-    fn cut_off(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool, killed: &mut BTreeSet<String>) {
+    fn enforce(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool, killed: &mut BTreeSet<String>) {
         let (mut fence, mut cut_off, mut containers) = (self.state(), BTreeSet::new(), Vec::new());
         for pod in fence.superseded() {
             match pod.address {
@@ -146,10 +146,10 @@ impl Fencer {
         if !kill_containers(&containers) {
             killed.extend(containers);
         }
-        fence.set_cut_off(&cut_off);
+        fence.set_fenced(&cut_off);
     }
 
-    async fn keep_asking(
+    async fn query_loop(
         self: Arc<Self>,
         ways: Arc<NodeDialer>,
         has_agent: bool,
@@ -157,14 +157,14 @@ impl Fencer {
         mut query: watch::Receiver<Query>,
     ) {
         loop {
-            if let Err(error) = self.ask(&ways, has_agent, &member, &mut query).await {
+            if let Err(error) = self.query_member(&ways, has_agent, &member, &mut query).await {
                 tracing::debug!(%member, %error, "failed to ask a member which volumes have moved");
             }
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn ask(
+    async fn query_member(
         &self,
         ways: &NodeDialer,
         has_agent: bool,
@@ -185,7 +185,7 @@ impl Fencer {
                 }
                 answer = link.receive::<fence::Answer>() => {
                     let answer = answer?;
-                    self.change(|fence| fence.hear(&answer));
+                    self.change(|fence| fence.on_answer(&answer));
                 }
             }
         }
@@ -231,7 +231,7 @@ async fn answer(session: &Session, member: &str, mut link: Link) -> io::Result<(
         let mut fenced = query.fenced.clone();
         fenced.retain(|volume, _| current.generations.contains_key(volume));
         if fenced != reported {
-            session.voice.say(Report::Fenced(member.to_owned(), fenced.clone()));
+            session.voice.send(Report::Fenced(member.to_owned(), fenced.clone()));
             reported = fenced;
         }
         if is_new_query {
@@ -258,7 +258,7 @@ impl Link {
     }
 }
 
-fn replace_if_other<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
+fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
     sender.send_if_modified(|old| {
         let differs = *old != new;
         *old = new;

@@ -57,7 +57,7 @@ pub async fn run(setup: Setup, voice: Reporter) -> io::Result<()> {
     send(&mut word, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
     io::stdout().write_all(&word).and_then(|()| io::stdout().flush())?;
     let (process, host_resources) = started?;
-    if process.attend(host_resources).await? {
+    if process.serve_control(host_resources).await? {
         process.retired.cancel();
         sleep(RETIRE_GRACE_PERIOD).await;
         process.tasks.spawn(process.exit.clone().run(process.retired.clone()));
@@ -74,7 +74,7 @@ async fn start(setup: Setup, voice: Reporter) -> io::Result<(Arc<Process>, Arc<H
     let ways = Arc::new(NodeDialer { tunnel_conns: Arc::clone(&tunnel_conns), agent: Arc::new(setup.agent_socket()) });
     let (routes, mut first) = watch::channel(Arc::default());
     let proxy = Proxy::new(setup.proxy.clone(), host_resources.namespace.clone(), routes.subscribe(), ways.clone());
-    let proxy = proxy.with(Firewall::new(setup.firewall.clone()), Arc::clone(&host_resources.sockets)).await;
+    let proxy = proxy.with_host(Firewall::new(setup.firewall.clone()), Arc::clone(&host_resources.sockets)).await;
     let address = SocketAddrV4::new(setup.firewall.dns, 53);
     let reserve = |protocol| host_resources.sockets.reserve(&host_resources.namespace, Listen::Virtual { protocol, address });
     let names = (
@@ -118,7 +118,7 @@ impl Process {
         );
         self.tasks.spawn(names.run(udp, tcp, self.retired.clone()));
         let voice = self.session.voice.clone();
-        tokio::spawn(proxy.demand().map(move |services| voice.say(Report::Demand(services))).collect::<()>());
+        tokio::spawn(proxy.demand().map(move |services| voice.send(Report::Demand(services))).collect::<()>());
         let (fencer, name) = (Arc::clone(&host_resources.fencer), self.setup.proxy.node.clone());
         let blocked = proxy.fence(fencer.addresses.subscribe());
         let fencing = fencer.run(Arc::clone(&self.session), Arc::clone(&self.ways), blocked, name);
@@ -159,7 +159,7 @@ impl Process {
     }
 
     async fn offer(self: Arc<Self>, node: String, released: CancellationToken, host_resources: Weak<HostResources>) {
-        let callee = |from, call: Call, stream| self.answer(&host_resources, from, &call, stream);
+        let callee = |from, call: Call, stream| self.dispatch_call(&host_resources, from, &call, stream);
         // Errors are not logged: one per second would push everything else out of the report queue for the agent.
         self.ways.tunnel_conns.offer(&node, &self.retired, &released, callee).await.ok();
         released.cancel();
@@ -172,7 +172,7 @@ impl Process {
 
     /// Serves the control socket. Returns `true` if a successor has taken over, or `false` if the process must exit
     /// immediately.
-    async fn attend(self: &Arc<Self>, host_resources: Arc<HostResources>) -> io::Result<bool> {
+    async fn serve_control(self: &Arc<Self>, host_resources: Arc<HostResources>) -> io::Result<bool> {
         let (mut checks, fingerprint) =
             (tokio::time::interval_at(tokio::time::Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL), self.setup.fingerprint()?);
         loop {
@@ -190,11 +190,11 @@ impl Process {
                 Hello::TunnelConn => drop(self.tasks.spawn(async move { process.tunnel_conn(stream, weak).await })),
                 Hello::Call(from, call) => drop(tokio::spawn(async move {
                     process.serving.cancelled().await;
-                    process.answer(&weak, from, &call, Box::new(stream));
+                    process.dispatch_call(&weak, from, &call, Box::new(stream));
                 })),
-                Hello::TakeOver(_) if self.session.voice.is_heard() => drop(send(&mut stream, &HandoverReply::Refused).await),
+                Hello::TakeOver(_) if self.session.voice.is_attached() => drop(send(&mut stream, &HandoverReply::Refused).await),
                 Hello::TakeOver(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
-                    if host_resources.bequeath(stream).await.is_ok() {
+                    if host_resources.hand_over(stream).await.is_ok() {
                         return Ok(true);
                     }
                 }
@@ -211,10 +211,10 @@ impl Process {
     }
 
     async fn is_wanted(&self, host_resources: &HostResources) -> bool {
-        if self.session.voice.is_heard() {
-            return host_resources.namespace.is_plugged().await;
+        if self.session.voice.is_attached() {
+            return host_resources.namespace.is_linked().await;
         }
-        if !host_resources.namespace.is_plugged().await {
+        if !host_resources.namespace.is_linked().await {
             // An agent from a build without a data path may have taken the link, and does not know about the table.
             if nix::net::if_::if_nametoindex(&*self.setup.namespace.link).is_ok() {
                 Firewall::new(self.setup.firewall.clone()).remove().await;
@@ -234,12 +234,12 @@ impl Process {
         self.serving.cancelled().await;
         self.ways
             .tunnel_conns
-            .serve(socket, &self.retired, |from, call, stream| self.answer(&host_resources, from, &call, stream))
+            .serve(socket, &self.retired, |from, call, stream| self.dispatch_call(&host_resources, from, &call, stream))
             .await
     }
 
     /// Dispatches a call from another node. `resources` is gone once the process has retired.
-    fn answer(&self, resources: &Weak<HostResources>, from: NodeId, call: &Call, stream: Stream) {
+    fn dispatch_call(&self, resources: &Weak<HostResources>, from: NodeId, call: &Call, stream: Stream) {
         if *call == Call::Fence {
             let retired = self.retired.clone().cancelled_owned();
             return self.session.fencer.serve(Arc::clone(&self.session), from, stream, retired);

@@ -41,18 +41,18 @@ impl Default for Reporter {
 }
 
 impl Reporter {
-    pub(super) fn say(&self, report: Report) {
+    pub(super) fn send(&self, report: Report) {
         self.said.try_send(report).ok();
     }
 
-    pub(super) fn is_heard(&self) -> bool {
+    pub(super) fn is_attached(&self) -> bool {
         self.heard.try_lock().is_err()
     }
 }
 
 impl io::Write for Reporter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.say(Report::Log(String::from_utf8_lossy(line).into()));
+        self.send(Report::Log(String::from_utf8_lossy(line).into()));
         Ok(line.len())
     }
 
@@ -78,7 +78,7 @@ pub(super) struct Session {
 impl Session {
     /// Returns how long the agent has been dead or stalled, or `None` if it is healthy.
     pub fn agent_away(&self) -> Option<Duration> {
-        Some(self.last_order.borrow().elapsed()).filter(|silence| !self.voice.is_heard() || *silence > STALL_TIMEOUT)
+        Some(self.last_order.borrow().elapsed()).filter(|silence| !self.voice.is_attached() || *silence > STALL_TIMEOUT)
     }
 
     /// Returns the names of the other members that are not workers.
@@ -109,7 +109,7 @@ impl Session {
                     AgentCommand::Members(directory) => self.tunnel_conns.set_directory(directory),
                     AgentCommand::Routes(delta) => {
                         routes = delta.apply(routes);
-                        self.fencer.follow(&routes);
+                        self.fencer.on_routes(&routes);
                         let new = Arc::new(routes.clone());
                         self.routes.send_replace(Arc::clone(&new));
                         self.applied

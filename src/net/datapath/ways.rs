@@ -41,7 +41,7 @@ impl Calls for NodeDialer {
 }
 
 /// The agent's end of the relay: makes the requested call through `mesh` and copies the stream.
-pub(super) async fn carry(mut near: UnixStream, mesh: &dyn Calls) -> io::Result<()> {
+pub(super) async fn relay(mut near: UnixStream, mesh: &dyn Calls) -> io::Result<()> {
     let (node, call): (String, Call) = receive(&mut near).await?;
     let far = mesh.call(&node, call).await;
     send(&mut near, &far.as_ref().map(drop).map_err(io::Error::to_string)).await?;

@@ -28,7 +28,7 @@ impl ResponseCache {
     }
 
     /// Stores the response to a query that just missed the cache.
-    pub fn keep(&mut self, query: &[u8], answer: &[u8]) {
+    pub fn insert(&mut self, query: &[u8], answer: &[u8]) {
         self.bytes += query.len() + answer.len();
         self.answers.extend(query.get(ID_BYTES..).map(<[u8]>::to_vec).zip(answer.get(ID_BYTES..).map(<[u8]>::to_vec)));
     }
@@ -42,7 +42,7 @@ mod tests {
     fn an_answer_gets_the_askers_id_and_goes_with_its_routes() {
         let (mut recent, routes) = (ResponseCache::default(), Arc::default());
         assert_eq!(recent.find(&routes, b"01web?"), None);
-        recent.keep(b"01web?", b"01here");
+        recent.insert(b"01web?", b"01here");
         assert_eq!(recent.find(&routes, b"02web?"), Some(b"02here".to_vec()));
         assert_eq!([recent.find(&routes, b"0"), recent.find(&Arc::default(), b"02web?")], [None, None]);
     }

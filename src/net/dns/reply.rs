@@ -62,8 +62,8 @@ pub(super) fn decide(routes: &Routes, domain: &str, packet: &[u8], stream: bool)
     let filled = match answer(routes, domain, &asked) {
         Answer::Forward => return Outcome::Forward { question, refusal: Box::new(reply) },
         Answer::Found { records, additional } => zone.add(&mut reply.message, &records, &additional),
-        Answer::Empty => zone.add_head(&mut reply.message, ResponseCode::NoError),
-        Answer::Unknown => zone.add_head(&mut reply.message, ResponseCode::NXDomain),
+        Answer::Empty => zone.add_soa(&mut reply.message, ResponseCode::NoError),
+        Answer::Unknown => zone.add_soa(&mut reply.message, ResponseCode::NXDomain),
         Answer::External { records, target } => {
             let target = Name::from_ascii(&target).map(|mut name| {
                 name.set_fqdn(true);
@@ -188,7 +188,7 @@ impl Zone<'_> {
     }
 
     /// Builds a negative response, with the SOA record that sets its cache time.
-    fn add_head(&self, message: &mut Message, code: ResponseCode) -> Option<()> {
+    fn add_soa(&self, message: &mut Message, code: ResponseCode) -> Option<()> {
         message.metadata.authoritative = true;
         message.metadata.response_code = code;
         let head = Fact { name: self.domain.to_owned(), data: Data::Soa };
@@ -203,7 +203,7 @@ impl Zone<'_> {
             Data::Ptr(target) => RData::PTR(PTR(name(target)?)),
             Data::Srv(target, port) => RData::SRV(SRV::new(0, 100, *port, name(target)?)),
             Data::Txt(text) => RData::TXT(TXT::new(vec![(*text).to_owned()])),
-            Data::Soa => RData::SOA(self.head()?),
+            Data::Soa => RData::SOA(self.soa()?),
         };
         // Echo the question's capitalization: some resolvers randomize case to detect forged answers.
         let own = name(&fact.name)?;
@@ -211,7 +211,7 @@ impl Zone<'_> {
         Some(Record::from_rdata(own, TTL, data))
     }
 
-    fn head(&self) -> Option<SOA> {
+    fn soa(&self) -> Option<SOA> {
         let (server, mailbox) =
             (name(&format!("ns.dns.{}", self.domain))?, name(&format!("hostmaster.{}", self.domain))?);
         Some(SOA::new(server, mailbox, SERIAL, REFRESH, RETRY, EXPIRE, TTL))

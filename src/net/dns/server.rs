@@ -101,7 +101,7 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
         match worker.decide(packet, false) {
             Outcome::Ignore => {}
             Outcome::Send(reply) => {
-                send(&socket, client, reply.encode().inspect(|answer| recent.keep(packet, answer))).await;
+                send(&socket, client, reply.encode().inspect(|answer| recent.insert(packet, answer))).await;
             }
             outcome => {
                 let Some(share) = shares.take(client.ip(), worker.config.forwards) else {
@@ -149,7 +149,7 @@ async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &Cance
         let worker = Arc::clone(worker);
         clients.spawn(async move {
             // An error only means that the client disconnected or was idle.
-            let _ = worker.converse(stream).await;
+            let _ = worker.serve_connection(stream).await;
             drop((share, permit));
         });
     }
@@ -175,17 +175,17 @@ impl Worker {
             Outcome::Send(reply) => reply.encode(),
             Outcome::Forward { question, refusal } => match self.forwarder.forward(packet, &question, stream).await {
                 Ok(answer) => Some(answer),
-                Err(error) => give_up(*refusal, &question, &error),
+                Err(error) => servfail(*refusal, &question, &error),
             },
             Outcome::Complete { reply, target } => match self.forwarder.resolve(&target).await {
                 Ok(found) => reply.completed(found).encode(),
-                Err(error) => give_up(*reply, &target, &error),
+                Err(error) => servfail(*reply, &target, &error),
             },
         }
     }
 
     /// Answers one TCP client's queries in sequence (RFC 7766).
-    async fn converse(&self, mut stream: TcpStream) -> std::io::Result<()> {
+    async fn serve_connection(&self, mut stream: TcpStream) -> std::io::Result<()> {
         stream.set_nodelay(true)?;
         loop {
             let length = timeout(self.config.idle, stream.read_u16()).await??;
@@ -204,13 +204,13 @@ impl Worker {
 fn busy(outcome: Outcome) -> Option<Vec<u8>> {
     match outcome {
         Outcome::Forward { question, refusal: reply } | Outcome::Complete { reply, target: question } => {
-            give_up(*reply, &question, &ForwardError::Busy)
+            servfail(*reply, &question, &ForwardError::Busy)
         }
         Outcome::Ignore | Outcome::Send(_) => None,
     }
 }
 
-fn give_up(reply: Reply, question: &Query, error: &ForwardError) -> Option<Vec<u8>> {
+fn servfail(reply: Reply, question: &Query, error: &ForwardError) -> Option<Vec<u8>> {
     tracing::debug!(name = %question.name(), %error, "failed to resolve a DNS query");
     reply.failed(ResponseCode::ServFail).encode()
 }

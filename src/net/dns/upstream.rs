@@ -84,9 +84,9 @@ impl Forwarder {
         let mut outcome = Err(ForwardError::NoServer);
         for place in (0..servers.len()).map(|i| (first + i) % servers.len()) {
             let server = servers[place];
-            match self.ask(server, packet, question, stream).await {
+            match self.query_server(server, packet, question, stream).await {
                 // Try the next server, which may succeed.
-                Ok(answer) if has_given_up(&answer) => outcome = Ok(answer),
+                Ok(answer) if is_server_failure(&answer) => outcome = Ok(answer),
                 Ok(answer) => {
                     self.preferred.store(place, Ordering::Relaxed);
                     outcome = Ok(answer);
@@ -150,7 +150,7 @@ impl Forwarder {
         servers
     }
 
-    async fn ask(&self, server: SocketAddr, packet: &[u8], question: &Query, stream: bool) -> io::Result<Vec<u8>> {
+    async fn query_server(&self, server: SocketAddr, packet: &[u8], question: &Query, stream: bool) -> io::Result<Vec<u8>> {
         let mut query = packet.to_vec();
         // Use an unpredictable id and source port.
         query[..2].copy_from_slice(&rand::random::<[u8; 2]>());
@@ -186,7 +186,7 @@ async fn over_udp(server: SocketAddr, query: &[u8], question: &Query) -> io::Res
     let mut buffer = vec![0; MAX_RESPONSE_BYTES];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if answers(&buffer[..length], query, question) {
+        if is_response_to(&buffer[..length], query, question) {
             buffer.truncate(length);
             return Ok(buffer);
         }
@@ -199,11 +199,11 @@ async fn over_tcp(server: SocketAddr, query: &[u8], question: &Query) -> io::Res
     stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
     let mut answer = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut answer).await?;
-    if answers(&answer, query, question) { Ok(answer) } else { Err(io::ErrorKind::InvalidData.into()) }
+    if is_response_to(&answer, query, question) { Ok(answer) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
 /// Returns whether `packet` is the response to `query`, with the same id and question.
-fn answers(packet: &[u8], query: &[u8], question: &Query) -> bool {
+fn is_response_to(packet: &[u8], query: &[u8], question: &Query) -> bool {
     const HEADER: usize = 12;
     let is_answer = packet.len() >= HEADER && packet[..2] == query[..2] && packet[2] & 0x80 != 0;
     // The question comes first in both and its name is never compressed. A failing server may omit it.
@@ -211,12 +211,12 @@ fn answers(packet: &[u8], query: &[u8], question: &Query) -> bool {
     let own = query.get(HEADER..HEADER + asked);
     let theirs = packet.get(HEADER..HEADER + asked);
     let is_same = own.zip(theirs).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
-    let is_bare = packet.len() == HEADER && has_given_up(packet);
+    let is_bare = packet.len() == HEADER && is_server_failure(packet);
     is_answer && (is_same || is_bare)
 }
 
 /// Returns whether a response is a server failure, after which another server should be tried.
-fn has_given_up(packet: &[u8]) -> bool {
+fn is_server_failure(packet: &[u8]) -> bool {
     let code = packet.get(3).map_or(0, |flags| u16::from(flags & 0x0f));
     [ResponseCode::ServFail, ResponseCode::Refused, ResponseCode::NotImp].iter().any(|c| u16::from(*c) == code)
 }

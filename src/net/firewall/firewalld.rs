@@ -22,7 +22,7 @@ pub async fn trust(ports: [u16; 2]) {
         wait = if may_run() { wait.saturating_mul(2) } else { POLL_INTERVAL };
     }
     for port in ports {
-        if !ask(&[format!("--query-port={port}/tcp")]).await {
+        if !firewall_cmd(&[format!("--query-port={port}/tcp")]).await {
             tracing::warn!(
                 "firewalld may block port {port}; to open it, run: firewall-cmd --permanent --add-port={port}/tcp; \
                  firewall-cmd --reload"
@@ -32,7 +32,7 @@ pub async fn trust(ports: [u16; 2]) {
 }
 
 /// Undoes [`trust`].
-pub async fn forget() {
+pub async fn untrust() {
     if may_run() {
         change("remove").await;
     }
@@ -48,10 +48,10 @@ fn may_run() -> bool {
 async fn change(how: &str) -> bool {
     let mut arguments = vec!["--zone=trusted".to_owned()];
     arguments.extend(LINKS.map(|link| format!("--{how}-interface={link}")));
-    ask(&arguments).await && ask(&[&["--permanent".to_owned()], &arguments[..]].concat()).await
+    firewall_cmd(&arguments).await && firewall_cmd(&[&["--permanent".to_owned()], &arguments[..]].concat()).await
 }
 
-async fn ask(arguments: &[String]) -> bool {
+async fn firewall_cmd(arguments: &[String]) -> bool {
     let done =
         Command::new("firewall-cmd").args(arguments).env_remove("NOTIFY_SOCKET").kill_on_drop(true).output().await;
     done.is_ok_and(|done| done.status.success())

@@ -21,7 +21,7 @@ use super::table::DnatTarget;
 
 type DnatRules = BTreeMap<Listen, DnatTarget>;
 
-pub(super) async fn forget_stale(before: &DnatRules, now: &DnatRules) {
+pub(super) async fn delete_stale(before: &DnatRules, now: &DnatRules) {
     let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let changed =
         all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));
@@ -34,13 +34,13 @@ pub(super) async fn forget_stale(before: &DnatRules, now: &DnatRules) {
         })
     };
     if !changed.is_empty()
-        && let Err(error) = forget(is_stale).await
+        && let Err(error) = delete_matching(is_stale).await
     {
         tracing::warn!(%error, "failed to delete stale conntrack entries; UDP flows may still go to deleted pods");
     }
 }
 
-async fn forget(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+async fn delete_matching(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
     let (connection, kernel, _) = rtnetlink::proto::new_connection::<NetfilterMessage>(NETLINK_NETFILTER)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let ask = |message: ConntrackMessage, flags| {
@@ -55,7 +55,7 @@ async fn forget(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Re
     while let Some(NetlinkPayload::InnerMessage(message)) = all.next().await.map(|message| message.payload) {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(flow)) = message.inner
             && let [Attribute::CtaTupleOrig(there), Attribute::CtaTupleReply(back), ..] = &*flow
-            && let (Some((_, asked)), Some((answers, _))) = (ends(there), ends(back))
+            && let (Some((_, asked)), Some((answers, _))) = (udp_addresses(there), udp_addresses(back))
             && is_stale(asked, answers)
         {
             stale.push(Attribute::CtaTupleOrig(there.clone()));
@@ -69,7 +69,7 @@ async fn forget(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Re
 }
 
 /// Returns the source and destination of a UDP tuple, relying on the kernel's attribute order.
-fn ends(tuple: &[Tuple]) -> Option<(SocketAddrV4, SocketAddrV4)> {
+fn udp_addresses(tuple: &[Tuple]) -> Option<(SocketAddrV4, SocketAddrV4)> {
     let [Tuple::Ip(addresses), Tuple::Proto(ports), ..] = tuple else { return None };
     let [IPTuple::SourceAddress(IpAddr::V4(from)), IPTuple::DestinationAddress(IpAddr::V4(to))] = **addresses else {
         return None;

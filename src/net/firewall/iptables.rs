@@ -1,14 +1,14 @@
 //! Rules that must go into other programs' chains, written with iptables.
 
-use skein_io::iptables::{Rule, is_passage_missing, let_through};
+use skein_io::iptables::{Rule, is_forward_rule_missing, allow_forwarding};
 
 use super::table::Config;
 
 /// Restores the FORWARD rules if the chain was flushed, as firewalld does on every reload.
-pub(super) async fn mend(Config { bridge, tunnel, .. }: &Config) {
-    if is_passage_missing(tunnel).await {
+pub(super) async fn repair(Config { bridge, tunnel, .. }: &Config) {
+    if is_forward_rule_missing(tunnel).await {
         for link in [bridge, tunnel] {
-            let_through(link).await.ok();
+            allow_forwarding(link).await.ok();
         }
     }
 }

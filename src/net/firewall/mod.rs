@@ -68,15 +68,15 @@ impl Firewall {
         }
         if outcome.is_ok() {
             let before = before.filter(|(_, last)| last.is_ok()).map(|(rules, _)| rules).unwrap_or_default();
-            flows::forget_stale(&before.shortcuts, &rules.shortcuts).await;
+            flows::delete_stale(&before.shortcuts, &rules.shortcuts).await;
         }
         self.last = Some((rules, outcome.clone()));
         outcome
     }
 
     /// Makes the next [`Firewall::apply`] rewrite the table if the last one failed or the table was flushed.
-    pub async fn doubt(&mut self) {
-        iptables::mend(&self.config).await;
+    pub async fn recheck(&mut self) {
+        iptables::repair(&self.config).await;
         // `flush table` keeps the chains but removes their rules.
         let listed = nft(&format!("list chain inet {} output", self.config.table)).await;
         if matches!(self.last, Some((_, Err(_)))) || !listed.is_ok_and(|chain| chain.contains("jump places")) {

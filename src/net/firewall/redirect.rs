@@ -19,7 +19,7 @@ pub fn set_up(pods: Ipv4Net) -> io::Result<()> {
 
 /// Exempts connections to `services` from the connection tracking that redirection enables, which costs a tenth of a
 /// short connection's time. Call it after [`set_up`], on the same thread.
-pub fn spare(services: Ipv4Net) -> io::Result<()> {
+pub fn skip_conntrack(services: Ipv4Net) -> io::Result<()> {
     let untracked = "-j CT --notrack";
     restore(&format!("*raw\n-A PREROUTING -d {services} {untracked}\n-A OUTPUT -s {services} {untracked}\nCOMMIT\n"))
 }

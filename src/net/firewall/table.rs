@@ -87,10 +87,10 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
             .shortcuts
             .iter()
             .enumerate()
-            .map(|(n, (listen, way))| chain(&format!("place{n}"), shortcut(*listen, way))),
+            .map(|(n, (listen, way))| chain(&format!("place{n}"), dnat_rules(*listen, way))),
     );
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
-    parts.extend(walls(config, rules));
+    parts.extend(policy_chains(config, rules));
     parts.extend(fence(config, rules));
     format!("add table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n{}}}\n", parts.concat())
 }
@@ -148,7 +148,7 @@ fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
     lines.into_iter().flatten()
 }
 
-fn shortcut(listen: Listen, way: &DnatTarget) -> impl Iterator<Item = String> {
+fn dnat_rules(listen: Listen, way: &DnatTarget) -> impl Iterator<Item = String> {
     let not_allowed =
         way.sources.as_ref().map(|ranges| set(Ipv4Net::aggregate(ranges)).map(|set| format!("ip saddr != {set}")));
     let guard = not_allowed.map(|not_allowed| format!("{} fib saddr type != local drop", not_allowed.unwrap_or_default()));
@@ -202,7 +202,7 @@ fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
     lines
 }
 
-fn walls(Config { link, dns, own_pods, .. }: &Config, Rules { policy, shut, .. }: &Rules) -> Vec<String> {
+fn policy_chains(Config { link, dns, own_pods, .. }: &Config, Rules { policy, shut, .. }: &Rules) -> Vec<String> {
     if policy.guarded.is_none() {
         return Vec::new();
     }

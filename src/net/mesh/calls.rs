@@ -76,7 +76,7 @@ struct CallStream {
 }
 
 impl CallStream {
-    fn whole(&mut self) -> io::Result<Pin<&mut Compat<Raw>>> {
+    fn usable(&mut self) -> io::Result<Pin<&mut Compat<Raw>>> {
         self.broken.map_or(Ok(Pin::new(&mut self.stream)), |kind| Err(kind.into()))
     }
 }
@@ -84,9 +84,9 @@ impl CallStream {
 impl AsyncRead for CallStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(self.whole()?.poll_read(cx, buffer)).inspect_err(|error| self.broken = Some(error.kind()))?;
+        ready!(self.usable()?.poll_read(cx, buffer)).inspect_err(|error| self.broken = Some(error.kind()))?;
         if buffer.filled().len() > before {
-            self.link.hear();
+            self.link.record_activity();
         }
         Poll::Ready(Ok(()))
     }
@@ -94,15 +94,15 @@ impl AsyncRead for CallStream {
 
 impl AsyncWrite for CallStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.whole()?.poll_write(cx, bytes)
+        self.usable()?.poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.whole()?.poll_flush(cx)
+        self.usable()?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.whole()?.poll_shutdown(cx)
+        self.usable()?.poll_shutdown(cx)
     }
 }
 

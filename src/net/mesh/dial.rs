@@ -41,7 +41,7 @@ impl Dialer {
     }
 
     /// Records an address discovered on the local network. Unknown peers are ignored.
-    pub(super) fn found(&mut self, node: NodeId, address: SocketAddrV4) {
+    pub(super) fn add_discovered(&mut self, node: NodeId, address: SocketAddrV4) {
         let Some(entry) = self.tries.get_mut(&node) else { return };
         if !entry.found.contains(&address) {
             entry.found.push_front(address);
@@ -110,7 +110,7 @@ pub(super) fn reason(error: &DialError) -> String {
             None => "another kind of node answers there".into(),
         },
         DialError::Transport(tries) => {
-            let reasons: Vec<_> = tries.iter().map(|(_, error)| deepest(error)).collect();
+            let reasons: Vec<_> = tries.iter().map(|(_, error)| root_cause(error)).collect();
             reasons.join(", ")
         }
         other => other.to_string(),
@@ -133,7 +133,7 @@ fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// Returns the message of the innermost error, which is the most specific.
-fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -180,8 +180,8 @@ mod tests {
         dialer.set_directory(directory(1));
         assert_eq!(dialer.due(start, |_| false).len(), 1);
         dialer.set_directory(directory(2));
-        dialer.found(id, address(3));
-        dialer.found(NodeId([9; 32]), address(4));
+        dialer.add_discovered(id, address(3));
+        dialer.add_discovered(NodeId([9; 32]), address(4));
         assert_eq!(dialer.due(start, |_| false), [(id, vec![address(3), address(2)])]);
     }
 }

@@ -100,7 +100,7 @@ impl Gate {
         for link in self.links.values().cloned().collect::<Vec<_>>() {
             let member = link.member.load().is_some();
             if stalled {
-                link.hear();
+                link.record_activity();
             } else if member && link.silent_for() >= silence {
                 self.close(&link, "silent for too long");
             } else if !member && !link.dialled && now.duration_since(link.since) >= limits::UNKNOWN_PEER_LIFETIME {
@@ -108,7 +108,7 @@ impl Gate {
             }
         }
         for member in self.members.values().cloned().collect::<Vec<_>>() {
-            self.settle(&member, now);
+            self.close_duplicates(&member, now);
         }
     }
 
@@ -153,7 +153,7 @@ impl Gate {
 
     fn attach(&mut self, link: &Arc<Link>, member: &Arc<Member>) {
         info!(peer = ?member.id, connection = %link.id, dialled = link.dialled, "connected to a member");
-        link.hear();
+        link.record_activity();
         link.member.store(Some(member.clone()));
         member.attach(link, link.dialled == (self.me < member.id));
     }
@@ -162,7 +162,7 @@ impl Gate {
     ///
     /// Only the node with the lower id does this, so the two never close each other's choice. It waits until the peer
     /// has had time to finish the handshake of the surviving connection, or the peer would briefly have none.
-    fn settle(&mut self, member: &Member, now: Instant) {
+    fn close_duplicates(&mut self, member: &Member, now: Instant) {
         let links = member.links();
         let (true, [others @ .., kept]) = (self.me < member.id, links.as_slice()) else { return };
         if others.iter().chain([kept]).all(|link| now.duration_since(link.since) >= limits::DUPLICATE_GRACE) {

@@ -17,17 +17,17 @@ use skein_base::transport::Lane;
 use super::limits;
 use super::link::{Link, Purpose};
 use super::member::Member;
-use super::queue::longest;
+use super::queue::max_frame_bytes;
 
 /// The confirmation byte sent by a lane's acceptor.
 const ACCEPTED: u8 = 1;
 
 /// Keeps both lanes to a member open on a connection and writes the queued frames. Never returns.
-pub(super) async fn carry(member: &Member, link: &Link) {
-    tokio::join!(keep(member, link, Lane::Control), keep(member, link, Lane::Bulk));
+pub(super) async fn run(member: &Member, link: &Link) {
+    tokio::join!(keep_open(member, link, Lane::Control), keep_open(member, link, Lane::Bulk));
 }
 
-async fn keep(member: &Member, link: &Link, lane: Lane) {
+async fn keep_open(member: &Member, link: &Link, lane: Lane) {
     loop {
         if let Err(error) = write(member, link, lane).await {
             debug!(peer = ?member.id, ?lane, %error, "a lane has ended");
@@ -48,14 +48,14 @@ async fn write(member: &Member, link: &Link, lane: Lane) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     loop {
         tokio::select! {
-            () = member.outbox.ready(lane) => write_waiting(member, lane, &mut stream, &mut buffer).await?,
+            () = member.outbox.ready(lane) => write_queued(member, lane, &mut stream, &mut buffer).await?,
             // The acceptor sends nothing more, so a completed read means that the lane has closed.
             _ = stream.read_u8() => return Err(io::ErrorKind::BrokenPipe.into()),
         }
     }
 }
 
-async fn write_waiting(
+async fn write_queued(
     member: &Member,
     lane: Lane,
     stream: &mut Compat<Stream>,
@@ -91,7 +91,7 @@ async fn read_all(member: &Member, link: &Link, lane: Lane, mut stream: Compat<S
     stream.write_u8(ACCEPTED).await?;
     stream.flush().await?;
     loop {
-        let frame = read_frame(&mut stream, longest(lane), || link.hear()).await?;
+        let frame = read_frame(&mut stream, max_frame_bytes(lane), || link.record_activity()).await?;
         if !member.deliver(link, lane, frame).await {
             return Ok(());
         }

@@ -116,7 +116,7 @@ impl Link {
     }
 
     /// Records that data was received.
-    pub(super) fn hear(&self) {
+    pub(super) fn record_activity(&self) {
         let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.heard.store(now, Ordering::Relaxed);
     }
@@ -130,7 +130,7 @@ impl Link {
     }
 
     /// Marks a reader as blocked on this node until the guard is dropped.
-    pub(super) fn hold_up(&self) -> BlockedReader<'_> {
+    pub(super) fn mark_blocked(&self) -> BlockedReader<'_> {
         self.held_up.fetch_add(1, Ordering::Relaxed);
         BlockedReader(self)
     }
@@ -152,7 +152,7 @@ pub(super) struct BlockedReader<'a>(&'a Link);
 
 impl Drop for BlockedReader<'_> {
     fn drop(&mut self) {
-        self.0.hear();
+        self.0.record_activity();
         self.0.held_up.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -96,11 +96,11 @@ impl Member {
 
     /// Runs the member's lanes and emits its connection events, until it is removed.
     pub(super) async fn session(self: Arc<Self>) {
-        self.removed.run_until_cancelled(self.keep()).await;
+        self.removed.run_until_cancelled(self.run_lanes()).await;
         self.gone(false).await;
     }
 
-    async fn keep(&self) {
+    async fn run_lanes(&self) {
         let mut links = self.links.subscribe();
         let mut outages = 0;
         loop {
@@ -116,7 +116,7 @@ impl Member {
             let other = links.wait_for(|l| l.outages != outages || l.live.last().map(|l| l.id) != id);
             match link {
                 Some(link) => tokio::select! {
-                    () = lanes::carry(self, &link) => {}
+                    () = lanes::run(self, &link) => {}
                     _ = other => {}
                 },
                 None => drop(other.await),
@@ -155,7 +155,7 @@ impl Member {
             if !*self.connected.borrow() && self.connected.subscribe().wait_for(|c| *c).await.is_err() {
                 return false;
             }
-            let _held_up = link.hold_up();
+            let _held_up = link.mark_blocked();
             let _order = self.event_order.lock().await;
             if *self.connected.borrow() {
                 return self.events.send(Event::Frame { from: self.id, lane, frame }).await.is_ok();

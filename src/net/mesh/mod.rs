@@ -227,7 +227,7 @@ impl Mesh {
         }
         let mut failures = Vec::new();
         for address in addresses {
-            let reached = timeout_at(deadline, self.reach(*address, expected, &call)).await;
+            let reached = timeout_at(deadline, self.dial_and_call(*address, expected, &call)).await;
             match reached.unwrap_or_else(|_| Err("timed out waiting for an answer".into())) {
                 Ok(reached) => return Ok(reached),
                 Err(reason) => failures.push(format!("{address}: {reason}")),
@@ -236,7 +236,7 @@ impl Mesh {
         Err(if failures.is_empty() { "there is no address to call".into() } else { failures.join("; ") })
     }
 
-    async fn reach(
+    async fn dial_and_call(
         &self,
         address: SocketAddrV4,
         expected: Option<NodeId>,

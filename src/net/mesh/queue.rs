@@ -31,7 +31,7 @@ struct QueueState {
 }
 
 /// Returns the maximum frame size of a lane.
-pub(super) fn longest(lane: Lane) -> usize {
+pub(super) fn max_frame_bytes(lane: Lane) -> usize {
     match lane {
         Lane::Control => limits::MAX_CONTROL_FRAME_BYTES,
         Lane::Bulk => limits::MAX_BULK_FRAME_BYTES,
@@ -48,7 +48,7 @@ impl Outbox {
 
     /// Queues a frame and returns whether it was accepted. An older control frame may be dropped to make space.
     pub(super) fn push(&self, lane: Lane, frame: Bytes) -> bool {
-        if frame.len() > longest(lane) {
+        if frame.len() > max_frame_bytes(lane) {
             return false;
         }
         let queue = self.queue(lane);

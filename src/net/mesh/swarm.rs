@@ -94,7 +94,7 @@ impl SwarmTask {
                     self.set_directory(&directory);
                 }
                 Some(request) = dial_requests.recv() => self.dial_address(request),
-                event = self.swarm.select_next_some() => self.note(event),
+                event = self.swarm.select_next_some() => self.handle_event(event),
                 _ = tick.tick() => {
                     let is_slow = self.shared.slow.load(std::sync::atomic::Ordering::Relaxed);
                     let silence = if is_slow { limits::SLOW_SILENCE_TIMEOUT } else { limits::SILENCE_TIMEOUT };
@@ -169,7 +169,7 @@ impl SwarmTask {
         }
     }
 
-    fn note(&mut self, event: SwarmEvent<BehaviourEvent>) {
+    fn handle_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
             SwarmEvent::ConnectionEstablished { connection_id, .. } => drop(self.dialer.ended(connection_id)),
             SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
@@ -186,7 +186,7 @@ impl SwarmTask {
             SwarmEvent::Behaviour(BehaviourEvent::Mdns(mdns::Event::Discovered(found))) => {
                 for (peer, address) in found {
                     if let (Some(node), Some(at)) = (identity::node_of(&peer), identity::socket_address(&address)) {
-                        self.dialer.found(node, at);
+                        self.dialer.add_discovered(node, at);
                     }
                 }
             }

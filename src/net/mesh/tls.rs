@@ -70,7 +70,7 @@ impl Tls {
     {
         // An IP address is never sent as SNI, which libp2p forbids.
         let nobody = ServerName::from(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        proven(TlsConnector::from(self.client).connect(nobody, io).await?.into())
+        with_peer_id(TlsConnector::from(self.client).connect(nobody, io).await?.into())
     }
 
     /// Performs the handshake on an inbound connection and returns the authenticated peer.
@@ -78,11 +78,11 @@ impl Tls {
     where
         C: AsyncRead + AsyncWrite + Unpin,
     {
-        proven(TlsAcceptor::from(self.server).accept(io).await?.into())
+        with_peer_id(TlsAcceptor::from(self.server).accept(io).await?.into())
     }
 }
 
-fn proven<C>(stream: TlsStream<C>) -> io::Result<(PeerId, TlsStream<C>)> {
+fn with_peer_id<C>(stream: TlsStream<C>) -> io::Result<(PeerId, TlsStream<C>)> {
     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let peer = peer_of(shown.ok_or(io::ErrorKind::InvalidData)?).map_err(io::Error::other)?;
     Ok((peer, stream))
@@ -121,14 +121,14 @@ fn has_aes() -> bool {
 struct PeerCertVerifier;
 
 impl PeerCertVerifier {
-    fn judge(certificate: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Result<(), Error> {
+    fn verify_certificate(certificate: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Result<(), Error> {
         if !others.is_empty() {
             return Err(Error::General("a member must present exactly one certificate".into()));
         }
         peer_of(certificate).map(drop)
     }
 
-    fn signed(
+    fn verify_signature(
         message: &[u8],
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
@@ -152,7 +152,7 @@ impl ServerCertVerifier for PeerCertVerifier {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        Self::judge(certificate, others).map(|()| ServerCertVerified::assertion())
+        Self::verify_certificate(certificate, others).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -170,7 +170,7 @@ impl ServerCertVerifier for PeerCertVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Self::signed(message, certificate, signed)
+        Self::verify_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -189,7 +189,7 @@ impl ClientCertVerifier for PeerCertVerifier {
         others: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Self::judge(certificate, others).map(|()| ClientCertVerified::assertion())
+        Self::verify_certificate(certificate, others).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -207,7 +207,7 @@ impl ClientCertVerifier for PeerCertVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Self::signed(message, certificate, signed)
+        Self::verify_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -19,11 +19,11 @@ use super::{Event, limits, trunk};
 /// # Errors
 /// Fails if the key cannot sign.
 pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Boxed<(PeerId, StreamMuxerBox)>> {
-    keep_memory();
+    raise_mmap_threshold();
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(limits::MAX_STREAMS);
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
-        .and_then(move |stream, end| sort_out(stream, end.is_listener(), events))
+        .and_then(move |stream, end| divert_tunnel(stream, end.is_listener(), events))
         // Outer layers expose only an error's source, so wrap it.
         .map_err(|error| ConnectError(error.into_inner()))
         // The codecs read 4 KiB and write 16 KiB at a time, and unbuffered each would be a system call. Writes wait for
@@ -39,7 +39,7 @@ pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Bo
 }
 
 /// Diverts incoming tunnel connections, identified by their first byte, so that members need only one open port.
-async fn sort_out(
+async fn divert_tunnel(
     stream: tcp::tokio::TcpStream,
     is_incoming: bool,
     events: mpsc::Sender<Event>,
@@ -61,7 +61,7 @@ struct ConnectError(#[source] io::Error);
 ///
 /// glibc initially returns blocks above 128 KiB to the kernel right away, which with 64 KiB frames costs a seventh of
 /// the CPU time of bulk traffic. It raises that threshold to the largest block freed, so this frees one large block.
-fn keep_memory() {
+fn raise_mmap_threshold() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(limits::RETAINED_BLOCK_BYTES)));
 }
 

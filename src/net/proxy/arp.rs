@@ -25,7 +25,7 @@ use skein_routing::fence::Freshness;
 use skein_routing::lan::{Claim, Fitness, LanEvent, LanAction, AddressElection, MacAddress as Mac};
 
 use super::shared::{LogLimiter, lock};
-use super::sockets::watched;
+use super::sockets::register_readable;
 use super::target::now;
 
 /// Interval at which the host's interfaces are rescanned.
@@ -55,7 +55,7 @@ impl Lan {
     }
 
     /// Returns the state to hand over to a successor process.
-    pub fn seats(&self) -> BTreeMap<Ipv4Addr, AddressElection> {
+    pub fn elections(&self) -> BTreeMap<Ipv4Addr, AddressElection> {
         lock(&self.seats).clone()
     }
 
@@ -71,7 +71,7 @@ impl Lan {
         while routes.wait_for(|routes| !routes.lan().is_empty()).await.is_ok() {
             let socket =
                 Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(i32::from(ETHER_TYPE.to_be()).into()))?;
-            let socket = watched(socket.into())?;
+            let socket = register_readable(socket.into())?;
             loop {
                 let current = Arc::clone(&routes.borrow());
                 let (all, links, fitness) = (current.lan(), links(), current.lan_fitness(freshness()));
@@ -80,7 +80,7 @@ impl Lan {
                 };
                 let places = fitness.keys().filter_map(link_to).collect();
                 let wire = ArpSender { socket: &socket, places, fitness };
-                tokio::time::timeout(RESCAN_INTERVAL, self.attend(&wire)).await.ok();
+                tokio::time::timeout(RESCAN_INTERVAL, self.serve(&wire)).await.ok();
                 if all.is_empty() {
                     break;
                 }
@@ -89,7 +89,7 @@ impl Lan {
         Ok(())
     }
 
-    async fn attend(&self, wire: &ArpSender<'_>) {
+    async fn serve(&self, wire: &ArpSender<'_>) {
         lock(&self.seats).retain(|address, _| wire.places.contains_key(address));
         let mut bytes = [0; 64];
         loop {
@@ -98,7 +98,7 @@ impl Lan {
             tokio::select! {
                 biased;
                 Ok((length, Some(by))) = wire.socket.async_io(Interest::READABLE, receive) => {
-                    Frame::read(&bytes[..length]).inspect(|frame| self.hear(wire, frame, by.ifindex()));
+                    Frame::read(&bytes[..length]).inspect(|frame| self.on_frame(wire, frame, by.ifindex()));
                 }
                 () = sleep(wait) => {}
             }
@@ -124,7 +124,7 @@ impl Lan {
         seats.values().map(|seat| seat.due().since(now)).min().unwrap_or(RESCAN_INTERVAL)
     }
 
-    fn hear(&self, wire: &ArpSender, frame: &Frame, by: usize) {
+    fn on_frame(&self, wire: &ArpSender, frame: &Frame, by: usize) {
         let mut seats = lock(&self.seats);
         let is_here = |address| {
             wire.places.get(&address).is_some_and(|link| link.ifindex() == by && link.addr() != Some(frame.mac))
@@ -135,7 +135,7 @@ impl Lan {
             wire.relay(claimed, &seat.receive(now(), frame.mac, frame.claim.map_or(LanEvent::Device, by_node)));
             if frame.claim.is_none() {
                 let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
-                self.complaints.say("device", say);
+                self.complaints.log("device", say);
             }
         } else if let Some(seat) = seats.get_mut(&frame.target).filter(|_| frame.asks && is_here(frame.target)) {
             if let Some(claim) = seat.holds() {

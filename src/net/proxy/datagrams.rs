@@ -88,19 +88,19 @@ impl IdleTimer {
     }
 
     /// Records activity.
-    pub(super) fn broken(&self) {
+    pub(super) fn touch(&self) {
         self.heard.store(millis(), Ordering::Relaxed);
     }
 
     /// Returns the time of the last activity, in milliseconds since boot.
-    pub(super) fn since(&self) -> u64 {
+    pub(super) fn last_active(&self) -> u64 {
         self.heard.load(Ordering::Relaxed)
     }
 
     /// Completes once the flow has reached its idle timeout.
-    pub(super) async fn lasts(&self) {
+    pub(super) async fn expired(&self) {
         loop {
-            let silent = Duration::from_millis(millis().saturating_sub(self.since()));
+            let silent = Duration::from_millis(millis().saturating_sub(self.last_active()));
             match self.idle.checked_sub(silent) {
                 None | Some(Duration::ZERO) => return,
                 Some(left) => sleep(left).await,

@@ -40,7 +40,7 @@ pub(super) enum Server {
 
 impl Server {
     /// Copies in both directions until both sides have finished.
-    pub async fn carry(self, client: &mut TcpStream) -> io::Result<()> {
+    pub async fn forward(self, client: &mut TcpStream) -> io::Result<()> {
         match self {
             Self::Local(mut server) => relay(client, &mut server).await,
             Self::Remote(stream) => tunnel(client, stream).await,
@@ -48,7 +48,7 @@ impl Server {
     }
 
     /// Sends `bytes` before forwarding starts.
-    pub async fn say(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Local(server) => server.write_all(bytes).await,
             Self::Remote(stream) => {
@@ -79,7 +79,7 @@ pub(super) async fn dial(
         match race(target, client, shared, first.take()).await {
             Ok((pick, mut server)) => {
                 if target.backends().proxy_protocol {
-                    server.say(&proxy_header(client)).await?;
+                    server.send(&proxy_header(client)).await?;
                 }
                 return Ok((pick, server));
             }
@@ -95,7 +95,7 @@ pub(super) async fn dial(
             Err(error) => {
                 shared
                     .complaints
-                    .say("endpoints", || tracing::warn!(service = target.backends().service, "failed to connect to any endpoint"));
+                    .log("endpoints", || tracing::warn!(service = target.backends().service, "failed to connect to any endpoint"));
                 return Err(error);
             }
         }
@@ -153,7 +153,7 @@ async fn race(
 }
 
 async fn attempt(pick: Pick, who: Ipv4Addr, shared: &Shared) -> (Pick, io::Result<Server>) {
-    let server = match shared.far(&pick) {
+    let server = match shared.remote_node(&pick) {
         Some(node) => call(shared, node, Protocol::Tcp, who, pick.address).await.map(Server::Remote),
         None => shared.access.tcp(who, pick.address).await.inspect(prepare).map(Server::Local),
     };

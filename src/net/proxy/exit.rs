@@ -43,10 +43,10 @@ impl Exit {
     /// Creates an exit to the pods of `config.own_pods`, without NetworkPolicy enforcement.
     pub fn new(config: Config) -> Self {
         let access = Access::new(config.pods, config.own_pods, None, watch::channel(Arc::default()).1);
-        Self::by(config, Arc::new(access))
+        Self::with_access(config, Arc::new(access))
     }
 
-    pub(super) fn by(config: Config, access: Arc<Access>) -> Self {
+    pub(super) fn with_access(config: Config, access: Arc<Access>) -> Self {
         let (permits, tasks) = (Arc::new(Semaphore::new(config.exits)), TaskTracker::new());
         Self(Arc::new(Inner {
             config,
@@ -83,7 +83,7 @@ impl Exit {
         }
         let Ok(permit) = Arc::clone(&inner.permits).try_acquire_owned() else {
             let limit = inner.config.exits;
-            inner.complaints.say("exits", || tracing::warn!(limit, "too many connections from other nodes"));
+            inner.complaints.log("exits", || tracing::warn!(limit, "too many connections from other nodes"));
             return;
         };
         let tasks = inner.tasks.clone();
@@ -114,9 +114,9 @@ impl Exit {
 
 impl Inner {
     async fn tcp(&self, client: Ipv4Addr, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
-        let mut pod = self.in_time(self.access.tcp(client, address)).await?;
+        let mut pod = self.with_timeout(self.access.tcp(client, address)).await?;
         prepare(&pod);
-        self.in_time(say_dialled(&mut stream)).await?;
+        self.with_timeout(send_dialled(&mut stream)).await?;
         // Recheck the policy on route changes: a gateway would keep sending new requests over its pooled connection.
         let mut routes = self.access.watched.clone();
         let forbidden =
@@ -131,15 +131,15 @@ impl Inner {
     }
 
     async fn udp(&self, client: Ipv4Addr, address: SocketAddrV4, mut stream: Stream) -> io::Result<()> {
-        let pod = self.in_time(self.access.udp(client, address)).await?;
-        self.in_time(say_dialled(&mut stream)).await?;
+        let pod = self.with_timeout(self.access.udp(client, address)).await?;
+        self.with_timeout(send_dialled(&mut stream)).await?;
         tokio::select! {
-            ended = carry(&pod, stream, self.config.udp_idle) => ended,
+            ended = forward_datagrams(&pod, stream, self.config.udp_idle) => ended,
             () = self.cut.cancelled() => Ok(()),
         }
     }
 
-    async fn in_time<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    async fn with_timeout<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         timeout(self.config.give_up, work).await?
     }
 }
@@ -149,19 +149,19 @@ async fn forbid(mut stream: Stream) -> io::Result<()> {
     stream.shutdown().await
 }
 
-async fn say_dialled(stream: &mut Stream) -> io::Result<()> {
+async fn send_dialled(stream: &mut Stream) -> io::Result<()> {
     stream.write_u8(DIALLED).await?;
     stream.flush().await
 }
 
 /// Forwards datagrams in both directions until the flow has been idle for `idle`.
-async fn carry(pod: &UdpSocket, stream: Stream, idle: Duration) -> io::Result<()> {
+async fn forward_datagrams(pod: &UdpSocket, stream: Stream, idle: Duration) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let silence = IdleTimer::new(idle);
     let to_pod = async {
         loop {
             let datagram = datagrams::read(&mut reader).await?;
-            silence.broken();
+            silence.touch();
             pod.send(&datagram).await?;
         }
     };
@@ -169,7 +169,7 @@ async fn carry(pod: &UdpSocket, stream: Stream, idle: Duration) -> io::Result<()
         loop {
             pod.readable().await?;
             if let Some(datagram) = datagrams::receive(pod)? {
-                silence.broken();
+                silence.touch();
                 datagrams::write(&mut writer, &datagram).await?;
             }
         }
@@ -177,7 +177,7 @@ async fn carry(pod: &UdpSocket, stream: Stream, idle: Duration) -> io::Result<()
     tokio::select! {
         ended = to_pod => ended,
         ended = from_pod => ended,
-        () = silence.lasts() => Ok(()),
+        () = silence.expired() => Ok(()),
     }
 }
 
@@ -210,7 +210,7 @@ mod tests {
         let pod_ranges = [1, 2, 3].map(|n| (range(&format!("127.240.{n}.0/24")), format!("n{n}"))).into();
         let routes = watch::Sender::new(Arc::new(Routes { policy: Arc::new(policy), pod_ranges, ..Routes::default() }));
         let access = Access::new(pods, own_pods, None, routes.subscribe()).with_services(range("127.96.0.0/16"));
-        let exit = Exit::by(Config { pods, own_pods, ..Config::default() }, Arc::new(access));
+        let exit = Exit::with_access(Config { pods, own_pods, ..Config::default() }, Arc::new(access));
         let (mut ours, theirs) = tokio::io::duplex(64);
         exit.serve_from(
             Some("n2"),

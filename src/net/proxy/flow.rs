@@ -58,20 +58,20 @@ pub(super) struct LocalFlow {
 }
 
 impl LocalFlow {
-    pub(super) async fn carry(&self) {
+    pub(super) async fn run(&self) {
         tokio::select! {
-            () = self.carry_all() => {}
-            () = self.answers.silence.lasts() => {}
+            () = self.forward_replies() => {}
+            () = self.answers.silence.expired() => {}
         }
     }
 
-    async fn carry_all(&self) {
+    async fn forward_replies(&self) {
         let ReplyPath { client, listener, silence, pick } = &self.answers;
         while self.server.readable().await.is_ok() {
             let Ok(received) = datagrams::receive(&self.server) else { return pick.failed() };
             if let Some(datagram) = received {
                 pick.succeeded();
-                silence.broken();
+                silence.touch();
                 datagrams::answer(listener, *client, &datagram).await;
             }
             tokio::task::consume_budget().await;
@@ -88,7 +88,7 @@ pub(super) struct RemoteFlow {
 
 impl RemoteFlow {
     /// Runs until the flow ends. If the endpoint is unreachable, returns the unsent datagrams.
-    pub(super) async fn carry(mut self) -> Vec<Vec<u8>> {
+    pub(super) async fn run(mut self) -> Vec<Vec<u8>> {
         let pick = &self.answers.pick;
         let node = pick.node.as_deref().unwrap_or_default();
         let dialled = call(&self.shared, node, Protocol::Udp, self.answers.client.who, pick.address);
@@ -104,7 +104,7 @@ impl RemoteFlow {
                     answers.pick.failed();
                 }
             }
-            () = answers.silence.lasts() => {}
+            () = answers.silence.expired() => {}
         }
         Vec::new()
     }
@@ -127,7 +127,7 @@ async fn exchange(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: 
         loop {
             let datagram = datagrams::read(&mut reader).await?;
             answers.pick.succeeded();
-            answers.silence.broken();
+            answers.silence.touch();
             datagrams::answer(&answers.listener, answers.client, &datagram).await;
         }
     };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_routing::http::{Mode, BackendAddress, Rule, Upstream, draw};
+use skein_routing::http::{Mode, BackendAddress, Rule, Upstream, pick_weighted};
 use skein_routing::policy::GATEWAY;
 use skein_routing::routes::{Backends, Listen};
 
@@ -20,7 +20,7 @@ pub(super) enum Disposition {
 }
 
 /// Returns the handling of `client` on `listen`, or `None` to reject it.
-pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Disposition> {
+pub(super) fn dispatch(shared: &Shared, listen: Listen, client: Client) -> Option<Disposition> {
     let (routes, own) = (shared.access.routes(), shared.config.own_pods);
     if let Some(backends) = routes.backends(listen) {
         let is_admitted = |ranges: &Vec<ipnet::Ipv4Net>| ranges.iter().any(|range| range.contains(&client.who));
@@ -33,7 +33,7 @@ pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Di
         let listen = backends.inside.filter(|_| own.contains(&client.who)).unwrap_or(listen);
         return Some(Disposition::Service(shared.target(listen)?, client));
     }
-    let (entrance, protocol) = (routes.web.entrance(listen)?, listen.parts().0);
+    let (entrance, protocol) = (routes.web.port(listen)?, listen.parts().0);
     let gateway = std::net::SocketAddrV4::new(GATEWAY, client.to.port());
     shared
         .access
@@ -48,7 +48,7 @@ pub(super) fn want(shared: &Shared, listen: Listen, client: Client) -> Option<Di
 
 /// Picks the Service for a stream from the rule's weighted backends.
 pub(super) fn by_rule<'a>(shared: &Shared, rule: &'a Rule) -> Option<(Arc<Target>, &'a Upstream)> {
-    let upstream = draw(&rule.shares, rand::random())?.to.as_ref().ok()?;
+    let upstream = pick_weighted(&rule.shares, rand::random())?.to.as_ref().ok()?;
     let BackendAddress::Service(listen) = upstream.place else { return None };
     Some((shared.target(listen)?, upstream))
 }

@@ -85,7 +85,7 @@ impl Links {
     }
 
     /// Rejects traffic to `range`. Uses a `prohibit` route because UDP sockets are not notified of `unreachable`.
-    pub(super) async fn route_nowhere(&self, range: Ipv4Net) -> io::Result<()> {
+    pub(super) async fn route_prohibit(&self, range: Ipv4Net) -> io::Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(range.network(), range.prefix_len())
             .kind(RouteType::Prohibit);

@@ -100,8 +100,8 @@ impl Namespace {
         let host = Links::connect().map_err(|e| network("netlink", e))?;
         host.delete(&config.link).await.map_err(|e| network(format!("removing link {}", config.link), e))?;
         let namespace = Self { jobs: start_thread(None).await?, config };
-        namespace.plug(&host).await?;
-        if let Err(error) = namespace.lead_pods_here(&host).await {
+        namespace.create_link(&host).await?;
+        if let Err(error) = namespace.route_remote_pods(&host).await {
             tracing::warn!("failed to route other nodes' pods into the namespace; pods of older agents are reachable only \
                  through Services: {error}");
         }
@@ -132,12 +132,12 @@ impl Namespace {
     }
 
     /// Returns whether the link to the host still exists.
-    pub async fn is_plugged(&self) -> bool {
+    pub async fn is_linked(&self) -> bool {
         self.within(|| nix::net::if_::if_nametoindex(INSIDE) != Err(nix::errno::Errno::ENODEV)).await.unwrap_or(false)
     }
 
     /// Makes the host treat the pods' [stand-in addresses](firewall::stand_in) as local for as long as the link exists.
-    pub(super) async fn lend_stand_ins(&self) -> io::Result<()> {
+    pub(super) async fn route_stand_ins(&self) -> io::Result<()> {
         let (pods, host) = (self.config.pods, Links::connect()?);
         let range =
             Ipv4Net::new(firewall::stand_in(pods.network()), pods.prefix_len()).ok().filter(|_| pods.prefix_len() >= 8);
@@ -179,7 +179,7 @@ impl Namespace {
     /// # Errors
     /// Returns a [`FirewallError`] if iptables is missing or fails.
     pub async fn permit(&self) -> Result<(), FirewallError> {
-        iptables::let_through(&self.config.link).await
+        iptables::allow_forwarding(&self.config.link).await
     }
 
     /// Removes the host-side resources: the firewall rules, the link and its route.
@@ -187,7 +187,7 @@ impl Namespace {
     /// # Errors
     /// Returns a [`NamespaceError`] if the kernel or iptables refuses.
     pub async fn close(self) -> Result<(), NamespaceError> {
-        iptables::shut_out(&self.config.link).await?;
+        iptables::revoke_forwarding(&self.config.link).await?;
         let host = Links::connect().map_err(|e| network("netlink", e))?;
         host.delete(&self.config.link).await.map_err(|e| network(format!("removing link {}", self.config.link), e))
     }
@@ -202,7 +202,7 @@ impl Namespace {
         answer.await.map_err(|_| ended())
     }
 
-    async fn plug(&self, host: &Links) -> Result<(), NamespaceError> {
+    async fn create_link(&self, host: &Links) -> Result<(), NamespaceError> {
         let NamespaceConfig { link, network: net, service_range, .. } = &self.config;
         let file = self.file().await.map_err(NamespaceError::Unshare)?;
         let inside = self.within(Links::connect).await.and_then(|c| c).map_err(|e| network("netlink", e))?;
@@ -230,18 +230,18 @@ impl Namespace {
 impl Namespace {
     /// Routes traffic for other nodes' pods into the namespace. TCP is redirected to one listener, and everything else
     /// is rejected.
-    async fn lead_pods_here(&self, host: &Links) -> io::Result<()> {
+    async fn route_remote_pods(&self, host: &Links) -> io::Result<()> {
         let NamespaceConfig { pods, own_pods, service_range, .. } = self.config;
         let inside = self.within(Links::connect).await??;
         let (here, there) = (self.config.host_address(), self.config.inside_address());
         self.within(move || redirect::set_up(pods)).await??;
-        if let Err(error) = self.within(move || redirect::spare(service_range)).await? {
+        if let Err(error) = self.within(move || redirect::skip_conntrack(service_range)).await? {
             tracing::debug!(%error, "failed to exempt Service traffic from conntrack; connections will be slightly slower");
         }
         let inner = inside.up(INSIDE).await?;
         inside.route_via(own_pods, here, inner).await?;
         if own_pods != pods {
-            inside.route_nowhere(pods).await?;
+            inside.route_prohibit(pods).await?;
         }
         let outer = host.up(&self.config.link).await?;
         host.route_via(pods, there, outer).await.map_err(|e| match e.raw_os_error() {

@@ -24,7 +24,7 @@ use skein_io::{Call, Calls, Stream};
 use skein_routing::Routes;
 
 use super::link::Links;
-use super::sockets::watched;
+use super::sockets::register_readable;
 
 /// The size of a `virtio_net_hdr`.
 const HEADER_BYTES: usize = 10;
@@ -61,7 +61,7 @@ impl Tunnel {
                 device.as_fd().try_clone_to_owned()?
             }
         };
-        Ok(Self { device: watched(device)?, index: links.up(name).await?, own_pods })
+        Ok(Self { device: register_readable(device)?, index: links.up(name).await?, own_pods })
     }
 
     /// Keeps host routes into the device for the pod CIDRs of all nodes that accept packets.
@@ -94,10 +94,10 @@ impl Tunnel {
             let length = self.device.async_io(Interest::READABLE, |mut device| device.read(&mut buffer)).await?;
             tokio::task::consume_budget().await;
             let (packet, routes) = (&buffer[..length], routes.borrow());
-            let Some(node) = ends(packet).and_then(|(_, to)| routes.node_of(to)) else { continue };
+            let Some(node) = addresses(packet).and_then(|(_, to)| routes.node_of(to)) else { continue };
             if queues.get(node).is_none_or(mpsc::Sender::is_closed) {
                 let (queue, packets) = mpsc::channel(MAX_QUEUED_PACKETS);
-                tokio::spawn(pass_on(Arc::clone(&calls), node.to_owned(), packets));
+                tokio::spawn(forward_to_node(Arc::clone(&calls), node.to_owned(), packets));
                 queues.insert(node.to_owned(), queue);
             }
             if let Ok(permit) = queues[node].try_reserve() {
@@ -111,7 +111,7 @@ impl Tunnel {
     pub async fn receive(&self, node: &str, routes: &watch::Receiver<Arc<Routes>>, stream: Stream) {
         let mut packets = LengthDelimitedCodec::builder().max_frame_length(MAX_PACKET_BYTES).new_read(stream);
         while let Some(Ok(packet)) = packets.next().await {
-            if ends(&packet)
+            if addresses(&packet)
                 .is_some_and(|(from, to)| self.own_pods.contains(&to) && routes.borrow().node_of(from) == Some(node))
             {
                 // Packets that the kernel rejects are lost, as on any link.
@@ -129,13 +129,13 @@ impl AsFd for Tunnel {
 }
 
 /// Returns the source and destination of an IPv4 packet.
-fn ends(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr)> {
+fn addresses(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr)> {
     let head = packet.get(HEADER_BYTES..HEADER_BYTES + 20).filter(|head| head[0] >> 4 == 4)?;
     let at = |at: usize| Ipv4Addr::new(head[at], head[at + 1], head[at + 2], head[at + 3]);
     Some((at(12), at(16)))
 }
 
-async fn pass_on(calls: Arc<dyn Calls>, node: String, mut packets: mpsc::Receiver<Vec<u8>>) {
+async fn forward_to_node(calls: Arc<dyn Calls>, node: String, mut packets: mpsc::Receiver<Vec<u8>>) {
     let mut next = packets.recv().await;
     // A stream ends when the remote process is replaced. Reconnect and resend the pending packet.
     while let Ok(mut stream) = calls.call(&node, Call::Packets).await {

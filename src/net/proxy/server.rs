@@ -104,8 +104,8 @@ impl Proxy {
     }
 
     /// Makes the proxy manage `firewall`, and keep its sockets in `sockets` for handover to a successor.
-    pub async fn with(self, firewall: Firewall, sockets: Arc<Sockets>) -> Self {
-        let lent = self.namespace.lend_stand_ins().await;
+    pub async fn with_host(self, firewall: Firewall, sockets: Arc<Sockets>) -> Self {
+        let lent = self.namespace.route_stand_ins().await;
         let has_stand_ins =
             lent.inspect_err(|error| tracing::warn!(%error, "failed to route stand-in addresses; pods will not see the calling pod's address")).is_ok();
         // Clients arrive before the table is written. Until then the predecessor's table applies.
@@ -121,7 +121,7 @@ impl Proxy {
 
     /// Creates an [`Exit`] that serves other nodes under the same policies.
     pub fn exit(&self) -> Exit {
-        Exit::by(self.shared.config.clone(), Arc::clone(&self.shared.access))
+        Exit::with_access(self.shared.config.clone(), Arc::clone(&self.shared.access))
     }
 
     /// Subscribes to the routes that have been applied, with their errors.
@@ -177,16 +177,16 @@ impl Proxy {
             tracing::warn!(%error, "failed to add the FORWARD rules; pods may be unable to reach virtual addresses");
         }
         if let Some(firewall) = &mut self.firewall {
-            firewall.doubt().await;
+            firewall.recheck().await;
         }
-        self.shared.gateway.tidy(&self.shared.access.routes().web);
+        self.shared.gateway.prune(&self.shared.access.routes().web);
     }
 
     /// Applies `routes`. Unwanted listeners are closed first, since a new one may need their port.
     async fn apply(&mut self, routes: Arc<Routes>) {
-        self.shared.follow(&routes);
+        self.shared.update_targets(&routes);
         let redirected = Listen::Virtual { protocol: Protocol::Tcp, address: self.namespace.redirected() };
-        let wanted: BTreeSet<_> = routes.places().chain([redirected]).collect();
+        let wanted: BTreeSet<_> = routes.listen_addresses().chain([redirected]).collect();
         let own = routes.machine.address;
         let has_moved = |listen: &Listen, at: Ipv4Addr| {
             matches!(listen, Listen::Node { .. }) && !at.is_unspecified() && Some(at) != own
@@ -223,12 +223,12 @@ impl Proxy {
 
     async fn write_firewall(&mut self, routes: &Arc<Routes>) -> Result<(), String> {
         let shortcuts =
-            self.open.iter().filter_map(|(listen, open)| self.shortcut(routes, *listen, open.bound)).collect();
-        let shut = self.shut(routes).await;
+            self.open.iter().filter_map(|(listen, open)| self.dnat_rule(routes, *listen, open.bound)).collect();
+        let shut = self.blocked_services(routes).await;
         let fenced = self.fenced.borrow_and_update().clone();
         let Some(firewall) = &mut self.firewall else { return Ok(()) };
         // Leave remote pods out, or the table would be rewritten whenever one starts.
-        let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.near()));
+        let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.local_only()));
         let nodes = routes.machine.addresses.clone();
         let outcome = firewall.apply(Rules { shortcuts, lan, nodes, policy, shut, fenced: fenced.clone() }).await;
         if outcome.is_ok() && *self.blocked.borrow() != fenced {
@@ -239,19 +239,19 @@ impl Proxy {
     }
 
     /// Computes the blocked Services on a blocking thread, since checking every pod against every Service can be slow.
-    async fn shut(&mut self, routes: &Arc<Routes>) -> BlockedServices {
+    async fn blocked_services(&mut self, routes: &Arc<Routes>) -> BlockedServices {
         let (mut blocker, routes) = (std::mem::take(&mut self.blocker), Arc::clone(routes));
         if routes.policy.guarded.is_none() {
             return BlockedServices::new();
         }
         let (shut, blocker) =
-            tokio::task::spawn_blocking(move || (blocker.follow(&routes), blocker)).await.unwrap_or_default();
+            tokio::task::spawn_blocking(move || (blocker.update(&routes), blocker)).await.unwrap_or_default();
         self.blocker = blocker;
         shut
     }
 
     /// Returns the DNAT rule for a listener. Only open listeners get one, so that no port is taken from a host program.
-    fn shortcut(&self, routes: &Routes, listen: Listen, bound: SocketAddrV4) -> Option<(Listen, DnatTarget)> {
+    fn dnat_rule(&self, routes: &Routes, listen: Listen, bound: SocketAddrV4) -> Option<(Listen, DnatTarget)> {
         let backends = routes.backends(listen);
         let to = match (backends.filter(|backends| backends.suits_kernel(self.shared.config.own_pods)), listen) {
             (Some(backends), _) => backends.endpoints.iter().map(|endpoint| endpoint.address).collect(),

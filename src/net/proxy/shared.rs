@@ -150,7 +150,7 @@ impl Shared {
         let target = Arc::clone(
             lock(&self.targets).entry(listen).or_insert_with(|| Arc::new(Target::new(listen, Arc::clone(&backends)))),
         );
-        if backends.on_demand && !target.set_asked(true) {
+        if backends.on_demand && !target.set_requested(true) {
             self.demand.notify_one();
         }
         target.replace(backends);
@@ -158,7 +158,7 @@ impl Shared {
     }
 
     /// Updates all targets, for the benefit of flows that hold one.
-    pub(super) fn follow(&self, routes: &Routes) {
+    pub(super) fn update_targets(&self, routes: &Routes) {
         lock(&self.targets).retain(|listen, target| {
             let backends = routes.backends(*listen);
             target.replace(backends.cloned().unwrap_or_default());
@@ -171,25 +171,25 @@ impl Shared {
         let targets = lock(&self.targets);
         let used = targets
             .values()
-            .filter(|target| target.backends().on_demand && (target.set_asked(false) || target.is_busy()));
+            .filter(|target| target.backends().on_demand && (target.set_requested(false) || target.is_busy()));
         used.map(|target| target.backends())
             .map(|backends| (backends.owner().0.to_owned(), backends.owner().1.to_owned()))
             .collect()
     }
 
     /// Returns the node through which an endpoint is reached, or `None` if it is dialled directly.
-    pub(super) fn far<'a>(&self, pick: &'a Pick) -> Option<&'a str> {
+    pub(super) fn remote_node<'a>(&self, pick: &'a Pick) -> Option<&'a str> {
         let node = pick.node.as_deref()?;
         (node != self.config.node && self.config.pods.contains(pick.address.ip())).then_some(node)
     }
 
     /// Returns whether a client has reached its connection limit. One eighth of the total is always left for others.
-    pub(super) fn has_enough(&self, from: IpAddr) -> bool {
+    pub(super) fn is_at_limit(&self, from: IpAddr) -> bool {
         let spare = self.config.connections / 8;
         let most = self.config.connections - spare;
         let enough = spare > 0 && self.clients().get(&from).is_some_and(|count| *count >= most);
         if enough {
-            self.complaints.say("client", || tracing::warn!(%from, most, "one client has too many connections"));
+            self.complaints.log("client", || tracing::warn!(%from, most, "one client has too many connections"));
         }
         enough
     }
@@ -199,7 +199,7 @@ impl Shared {
         if self.connections.available_permits() == 0 {
             let (service, limit) = (service(), self.config.connections);
             self.complaints
-                .say("connections", || tracing::warn!(service, limit, "too many connections: clients have to wait"));
+                .log("connections", || tracing::warn!(service, limit, "too many connections: clients have to wait"));
         }
         let permit = Arc::clone(&self.connections).acquire_owned().await.ok()?;
         *self.clients().entry(from).or_default() += 1;
@@ -227,7 +227,7 @@ pub(super) struct LogLimiter {
 
 impl LogLimiter {
     /// Calls `log` unless a message of this `kind` was logged recently.
-    pub(super) fn say(&self, kind: &'static str, complaint: impl FnOnce()) {
+    pub(super) fn log(&self, kind: &'static str, complaint: impl FnOnce()) {
         let now = now();
         let mut quiet = lock(&self.quiet);
         let until = quiet.entry(kind).or_default();

@@ -78,7 +78,7 @@ impl Sockets {
 
 /// Registers a device or raw socket with the runtime for read readiness.
 #[allow(unsafe_code)]
-pub(super) fn watched(file: OwnedFd) -> io::Result<AsyncFd<File>> {
+pub(super) fn register_readable(file: OwnedFd) -> io::Result<AsyncFd<File>> {
     // SAFETY: the file owns its descriptor, which is never taken out or replaced.
     Ok(unsafe { AsyncFd::register_with_interest(file.into(), Interest::READABLE) }?)
 }

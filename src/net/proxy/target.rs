@@ -44,7 +44,7 @@ impl Target {
     }
 
     /// Sets whether a client has requested this target, and returns the previous value.
-    pub(super) fn set_asked(&self, asked: bool) -> bool {
+    pub(super) fn set_requested(&self, asked: bool) -> bool {
         self.asked.swap(asked, Ordering::Relaxed)
     }
 

@@ -15,7 +15,7 @@ use skein_routing::routes::Listen;
 
 use super::access::v4;
 use super::dial::{Server, call, dial, is_shortage};
-use super::guide::{Disposition, want};
+use super::guide::{Disposition, dispatch};
 use super::http;
 use super::relay::reset;
 use super::shared::Shared;
@@ -38,14 +38,14 @@ pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, sh
             Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::InvalidInput => {
                 shared
                     .complaints
-                    .say("shortage", || tracing::warn!(place = name(), %error, "failed to accept a connection"));
+                    .log("shortage", || tracing::warn!(place = name(), %error, "failed to accept a connection"));
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
             // Other accept(2) errors concern a single connection, which is already gone.
             Err(_) => continue,
         };
-        if shared.has_enough(from.ip()) {
+        if shared.is_at_limit(from.ip()) {
             reset(&stream);
             continue;
         }
@@ -74,7 +74,7 @@ async fn connection(
     };
     let client = shared.access.client(from, to);
     // The HTTP futures are boxed, or every connection's future would be as large as they are.
-    let service = match listen.map(|listen| (listen, want(shared, listen, client))) {
+    let service = match listen.map(|listen| (listen, dispatch(shared, listen, client))) {
         Some((listen, Some(Disposition::Web(tls)))) => {
             return shared
                 .cut
@@ -94,7 +94,7 @@ async fn connection(
             None if listen.is_none() => (None, to_pod(client.who, to, shared).await?),
             None => return Err(io::ErrorKind::PermissionDenied.into()),
         };
-        server.carry(&mut stream).await
+        server.forward(&mut stream).await
     };
     let ended = shared.cut.run_until_cancelled(carried).await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()));
     ended.inspect_err(|_| reset(&stream))

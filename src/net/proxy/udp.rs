@@ -17,7 +17,7 @@ use super::access::Client;
 use super::datagrams::{self, IdleTimer};
 use super::dial::refused;
 use super::flow::{ReplyPath, RemoteFlow, LocalFlow, FlowSender, is_sent};
-use super::guide::{Disposition, want};
+use super::guide::{Disposition, dispatch};
 use super::shared::Shared;
 use super::target::{Pick, Target};
 
@@ -95,7 +95,7 @@ impl Listener {
             if flow.target.backends().endpoints.iter().all(|endpoint| endpoint.address != flow.address) {
                 self.end(client);
             } else if flow.way.send(datagram) {
-                return flow.silence.broken();
+                return flow.silence.touch();
             } else {
                 // The channel to a remote flow closes when the flow has just ended, which is not a failure.
                 if let FlowSender::Local(_) = flow.way {
@@ -106,16 +106,16 @@ impl Listener {
                 self.end(client);
             }
         }
-        let Some(Disposition::Service(target, Client { who, .. })) = want(&self.shared, self.listen, client) else { return };
+        let Some(Disposition::Service(target, Client { who, .. })) = dispatch(&self.shared, self.listen, client) else { return };
         while let Some(pick) = target.pick(*client.from.ip(), &tried) {
             tried.push(pick.address);
             let Some(permit) = self.acquire_slot(client) else { return };
-            if self.shared.far(&pick).is_some() {
-                return self.begin_far((client, who), datagram, pick, tried, permit);
+            if self.shared.remote_node(&pick).is_some() {
+                return self.start_remote((client, who), datagram, pick, tried, permit);
             }
             match self.shared.access.udp(who, pick.address).await {
                 Ok(server) if is_sent(&server.send(datagram).await) => {
-                    return self.begin_near(client, server, pick, permit);
+                    return self.start_local(client, server, pick, permit);
                 }
                 Ok(_) => pick.failed(),
                 Err(error) => refused(&pick, &error),
@@ -130,30 +130,30 @@ impl Listener {
             return Some(permit);
         }
         let place = self.listen;
-        self.shared.complaints.say("flows", || tracing::warn!(%place, "too many UDP flows; evicting the oldest"));
+        self.shared.complaints.log("flows", || tracing::warn!(%place, "too many UDP flows; evicting the oldest"));
         let is_own = |client: &Client| client.from.ip() == new.from.ip();
         let has_most = self.flows.keys().filter(|client| is_own(client)).count() * 2 > self.flows.len();
         let spare = self.flows.iter().filter(|(client, _)| !has_most || is_own(client));
-        let oldest = spare.min_by_key(|(_, flow)| flow.silence.since());
+        let oldest = spare.min_by_key(|(_, flow)| flow.silence.last_active());
         let client = oldest.map(|(client, _)| *client)?;
         self.end(client);
         self.shared.flow(0)
     }
 
-    fn begin_near(&mut self, client: Client, server: UdpSocket, pick: Pick, permit: OwnedSemaphorePermit) {
-        let (address, server, answers) = (pick.address, Arc::new(server), self.answers(client, pick));
+    fn start_local(&mut self, client: Client, server: UdpSocket, pick: Pick, permit: OwnedSemaphorePermit) {
+        let (address, server, answers) = (pick.address, Arc::new(server), self.reply_path(client, pick));
         let (silence, target) = (Arc::clone(&answers.silence), Arc::clone(&answers.pick.target));
         let near = LocalFlow { server: Arc::clone(&server), answers };
         let number = self.number();
         let task = self.tasks.spawn(async move {
-            near.carry().await;
+            near.run().await;
             FlowEnd { client, number, undelivered: Vec::new(), tried: Vec::new() }
         });
         let flow = Flow { number, target, address, way: FlowSender::Local(server), silence, task, _permit: permit };
         self.flows.insert(client, flow);
     }
 
-    fn begin_far(
+    fn start_remote(
         &mut self,
         (client, who): (Client, std::net::Ipv4Addr),
         datagram: &[u8],
@@ -164,18 +164,18 @@ impl Listener {
         let (inbox_in, inbox) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         let way = FlowSender::Remote(inbox_in);
         way.send(datagram);
-        let (address, answers) = (pick.address, self.answers(Client { who, ..client }, pick));
+        let (address, answers) = (pick.address, self.reply_path(Client { who, ..client }, pick));
         let (silence, target) = (Arc::clone(&answers.silence), Arc::clone(&answers.pick.target));
         let far = RemoteFlow { shared: Arc::clone(&self.shared), inbox, answers };
         let number = self.number();
         let task = self.tasks.spawn(async move {
-            let undelivered = far.carry().await;
+            let undelivered = far.run().await;
             FlowEnd { client, number, undelivered, tried }
         });
         self.flows.insert(client, Flow { number, target, address, way, silence, task, _permit: permit });
     }
 
-    fn answers(&self, client: Client, pick: Pick) -> ReplyPath {
+    fn reply_path(&self, client: Client, pick: Pick) -> ReplyPath {
         let silence = Arc::new(IdleTimer::new(self.shared.config.udp_idle));
         ReplyPath { client, listener: Arc::clone(&self.socket), silence, pick }
     }

@@ -68,7 +68,7 @@ enum Outcome {
 
 impl MergeQueue {
     /// Returns whether there is anything to merge.
-    pub fn are_waiting(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         !self.queue.is_empty()
     }
 
@@ -88,7 +88,7 @@ impl MergeQueue {
     }
 
     /// Queues records received from a peer.
-    pub(super) fn arrived(&mut self, from: NodeId, records: Vec<Verified>, source: Source) {
+    pub(super) fn push_records(&mut self, from: NodeId, records: Vec<Verified>, source: Source) {
         let (is_held, relay) = match source {
             Source::Exchange => (true, None),
             Source::Batch(relay) => (false, relay),
@@ -98,13 +98,13 @@ impl MergeQueue {
     }
 
     /// Queues the end of an anti-entropy session with `peer`, whose records may not be merged yet.
-    pub(super) fn all_arrived(&mut self, peer: NodeId, began: Mono) {
+    pub(super) fn push_session_end(&mut self, peer: NodeId, began: Mono) {
         self.queue.push_back(QueueItem::Exchanged { peer, began });
     }
 }
 
 /// Returns whether a record becomes visible only once it is durable.
-fn waits_for_the_disk(record: &Verified) -> bool {
+fn needs_durability(record: &Verified) -> bool {
     !matches!(record.record().body, Body::Event { .. } | Body::Register { slot: Slot::Observation, .. })
 }
 
@@ -117,20 +117,20 @@ fn may_be_deleted_long_ago(store: &Store, record: &Record, now: Wall) -> bool {
     store.required_progress().floor > 0
         && birth.created + MAX_RELAYED_AGE < now
         && store.subject(*uid).is_none()
-        && !store.has_ended(*uid)
+        && !store.is_deleted(*uid)
 }
 
 impl Cluster {
     /// Merges as many queued records as fit into one iteration and as the disk's `health` allows. Returns whether a
     /// peer's state has replaced this node's.
-    pub fn merge_arrivals(&mut self, now: Now, ledger: &mut Ledger, health: &mut DiskHealth) -> bool {
+    pub fn merge_received(&mut self, now: Now, ledger: &mut Ledger, health: &mut DiskHealth) -> bool {
         let (mut spent, mut lacking, mut is_another) = (0, BTreeSet::new(), false);
         // The end of a delivery is free and must not wait for another iteration.
         while spent < MERGE_BUDGET_MICROS || matches!(self.arrivals.queue.front(), Some(QueueItem::End(_))) {
             match self.arrivals.queue.pop_front() {
                 None => break,
                 // Some records of this session were dropped, so it does not count as complete.
-                Some(QueueItem::Exchanged { .. }) if health.must_let_go(&ledger.store) => {}
+                Some(QueueItem::Exchanged { .. }) if health.must_shed(&ledger.store) => {}
                 Some(QueueItem::Exchanged { peer, began }) => {
                     is_another |= self.exchange_finished(now, ledger, peer, began);
                 }
@@ -140,7 +140,7 @@ impl Cluster {
                     }
                 }
                 Some(QueueItem::Record { record, .. })
-                    if waits_for_the_disk(&record) && health.must_drop(&ledger.store, record.record()) =>
+                    if needs_durability(&record) && health.must_drop(&ledger.store, record.record()) =>
                 {
                     self.arrivals.any_rejected = true;
                 }
@@ -164,7 +164,7 @@ impl Cluster {
             self.gossip(now, ledger, gossip::Input::Refused(refused.id));
             self.report_rejected(now, ledger, &refused);
         }
-        if !self.arrivals.are_waiting() {
+        if !self.arrivals.has_pending() {
             self.reload_watermark(now, ledger);
         }
         for from in lacking {
@@ -178,22 +178,22 @@ impl Cluster {
     fn merge_record(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, record: Verified) -> Outcome {
         let (author, id) = (record.record().author, record.id());
         if let Some(shadow) = &mut self.watermarks.shadow {
-            shadow.take(record.clone());
+            shadow.insert(record.clone());
             // A manifest is needed to check other records, so it also goes into the store.
             if !matches!(record.record().body, Body::Manifest { .. }) {
                 return Outcome::Accepted;
             }
         }
         let act = self.partitions.read(record.record());
-        let lasts = waits_for_the_disk(&record);
+        let lasts = needs_durability(&record);
         match ledger.store.merge(now, record) {
             Ok(merged) => {
-                let is_away = author != ledger.store.node_id() && !self.peers.answers(&author);
+                let is_away = author != ledger.store.node_id() && !self.peers.is_alive(&author);
                 if lasts && is_away && merged != Merged::Known {
-                    self.returns.sign(now.mono);
+                    self.returns.note_return(now.mono);
                 }
                 if let (Some(act), true) = (act, merged != Merged::Known) {
-                    self.partitions.note_act(&ledger.store, act);
+                    self.partitions.note_effect(&ledger.store, act);
                 }
                 match merged {
                     Merged::Waiting { .. } => Outcome::Waiting,
@@ -219,7 +219,7 @@ impl Cluster {
         is_held: bool,
     ) -> Option<Outcome> {
         let (members, author) = (&self.peers.members, record.author);
-        let Some(member) = members.ever(&author) else {
+        let Some(member) = members.current_or_removed(&author) else {
             tracing::debug!(%author, "rejected a record from a non-member");
             return Some(Outcome::Rejected);
         };
@@ -247,7 +247,7 @@ impl Cluster {
         if member.role != Role::Worker || is_blank {
             return None;
         }
-        let verdict = match conduct::judge(&ledger.store, member, record) {
+        let verdict = match conduct::validate(&ledger.store, member, record) {
             RecordVerdict::Accepted if is_removed && members.named(&member.name).is_some() => {
                 RecordVerdict::Forbidden("another member has its author's name now".into())
             }
@@ -260,10 +260,10 @@ impl Cluster {
             RecordVerdict::Accepted => return None,
             RecordVerdict::Late => return Some(Outcome::Accepted),
             RecordVerdict::Early => self.exchange_soon(now, ledger, from),
-            RecordVerdict::Misplaced(why) if from == author => self.blame(now, ledger, author, &why),
+            RecordVerdict::Misplaced(why) if from == author => self.penalize(now, ledger, author, &why),
             RecordVerdict::Misplaced(_) => {}
             RecordVerdict::Forbidden(why) => {
-                self.peers.conduct.charge_misdeed(now.mono, author);
+                self.peers.conduct.charge_violation(now.mono, author);
                 ledger.store.refuse(record, &why);
             }
         }

@@ -109,12 +109,12 @@ impl CaretakerState {
     }
 
     /// Ends the caretaker role because this node has become the leader.
-    pub fn give_up(&mut self) {
+    pub fn resign(&mut self) {
         self.acting_since = None;
     }
 
     /// Tracks unscheduled pods.
-    pub fn notice(&mut self, event: &WatchEvent, now: Mono) {
+    pub fn on_event(&mut self, event: &WatchEvent, now: Mono) {
         if event.key().kind != &kinds::POD {
             return;
         }
@@ -138,18 +138,18 @@ impl CaretakerState {
     }
 
     /// Excludes the time in which this node was stalled from the leader timeout.
-    fn doubt_self(&mut self, now: Mono) {
+    fn discount_stall(&mut self, now: Mono) {
         let gap = now.since(self.looked);
         self.looked = now;
         // Up to a second of each gap still counts, or a node that is always this slow would never time out.
         self.heard = self.heard + gap.saturating_sub(STALL_THRESHOLD);
     }
 
-    fn hears_a_leader(&self, now: Mono) -> bool {
+    fn has_leader(&self, now: Mono) -> bool {
         now.since(self.heard) < self.pace.stretch(LEADER_TIMEOUT)
     }
 
-    fn count(&mut self, heartbeat: Heartbeat, now: Mono) {
+    fn record_heartbeat(&mut self, heartbeat: Heartbeat, now: Mono) {
         if heartbeat > self.newest {
             self.newest = heartbeat;
             self.heard = now;
@@ -158,7 +158,7 @@ impl CaretakerState {
 }
 
 /// Annotates a new pod as created by a caretaker.
-pub(crate) fn signed(change: Change) -> Change {
+pub(crate) fn mark_caretaker_pod(change: Change) -> Change {
     match change {
         Change::Create { key, mut object } if *key.kind == kinds::POD => {
             object["metadata"]["annotations"][MADE_BY_CARETAKER] = "true".into();
@@ -170,7 +170,7 @@ pub(crate) fn signed(change: Change) -> Change {
 
 impl Cluster {
     /// Returns the role in which this node runs the leader tasks, if any.
-    pub fn decides(&self) -> Option<ActingAs> {
+    pub fn acting_as(&self) -> Option<ActingAs> {
         if self.leading.is_leader() {
             return Some(ActingAs::Leader);
         }
@@ -183,23 +183,23 @@ impl Cluster {
     }
 
     /// Records a leader heartbeat relayed by a member.
-    pub(super) fn heard_of_a_leader(&mut self, now: Now, heartbeat: Heartbeat) {
-        self.caretaking.count(heartbeat, now.mono);
+    pub(super) fn on_leader_heartbeat(&mut self, now: Now, heartbeat: Heartbeat) {
+        self.caretaking.record_heartbeat(heartbeat, now.mono);
     }
 
     /// Returns whether this node is a caretaker that has just learned of a leader. It makes no decisions until it has
     /// stepped down.
-    pub fn gives_way(&self, now: Now, acting_as: ActingAs) -> bool {
-        acting_as == ActingAs::Caretaker && self.caretaking.hears_a_leader(now.mono)
+    pub fn must_yield(&self, now: Now, acting_as: ActingAs) -> bool {
+        acting_as == ActingAs::Caretaker && self.caretaking.has_leader(now.mono)
     }
 
     /// Publishes the caretaker of this partition if it has changed.
-    fn show_caretaker(&mut self, now: Now, ledger: &mut Ledger, caretaker: Option<NodeId>) {
+    fn publish_caretaker(&mut self, now: Now, ledger: &mut Ledger, caretaker: Option<NodeId>) {
         let name = caretaker.map(|id| self.peers.name_of(&id));
         if name != self.caretaking.shown {
             let spec = name.as_ref().map(|name| json!({"holderIdentity": name, "acquireTime": now.wall.micro_time()}));
             project_role_lease(now, &mut ledger.store, CARETAKER, spec);
-            self.partitions.cared_for(name.as_deref());
+            self.partitions.set_caretaker(name.as_deref());
             self.caretaking.shown = name;
         }
     }
@@ -210,21 +210,21 @@ impl Cluster {
         if acting_as == ActingAs::Caretaker {
             return self.caretaking.may_bind(pod);
         }
-        if ledger.store.is_made_here(pod.uid) {
+        if ledger.store.is_created_here(pod.uid) {
             return true;
         }
         if !is_made_by_caretaker(pod) {
             return !self.is_anyone_returning();
         }
         let turned_up = self.caretaking.unbound.get(&pod.uid).copied().unwrap_or_default();
-        let unheard = self.peers.unheard_since(turned_up);
+        let unheard = self.peers.unsynced_since(turned_up);
         unheard.iter().for_each(|peer| self.exchange_soon(now, ledger, *peer));
         unheard.is_empty()
     }
 
     /// Returns whether an unreachable member must not be declared lost yet. `many` is true if this node reaches at
     /// least half of the members.
-    pub(super) fn must_be_patient_with(&self, now: Now, peer: &NodeId, many: bool) -> bool {
+    pub(super) fn is_in_grace_period(&self, now: Now, peer: &NodeId, many: bool) -> bool {
         if self.leading.is_leader() {
             return false;
         }
@@ -239,26 +239,26 @@ impl Node {
     /// that the leader stops.
     pub(super) fn follow(&mut self, now: Now) {
         self.cluster.caretaking.heard = now.mono;
-        self.take_care(now);
+        self.poll_caretaker(now);
     }
 
     /// Increments the heartbeat on the leader. On other nodes, takes up or gives up the caretaker role.
-    pub(crate) fn take_care(&mut self, now: Now) {
-        self.cluster.caretaking.doubt_self(now.mono);
+    pub(crate) fn poll_caretaker(&mut self, now: Now) {
+        self.cluster.caretaking.discount_stall(now.mono);
         if let Some(term) = self.leads() {
             let Heartbeat { term: last, count } = self.cluster.caretaking.newest;
             let count = if last == term { count + 1 } else { 1 };
-            self.cluster.caretaking.count(Heartbeat { term, count }, now.mono);
+            self.cluster.caretaking.record_heartbeat(Heartbeat { term, count }, now.mono);
         }
-        let hears = self.cluster.caretaking.hears_a_leader(now.mono);
+        let hears = self.cluster.caretaking.has_leader(now.mono);
         let caretaker = (!hears && self.may_use(Feature::Caretakers))
-            .then(|| self.cluster.peers.least_seen(&self.ledger.store))
+            .then(|| self.cluster.peers.lowest_reachable(&self.ledger.store))
             .flatten();
         let acts = caretaker.is_some_and(|least| least == self.ledger.store.node_id());
-        self.cluster.show_caretaker(now, &mut self.ledger, caretaker);
+        self.cluster.publish_caretaker(now, &mut self.ledger, caretaker);
         match (acts, self.cluster.caretaking.acting_since) {
             (true, None) => self.become_caretaker(now),
-            (false, Some(since)) => self.cease_to_be_caretaker(now, since, hears),
+            (false, Some(since)) => self.stop_caretaking(now, since, hears),
             // Members can become lost through the passage of time alone.
             _ if !hears => self.cluster.refresh_reaches(now, &mut self.ledger),
             _ => {}
@@ -274,10 +274,10 @@ impl Node {
         self.leader_tasks.resync();
         self.cluster.refresh_reaches(now, &mut self.ledger);
         let message = format!("No leader is reachable; node {} keeps pods running on: {side}", self.ledger.name);
-        self.ledger.note_about_itself(now, NoteType::Warning, COMPONENT, "CaretakerStarted", message);
+        self.ledger.note_on_node(now, NoteType::Warning, COMPONENT, "CaretakerStarted", message);
     }
 
-    fn cease_to_be_caretaker(&mut self, now: Now, since: Mono, hears: bool) {
+    fn stop_caretaking(&mut self, now: Now, since: Mono, hears: bool) {
         self.cluster.caretaking.acting_since = None;
         self.ledger.round = 0;
         self.step_down(now);
@@ -288,11 +288,11 @@ impl Node {
         tracing::info!(seconds, made, "stepped down as caretaker: {why}");
         let message =
             format!("{why}; node {} was caretaker for {seconds} s, {made} pods were created by caretakers", self.ledger.name);
-        self.ledger.note_about_itself(now, NoteType::Normal, COMPONENT, "CaretakerEnded", message);
+        self.ledger.note_on_node(now, NoteType::Normal, COMPONENT, "CaretakerEnded", message);
     }
 
     /// Returns whether this node is the caretaker of a partition without a leader.
     pub fn is_caretaker(&self) -> bool {
-        self.cluster.decides() == Some(ActingAs::Caretaker)
+        self.cluster.acting_as() == Some(ActingAs::Caretaker)
     }
 }

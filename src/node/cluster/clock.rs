@@ -69,7 +69,7 @@ impl Clock {
     }
 
     /// Records a member's current wall time.
-    pub fn heard(&mut self, from: NodeId, wall: Wall, now: Now) {
+    pub fn record_sample(&mut self, from: NodeId, wall: Wall, now: Now) {
         let samples = self.peers.entry(from).or_default();
         let zero = zero(now, wall);
         match samples.zeros.back_mut() {
@@ -91,7 +91,7 @@ impl Clock {
             self.looked = now.mono;
             self.next_check = Mono(now.mono.0.saturating_add(CHECK_INTERVAL));
             self.peers.retain(|_, samples| now.mono.since(samples.last) < SAMPLE_TTL);
-            let ahead = self.disagreement();
+            let ahead = self.skew();
             let limit = if self.ahead == 0 { SKEW_THRESHOLD_MICROS } else { SKEW_CLEAR_MICROS };
             self.ahead = if ahead.saturating_abs() >= limit { ahead } else { 0 };
         }
@@ -99,7 +99,7 @@ impl Clock {
     }
 
     /// Returns the distance of the local clock from the median of all clocks, including itself.
-    fn disagreement(&self) -> i64 {
+    fn skew(&self) -> i64 {
         if self.peers.len() < MIN_PEERS {
             return 0;
         }
@@ -112,18 +112,18 @@ impl Clock {
     }
 
     /// Returns the new skew warning if it has changed; `Some(None)` clears it.
-    pub fn news(&mut self) -> Option<Option<String>> {
+    pub fn take_warning(&mut self) -> Option<Option<String>> {
         let moved = self.ahead.saturating_sub(self.shown).saturating_abs();
         if (self.ahead == 0) == (self.shown == 0) && moved < SKEW_THRESHOLD_MICROS {
             return None;
         }
         self.shown = self.ahead;
-        Some((self.ahead != 0).then(|| complaint(self.ahead)))
+        Some((self.ahead != 0).then(|| skew_warning(self.ahead)))
     }
 
     /// Sends the uncorrected local wall time to a member.
     pub fn send_time(&self, now: Now, out: &mut Outbox, to: NodeId) {
-        out.say(to, Message::Clock(Wall(now.wall.0.saturating_add(self.ahead))));
+        out.send(to, Message::Clock(Wall(now.wall.0.saturating_add(self.ahead))));
     }
 }
 
@@ -132,7 +132,7 @@ fn zero(now: Now, wall: Wall) -> i64 {
     wall.0.saturating_sub(i64::try_from(now.mono.0.as_micros()).unwrap_or(i64::MAX))
 }
 
-fn complaint(ahead: i64) -> String {
+fn skew_warning(ahead: i64) -> String {
     let seconds = Duration::from_micros(ahead.unsigned_abs()).as_secs();
     let by = match seconds {
         0..120 => format!("{seconds} s"),
@@ -159,7 +159,7 @@ mod tests {
     fn with_peers(others: &[i64]) -> Clock {
         let mut clock = Clock::default();
         for (number, ahead) in (2..).zip(others) {
-            clock.heard(NodeId([number; 32]), at(10, *ahead).wall, at(10, 0));
+            clock.record_sample(NodeId([number; 32]), at(10, *ahead).wall, at(10, 0));
         }
         clock
     }
@@ -168,15 +168,15 @@ mod tests {
     fn a_clock_that_is_wrong_gives_way_to_the_median_and_counts_again_when_it_is_set() {
         let mut clock = with_peers(&[0, 2_000_000]);
         assert_eq!(clock.agreed(at(11, 0)), at(11, 0));
-        assert_eq!(clock.news(), None);
+        assert_eq!(clock.take_warning(), None);
         assert_eq!(clock.agreed(at(12, HOUR)), at(12, 2_000_000), "a step is detected at once");
-        let shown = clock.news().flatten().unwrap();
+        let shown = clock.take_warning().flatten().unwrap();
         assert_eq!(shown, "its clock is 59 min ahead of the other members' clocks, whose median it uses");
-        assert_eq!(clock.news(), None, "reported only once");
+        assert_eq!(clock.take_warning(), None, "reported only once");
         assert_eq!(clock.agreed(at(13, -3 * 24 * HOUR)), at(13, 0));
-        assert!(clock.news().flatten().unwrap().contains("3 days behind"));
+        assert!(clock.take_warning().flatten().unwrap().contains("3 days behind"));
         assert_eq!(clock.agreed(at(14, 1_000_000)), at(14, 1_000_000));
-        assert_eq!(clock.news(), Some(None));
+        assert_eq!(clock.take_warning(), Some(None));
     }
 
     #[test]
@@ -194,7 +194,7 @@ mod tests {
         // Samples sent once a second are all read half a minute late.
         for seconds in 12..26 {
             for number in [2, 3] {
-                clock.heard(NodeId([number; 32]), at(seconds, 0).wall, at(42, 0));
+                clock.record_sample(NodeId([number; 32]), at(seconds, 0).wall, at(42, 0));
                 assert_eq!(clock.agreed(at(42, 0)), at(42, 0));
             }
         }
@@ -211,11 +211,11 @@ mod tests {
     fn absurd_clocks_do_no_harm() {
         let mut clock = Clock::default();
         for (number, wall) in [(2, i64::MAX), (3, i64::MIN), (4, i64::MIN)] {
-            clock.heard(NodeId([number; 32]), Wall(wall), at(10, 0));
+            clock.record_sample(NodeId([number; 32]), Wall(wall), at(10, 0));
         }
         clock.agreed(at(11, 0));
         clock.agreed(Now { mono: Mono(Duration::MAX), wall: Wall(i64::MIN) });
         clock.agreed(Now { mono: Mono(Duration::ZERO), wall: Wall(i64::MAX) });
-        clock.news();
+        clock.take_warning();
     }
 }

@@ -42,11 +42,11 @@ impl WorkerLimiter {
         *even = now.max(*even) + Duration::from_millis(points.into());
     }
 
-    pub fn charge_misdeed(&mut self, now: Mono, worker: NodeId) {
+    pub fn charge_violation(&mut self, now: Mono, worker: NodeId) {
         self.charge(now, worker, VIOLATION_COST);
     }
 
-    pub fn shuns(&self, member: &NodeId) -> bool {
+    pub fn is_banned(&self, member: &NodeId) -> bool {
         self.shunned.contains_key(member)
     }
 }
@@ -72,24 +72,24 @@ pub(super) fn may_sign(body: &Body) -> bool {
     matches!(body, Body::Event { .. } | Body::Register { slot: Slot::Observation, .. })
 }
 
-pub(super) fn judge(store: &Store, worker: &Member, record: &Record) -> RecordVerdict {
+pub(super) fn validate(store: &Store, worker: &Member, record: &Record) -> RecordVerdict {
     let (uid, value) = match &record.body {
         Body::Event { object: None, .. } => return RecordVerdict::Accepted,
         Body::Event { object: Some(object), .. } => {
-            return judge_types(&kinds::EVENT, None, &record.raw[object.clone()]);
+            return validate_types(&kinds::EVENT, None, &record.raw[object.clone()]);
         }
         Body::Register { uid, slot: Slot::Observation, value, .. } => (*uid, &record.raw[value.clone()]),
         _ => return RecordVerdict::Forbidden(FORBIDDEN_FOR_WORKERS.into()),
     };
     match store.subject(uid) {
-        _ if store.has_ended(uid) => RecordVerdict::Late,
+        _ if store.is_deleted(uid) => RecordVerdict::Late,
         None => RecordVerdict::Early,
         Some((key, _)) if *key.kind == kinds::NODE && key.name == worker.name => {
-            judge_types(key.kind, Some("status"), value)
+            validate_types(key.kind, Some("status"), value)
         }
         Some((key, _)) if *key.kind != kinds::POD => RecordVerdict::Forbidden(FORBIDDEN_FOR_WORKERS.into()),
         Some((_, None)) => RecordVerdict::Early,
-        Some((key, Some(node))) if node == worker.name => judge_types(key.kind, Some("status"), value),
+        Some((key, Some(node))) if node == worker.name => validate_types(key.kind, Some("status"), value),
         Some((key, Some(node))) => {
             RecordVerdict::Misplaced(format!("a worker may not report on {key}, which is on node {node}"))
         }
@@ -110,13 +110,13 @@ pub(crate) fn check_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> Resu
     decode::typed(&Target::of(kind), object).map(drop)
 }
 
-fn judge_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> RecordVerdict {
+fn validate_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> RecordVerdict {
     check_types(kind, field, json).map_or_else(RecordVerdict::Forbidden, |()| RecordVerdict::Accepted)
 }
 
 impl Cluster {
     /// Filters a message from a worker. Returns the part that may be processed.
-    pub(super) fn sift(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: Message) -> Option<Message> {
+    pub(super) fn filter_worker_message(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: Message) -> Option<Message> {
         self.peers.conduct.charge(now.mono, from, 1);
         let why = match message {
             // Membership treats a worker's rumors only as a reason to probe, and records are validated one by one.
@@ -130,9 +130,9 @@ impl Cluster {
             Message::Grant(_) => return Some(message),
             // Every member sends these, but they are only as trustworthy as their sender.
             Message::Heartbeat(_) | Message::Clock(_) | Message::Members(_) => return None,
-            Message::Election(said) => return self.sift_election(now, ledger, from, said).map(Message::Election),
+            Message::Election(said) => return self.filter_election_message(now, ledger, from, said).map(Message::Election),
             Message::ElectionOf(generation, said) => {
-                return self.sift_election(now, ledger, from, said).map(|said| Message::ElectionOf(generation, said));
+                return self.filter_election_message(now, ledger, from, said).map(|said| Message::ElectionOf(generation, said));
             }
             Message::Request { .. } => "a worker may not forward join requests",
             Message::Response { .. } | Message::LeaseResponse { .. } | Message::Done { .. } => {
@@ -142,11 +142,11 @@ impl Cluster {
                 "a worker may not grant or confirm run-leases"
             }
         };
-        self.blame(now, ledger, from, why);
+        self.penalize(now, ledger, from, why);
         None
     }
 
-    fn sift_election(
+    fn filter_election_message(
         &mut self,
         now: Now,
         ledger: &mut Ledger,
@@ -162,32 +162,32 @@ impl Cluster {
             Recalled { .. } => Some(Recalled { term: own, told: None, registers: Registers::new() }),
             Newer { .. } => None,
             _ => {
-                self.blame(now, ledger, from, "a worker may not vote or lead");
+                self.penalize(now, ledger, from, "a worker may not vote or lead");
                 None
             }
         }
     }
 
     /// Charges a member for a violation and records an Event on its Node.
-    pub fn blame(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
-        self.peers.conduct.charge_misdeed(now.mono, member);
+    pub fn penalize(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
+        self.peers.conduct.charge_violation(now.mono, member);
         self.report_refusal(now, ledger, member, why);
     }
 
     /// Reports a denied call from a worker. It costs only as much as a message, because an honest worker keeps calling
     /// for its volumes until it learns that they have moved.
-    pub fn overstepped(&mut self, now: Now, ledger: &mut Ledger, worker: NodeId, what: &str) {
+    pub fn on_denied_call(&mut self, now: Now, ledger: &mut Ledger, worker: NodeId, what: &str) {
         self.peers.conduct.charge(now.mono, worker, 1);
         self.report_refusal(now, ledger, worker, &format!("a worker may not {what}"));
     }
 
     fn report_refusal(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
         if self.arrivals.may_report(now.mono, member) {
-            self.warn_of(now, ledger, member, "MemberRefused", &format!("is refused: {why}"));
+            self.warn_about(now, ledger, member, "MemberRefused", &format!("is refused: {why}"));
         }
     }
 
-    fn warn_of(&self, now: Now, ledger: &mut Ledger, member: NodeId, reason: &'static str, what: &str) {
+    fn warn_about(&self, now: Now, ledger: &mut Ledger, member: NodeId, reason: &'static str, what: &str) {
         let name = self.peers.name_of(&member);
         let (regarding, message) = (Key::cluster(&kinds::NODE, &name), format!("Node {name} {what}"));
         tracing::warn!(said = ?message, "member misbehaved");
@@ -200,14 +200,14 @@ impl Cluster {
 
 impl Node {
     /// Bans workers that exceed their rate limit, and lifts expired bans.
-    pub(crate) fn judge_conduct(&mut self, now: Now) {
+    pub(crate) fn update_bans(&mut self, now: Now) {
         let WorkerLimiter { even, shunned } = &mut self.cluster.peers.conduct;
         let behind: Vec<_> = even.extract_if(.., |_, even| even.since(now.mono) > MAX_DEBT).map(|(id, _)| id).collect();
         let pardoned = shunned.extract_if(.., |_, until| *until <= now.mono).count();
         shunned.extend(behind.iter().map(|id| (*id, now.mono + BAN_DURATION)));
         for member in &behind {
             let what = format!("sends too many or forbidden messages: node {} cuts it off for a minute", self.ledger.name);
-            self.cluster.warn_of(now, &mut self.ledger, *member, "MemberCutOff", &what);
+            self.cluster.warn_about(now, &mut self.ledger, *member, "MemberCutOff", &what);
         }
         if pardoned + behind.len() > 0 {
             self.refresh_directory();

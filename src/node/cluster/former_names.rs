@@ -32,11 +32,11 @@ pub(super) fn check(
         )
     };
     if let Some(inherited) = inheritance(view, name) {
-        return Err(Declined::for_good(explain(&inherited)));
+        return Err(Declined::permanent(explain(&inherited)));
     }
     // Its labels attract pods. The leader deletes it right after the removal, so a retry succeeds.
     match view.get(&Key::cluster(&kinds::NODE, name)) {
-        Some(_) => Err(Declined::for_now(explain("its Node"))),
+        Some(_) => Err(Declined::transient(explain("its Node"))),
         None => Ok(()),
     }
 }
@@ -115,7 +115,7 @@ mod tests {
         };
         object["metadata"]["uid"] = Uid::derived(&[b"x"]).to_string().into();
         let mut view = Snapshot::default();
-        view.show(&key, Some(Arc::new(Entry::of(key.clone(), Revision(1), &object))), Revision(1));
+        view.publish(&key, Some(Arc::new(Entry::of(key.clone(), Revision(1), &object))), Revision(1));
         view
     }
 

@@ -81,7 +81,7 @@ impl Watermarks {
     }
 
     /// Queues a displaced file, to be written before this iteration's records.
-    pub fn keep(&mut self, displaced: Effect) {
+    pub fn push_displaced(&mut self, displaced: Effect) {
         self.displaced.push(displaced);
     }
 
@@ -91,7 +91,7 @@ impl Watermarks {
     }
 
     /// Returns the progress that `peer` has reported.
-    pub fn standing(&self, peer: &NodeId) -> WatermarkProgress {
+    pub fn progress_of(&self, peer: &NodeId) -> WatermarkProgress {
         self.reported.get(peer).map(|peer_state| peer_state.said.standing).unwrap_or_default()
     }
 
@@ -111,13 +111,13 @@ impl Watermarks {
         }
     }
 
-    fn own_standing(&self, store: &Store) -> ProgressReport {
+    fn own_report(&self, store: &Store) -> ProgressReport {
         ProgressReport { standing: store.watermark_progress(), blank: self.shadow.is_some() }
     }
 
     /// Broadcasts this node's progress if it has changed or is due to be sent again.
-    pub fn say_standing_to_all(&mut self, now: Now, ledger: &mut Ledger, anyway: bool) {
-        let said = self.own_standing(&ledger.store);
+    pub fn broadcast_progress(&mut self, now: Now, ledger: &mut Ledger, anyway: bool) {
+        let said = self.own_report(&ledger.store);
         let (before, at) = self.said;
         let due = said.standing != WatermarkProgress::default() && now.mono.since(at) >= self.pace.stretch(RESEND_INTERVAL);
         if !anyway && said == before && !due {
@@ -125,7 +125,7 @@ impl Watermarks {
         }
         self.said = (said, now.mono);
         for peer in &self.connected {
-            ledger.out.say(*peer, Message::Progress { said, ask: false });
+            ledger.out.send(*peer, Message::Progress { said, ask: false });
         }
     }
 
@@ -138,15 +138,15 @@ impl Watermarks {
         };
         self.reported.insert(from, peer_state);
         if ask {
-            ledger.out.say(from, Message::Progress { said: self.own_standing(&ledger.store), ask: false });
+            ledger.out.send(from, Message::Progress { said: self.own_report(&ledger.store), ask: false });
         }
     }
 
     /// Returns whether a gossip message from a peer is accepted. If not, sends the peer this node's progress, at a
     /// limited rate.
-    pub(super) fn listens(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: &gossip::Message) -> bool {
+    pub(super) fn accepts_gossip(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: &gossip::Message) -> bool {
         let own = ledger.store.required_progress();
-        if self.shadow.is_none() && !ledger.store.has_acked(self.standing(&from).floor) {
+        if self.shadow.is_none() && !ledger.store.has_acked(self.progress_of(&from).floor) {
             // The peer has dropped tombstones that this node never had. Anti-entropy would not bring them, yet would
             // count as complete. The register with the new watermark is on its way.
             return false;
@@ -162,13 +162,13 @@ impl Watermarks {
             // A blank peer only receives. Records that a peer sent before a disconnect may concern objects that this
             // node has collected since.
             (false, true) => exchange && !message.has_records(),
-            (true, false) => exchange && may_be_taken(peer_state.standing, own),
+            (true, false) => exchange && is_resync_source(peer_state.standing, own),
             (true, true) => false,
         };
         let quiet = self.asked.get(&from).is_none_or(|at| now.mono.since(*at) >= QUERY_INTERVAL);
         if !listens && quiet {
             self.asked.insert(from, now.mono);
-            ledger.out.say(from, Message::Progress { said: self.own_standing(&ledger.store), ask: true });
+            ledger.out.send(from, Message::Progress { said: self.own_report(&ledger.store), ask: true });
         }
         listens
     }
@@ -176,7 +176,7 @@ impl Watermarks {
 
 /// Returns whether a blank node that requires `own` may copy the state of a peer with the given progress. A peer that
 /// has collected more than this node knows of cannot say which UIDs are deleted.
-fn may_be_taken(standing: WatermarkProgress, own: WatermarkProgress) -> bool {
+fn is_resync_source(standing: WatermarkProgress, own: WatermarkProgress) -> bool {
     standing.acked >= own.floor && standing.cleared <= own.cleared
 }
 
@@ -190,7 +190,7 @@ impl Cluster {
         let moved = self.registered_watermark().is_some_and(|watermark| ledger.store.set_watermark(now, watermark));
         if self.peers.is_too_old(&ledger.store) {
             // This may already have been the case in the previous run.
-            self.go_blank(now, ledger);
+            self.start_resync(now, ledger);
         } else if moved {
             tracing::info!(
                 watermark = ledger.store.watermark(),
@@ -202,7 +202,7 @@ impl Cluster {
         }
     }
 
-    fn go_blank(&mut self, now: Now, ledger: &mut Ledger) {
+    fn start_resync(&mut self, now: Now, ledger: &mut Ledger) {
         if self.watermarks.shadow.is_some() {
             return;
         }
@@ -213,7 +213,7 @@ impl Cluster {
 
     pub(super) fn restart_gossip(&mut self, now: Now, ledger: &mut Ledger) {
         self.telling.restart(ledger.store.incarnation());
-        self.watermarks.say_standing_to_all(now, ledger, true);
+        self.watermarks.broadcast_progress(now, ledger, true);
         for peer in self.watermarks.connected.clone() {
             self.gossip(now, ledger, gossip::Input::Connected(peer));
         }
@@ -224,7 +224,7 @@ impl Cluster {
         self.watermarks.connected.insert(peer);
         self.set_connected(now, ledger, peer, Some(now.mono));
         self.leading.send_members(&mut ledger.out, peer);
-        ledger.out.say(peer, Message::Progress { said: self.watermarks.own_standing(&ledger.store), ask: false });
+        ledger.out.send(peer, Message::Progress { said: self.watermarks.own_report(&ledger.store), ask: false });
         self.gossip(now, ledger, gossip::Input::Connected(peer));
     }
 
@@ -244,15 +244,15 @@ impl Cluster {
             None if nobody_is_too_old => 0,
             // A blank peer's actual state is unknown.
             None => {
-                ledger.out.say(peer, Message::Progress { said: self.watermarks.own_standing(&ledger.store), ask: true });
+                ledger.out.send(peer, Message::Progress { said: self.watermarks.own_report(&ledger.store), ask: true });
                 return false;
             }
         };
         // A worker may have omitted any record.
         let (is_blank, is_trusted) = (self.watermarks.shadow.is_some(), self.peers.members.is_trusted(&peer));
         if is_blank {
-            let peer_state = self.watermarks.standing(&peer);
-            if !is_trusted || !may_be_taken(WatermarkProgress { acked, ..peer_state }, ledger.store.required_progress()) {
+            let peer_state = self.watermarks.progress_of(&peer);
+            if !is_trusted || !is_resync_source(WatermarkProgress { acked, ..peer_state }, ledger.store.required_progress()) {
                 return false;
             }
             self.rejoin(now, ledger, peer);

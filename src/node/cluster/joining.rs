@@ -58,25 +58,25 @@ impl JoinQueue {
     }
 
     /// Handles the leader's response to a forwarded request.
-    pub fn answered(&mut self, out: &mut Outbox, id: u64, result: JoinResponse) {
+    pub fn on_response(&mut self, out: &mut Outbox, id: u64, result: JoinResponse) {
         if let Some((request, _)) = self.asked.remove(&id) {
-            answer(out, JoinRequester::Local(request), result);
+            respond(out, JoinRequester::Local(request), result);
         }
     }
 
     /// Fails the forwarded requests that have timed out.
-    pub fn give_up(&mut self, now: Mono, out: &mut Outbox) {
+    pub fn expire(&mut self, now: Mono, out: &mut Outbox) {
         let late: Vec<u64> = self.asked.iter().filter(|(_, (_, until))| *until <= now).map(|(id, _)| *id).collect();
         for id in late {
-            self.answered(out, id, Err(Declined::for_now("the leader does not answer: try again")));
+            self.on_response(out, id, Err(Declined::transient("the leader does not answer: try again")));
         }
     }
 
     /// Fails all queued requests when this node steps down. They must be retried with the next leader.
-    pub fn end(&mut self, out: &mut Outbox) {
+    pub fn fail_all(&mut self, out: &mut Outbox) {
         self.deciding = None;
         for (asker, _) in std::mem::take(&mut self.queue) {
-            answer(out, asker, Err(no_leader()));
+            respond(out, asker, Err(no_leader()));
         }
     }
 
@@ -94,20 +94,20 @@ impl JoinQueue {
 impl Cluster {
     /// Handles a join request: the leader queues it, and any other node forwards it to the leader. Returns whether it
     /// was queued for [`Cluster::next_to_join`].
-    pub fn asked_to_join(&mut self, now: Now, ledger: &mut Ledger, asker: JoinRequester, request: JoinRequest) -> bool {
+    pub fn on_join_request(&mut self, now: Now, ledger: &mut Ledger, asker: JoinRequester, request: JoinRequest) -> bool {
         let me = ledger.store.node_id();
         match (asker, self.leading.leader(me)) {
             (_, Some(leader)) if leader == me => {
-                let least = self.levels.least(self.leading.level());
+                let least = self.levels.required(self.leading.level());
                 if request.level < least {
                     let reason = features::too_old(request.level, least);
-                    let refused = Declined::for_good(format!("this machine cannot join: {reason}"));
-                    answer(&mut ledger.out, asker, Err(refused));
+                    let refused = Declined::permanent(format!("this machine cannot join: {reason}"));
+                    respond(&mut ledger.out, asker, Err(refused));
                     return false;
                 }
                 if self.joining.queue.len() >= MAX_QUEUED_JOINS {
-                    let refused = Declined::for_now("too many machines are joining at once: try again");
-                    answer(&mut ledger.out, asker, Err(refused));
+                    let refused = Declined::transient("too many machines are joining at once: try again");
+                    respond(&mut ledger.out, asker, Err(refused));
                     return false;
                 }
                 self.joining.queue.push_back((asker, request));
@@ -117,20 +117,20 @@ impl Cluster {
                 self.joining.asks += 1;
                 let ask = self.joining.asks;
                 self.joining.asked.insert(ask, (id, now.mono + JOIN_TIMEOUT));
-                ledger.out.say(leader, Message::Request { id: ask, ask: LeaderRequest::Join(request) });
+                ledger.out.send(leader, Message::Request { id: ask, ask: LeaderRequest::Join(request) });
             }
-            _ => answer(&mut ledger.out, asker, Err(no_leader())),
+            _ => respond(&mut ledger.out, asker, Err(no_leader())),
         }
         false
     }
 
     /// Handles a request forwarded by another member. Returns whether it was queued for [`Cluster::next_to_join`].
-    pub(super) fn asked_as_leader(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, id: u64, ask: LeaderRequest) -> bool {
+    pub(super) fn on_forwarded_join(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, id: u64, ask: LeaderRequest) -> bool {
         let LeaderRequest::Join(request) = ask;
         if self.leading.is_leader() {
-            return self.asked_to_join(now, ledger, JoinRequester::Remote(from, id), request);
+            return self.on_join_request(now, ledger, JoinRequester::Remote(from, id), request);
         }
-        answer(&mut ledger.out, JoinRequester::Remote(from, id), Err(no_leader()));
+        respond(&mut ledger.out, JoinRequester::Remote(from, id), Err(no_leader()));
         false
     }
 
@@ -146,11 +146,11 @@ impl Cluster {
             match admitted.and_then(check) {
                 Err(declined) => {
                     self.joining.queue.pop_front();
-                    answer(&mut ledger.out, asker, Err(declined));
+                    respond(&mut ledger.out, asker, Err(declined));
                 }
                 Ok(member) if self.peers.members.get(&member.id) == Some(&member) => {
                     self.joining.queue.pop_front();
-                    answer(&mut ledger.out, asker, self.admission(&member.id));
+                    respond(&mut ledger.out, asker, self.admission(&member.id));
                 }
                 Ok(member) if member.role != Role::Voter && !self.leading.may_use(Feature::Guard) => {
                     self.joining.queue.pop_front();
@@ -158,11 +158,11 @@ impl Cluster {
                         "a token with a role requires feature level {}: upgrade all members first",
                         Feature::Guard.level()
                     );
-                    answer(&mut ledger.out, asker, Err(Declined::for_now(why)));
+                    respond(&mut ledger.out, asker, Err(Declined::transient(why)));
                 }
                 Ok(member) => {
                     let value = member.sign(&self.joining.key);
-                    let id = self.leading.number();
+                    let id = self.leading.next_proposal_id();
                     self.joining.deciding = Some(id);
                     return Some(election::Input::Propose { id, key: Member::register(&member.id), value });
                 }
@@ -178,7 +178,7 @@ impl Cluster {
         self.read_members();
         let answer = match result {
             Ok(()) => self.admission(&request.id),
-            Err(why) => Err(Declined::for_now(format!("failed to commit the membership record: {why}; try again"))),
+            Err(why) => Err(Declined::transient(format!("failed to commit the membership record: {why}; try again"))),
         };
         if answer.is_ok() {
             tracing::info!(node = self.peers.name_of(&request.id), "admitted");
@@ -188,7 +188,7 @@ impl Cluster {
 
     fn admission(&self, id: &NodeId) -> JoinResponse {
         let own = self.leading.registers().get(&Member::register(id));
-        let own = own.ok_or_else(|| Declined::for_now("the membership record is not committed yet: try again"))?;
+        let own = own.ok_or_else(|| Declined::transient("the membership record is not committed yet: try again"))?;
         Ok(Admission {
             member: own.value.clone(),
             members: self.leading.member_records().cloned().collect(),
@@ -198,15 +198,15 @@ impl Cluster {
 }
 
 /// Sends the response to the requester.
-pub(super) fn answer(out: &mut Outbox, asker: JoinRequester, result: JoinResponse) {
+pub(super) fn respond(out: &mut Outbox, asker: JoinRequester, result: JoinResponse) {
     match asker {
         JoinRequester::Local(id) => out.push(Effect::Admit { id, result }),
-        JoinRequester::Remote(to, id) => out.say(to, Message::Response { id, answer: result }),
+        JoinRequester::Remote(to, id) => out.send(to, Message::Response { id, answer: result }),
     }
 }
 
 fn no_leader() -> Declined {
-    Declined::for_now(
+    Declined::transient(
         "the cluster has no leader just now (a majority of its voters does not answer), so nobody can join: try again",
     )
 }

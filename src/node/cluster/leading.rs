@@ -80,7 +80,7 @@ impl Leadership {
     }
 
     /// Records the newest term and returns the time at which this node learned of it. For display only.
-    pub fn noticed(&mut self, term: Term, now: Wall) -> Wall {
+    pub fn observe_term(&mut self, term: Term, now: Wall) -> Wall {
         if self.noticed.0 != term {
             self.noticed = (term, now);
         }
@@ -88,14 +88,14 @@ impl Leadership {
     }
 
     /// Allocates the next proposal ID, under which the proposal's outcome is reported.
-    pub fn number(&mut self) -> ProposalId {
+    pub fn next_proposal_id(&mut self) -> ProposalId {
         self.proposals += 1;
         ProposalId(self.proposals)
     }
 
     /// Returns whether this node has received registers from a leader, in this run or an earlier one. Until then it has
     /// only the records from its join handshake or, if it lost its registers, from its identity file.
-    pub fn has_heard(&self) -> bool {
+    pub fn has_leader_state(&self) -> bool {
         self.registers().values().any(|register| register.stamp != Stamp::default())
     }
 
@@ -106,8 +106,8 @@ impl Leadership {
     }
 
     /// Returns the stamp up to which all writes are known to be committed.
-    pub fn in_effect(&self) -> Stamp {
-        self.election.in_effect()
+    pub fn commit_stamp(&self) -> Stamp {
+        self.election.commit_stamp()
     }
 
     /// Returns the newest term this node takes part in.
@@ -145,7 +145,7 @@ impl Leadership {
 
     /// Returns whether all current and future members support `feature`.
     pub fn may_use(&self, feature: Feature) -> bool {
-        feature.is_in(self.level())
+        feature.is_enabled(self.level())
     }
 
     /// Passes an input to the election.
@@ -175,7 +175,7 @@ impl Leadership {
     /// accept messages from a node that it does not know.
     pub(super) fn send_members(&mut self, out: &mut Outbox, to: NodeId) {
         let records = self.member_records().cloned().collect();
-        out.say(to, Message::Members(records));
+        out.send(to, Message::Members(records));
     }
 }
 
@@ -184,7 +184,7 @@ impl Cluster {
     pub(super) fn electorate(&self, store: &Store) -> Input {
         let me = store.node_id();
         let all: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).collect();
-        let reachable = all.iter().filter(|id| **id == me || self.peers.answers(id)).copied().collect();
+        let reachable = all.iter().filter(|id| **id == me || self.peers.is_alive(id)).copied().collect();
         let most = if self.leading.may_use(Feature::FiveVoters) { MAX_VOTERS } else { LEGACY_MAX_VOTERS };
         let witnesses = self.witnesses(store.snapshot());
         Input::Members { all, reachable, witnesses, most }
@@ -198,9 +198,9 @@ impl Cluster {
     }
 
     /// Publishes the leader known to this node, and since when it leads, as a Lease next to the node Leases.
-    pub fn show_leader(&mut self, now: Now, ledger: &mut Ledger) {
+    pub fn publish_leader(&mut self, now: Now, ledger: &mut Ledger) {
         let leader = self.leading.leader(ledger.store.node_id()).map(|id| self.peers.name_of(&id));
-        let acquired = self.leading.noticed(ledger.term, now.wall);
+        let acquired = self.leading.observe_term(ledger.term, now.wall);
         let spec = leader.map(|leader| {
             json!({"holderIdentity": leader, "leaseTransitions": ledger.term.0, "acquireTime": acquired.micro_time()})
         });

@@ -30,7 +30,7 @@ impl Levels {
     }
 
     /// Returns the minimum level for a new member: the cluster's `level`, or the proposed one if that is higher.
-    pub fn least(&self, level: u32) -> u32 {
+    pub fn required(&self, level: u32) -> u32 {
         self.deciding.map_or(0, |(_, level)| level).max(level)
     }
 
@@ -41,7 +41,7 @@ impl Levels {
 
     /// Records a member's level and returns whether it is at least `ours`. Every membership message comes with a level,
     /// so a build that sends none has the first level.
-    pub fn understands(&mut self, ours: u32, peers: &Peers, from: NodeId, messages: &[Message]) -> bool {
+    pub fn is_compatible(&mut self, ours: u32, peers: &Peers, from: NodeId, messages: &[Message]) -> bool {
         let reported = messages.iter().find_map(|message| match message {
             Message::Level(level) => Some(*level),
             _ => None,
@@ -65,7 +65,7 @@ impl Levels {
 
     /// Proposes raising the cluster's level to the lowest level of any member, once this node leads and all members
     /// have reported.
-    pub fn rise(
+    pub fn propose_raise(
         &mut self,
         me: NodeId,
         leading: &mut Leadership,
@@ -83,7 +83,7 @@ impl Levels {
         let idle = self.deciding.is_none() && nobody_joins;
         let lowest = lowest.filter(|lowest| idle && *lowest > leading.level())?;
         tracing::info!(level = lowest, "raising the cluster's feature level");
-        let id = leading.number();
+        let id = leading.next_proposal_id();
         self.deciding = Some((id, lowest));
         let (key, value) = (features::REGISTER.to_owned(), features::write(lowest));
         Some(election::Input::Propose { id, key, value })

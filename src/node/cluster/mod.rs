@@ -57,7 +57,7 @@ use returns::RejoinBarrier;
 use telling::Dissemination;
 
 pub use caretaking::CARETAKER;
-pub(super) use caretaking::{ActingAs, signed};
+pub(super) use caretaking::{ActingAs, mark_caretaker_pod};
 pub(super) use conduct::check_types;
 pub(super) use horizon::REGISTER as WATERMARK;
 pub use horizon::ProgressReport;
@@ -107,25 +107,25 @@ impl Cluster {
 
     /// Returns whether peers' records wait to be merged.
     pub fn is_busy(&self) -> bool {
-        self.arrivals.are_waiting()
+        self.arrivals.has_pending()
     }
 
     /// Updates the partition history and the set of unscheduled pods from a watch event.
-    pub fn notice(&mut self, now: Now, store: &Store, event: &WatchEvent) {
-        self.caretaking.notice(event, now.mono);
-        self.partitions.notice(event);
-        self.returns.notice(store, &self.peers, event);
+    pub fn on_event(&mut self, now: Now, store: &Store, event: &WatchEvent) {
+        self.caretaking.on_event(event, now.mono);
+        self.partitions.on_event(event);
+        self.returns.on_event(store, &self.peers, event);
     }
 
     /// Returns whether the cluster may be using `feature`. A node that has not heard from a leader yet does not know
     /// the cluster's level, and assumes its own.
     pub fn might_use(&self, feature: Feature) -> bool {
-        feature.is_in(self.levels.own) && !self.leading.has_heard() || self.leading.may_use(feature)
+        feature.is_enabled(self.levels.own) && !self.leading.has_leader_state() || self.leading.may_use(feature)
     }
 
     /// Returns whether the sender's feature level is high enough to accept its messages.
-    fn understands(&mut self, from: NodeId, messages: &[Message]) -> bool {
-        self.levels.understands(self.leading.level(), &self.peers, from, messages)
+    fn is_compatible(&mut self, from: NodeId, messages: &[Message]) -> bool {
+        self.levels.is_compatible(self.leading.level(), &self.peers, from, messages)
     }
 
     /// Publishes changes to the partition history, and reports a partition that has healed.
@@ -134,13 +134,13 @@ impl Cluster {
     }
 
     /// Returns whether no join request is queued on this node.
-    pub fn nobody_joins(&self) -> bool {
+    pub fn no_join_pending(&self) -> bool {
         self.joining.is_idle()
     }
 
     /// Fails the forwarded join requests that have timed out.
-    pub fn give_up_on_joining(&mut self, now: Now, out: &mut Outbox) {
-        self.joining.give_up(now.mono, out);
+    pub fn expire_joins(&mut self, now: Now, out: &mut Outbox) {
+        self.joining.expire(now.mono, out);
     }
 }
 
@@ -164,7 +164,7 @@ impl Node {
     /// Returns the time that this node should use, and reports it when the local clock is wrong.
     pub(super) fn agreed_time(&mut self, now: Now) -> Now {
         let now = self.cluster.clock.agreed(now);
-        if let Some(problem) = self.cluster.clock.news() {
+        if let Some(problem) = self.cluster.clock.take_warning() {
             match &problem {
                 Some(problem) => tracing::warn!("this node: {problem}"),
                 None => tracing::info!("this node's clock agrees with the other members' again"),
@@ -178,29 +178,29 @@ impl Node {
     pub(super) fn received(&mut self, now: Now, from: NodeId, messages: Vec<Message>) {
         let peers = &self.cluster.peers;
         if peers.members.get(&from).is_none()
-            || peers.conduct.shuns(&from)
-            || !self.cluster.understands(from, &messages)
+            || peers.conduct.is_banned(&from)
+            || !self.cluster.is_compatible(from, &messages)
         {
             return;
         }
         let is_trusted = self.cluster.peers.members.is_trusted(&from);
         for message in messages {
             let sifted =
-                if is_trusted { Some(message) } else { self.cluster.sift(now, &mut self.ledger, from, message) };
+                if is_trusted { Some(message) } else { self.cluster.filter_worker_message(now, &mut self.ledger, from, message) };
             let Some(message) = sifted else { continue };
             match message {
                 Message::Membership(message, numbers) => {
-                    self.cluster.peers.has_said_something(&from);
-                    self.watch_peers(now, membership::Input::Received { from, message });
+                    self.cluster.peers.mark_heard(&from);
+                    self.drive_membership(now, membership::Input::Received { from, message });
                     if self.cluster.watermarks.shadow.is_none() {
                         self.cluster.gossip(now, &mut self.ledger, gossip::Input::Heard { from, numbers });
                     }
                 }
-                Message::Election(message) => self.hear_of_leading(now, from, 0, message),
-                Message::ElectionOf(generation, message) => self.hear_of_leading(now, from, generation, message),
-                Message::Recovery(proof) => self.hear_of_recovery(now, from, &proof),
+                Message::Election(message) => self.on_election_message(now, from, 0, message),
+                Message::ElectionOf(generation, message) => self.on_election_message(now, from, generation, message),
+                Message::Recovery(proof) => self.on_recovery_proof(now, from, &proof),
                 Message::Gossip(message) => {
-                    if self.cluster.watermarks.listens(now, &mut self.ledger, from, &message) {
+                    if self.cluster.watermarks.accepts_gossip(now, &mut self.ledger, from, &message) {
                         self.cluster.gossip(now, &mut self.ledger, gossip::Input::Received { from, message });
                     }
                 }
@@ -208,28 +208,28 @@ impl Node {
                     self.cluster.watermarks.on_progress(now, &mut self.ledger, from, said, ask);
                 }
                 Message::Request { id, ask } => {
-                    if self.cluster.asked_as_leader(now, &mut self.ledger, from, id, ask) {
-                        self.have_next_join(now);
+                    if self.cluster.on_forwarded_join(now, &mut self.ledger, from, id, ask) {
+                        self.propose_next_join(now);
                     }
                 }
-                Message::Response { id, answer } => self.cluster.joining.answered(&mut self.ledger.out, id, answer),
-                Message::LeaseRequest { id, write } => self.lease_asked(now, from, id, write),
-                Message::LeaseResponse { id, answer } => self.lease_answered(now, from, id, answer),
-                Message::Order { id, order } => self.ordered(now, from, id, *order),
-                Message::Done { id, done } => self.order_answered(now, id, done),
+                Message::Response { id, answer } => self.cluster.joining.on_response(&mut self.ledger.out, id, answer),
+                Message::LeaseRequest { id, write } => self.on_lease_request(now, from, id, write),
+                Message::LeaseResponse { id, answer } => self.on_lease_response(now, from, id, answer),
+                Message::Order { id, order } => self.on_peer_order(now, from, id, *order),
+                Message::Done { id, done } => self.on_order_response(now, id, done),
                 Message::Grant(message) => self.grant_message(now, from, message),
                 // Already handled by the compatibility check above.
                 Message::Level(_) => {}
-                Message::Heartbeat(heartbeat) => self.cluster.heard_of_a_leader(now, heartbeat),
-                Message::Clock(wall) => self.cluster.clock.heard(from, wall, now),
+                Message::Heartbeat(heartbeat) => self.cluster.on_leader_heartbeat(now, heartbeat),
+                Message::Clock(wall) => self.cluster.clock.record_sample(from, wall, now),
                 Message::Members(records) => {
-                    if self.cluster.hear_of_members(records) {
+                    if self.cluster.on_member_records(records) {
                         self.members_changed(now);
                     }
                 }
-                Message::Held { run, held } => self.asked_for_run_leases(now, from, run, held),
-                Message::Leased { term, run, number, leased } => self.leased(now, term, run, number, &leased),
-                Message::Vouch { term, at } => self.asked_to_vouch(from, term, at),
+                Message::Held { run, held } => self.on_slot_report(now, from, run, held),
+                Message::Leased { term, run, number, leased } => self.on_run_leases(now, term, run, number, &leased),
+                Message::Vouch { term, at } => self.on_vouch_request(from, term, at),
                 Message::Vouched { term, at } => self.vouched(now, from, term, at),
             }
         }
@@ -244,8 +244,8 @@ impl Node {
     }
 
     /// Merges as many received records as fit into one iteration.
-    pub(super) fn merge_arrivals(&mut self, now: Now) {
-        let is_another = self.cluster.merge_arrivals(now, &mut self.ledger, &mut self.host.health);
+    pub(super) fn merge_received(&mut self, now: Now) {
+        let is_another = self.cluster.merge_received(now, &mut self.ledger, &mut self.host.health);
         if is_another && self.cluster.leading.is_leader() {
             self.leader_tasks.resync();
         }
@@ -259,20 +259,20 @@ impl Node {
     }
 
     /// Passes an input to the failure detector.
-    pub(super) fn watch_peers(&mut self, now: Now, input: membership::Input) {
-        if self.cluster.watch(now, &mut self.ledger, input) {
+    pub(super) fn drive_membership(&mut self, now: Now, input: membership::Input) {
+        if self.cluster.drive_membership(now, &mut self.ledger, input) {
             self.update_electorate(now);
             self.cluster.refresh_reaches(now, &mut self.ledger);
         }
-        if self.cluster.decides().is_some() {
+        if self.cluster.acting_as().is_some() {
             self.cluster.request_exchanges(now, &mut self.ledger);
         }
     }
 
     /// Propagates a changed member list to every module.
     pub(super) fn members_changed(&mut self, now: Now) {
-        let others = self.cluster.count_members(now, &mut self.ledger);
-        self.watch_peers(now, membership::Input::Members(others));
+        let others = self.cluster.update_members(now, &mut self.ledger);
+        self.drive_membership(now, membership::Input::Members(others));
         self.refresh_directory();
         let workers = self.cluster.peers.members.workers().map(|worker| worker.id).collect();
         self.cluster.leading.election.set_workers(workers);
@@ -299,7 +299,7 @@ impl Node {
     pub(super) fn elect(&mut self, now: Now, input: election::Input) {
         for output in self.cluster.leading.handle(now.mono, input) {
             match output {
-                Output::Send { to, message } => self.cluster.leading.say(&mut self.ledger.out, to, message),
+                Output::Send { to, message } => self.cluster.leading.send(&mut self.ledger.out, to, message),
                 Output::Save { id, ballot, registers } => {
                     self.ledger.out.push(Effect::Save { id, ballot, registers });
                 }
@@ -308,7 +308,7 @@ impl Node {
                     "this node's disk lacks state that it has acknowledged to other members; its files were \
                      restored from an older copy, so it will not vote until a leader adds it as a voter again"
                 ),
-                Output::Committed(new) => self.in_effect_now(now, &new),
+                Output::Committed(new) => self.on_committed(now, &new),
                 Output::Decided { id, result } => {
                     self.cluster.levels.decided(id);
                     self.leader_tasks.watermark_decided(&mut self.ledger.store, id, result);
@@ -322,8 +322,8 @@ impl Node {
     }
 
     /// Applies newly committed registers to the modules.
-    fn in_effect_now(&mut self, now: Now, new: &Registers) {
-        self.cluster.show_leases(now, &mut self.ledger, new);
+    fn on_committed(&mut self, now: Now, new: &Registers) {
+        self.cluster.publish_leases(now, &mut self.ledger, new);
         if new.keys().all(|key| key.starts_with(leases::record::REGISTERS) || key.starts_with(budget::SLOT_REGISTERS)) {
             // Tenants write these constantly, and they affect neither the members nor the GC watermark.
             return;
@@ -344,7 +344,7 @@ impl Node {
                 self.cluster.leading.recovered(&mut self.ledger.out);
                 self.ledger.term = self.ledger.term.max(term);
                 self.cluster.leading.begin(now.mono);
-                self.cluster.caretaking.give_up();
+                self.cluster.caretaking.resign();
                 self.ledger.round = 0;
                 self.leader_tasks.start(now, &mut self.ledger, &self.cluster);
                 // A member's records are not known to be complete until an anti-entropy session with it in this term.
@@ -363,28 +363,28 @@ impl Node {
                 }
             }
         }
-        self.cluster.show_leader(now, &mut self.ledger);
+        self.cluster.publish_leader(now, &mut self.ledger);
     }
 
     /// Stops the leader tasks when this node ceases to be the leader or the caretaker.
     fn step_down(&mut self, now: Now) {
         self.leader_tasks.stop(now, &mut self.ledger);
         self.cluster.refresh_reaches(now, &mut self.ledger);
-        self.cluster.joining.end(&mut self.ledger.out);
-        self.no_lease_can_be_decided(now);
+        self.cluster.joining.fail_all(&mut self.ledger.out);
+        self.fail_queued_lease_writes(now);
     }
 
     /// Handles a join request.
-    pub(super) fn asked_to_join(&mut self, now: Now, asker: JoinRequester, request: JoinRequest) {
-        if self.cluster.asked_to_join(now, &mut self.ledger, asker, request) {
-            self.have_next_join(now);
+    pub(super) fn on_join_request(&mut self, now: Now, asker: JoinRequester, request: JoinRequest) {
+        if self.cluster.on_join_request(now, &mut self.ledger, asker, request) {
+            self.propose_next_join(now);
         }
     }
 
-    fn have_next_join(&mut self, now: Now) {
+    fn propose_next_join(&mut self, now: Now) {
         while let Some(proposal) = self.cluster.next_to_join(now, &mut self.ledger) {
             if let election::Input::Propose { value, .. } = &proposal {
-                self.give_keys_ahead(now, value);
+                self.propose_joiner_keys(now, value);
             }
             self.elect(now, proposal);
         }
@@ -398,15 +398,15 @@ impl Node {
             if answer.is_ok() {
                 self.members_changed(now);
             }
-            joining::answer(&mut self.ledger.out, asker, answer);
+            joining::respond(&mut self.ledger.out, asker, answer);
         }
-        self.have_next_join(now);
+        self.propose_next_join(now);
     }
 
     /// Raises the cluster's feature level if this node is the leader and all members support a higher one.
     pub(super) fn raise_level(&mut self, now: Now) {
         let Cluster { leading, levels, peers, joining, .. } = &mut self.cluster;
-        if let Some(rise) = levels.rise(self.ledger.store.node_id(), leading, &peers.members, joining.is_idle()) {
+        if let Some(rise) = levels.propose_raise(self.ledger.store.node_id(), leading, &peers.members, joining.is_idle()) {
             self.elect(now, rise);
         }
     }

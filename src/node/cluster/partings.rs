@@ -119,7 +119,7 @@ impl RecordEffect {
 
 impl PartitionHistory {
     /// Records that a member has become unreachable.
-    pub fn silent(&mut self, now: Now, id: NodeId, name: String) {
+    pub fn on_unreachable(&mut self, now: Now, id: NodeId, name: String) {
         let open = self.open.get_or_insert_with(|| OpenPartition { since: now, ..OpenPartition::default() });
         let away = open.away.entry(id).or_insert_with(|| AbsentMember { name, lost: false, back: None, heard: None });
         (away.back, away.heard) = (None, None);
@@ -137,14 +137,14 @@ impl PartitionHistory {
     }
 
     /// Records that a member is reachable again.
-    pub fn back(&mut self, now: Now, id: &NodeId) {
+    pub fn on_reachable(&mut self, now: Now, id: &NodeId) {
         let Some(open) = &mut self.open else { return };
         match open.away.get_mut(id) {
             Some(away) if away.lost => away.back = Some(now),
             _ => drop(open.away.remove(id)),
         }
         self.changed = true;
-        self.forget_if_nothing();
+        self.close_if_empty();
     }
 
     /// Drops absent nodes that are not in `members`.
@@ -152,16 +152,16 @@ impl PartitionHistory {
         if let Some(open) = &mut self.open {
             open.away.retain(|id, _| members.contains(id));
             self.changed = true;
-            self.forget_if_nothing();
+            self.close_if_empty();
         }
     }
 
-    fn forget_if_nothing(&mut self) {
+    fn close_if_empty(&mut self) {
         self.open.take_if(|open| open.away.is_empty());
     }
 
     /// Records the caretaker of this side, if there is one.
-    pub fn cared_for(&mut self, by: Option<&str>) {
+    pub fn set_caretaker(&mut self, by: Option<&str>) {
         if let (Some(open), Some(by)) = (&mut self.open, by) {
             open.caretaker = by.to_owned();
             self.changed = true;
@@ -204,13 +204,13 @@ impl PartitionHistory {
     }
 
     /// Tracks pods created by caretakers, and Events about the heal.
-    pub fn notice(&mut self, event: &WatchEvent) {
+    pub fn on_event(&mut self, event: &WatchEvent) {
         let (Some(open), Some(new)) = (&mut self.open, &event.new) else { return };
         if new.key.kind == &kinds::POD && event.old.is_none() && is_made_by_caretaker(new) {
             open.by_caretakers.insert(new.uid);
             self.changed = true;
         } else if new.key.kind == &kinds::EVENT && open.counted.len() < MAX_TRACKED_OBJECTS {
-            self.changed |= open.hear(&new.key, &new.value());
+            self.changed |= open.count_event(&new.key, &new.value());
         }
     }
 
@@ -247,14 +247,14 @@ impl PartitionHistory {
         if !std::mem::take(&mut self.changed) {
             return None;
         }
-        let lasting = self.open.as_ref().filter(|open| open.is_real()).map(OpenPartition::report);
+        let lasting = self.open.as_ref().filter(|open| open.is_reportable()).map(OpenPartition::report);
         Some(self.past.iter().cloned().chain(lasting).collect())
     }
 }
 
 impl OpenPartition {
     /// Returns whether any member was away long enough to be declared lost.
-    fn is_real(&self) -> bool {
+    fn is_reportable(&self) -> bool {
         self.away.values().any(|away| away.lost)
     }
 
@@ -268,7 +268,7 @@ impl OpenPartition {
     }
 
     /// Processes an Event. Returns whether it was counted.
-    fn hear(&mut self, key: &Key, event: &Value) -> bool {
+    fn count_event(&mut self, key: &Key, event: &Value) -> bool {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let about = &event["involvedObject"];
         let place = [text(&about["namespace"]), text(&about["name"])];
@@ -357,13 +357,13 @@ impl PartitionHistory {
     pub(super) fn note_own_records(&mut self, store: &Store, records: &[Verified]) {
         for record in records {
             if let Some(act) = self.read(record.record()) {
-                self.note_act(store, act);
+                self.note_effect(store, act);
             }
         }
     }
 
     /// Counts the effect of a record.
-    pub(super) fn note_act(&mut self, store: &Store, mut act: RecordEffect) {
+    pub(super) fn note_effect(&mut self, store: &Store, mut act: RecordEffect) {
         let key = act.key.take().or_else(|| store.key_of(act.uid()).cloned());
         if let Some(key) = key {
             self.count(&act, key);
@@ -373,18 +373,18 @@ impl PartitionHistory {
     /// Records that a member is lost.
     pub(super) fn note_lost(&mut self, now: Now, me: NodeId, peers: &Peers, peer: NodeId) {
         // If this node was stalled, a member can become unreachable and lost at once.
-        self.silent(now, peer, peers.name_of(&peer));
-        let here: Vec<(NodeId, String)> = peers.here(me).map(|m| (m.id, m.name.clone())).collect();
+        self.on_unreachable(now, peer, peers.name_of(&peer));
+        let here: Vec<(NodeId, String)> = peers.reachable(me).map(|m| (m.id, m.name.clone())).collect();
         let speaks = here.iter().map(|(id, _)| *id).min() == Some(me);
         self.lost(&peer, here.into_iter().map(|(_, name)| name).collect(), speaks);
     }
 
     /// Publishes changes to the history, and reports a partition that has healed.
     pub fn poll(&mut self, now: Now, ledger: &mut Ledger, peers: &Peers) {
-        if let Some(partition) = self.tick(now, |peer| peers.was_heard_out(peer)) {
+        if let Some(partition) = self.tick(now, |peer| peers.is_synced(peer)) {
             tracing::info!("a partition has healed: {}", partition.lines().join("; "));
             let message: String = partition.lines().join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
-            ledger.note_about_itself(now, NoteType::Normal, "agent", "PartitionHealed", message);
+            ledger.note_on_node(now, NoteType::Normal, "agent", "PartitionHealed", message);
         }
         if let Some(partitions) = self.take_changed() {
             ledger.out.push(Effect::Partitions(Arc::new(partitions)));

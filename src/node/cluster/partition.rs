@@ -109,7 +109,7 @@ impl ChangeCounts {
         remember(&mut self.first, name);
     }
 
-    fn words(&self) -> String {
+    fn summary(&self) -> String {
         let counts = [(self.made, "made"), (self.changed, "changed"), (self.deleted, "deleted")];
         let some: Vec<_> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")).collect();
         if some.is_empty() {
@@ -133,10 +133,10 @@ impl Partition {
             Some(healed) => format!("{sides}: apart for {} s until {healed}{caretaker}", self.seconds),
             None => format!("{sides}: apart since {}{caretaker}", self.since),
         };
-        let here = format!("here meanwhile: {}", self.done_here.words());
+        let here = format!("here meanwhile: {}", self.done_here.summary());
         let mut lines = vec![head, here];
         if self.healed.is_some() {
-            lines.push(format!("from there: {}", self.done_there.words()));
+            lines.push(format!("from there: {}", self.done_there.summary()));
         }
         let categories = [
             (&self.both, "changed on both sides and merged"),
@@ -146,13 +146,13 @@ impl Partition {
         ];
         let categories = categories.iter().filter(|(names, _)| names.count > 0);
         lines.extend(categories.map(|(names, what)| format!("{what}: {}{}", names.count, named(&names.first, names.count))));
-        lines.extend(self.pods.words());
+        lines.extend(self.pods.summary());
         lines
     }
 }
 
 impl Pods {
-    fn words(&self) -> Option<String> {
+    fn summary(&self) -> Option<String> {
         let made = |[all, caretakers]: [u64; 2], whence: &str| match caretakers {
             _ if all == 0 => None,
             0 => Some(format!("{all} made {whence}")),

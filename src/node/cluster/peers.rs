@@ -82,13 +82,13 @@ impl Peers {
     }
 
     /// Returns whether the failure detector considers `peer` alive.
-    pub fn answers(&self, peer: &NodeId) -> bool {
+    pub fn is_alive(&self, peer: &NodeId) -> bool {
         self.membership.state(peer) == State::Alive
     }
 
     /// Lists the reachable members, including this node.
-    pub fn here(&self, me: NodeId) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(move |member| member.id == me || self.answers(&member.id))
+    pub fn reachable(&self, me: NodeId) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(move |member| member.id == me || self.is_alive(&member.id))
     }
 
     /// Returns whether an anti-entropy session with `peer` has completed since this agent started.
@@ -97,17 +97,17 @@ impl Peers {
     }
 
     /// Returns whether everything that `peer` held when it last became reachable is visible here.
-    pub fn was_heard_out(&self, peer: &NodeId) -> bool {
+    pub fn is_synced(&self, peer: &NodeId) -> bool {
         self.contacts.get(peer).is_some_and(|contact| contact.exchanged >= Some(contact.answers_since))
     }
 
     /// Returns a member's name.
     pub fn name_of(&self, id: &NodeId) -> String {
-        self.members.ever(id).map_or_else(|| id.to_string(), |member| member.name.clone())
+        self.members.current_or_removed(id).map_or_else(|| id.to_string(), |member| member.name.clone())
     }
 
     /// Records that `peer` has sent a membership message.
-    pub fn has_said_something(&mut self, peer: &NodeId) {
+    pub fn mark_heard(&mut self, peer: &NodeId) {
         if let Some(contact) = self.contacts.get_mut(peer) {
             contact.heard = true;
         }
@@ -119,23 +119,23 @@ impl Peers {
     }
 
     /// Returns whether `peer` is reachable and has been since before `then`.
-    pub fn answers_since_before(&self, peer: &NodeId, then: Mono) -> bool {
-        self.answers(peer) && self.contacts.get(peer).is_some_and(|contact| contact.answers_since < then)
+    pub fn is_alive_since_before(&self, peer: &NodeId, then: Mono) -> bool {
+        self.is_alive(peer) && self.contacts.get(peer).is_some_and(|contact| contact.answers_since < then)
     }
 
     /// Returns whether any member is unreachable.
-    pub fn is_anyone_silent(&self) -> bool {
-        self.contacts.keys().any(|peer| !self.answers(peer))
+    pub fn any_unreachable(&self) -> bool {
+        self.contacts.keys().any(|peer| !self.is_alive(peer))
     }
 
     /// Returns the time at which `peer` became unreachable, if it is.
     pub fn silent_since(&self, peer: &NodeId) -> Option<Mono> {
-        self.contacts.get(peer).filter(|_| !self.answers(peer)).map(|contact| contact.silent_since)
+        self.contacts.get(peer).filter(|_| !self.is_alive(peer)).map(|contact| contact.silent_since)
     }
 
     /// Lists the reachable members with no completed anti-entropy session that started after `since`.
-    pub fn unheard_since(&self, since: Mono) -> Vec<NodeId> {
-        let contacts = self.contacts.iter().filter(|(id, _)| self.answers(id));
+    pub fn unsynced_since(&self, since: Mono) -> Vec<NodeId> {
+        let contacts = self.contacts.iter().filter(|(id, _)| self.is_alive(id));
         contacts.filter(|(_, contact)| contact.exchanged < Some(since)).map(|(id, _)| *id).collect()
     }
 
@@ -168,18 +168,18 @@ impl Peers {
     }
 
     /// Returns the lowest ID among the reachable trusted members, including this node.
-    pub(super) fn least_seen(&self, store: &Store) -> Option<NodeId> {
-        self.here(store.node_id()).map(|member| member.id).find(|id| self.members.is_trusted(id))
+    pub(super) fn lowest_reachable(&self, store: &Store) -> Option<NodeId> {
+        self.reachable(store.node_id()).map(|member| member.id).find(|id| self.members.is_trusted(id))
     }
 
     /// Returns the names of the reachable members, including this node.
     pub(super) fn side(&self, store: &Store) -> String {
-        self.here(store.node_id()).map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+        self.reachable(store.node_id()).map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns whether at least half of the members are reachable, including this node.
     pub(super) fn sees_half(&self, store: &Store) -> bool {
-        2 * self.here(store.node_id()).count() >= self.members.iter().count()
+        2 * self.reachable(store.node_id()).count() >= self.members.iter().count()
     }
 
     /// Returns whether this node's state is too old to serve requests or make decisions.
@@ -201,7 +201,7 @@ impl Peers {
             (member.id, (member.name.clone(), known.unwrap_or_else(|| self.seeds.clone())))
         };
         let directory: BTreeMap<_, _> =
-            self.members.iter().filter(|m| m.id != me && !self.conduct.shuns(&m.id)).map(peer).collect();
+            self.members.iter().filter(|m| m.id != me && !self.conduct.is_banned(&m.id)).map(peer).collect();
         let is_new = directory != self.directory;
         if is_new {
             self.directory = directory.clone();
@@ -232,7 +232,7 @@ impl Cluster {
 
     /// Accepts membership records that a peer knows to be committed. Each is verified by its chain of signatures.
     /// Returns whether the member table has changed.
-    pub(super) fn hear_of_members(&mut self, records: Vec<SignedMember>) -> bool {
+    pub(super) fn on_member_records(&mut self, records: Vec<SignedMember>) -> bool {
         let known: BTreeSet<&SignedMember> = self.leading.member_records().collect();
         let new: Vec<SignedMember> = records.into_iter().filter(|raw| !known.contains(raw)).collect();
         let capacity = MAX_GOSSIPED_MEMBERS.saturating_sub(self.peers.heard.len());
@@ -242,7 +242,7 @@ impl Cluster {
 
     /// Updates the per-member state to the current member table, and sends the table to the reachable members. Returns
     /// the IDs of the other members.
-    pub(super) fn count_members(&mut self, now: Now, ledger: &mut Ledger) -> BTreeSet<NodeId> {
+    pub(super) fn update_members(&mut self, now: Now, ledger: &mut Ledger) -> BTreeSet<NodeId> {
         let me = ledger.store.node_id();
         let others: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).filter(|id| *id != me).collect();
         self.peers.contacts.retain(|id, _| others.contains(id));
@@ -251,7 +251,7 @@ impl Cluster {
         for id in &others {
             self.peers.contacts.entry(*id).or_insert_with(|| Contact { answers_since: now.mono, ..Contact::default() });
         }
-        for id in others.iter().filter(|id| self.peers.answers(id)).copied().collect::<Vec<_>>() {
+        for id in others.iter().filter(|id| self.peers.is_alive(id)).copied().collect::<Vec<_>>() {
             self.leading.send_members(&mut ledger.out, id);
         }
         self.clock.retain(&others);
@@ -261,17 +261,17 @@ impl Cluster {
 
     /// Passes an input to the failure detector and executes its outputs. Returns whether any member's state has
     /// changed.
-    pub(super) fn watch(&mut self, now: Now, ledger: &mut Ledger, input: membership::Input) -> bool {
+    pub(super) fn drive_membership(&mut self, now: Now, ledger: &mut Ledger, input: membership::Input) -> bool {
         let mut changed = false;
         let slowed = self.peers.clock.at(now.mono, self.peers.pace.membership);
         for output in self.peers.membership.handle(slowed, input) {
             match output {
                 Output::Send { to, message } => {
                     let numbers = self.telling.numbers_for(slowed, to);
-                    ledger.out.say(to, Message::Membership(message, numbers));
-                    ledger.out.say(to, Message::Level(self.levels.own));
+                    ledger.out.send(to, Message::Membership(message, numbers));
+                    ledger.out.send(to, Message::Level(self.levels.own));
                     self.clock.send_time(now, &mut ledger.out, to);
-                    ledger.out.say(to, Message::Heartbeat(self.caretaking.newest_heartbeat()));
+                    ledger.out.send(to, Message::Heartbeat(self.caretaking.newest_heartbeat()));
                 }
                 Output::Changed { peer, state } => {
                     changed = true;
@@ -287,7 +287,7 @@ impl Cluster {
         if let (State::Alive, Some(contact)) = (state, self.peers.contacts.get_mut(&peer)) {
             contact.answers_since = now.mono;
             contact.asked = None;
-            self.returns.sign(now.mono);
+            self.returns.note_return(now.mono);
             self.exchange(now, ledger, peer);
         }
         if let (State::Unreachable, Some(contact)) = (state, self.peers.contacts.get_mut(&peer)) {
@@ -295,8 +295,8 @@ impl Cluster {
             contact.connected = None;
         }
         match state {
-            State::Alive => self.partitions.back(now, &peer),
-            State::Unreachable => self.partitions.silent(now, peer, self.peers.name_of(&peer)),
+            State::Alive => self.partitions.on_reachable(now, &peer),
+            State::Unreachable => self.partitions.on_unreachable(now, peer, self.peers.name_of(&peer)),
             State::Lost => self.partitions.note_lost(now, ledger.store.node_id(), &self.peers, peer),
         }
     }
@@ -305,15 +305,15 @@ impl Cluster {
     pub(super) fn set_connected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId, connected: Option<Mono>) {
         if let Some(contact) = self.peers.contacts.get_mut(&peer) {
             contact.connected = connected;
-            if connected.is_some() && !self.peers.answers(&peer) {
-                self.returns.sign(now.mono);
+            if connected.is_some() && !self.peers.is_alive(&peer) {
+                self.returns.note_return(now.mono);
             }
             self.refresh_reaches(now, ledger);
         }
     }
 
     /// Expires the connections of members that connected but did not become reachable.
-    pub fn doubt_connections(&mut self, now: Now, ledger: &mut Ledger) {
+    pub fn expire_connections(&mut self, now: Now, ledger: &mut Ledger) {
         let is_old = |at: &mut Mono| now.mono.since(*at) >= EXCHANGE_RETRY_INTERVAL;
         let old = self.peers.contacts.values_mut().filter_map(|s| s.connected.take_if(is_old)).count();
         if old > 0 {
@@ -377,7 +377,7 @@ impl Cluster {
     }
 
     /// Returns whether this node has synced with a majority of the members since it became the leader.
-    pub fn knows_most(&self) -> bool {
+    pub fn has_synced_majority(&self) -> bool {
         let acting_since = self.leading.since();
         let known = self.peers.contacts.values().filter(|s| s.exchanged.is_some() && s.exchanged >= acting_since).count();
         (known + 1) * 2 > self.peers.contacts.len() + 1
@@ -390,7 +390,7 @@ impl Cluster {
             .peers
             .contacts
             .keys()
-            .map(|id| (self.peers.name_of(id), self.peers.reach(id, acting_since, self.must_be_patient_with(now, id, many))))
+            .map(|id| (self.peers.name_of(id), self.peers.reach(id, acting_since, self.is_in_grace_period(now, id, many))))
             .collect();
         for (name, reach) in reaches {
             ledger.store.set_reach(now, &name, reach);

@@ -35,7 +35,7 @@ impl Leadership {
         }
         let me = ledger.store.node_id();
         let voters = &self.election.ballot().voters;
-        let here = |voter: &NodeId| *voter == me && self.election.votes() || peers.answers(voter);
+        let here = |voter: &NodeId| *voter == me && self.election.votes() || peers.is_alive(voter);
         let names = |wanted: bool| {
             let of = voters.members.iter().filter(|voter| here(voter) == wanted);
             let mut names: Vec<String> = of.map(|voter| peers.name_of(voter)).collect();
@@ -44,7 +44,7 @@ impl Leadership {
         };
         let (answering, absent) = (names(true), names(false));
         let all = voters.members.len();
-        if voters.most(here) && !force {
+        if voters.has_majority(here) && !force {
             return Err(format!(
                 "most of the {all} voters answer ({answering}): they elect a leader without help; --force would \
                  discard any of their decisions that this node has not received"
@@ -73,19 +73,19 @@ impl Leadership {
     }
 
     /// Sends an election message, tagged with the generation.
-    pub(super) fn say(&self, out: &mut Outbox, to: NodeId, message: election::Message) {
+    pub(super) fn send(&self, out: &mut Outbox, to: NodeId, message: election::Message) {
         // A voter may hold a large state before it has learnt that the level for it is committed.
         let in_bulk = message.is_large() && (self.may_use(Feature::VolumeBindings) || message.needs_large_state());
         let message = match self.election.generation() {
             0 => Message::Election(message),
             generation => Message::ElectionOf(generation, message),
         };
-        if in_bulk { out.say_in_bulk(to, message) } else { out.say(to, message) }
+        if in_bulk { out.send_bulk(to, message) } else { out.send(to, message) }
     }
 
     fn prove_generation(&self, out: &mut Outbox, to: NodeId) {
         let proof = self.registers().get(RECOVERY).map(|register| register.value.clone());
-        out.say(to, Message::Recovery(proof.unwrap_or_default()));
+        out.send(to, Message::Recovery(proof.unwrap_or_default()));
     }
 }
 
@@ -116,16 +116,16 @@ impl Node {
         );
         self.cluster.leading.recovering = Some((id, text));
         let proof = self.cluster.joining.sign(&recovery);
-        self.begin(now, &recovery, proof);
+        self.start_generation(now, &recovery, proof);
     }
 
-    fn begin(&mut self, now: Now, recovery: &Recovery, proof: Vec<u8>) {
+    fn start_generation(&mut self, now: Now, recovery: &Recovery, proof: Vec<u8>) {
         let Recovery { generation: number, term, by: first, .. } = *recovery;
         self.elect(now, election::Input::Begin(Generation { number, term, first, proof }));
     }
 
     /// Handles an election message from the given generation.
-    pub(super) fn hear_of_leading(&mut self, now: Now, from: NodeId, generation: u64, message: election::Message) {
+    pub(super) fn on_election_message(&mut self, now: Now, from: NodeId, generation: u64, message: election::Message) {
         if generation == self.cluster.leading.election.generation() {
             self.elect(now, election::Input::Received { from, message });
         } else {
@@ -134,7 +134,7 @@ impl Node {
     }
 
     /// Handles a member's proof of its generation.
-    pub(super) fn hear_of_recovery(&mut self, now: Now, from: NodeId, proof: &[u8]) {
+    pub(super) fn on_recovery_proof(&mut self, now: Now, from: NodeId, proof: &[u8]) {
         let own = self.cluster.leading.election.generation();
         let read = Recovery::read(proof, self.cluster.peers.cluster);
         let theirs = read.filter(|recovery| self.cluster.peers.members.is_trusted(&recovery.by));
@@ -146,7 +146,7 @@ impl Node {
                     let why = format!("another recovery, on {by}, is newer than this one");
                     self.ledger.out.push(Effect::Recovered { id, result: Err(why) });
                 }
-                self.begin(now, &recovery, proof.to_vec());
+                self.start_generation(now, &recovery, proof.to_vec());
             }
             Some(recovery) if recovery.generation < own => {
                 self.cluster.leading.prove_generation(&mut self.ledger.out, from);

@@ -56,7 +56,7 @@ pub(super) fn void_because<'a>(
         return Some(conduct::FORBIDDEN_FOR_WORKERS);
     }
     let listed = removal.manifest.and_then(|id| manifest(RecordId(id)));
-    let counts = removal.leaves(record.incarnation, record.seq)
+    let counts = removal.keeps_record(record.incarnation, record.seq)
         && listed.is_none_or(|ids| ids.contains(&RecordId::of(&record.raw)));
     (!counts).then_some("it is from after the machine was lost")
 }
@@ -81,10 +81,10 @@ impl Cluster {
 
     /// Immediately discards the records that lost members signed with higher sequence numbers than their removals
     /// allow.
-    pub fn disown_the_lost(&mut self, now: Now, ledger: &mut Ledger) {
+    pub fn discard_lost_records(&mut self, now: Now, ledger: &mut Ledger) {
         let members = self.peers.members.clone();
         self.disown(now, ledger, |record| {
-            members.removal(&record.author).is_none_or(|(_, it)| it.leaves(record.incarnation, record.seq))
+            members.removal(&record.author).is_none_or(|(_, it)| it.keeps_record(record.incarnation, record.seq))
         });
     }
 
@@ -110,9 +110,9 @@ impl Cluster {
         }
         let Some(found) = self.review.found else { return };
         let others: Vec<NodeId> = members.trusted().map(|member| member.id).filter(|id| *id != me).collect();
-        let behind = self.peers.unheard_since(found);
-        let has_caught_up = others.is_empty() || others.iter().any(|id| self.peers.answers(id) && !behind.contains(id));
-        let can_catch_up = others.iter().any(|id| self.peers.answers(id));
+        let behind = self.peers.unsynced_since(found);
+        let has_caught_up = others.is_empty() || others.iter().any(|id| self.peers.is_alive(id) && !behind.contains(id));
+        let can_catch_up = others.iter().any(|id| self.peers.is_alive(id));
         if has_caught_up || now.mono.since(found) >= if can_catch_up { CATCH_UP_TIMEOUT } else { EXCHANGE_TIMEOUT } {
             self.review.found = None;
             let members = members.clone();

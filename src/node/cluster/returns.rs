@@ -59,7 +59,7 @@ impl RejoinBarrier {
     }
 
     /// Records a sign that an unreachable member is back or about to be.
-    pub fn sign(&mut self, now: Mono) {
+    pub fn note_return(&mut self, now: Mono) {
         self.sign = Some(now);
     }
 
@@ -88,26 +88,26 @@ impl RejoinBarrier {
     }
 
     /// Tracks objects created on this side during a pause.
-    pub(super) fn notice(&mut self, store: &Store, peers: &Peers, event: &WatchEvent) {
+    pub(super) fn on_event(&mut self, store: &Store, peers: &Peers, event: &WatchEvent) {
         let (Some(since), None, Some(new)) = (self.since, &event.old, &event.new) else { return };
         if new.controller.is_some() || *new.key.kind == kinds::EVENT {
             return;
         }
         let me = store.node_id();
-        let was_here = |id: &NodeId| *id == me || peers.answers_since_before(id, since);
-        if store.is_made_by(new.uid, was_here) {
+        let was_here = |id: &NodeId| *id == me || peers.is_alive_since_before(id, since);
+        if store.is_created_by(new.uid, was_here) {
             self.fresh.insert(new.uid);
         }
     }
 
     /// Returns whether decisions are paused for a returning member.
-    pub fn waits_for_others(&self) -> bool {
+    pub fn is_paused(&self) -> bool {
         self.since.is_some()
     }
 
     /// Returns whether `key` may be reconciled: there is no pause, or no returning member can know of the object.
-    pub fn may_decide_about(&self, view: &Snapshot, key: &Key) -> bool {
-        if !self.waits_for_others() {
+    pub fn allows(&self, view: &Snapshot, key: &Key) -> bool {
+        if !self.is_paused() {
             return true;
         }
         if self.fresh.is_empty() {
@@ -123,9 +123,9 @@ impl Cluster {
     pub fn update_rejoin_barrier(&mut self, now: Now) {
         // Avoid scanning a long member list: a return always starts with a sign, unless this node has just taken over.
         let is_new = self.acting_since().is_some_and(|since| now.mono.since(since) < STRAGGLER_TIMEOUT);
-        let is_active = self.decides().is_some() && (is_new || self.returns.is_alert(now.mono));
+        let is_active = self.acting_as().is_some() && (is_new || self.returns.is_alert(now.mono));
         let half = is_active && self.is_anyone_returning();
-        let missing = is_active && self.peers.is_anyone_silent();
+        let missing = is_active && self.peers.any_unreachable();
         self.returns.update(now.mono, half, missing);
     }
 }
@@ -152,10 +152,10 @@ mod tests {
     fn who_is_back_is_heard_out_and_who_was_away_with_it_is_hoped_for() {
         let mut returns = RejoinBarrier::new(at(0));
         assert_eq!(waited(&mut returns, 0..10_000, false, true), 0, "no member has returned");
-        returns.sign(at(10_000));
+        returns.note_return(at(10_000));
         assert_eq!(waited(&mut returns, 10_000..11_000, true, true), 1_000);
         assert_eq!(waited(&mut returns, 11_000..20_000, false, true), 1_500);
-        returns.sign(at(20_000));
+        returns.note_return(at(20_000));
         assert_eq!(waited(&mut returns, 20_000..20_300, true, false), 300);
         assert_eq!(waited(&mut returns, 20_300..30_000, false, false), 0, "all members are synced");
     }

@@ -21,7 +21,7 @@ pub(super) struct Shadow {
 
 impl Shadow {
     /// Adds a record unless it is already present.
-    pub fn take(&mut self, record: Verified) {
+    pub fn insert(&mut self, record: Verified) {
         if self.index.get(&record.id()).is_none() {
             self.index.insert(&record.record().raw);
             self.records.push(record);
@@ -51,8 +51,8 @@ impl Watermarks {
              directory",
             displaced.len()
         );
-        self.keep(Effect::Displaced { name, text });
-        ledger.note_about_itself(now, NoteType::Warning, "agent", "Displaced", message);
+        self.push_displaced(Effect::Displaced { name, text });
+        ledger.note_on_node(now, NoteType::Warning, "agent", "Displaced", message);
     }
 }
 

@@ -118,9 +118,9 @@ impl Cluster {
         let outputs = self.telling.gossip.handle(now.mono, input, &LocalRecords(&ledger.store, self.watermarks.shadow.as_ref()));
         for output in outputs {
             match output {
-                Output::Send { to, message } => ledger.out.say(to, Message::Gossip(message)),
-                Output::Deliver { from, records, source } => self.arrivals.arrived(from, records, source),
-                Output::Exchanged { peer, began } => self.arrivals.all_arrived(peer, began),
+                Output::Send { to, message } => ledger.out.send(to, Message::Gossip(message)),
+                Output::Deliver { from, records, source } => self.arrivals.push_records(from, records, source),
+                Output::Exchanged { peer, began } => self.arrivals.push_session_end(peer, began),
             }
         }
     }

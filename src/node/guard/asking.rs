@@ -38,7 +38,7 @@ impl OrderForwarder {
         Self { last: run.rotate_left(20), open: BTreeMap::new() }
     }
 
-    pub fn number(&mut self) -> u64 {
+    pub fn next_id(&mut self) -> u64 {
         self.last = self.last.wrapping_add(1);
         self.last
     }
@@ -49,38 +49,38 @@ impl Node {
     pub(crate) fn order(&mut self, now: Now, request: RequestId, order: Order) {
         let me = self.ledger.store.node_id();
         match self.cluster.leading.leader(me) {
-            Some(leader) if leader == me => self.take_order(now, OrderRequester::Local(request), order),
+            Some(leader) if leader == me => self.enqueue_order(now, OrderRequester::Local(request), order),
             Some(leader) => {
-                let id = self.guard.asking.number();
+                let id = self.guard.asking.next_id();
                 self.guard.asking.open.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
-                self.ledger.out.say(leader, Message::Order { id, order: Box::new(order) });
+                self.ledger.out.send(leader, Message::Order { id, order: Box::new(order) });
             }
             None => self.answer_order(OrderRequester::Local(request), Err(no_leader())),
         }
     }
 
     /// Handles an order from another member.
-    pub(crate) fn ordered(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
+    pub(crate) fn on_peer_order(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
         let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
         let asker = OrderRequester::Remote(from, id);
         match order {
             _ if !self.cluster.leading.is_leader() => self.answer_order(asker, Err(no_leader())),
             Order::ForwardedWrite(forwarded_write) => {
-                let done = self.petitioned(now, &member, forwarded_write);
+                let done = self.on_forwarded_write(now, &member, forwarded_write);
                 self.answer_order(asker, done);
             }
-            Order::Remove { ref node, lost: None } if *node == member.name => self.take_order(now, asker, order),
-            _ if self.cluster.peers.members.is_trusted(&from) => self.take_order(now, asker, order),
+            Order::Remove { ref node, lost: None } if *node == member.name => self.enqueue_order(now, asker, order),
+            _ if self.cluster.peers.members.is_trusted(&from) => self.enqueue_order(now, asker, order),
             _ => {
                 let why = "a worker may not change members, keys or certificates";
-                self.cluster.blame(now, &mut self.ledger, from, why);
-                self.answer_order(asker, Err(Declined::for_good(why)));
+                self.cluster.penalize(now, &mut self.ledger, from, why);
+                self.answer_order(asker, Err(Declined::permanent(why)));
             }
         }
     }
 
     /// Returns whether a member may make this Lease write, and penalizes it if not.
-    pub(crate) fn may_ask_for(&mut self, now: Now, from: NodeId, write: &LeaseWrite) -> bool {
+    pub(crate) fn authorize_lease_write(&mut self, now: Now, from: NodeId, write: &LeaseWrite) -> bool {
         let peers = &self.cluster.peers;
         if peers.members.is_trusted(&from) {
             return true;
@@ -91,7 +91,7 @@ impl Node {
         let may =
             lease.is_some_and(|(key, object)| rights::may_write_lease(view, &peers.name_of(&from), &key, &object));
         if !may {
-            self.cluster.blame(
+            self.cluster.penalize(
                 now,
                 &mut self.ledger,
                 from,
@@ -101,15 +101,15 @@ impl Node {
         may
     }
 
-    fn take_order(&mut self, now: Now, asker: OrderRequester, order: Order) {
+    fn enqueue_order(&mut self, now: Now, asker: OrderRequester, order: Order) {
         if !self.may_use(Feature::Guard) {
             let (needed, level) = (Feature::Guard.level(), self.level());
             let why =
                 format!("this requires feature level {needed} and the cluster's is {level}: upgrade all members first");
-            return self.answer_order(asker, Err(Declined::for_now(why)));
+            return self.answer_order(asker, Err(Declined::transient(why)));
         }
-        match self.guard.deciding.wait(asker, order) {
-            Ok(()) => self.decide_next(now),
+        match self.guard.deciding.enqueue(asker, order) {
+            Ok(()) => self.execute_next(now),
             Err(declined) => self.answer_order(asker, Err(declined)),
         }
     }
@@ -117,28 +117,28 @@ impl Node {
     pub(super) fn answer_order(&mut self, asker: OrderRequester, done: OrderResult) {
         match asker {
             OrderRequester::Local(id) => self.ledger.out.push(Effect::Done { id, done }),
-            OrderRequester::Remote(to, id) => self.ledger.out.say(to, Message::Done { id, done }),
+            OrderRequester::Remote(to, id) => self.ledger.out.send(to, Message::Done { id, done }),
         }
     }
 
     /// Handles the leader's response to an order from this node.
-    pub(crate) fn order_answered(&mut self, now: Now, id: u64, done: OrderResult) {
+    pub(crate) fn on_order_response(&mut self, now: Now, id: u64, done: OrderResult) {
         match self.guard.asking.open.remove(&id) {
             Some((request, _)) => self.answer_order(OrderRequester::Local(request), done),
             None => self.on_forwarded_response(now, id, done),
         }
     }
 
-    pub(super) fn give_up_on_orders(&mut self, now: Now) {
+    pub(super) fn expire_orders(&mut self, now: Now) {
         let late: Vec<_> = self.guard.asking.open.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
         for (_, (request, _)) in late {
-            self.answer_order(OrderRequester::Local(request), Err(Declined::for_now("the leader does not answer")));
+            self.answer_order(OrderRequester::Local(request), Err(Declined::transient("the leader does not answer")));
         }
     }
 }
 
 pub(super) fn no_leader() -> Declined {
-    Declined::for_now(
+    Declined::transient(
         "this node hears no leader (a majority of the voters does not answer), and this operation requires one",
     )
 }

@@ -52,11 +52,11 @@ impl OrderExecutor {
         self.next_reconcile = Mono::default();
     }
 
-    pub fn wait(&mut self, asker: OrderRequester, order: Order) -> Result<(), Declined> {
+    pub fn enqueue(&mut self, asker: OrderRequester, order: Order) -> Result<(), Declined> {
         // Any client causes `Seen` by connecting, and must not crowd out a removal. Its next connection reports it again.
         let limit = if matches!(order, Order::Seen(_)) { MAX_QUEUED_ORDERS / 4 } else { MAX_QUEUED_ORDERS };
         if self.queue.len() >= limit {
-            return Err(Declined::for_now("the leader has too many pending requests"));
+            return Err(Declined::transient("the leader has too many pending requests"));
         }
         self.queue.push_back((asker, order));
         Ok(())
@@ -66,7 +66,7 @@ impl OrderExecutor {
 impl Node {
     /// Proposes the next writes if this node is the leader and nothing is in flight. Waits for pending joins, because a
     /// joining node is not a member yet and would be left out.
-    pub(super) fn decide_next(&mut self, now: Now) {
+    pub(super) fn execute_next(&mut self, now: Now) {
         if !self.cluster.leading.is_leader() {
             self.guard.deciding.request_reconcile();
             self.guard.turning.restart(now.mono);
@@ -76,7 +76,7 @@ impl Node {
             }
             return;
         }
-        let is_free = self.guard.deciding.is_idle() && self.cluster.nobody_joins();
+        let is_free = self.guard.deciding.is_idle() && self.cluster.no_join_pending();
         if !is_free || !self.may_use(Feature::Guard) || self.is_removed() {
             return;
         }
@@ -84,13 +84,13 @@ impl Node {
         if ring.serial < self.guard.trust_state.summary.serial {
             // Distributing a replacement for a ring that this node cannot decrypt would make all Secrets unreadable.
             if let Some((asker, _)) = self.guard.deciding.queue.pop_front() {
-                self.answer_order(asker, Err(Declined::for_now("the leader lacks the cluster's keys")));
+                self.answer_order(asker, Err(Declined::transient("the leader lacks the cluster's keys")));
             }
             return self.elect(now, election::Input::Resign);
         }
         self.grant_keys(now);
         let (writes, optional) = match self.guard.deciding.queue.pop_front() {
-            Some((asker, order)) => match self.judge(now, ring, order) {
+            Some((asker, order)) => match self.plan_order(now, ring, order) {
                 Ok((writes, text)) if !writes.is_empty() => {
                     self.guard.deciding.answer = Some((asker, text));
                     (writes, Writes::new())
@@ -98,11 +98,11 @@ impl Node {
                 verdict => return self.answer_order(asker, verdict.map(|(_, text)| text)),
             },
             None if now.mono < self.guard.deciding.rest => return,
-            None => (self.unasked(now, ring.clone()), self.due_worker_registers(now, &ring)),
+            None => (self.background_writes(now, ring.clone()), self.due_worker_registers(now, &ring)),
         };
         let required = self.with_evictions(now, writes);
         let (first_optional, writes) = (required.len(), required.into_iter().chain(optional));
-        let numbered: Vec<_> = writes.map(|write| (self.cluster.leading.number(), write)).collect();
+        let numbered: Vec<_> = writes.map(|write| (self.cluster.leading.next_proposal_id(), write)).collect();
         self.guard.deciding.open.extend(numbered.iter().map(|(id, _)| *id));
         self.guard.deciding.optional.extend(numbered[first_optional..].iter().map(|(id, _)| *id));
         for (id, (key, value)) in numbered {
@@ -115,19 +115,19 @@ impl Node {
         }
     }
 
-    fn unasked(&mut self, now: Now, ring: KeyRing) -> Writes {
+    fn background_writes(&mut self, now: Now, ring: KeyRing) -> Writes {
         let mut writes = Writes::new();
         if now.mono >= self.guard.deciding.next_reconcile {
             self.guard.deciding.next_reconcile = now.mono + RECONCILE_INTERVAL;
             self.guard.deciding.workers_differ = true;
-            self.sweep_up_after_the_removed(now);
+            self.clean_up_removed(now);
             writes = self.envelope_writes(&ring, None);
-            writes.extend(self.spent_credentials(now));
+            writes.extend(self.expired_credentials(now));
         }
         if !writes.is_empty() {
             return writes;
         }
-        self.next_of_the_ring(now, ring).map(|ring| self.hand_out(ring, None)).unwrap_or_default()
+        self.next_rotation_step(now, ring).map(|ring| self.distribute(ring, None)).unwrap_or_default()
     }
 
     fn due_worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
@@ -139,13 +139,13 @@ impl Node {
         self.worker_registers(now, ring)
     }
 
-    fn judge(&mut self, now: Now, mut ring: KeyRing, order: Order) -> OrderPlan {
+    fn plan_order(&mut self, now: Now, mut ring: KeyRing, order: Order) -> OrderPlan {
         let text = match order {
             Order::Remove { node, lost } => return self.remove(now, ring, &node, lost),
             Order::Revoke(serial) => return self.revoke(now, &serial),
-            Order::RevokeUser(user) => return self.bar(now, user),
-            Order::Seen(credential) => return Ok((self.seen(now, credential), String::new())),
-            Order::ForwardedWrite(_) => return Err(Declined::for_good("only workers forward writes")),
+            Order::RevokeUser(user) => return self.revoke_user(now, user),
+            Order::Seen(credential) => return Ok((self.record_credential(now, credential), String::new())),
+            Order::ForwardedWrite(_) => return Err(Declined::permanent("only workers forward writes")),
             Order::Pace { slow } => {
                 let (value, text) = if slow { ("slow", "slow") } else { ("", "quick") };
                 return Ok((vec![(PACE_REGISTER.into(), value.into())], format!("the cluster's pace is {text}")));
@@ -156,7 +156,7 @@ impl Node {
                 String::new()
             }
             Order::RotateCa { succession, overlap } => {
-                succeed(&mut ring, succession, overlap, now)?;
+                rotate_ca(&mut ring, succession, overlap, now)?;
                 format!(
                     "the cluster has a new CA; certificates issued by former CAs are valid until {}",
                     now.wall + overlap
@@ -167,7 +167,7 @@ impl Node {
                 "Secrets have a new key. The previous key is dropped once every trusted member has synced".into()
             }
         };
-        Ok((self.hand_out(ring, None), text))
+        Ok((self.distribute(ring, None), text))
     }
 
     /// Handles the outcome of a proposal.
@@ -191,22 +191,22 @@ impl Node {
         }
         self.update_trust_state(now);
         if let Some((asker, text)) = answer {
-            let done = failed.map_or(Ok(text), |why| Err(Declined::for_now(format!("failed to commit: {why}"))));
+            let done = failed.map_or(Ok(text), |why| Err(Declined::transient(format!("failed to commit: {why}"))));
             self.answer_order(asker, done);
         }
     }
 }
 
 /// Installs a new CA in the key ring.
-pub(super) fn succeed(ring: &mut KeyRing, succession: CaRotation, overlap: Duration, now: Now) -> Result<(), Declined> {
+pub(super) fn rotate_ca(ring: &mut KeyRing, succession: CaRotation, overlap: Duration, now: Now) -> Result<(), Declined> {
     let CaRotation { after, certificate, key, bridge } = succession;
     let former = match ring.authority.take() {
         Some((former, _)) if former.current != after => {
-            return Err(Declined::for_now("the CA has just changed"));
+            return Err(Declined::transient("the CA has just changed"));
         }
         Some((former, _)) => former,
         None => CaBundle::first(after),
     };
-    ring.authority = Some((former.followed_by(certificate, bridge, now.wall + overlap, now.wall), key));
+    ring.authority = Some((former.rotated(certificate, bridge, now.wall + overlap, now.wall), key));
     Ok(())
 }

@@ -52,7 +52,7 @@ impl Rig {
     fn show(&mut self, key: &Key, mut object: Value) {
         let revision = Revision(self.view.revision().0 + 1);
         object["metadata"]["uid"] = json!(Uid::derived(&[key.to_string().as_bytes()]));
-        self.view.show(key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
+        self.view.publish(key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
     }
 
     fn add_secrets(&mut self, prefix: &str, count: usize) -> Vec<String> {
@@ -196,8 +196,8 @@ fn a_pod_whose_keys_do_not_fit_fails_alone_and_a_long_log_has_several_pages() {
 fn the_names_in_a_register_of_an_older_leader_are_logged_and_not_granted_again() {
     let mut rig = Rig::new(1);
     let (worker, secrets) = (rig.workers[0].id, BTreeSet::from(["shop/past".to_owned()]));
-    let envelope = KeyEnvelope::close(&rig.ring.grant(&secrets), String::new(), &key(1), &worker).unwrap();
-    let value = skein_auth::trust::ring::json(&envelope.naming(secrets.clone()));
+    let envelope = KeyEnvelope::encrypt(&rig.ring.grant(&secrets), String::new(), &key(1), &worker).unwrap();
+    let value = skein_auth::trust::ring::json(&envelope.with_secrets(secrets.clone()));
     rig.registers
         .insert(KeyEnvelope::register(&worker), skein_consensus::election::Register { stamp: Default::default(), value });
     rig.run(3);

@@ -54,7 +54,7 @@ impl Node {
         let (me, members) = (self.ledger.store.node_id(), &self.cluster.peers.members);
         match message {
             GrantMessage::Grant(_) if !members.is_trusted(&from) => {
-                self.cluster.blame(now, &mut self.ledger, from, "a worker may not grant keys");
+                self.cluster.penalize(now, &mut self.ledger, from, "a worker may not grant keys");
             }
             // A grant from a former leader may be stale, and the new leader sends its own.
             GrantMessage::Grant(envelope) => {
@@ -82,7 +82,7 @@ impl Node {
             own.unsaved = Some((envelope, own.unsaved.as_ref().map_or(now.mono, |(_, since)| *since)));
         }
         self.update_trust_state(now);
-        self.keep_own_grant(now);
+        self.poll_own_grant(now);
     }
 
     /// Handles the result of [`Effect::SaveGrant`]. After a failure the leader sends the grant again.
@@ -91,11 +91,11 @@ impl Node {
         if let Some(digest) = own.saving.take().filter(|_| is_durable) {
             (own.stored, own.reported) = (Some(digest), None);
         }
-        self.keep_own_grant(now);
+        self.poll_own_grant(now);
     }
 
     /// On a worker: saves a new grant, and reports the stored one to the leader.
-    pub(super) fn keep_own_grant(&mut self, now: Now) {
+    pub(super) fn poll_own_grant(&mut self, now: Now) {
         if self.ledger.forwarded_writes.is_none() {
             return;
         }
@@ -103,7 +103,7 @@ impl Node {
         // A grant without the old cluster key can decrypt a Secret only with the record that carries that key. Until
         // that record is durable, the stored grant is needed to start the pods after a power failure.
         let is_ready =
-            |(_, since): &mut (KeyEnvelope, Mono)| store.opens_all_granted() || now.mono.since(*since) >= MAX_SAVE_DELAY;
+            |(_, since): &mut (KeyEnvelope, Mono)| store.decrypts_all_granted() || now.mono.since(*since) >= MAX_SAVE_DELAY;
         if own.saving.is_none()
             && let Some((envelope, _)) = own.unsaved.take_if(is_ready)
         {
@@ -117,7 +117,7 @@ impl Node {
         if is_due && leading.may_use(Feature::KeyGrants) {
             own.reported = Some((leadership, now.mono));
             let stored = own.stored.clone().filter(|stored| *stored == own.newest);
-            self.ledger.out.say(leader, Message::Grant(GrantMessage::Stored(stored)));
+            self.ledger.out.send(leader, Message::Grant(GrantMessage::Stored(stored)));
         }
     }
 
@@ -128,8 +128,8 @@ impl Node {
         let Some((ring, _)) = &trust_state.ring else { return };
         let peers = &self.cluster.peers;
         // A leader that does not know all of a worker's pods yet would revoke keys that they need.
-        let unheard = peers.unheard_since(self.cluster.leading.since().unwrap_or(now.mono));
-        let is_known = |id: &NodeId| peers.answers(id) && peers.was_heard_out(id) && unheard.binary_search(id).is_err();
+        let unheard = peers.unsynced_since(self.cluster.leading.since().unwrap_or(now.mono));
+        let is_known = |id: &NodeId| peers.is_alive(id) && peers.is_synced(id) && unheard.binary_search(id).is_err();
         let workers: Vec<&Member> = peers.members.workers().filter(|worker| !sends || is_known(&worker.id)).collect();
         self.guard.granting.retain(|id| peers.members.get(id).is_some());
         let (view, registers) = (self.ledger.store.snapshot(), self.cluster.leading.registers());
@@ -137,7 +137,7 @@ impl Node {
         for output in self.guard.granting.poll(now.mono, &cx, &workers) {
             match output {
                 Output::Log(change) => self.write_grant_log(now, change),
-                Output::Send(to, envelope) => self.ledger.out.say(to, Message::Grant(GrantMessage::Grant(envelope))),
+                Output::Send(to, envelope) => self.ledger.out.send(to, Message::Grant(GrantMessage::Grant(envelope))),
                 Output::Warn(note) => self.ledger.note(now, &note),
             }
         }

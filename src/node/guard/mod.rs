@@ -90,7 +90,7 @@ pub(super) struct Guard {
 impl Guard {
     /// Creates the state. `seed` must be secret and different in every run.
     pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
-        let chance = EncryptionKey(seed).of(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
+        let chance = EncryptionKey(seed).derive(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
         let (trust_state, deciding, turning, granting, too_large, own) = Default::default();
         let asking = OrderForwarder::new(run);
         Self { key, chance, trust_state, ring: None, searched: 0, asking, deciding, turning, granting, too_large, own }
@@ -103,9 +103,9 @@ pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<KeyRing>, Sec
     let key_envelope = own_key_envelope(registers, key).and_then(KeyEnvelope::read);
     let Some(key_envelope) = key_envelope else { return Default::default() };
     if !key_envelope.secrets.is_empty() {
-        return (None, SecretKeys { named: key_envelope.open(key).unwrap_or_default(), ..SecretKeys::default() });
+        return (None, SecretKeys { named: key_envelope.decrypt(key).unwrap_or_default(), ..SecretKeys::default() });
     }
-    let ring: Option<KeyRing> = key_envelope.open(key);
+    let ring: Option<KeyRing> = key_envelope.decrypt(key);
     let keys = |ring: &KeyRing| SecretKeys { whole: ring.seals.clone(), current: ring.current.clone(), ..SecretKeys::default() };
     let keys = ring.as_ref().map(keys).unwrap_or_default();
     (ring, keys)
@@ -116,7 +116,7 @@ fn own_key_envelope<'a>(registers: &'a Registers, key: &SigningKey) -> Option<&'
 }
 
 /// Lists the registers whose name starts with `prefix`, skipping deleted ones.
-fn beginning<'a>(registers: &'a Registers, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a [u8])> {
+fn with_prefix<'a>(registers: &'a Registers, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a [u8])> {
     let found = registers.range(prefix.to_owned()..).take_while(move |(name, _)| name.starts_with(prefix));
     found.map(|(name, register)| (name, register.value.as_slice())).filter(|(_, value)| !value.is_empty())
 }
@@ -140,7 +140,7 @@ impl Node {
         }
         let given = ring.clone().filter(|ring| ring.summary() == summary);
         let given = given.zip(own_key_envelope(registers, &guard.key).map(<[u8]>::to_vec));
-        let entries = beginning(registers, credential::REGISTERS);
+        let entries = with_prefix(registers, credential::REGISTERS);
         let entries = entries.filter_map(|(name, value)| Some((name.clone(), serde_json::from_slice(value).ok()?)));
         let trust_state = TrustState {
             members: self.cluster.peers.members.clone(),
@@ -181,13 +181,13 @@ impl Node {
     pub(super) fn publish_trust_state(&mut self, now: Now) {
         let trust_state = self.trust_state();
         if let Some(authorities) = trust_state.authorities() {
-            self.host.set_ca_certificate(now, &mut self.ledger, authorities.believed(now.wall));
+            self.host.set_ca_certificate(now, &mut self.ledger, authorities.trusted_pem(now.wall));
         }
         let lost = trust_state.members.removed().filter(|(_, removal)| removal.lost.is_some()).count();
         if self.is_removed() {
             self.host.retire(now, &mut self.ledger);
         } else if lost != std::mem::replace(&mut self.guard.searched, lost) {
-            self.cluster.disown_the_lost(now, &mut self.ledger);
+            self.cluster.discard_lost_records(now, &mut self.ledger);
         }
         self.ledger.out.push(Effect::TrustState(trust_state));
     }
@@ -198,10 +198,10 @@ impl Node {
     }
 
     /// Runs the periodic work on orders and keys.
-    pub(super) fn keep_guard(&mut self, now: Now) {
-        self.give_up_on_orders(now);
+    pub(super) fn poll_guard(&mut self, now: Now) {
+        self.expire_orders(now);
         self.send_forwarded_writes(now);
-        self.keep_own_grant(now);
-        self.decide_next(now);
+        self.poll_own_grant(now);
+        self.execute_next(now);
     }
 }

@@ -68,7 +68,7 @@ impl Needs {
         let mut pods: Vec<_> = self.0.iter().collect();
         pods.sort_by(|(_, a), (_, b)| a.created.cmp(&b.created));
         for (uid, pod) in pods {
-            let existing = pod.secrets.iter().filter(|key| view.get(key).is_some() || view.is_sealed(key));
+            let existing = pod.secrets.iter().filter(|key| view.get(key).is_some() || view.is_undecryptable(key));
             add(&pod.key, *uid, existing.map(SecretKeys::name_of).collect());
         }
         for secret in view.selected(&kinds::SECRET, None, &Selector::of_labels([(FOR_WORKERS, "true")])) {

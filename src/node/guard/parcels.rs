@@ -11,7 +11,7 @@ use skein_consensus::election;
 
 use crate::Node;
 
-use super::{Writes, beginning};
+use super::{Writes, with_prefix};
 
 /// A register written after the summary is committed. Members persist a commit only with the next write, and until then
 /// their disks hold the previous envelopes.
@@ -19,7 +19,7 @@ const ECHO_REGISTER: &str = "keys-echo";
 
 impl Node {
     /// Returns the writes that distribute a changed ring to all trusted members except `without`.
-    pub(super) fn hand_out(&mut self, mut ring: KeyRing, without: Option<NodeId>) -> Writes {
+    pub(super) fn distribute(&mut self, mut ring: KeyRing, without: Option<NodeId>) -> Writes {
         ring.serial += 1;
         let writes = self.envelope_writes(&ring, without);
         self.guard.ring = Some(ring);
@@ -34,9 +34,9 @@ impl Node {
     /// key before it is in the register of every member that could lead next.
     pub(super) fn replace_key_now(&mut self, now: Now, mut ring: KeyRing, without: Option<NodeId>) -> Writes {
         self.guard.add_key(&mut ring, now);
-        let mut writes = self.hand_out(ring.clone(), without);
+        let mut writes = self.distribute(ring.clone(), without);
         (ring.serial, ring.current) = (ring.serial + 1, ring.seals.last().map(EncryptionKey::id));
-        writes.extend(self.hand_out(ring, without));
+        writes.extend(self.distribute(ring, without));
         writes
     }
 
@@ -47,13 +47,13 @@ impl Node {
         }
         let (registers, members, key) =
             (self.cluster.leading.registers(), &self.cluster.peers.members, &self.guard.key);
-        let mut given: BTreeMap<_, _> = beginning(registers, ring::REGISTERS).collect();
+        let mut given: BTreeMap<_, _> = with_prefix(registers, ring::REGISTERS).collect();
         let (summary, whole, mut writes) = (ring.summary(), digest(ring), Writes::new());
         for member in members.iter().filter(|member| Some(member.id) != without) {
             let name = KeyEnvelope::register(&member.id);
             let had = given.remove(&name);
             if member.role != Role::Worker && had.and_then(KeyEnvelope::read).is_none_or(|had| had.digest != whole) {
-                let key_envelope = KeyEnvelope::close(ring, whole.clone(), key, &member.id);
+                let key_envelope = KeyEnvelope::encrypt(ring, whole.clone(), key, &member.id);
                 writes.push((name, key_envelope.map(|key_envelope| json(&key_envelope)).unwrap_or_default()));
             }
         }
@@ -69,11 +69,11 @@ impl Node {
     }
 
     /// Proposes the key envelope for a new member, ahead of its membership record.
-    pub(crate) fn give_keys_ahead(&mut self, now: Now, record: &[u8]) {
+    pub(crate) fn propose_joiner_keys(&mut self, now: Now, record: &[u8]) {
         let (Ok(member), Some(ring)) = (Member::read(record), &self.guard.ring) else { return };
-        let key_envelope = KeyEnvelope::close(ring, digest(ring), &self.guard.key, &member.id);
+        let key_envelope = KeyEnvelope::encrypt(ring, digest(ring), &self.guard.key, &member.id);
         if let Some(key_envelope) = key_envelope.filter(|_| member.role != Role::Worker) {
-            let (id, key) = (self.cluster.leading.number(), KeyEnvelope::register(&member.id));
+            let (id, key) = (self.cluster.leading.next_proposal_id(), KeyEnvelope::register(&member.id));
             self.elect(now, election::Input::Propose { id, key, value: json(&key_envelope) });
         }
     }

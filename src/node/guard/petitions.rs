@@ -125,9 +125,9 @@ impl Node {
         let is_due =
             |open: &&mut PendingWrite| open.granted.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL);
         for (open, leader) in open.values_mut().filter(is_due).filter_map(|open| Some((open, leader?))) {
-            let id = open.sent.map_or_else(|| self.guard.asking.number(), |(id, _)| id);
+            let id = open.sent.map_or_else(|| self.guard.asking.next_id(), |(id, _)| id);
             open.sent = Some((id, now.mono));
-            self.ledger.out.say(leader, Message::Order { id, order: Box::new(Order::ForwardedWrite(open.forwarded_write.clone())) });
+            self.ledger.out.send(leader, Message::Order { id, order: Box::new(Order::ForwardedWrite(open.forwarded_write.clone())) });
         }
         for (is, key, PendingWrite { waiter, before, granted, .. }) in over {
             let removed = is.is_none();
@@ -160,18 +160,18 @@ impl Node {
     }
 
     /// Leader only: authorizes and applies a write forwarded by a worker.
-    pub(super) fn petitioned(&mut self, now: Now, worker: &Member, forwarded_write: ForwardedWrite) -> OrderResult {
-        let (author, change) = match rights::judge(self.ledger.store.snapshot(), worker, forwarded_write, now.wall) {
+    pub(super) fn on_forwarded_write(&mut self, now: Now, worker: &Member, forwarded_write: ForwardedWrite) -> OrderResult {
+        let (author, change) = match rights::authorize(self.ledger.store.snapshot(), worker, forwarded_write, now.wall) {
             Ok(Some(granted)) => granted,
             Ok(None) => return Ok(String::new()),
             Err(declined) => {
                 if !declined.passing {
-                    self.cluster.blame(now, &mut self.ledger, worker.id, &declined.reason);
+                    self.cluster.penalize(now, &mut self.ledger, worker.id, &declined.reason);
                 }
                 return Err(declined);
             }
         };
         let made = self.commit(now, author, Some(format!("system:node:{}", worker.name)), change, Waiter::Nobody);
-        made.map(|()| String::new()).map_err(|rejected| Declined::for_now(rejected.to_string()))
+        made.map(|()| String::new()).map_err(|rejected| Declined::transient(rejected.to_string()))
     }
 }

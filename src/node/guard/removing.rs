@@ -15,7 +15,7 @@ use skein_state::store::{Author, Entry, SecretKeys, Snapshot};
 
 use crate::Node;
 
-use super::deciding::{OrderPlan, succeed};
+use super::deciding::{OrderPlan, rotate_ca};
 use super::granting::named_in;
 use super::{CaRotation, Writes, grant_log};
 
@@ -39,37 +39,37 @@ impl Node {
                 Some((_, removal)) if lost.is_none() || removal.lost.is_some() => {
                     Ok((Vec::new(), format!("node {name} was removed at {}", removal.at)))
                 }
-                Some(_) => Err(Declined::for_good(format!(
+                Some(_) => Err(Declined::permanent(format!(
                     "node {name} is removed already; to invalidate the keys that it held, run: agent access rotate \
                      --overlap 0s"
                 ))),
-                None => Err(Declined::for_good(format!("the cluster has no node {name:?}"))),
+                None => Err(Declined::permanent(format!("the cluster has no node {name:?}"))),
             };
         };
-        self.may_go(now, &member, lost.is_some())?;
+        self.check_removable(now, &member, lost.is_some())?;
         let register = Member::register(&member.id);
         let record = self.cluster.leading.registers().get(&register).map(|register| register.value.clone());
-        let record = record.ok_or_else(|| Declined::for_now("the node's membership record is not committed yet"))?;
+        let record = record.ok_or_else(|| Declined::transient("the node's membership record is not committed yet"))?;
         let removal = self.cluster.removal_of(now, &mut self.ledger, member.id, lost.is_some());
         let is_lost = lost.is_some();
-        let text = self.what_follows(&member, is_lost);
+        let text = self.removal_report(&member, is_lost);
         let held = self.held_in_brief(&member);
         self.log_register(now, &member);
         if let Some(succession) = lost.filter(|_| member.role != Role::Worker) {
-            succeed(&mut ring, succession, Duration::ZERO, now)?;
+            rotate_ca(&mut ring, succession, Duration::ZERO, now)?;
         }
         let mut writes = if is_lost {
             self.replace_key_now(now, ring, Some(member.id))
         } else {
             self.guard.add_key(&mut ring, now);
-            self.hand_out(ring, Some(member.id))
+            self.distribute(ring, Some(member.id))
         };
         // Last, so that a removal is never committed without the keys that lock the member out.
         writes.push((register, removal.sign(&record, &self.guard.key)));
         let message =
             format!("Node {name} is being removed from the cluster{}{held}", if is_lost { ", as lost" } else { "" });
         tracing::warn!("{message}");
-        self.ledger.note_about_itself(now, NoteType::Normal, "agent", "MemberRemoved", message);
+        self.ledger.note_on_node(now, NoteType::Normal, "agent", "MemberRemoved", message);
         Ok((writes, text))
     }
 
@@ -88,35 +88,35 @@ impl Node {
         (if is_lost { self.replace_key_now(now, ring, None) } else { Writes::new() }, lines.join("\n"))
     }
 
-    fn may_go(&mut self, now: Now, member: &Member, is_lost: bool) -> Result<(), Declined> {
+    fn check_removable(&mut self, now: Now, member: &Member, is_lost: bool) -> Result<(), Declined> {
         let (me, peers, name) = (self.ledger.store.node_id(), &self.cluster.peers, &member.name);
-        let answers = |id: &_| *id == me || peers.answers(id);
+        let answers = |id: &_| *id == me || peers.is_alive(id);
         if peers.members.trusted().all(|other| other.id == member.id) {
-            return Err(Declined::for_good(format!("node {name} is the last that can vote: join another voter first")));
+            return Err(Declined::permanent(format!("node {name} is the last that can vote: join another voter first")));
         }
         if answers(&member.id) && !is_lost {
-            is_drained(self.ledger.store.snapshot(), name).map_err(Declined::for_good)?;
+            check_drained(self.ledger.store.snapshot(), name).map_err(Declined::permanent)?;
         }
         let voters = self.cluster.leading.voters();
         let stay = |id: &_| *id != member.id && answers(id);
-        if voters.members.len() > 1 && !voters.most(stay) && voters.members.iter().any(|id| !answers(id)) {
+        if voters.members.len() > 1 && !voters.has_majority(stay) && voters.members.iter().any(|id| !answers(id)) {
             let silent: Vec<_> = voters.members.iter().filter(|id| !answers(id)).map(|id| peers.name_of(id)).collect();
             let silent = silent.join(", ");
-            return Err(Declined::for_good(format!(
+            return Err(Declined::permanent(format!(
                 "without node {name} no majority of the voters would answer: bring back or remove {silent} first"
             )));
         }
         if member.id == me {
             self.elect(now, election::Input::Retire);
-            return Err(Declined::for_now(format!("node {name} leads, and no other voter has taken over")));
+            return Err(Declined::transient(format!("node {name} leads, and no other voter has taken over")));
         }
-        if voters.members.contains(&member.id) && !voters.most(stay) {
-            return Err(Declined::for_now("the voters are being changed"));
+        if voters.members.contains(&member.id) && !voters.has_majority(stay) {
+            return Err(Declined::transient("the voters are being changed"));
         }
         Ok(())
     }
 
-    fn what_follows(&self, member: &Member, is_lost: bool) -> String {
+    fn removal_report(&self, member: &Member, is_lost: bool) -> String {
         let (view, name) = (self.ledger.store.snapshot(), &member.name);
         let mut lines = vec![format!("node {name} is removed: its key, tokens and kubeconfig are refused from now on")];
         let volumes = volumes_on(view, name);
@@ -161,7 +161,7 @@ impl Node {
     /// Returns a warning that names the trusted members that cannot receive the new key now, if there are any.
     fn still_on_the_old_key(&self, removed: &Member) -> Option<String> {
         let (me, peers) = (self.ledger.store.node_id(), &self.cluster.peers);
-        let silent = peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.answers(&it.id));
+        let silent = peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.is_alive(&it.id));
         let silent = silent.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
         (!silent.is_empty()).then(|| {
             format!("These members do not answer and keep the old key until they are back, so change no Secret there: {silent}")
@@ -170,7 +170,7 @@ impl Node {
 
     /// Deletes the Nodes of former members, and clears the tokens that they signed into Secrets so that they are
     /// reissued.
-    pub(super) fn sweep_up_after_the_removed(&mut self, now: Now) {
+    pub(super) fn clean_up_removed(&mut self, now: Now) {
         let (trust_state, view) = (self.trust_state(), self.ledger.store.snapshot().clone());
         for (member, _) in trust_state.members.removed() {
             let is_its =
@@ -209,7 +209,7 @@ fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
 }
 
 /// Checks that removing a node would lose no pods or volumes.
-fn is_drained(view: &Snapshot, node: &str) -> Result<(), String> {
+fn check_drained(view: &Snapshot, node: &str) -> Result<(), String> {
     let stays = |pod: &Entry| {
         let owner = pod.controller.and_then(|uid| view.by_uid(uid)).map(|owner| owner.key.kind);
         matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))

@@ -22,11 +22,11 @@ const SERIAL_DIGITS: usize = 32;
 const MAX_USER_BYTES: usize = 256;
 
 impl Node {
-    pub(super) fn seen(&mut self, now: Now, credential: Credential) -> Writes {
+    pub(super) fn record_credential(&mut self, now: Now, credential: Credential) -> Writes {
         let trust_state = &self.guard.trust_state;
         let has_room =
             credential.node.is_some() || trust_state.credentials.0.len() < MAX_LISTED_CERTIFICATES && credential.user.len() <= MAX_USER_BYTES;
-        let is_news = has_room && trust_state.holds(&credential, now.wall) && trust_state.credentials.is_news(&credential, now.wall);
+        let is_news = has_room && trust_state.is_valid(&credential, now.wall) && trust_state.credentials.should_record_use(&credential, now.wall);
         if !is_news {
             return Writes::new();
         }
@@ -50,7 +50,7 @@ impl Node {
             let why =
                 format!("{serial:?} is not a serial number: give {MIN_SERIAL_DIGITS} to {SERIAL_DIGITS} of its digits, or a user by \
                      --user");
-            return Err(Declined::for_good(why));
+            return Err(Declined::permanent(why));
         }
         let found = self.guard.trust_state.credentials.0.values().filter_map(|entry| match entry {
             CredentialEntry::Seen { credential, used, .. } if credential.serial.starts_with(&serial) => {
@@ -65,19 +65,19 @@ impl Node {
                 (Credential { serial, user: String::new(), node: None, issued, expires }, now.wall)
             }
             [] => {
-                return Err(Declined::for_good(format!(
+                return Err(Declined::permanent(format!(
                     "no certificate {serial} has been seen: give all {SERIAL_DIGITS} digits"
                 )));
             }
-            _ => return Err(Declined::for_good(format!("several certificates begin with {serial}: give more digits"))),
+            _ => return Err(Declined::permanent(format!("several certificates begin with {serial}: give more digits"))),
         };
         let text = format!("certificate {} is revoked", credential.serial);
         Ok((write(&CredentialEntry::Seen { credential, used, revoked: true }), text))
     }
 
-    pub(super) fn bar(&self, now: Now, user: String) -> OrderPlan {
+    pub(super) fn revoke_user(&self, now: Now, user: String) -> OrderPlan {
         if user.is_empty() || user.len() > MAX_USER_BYTES {
-            return Err(Declined::for_good(format!("a user's name has 1 to {MAX_USER_BYTES} bytes")));
+            return Err(Declined::permanent(format!("a user's name has 1 to {MAX_USER_BYTES} bytes")));
         }
         let text = format!("all certificates that user {user:?} was issued so far are revoked");
         // The issuer's clock may be ahead.
@@ -90,8 +90,8 @@ impl Node {
     }
 
     /// Returns the writes that delete the entries of expired certificates.
-    pub(super) fn spent_credentials(&self, now: Now) -> Writes {
-        let spent = self.guard.trust_state.credentials.0.iter().filter(|(_, entry)| entry.ends() < now.wall);
+    pub(super) fn expired_credentials(&self, now: Now) -> Writes {
+        let spent = self.guard.trust_state.credentials.0.iter().filter(|(_, entry)| entry.expires_at() < now.wall);
         spent.map(|(name, _)| (name.clone(), Vec::new())).collect()
     }
 }

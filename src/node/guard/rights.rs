@@ -31,21 +31,21 @@ const MAX_WRITE_BYTES: usize = 32 << 10;
 /// # Errors
 /// A permanent error if the worker is not allowed to make the change, or a retryable one if it acted on a different
 /// state.
-pub(super) fn judge(
+pub(super) fn authorize(
     view: &Snapshot,
     worker: &Member,
     forwarded_write: ForwardedWrite,
     now: Wall,
 ) -> Result<Option<(Author, Change)>, Declined> {
     if serde_json::to_vec(&forwarded_write).is_ok_and(|bytes| bytes.len() > MAX_WRITE_BYTES) {
-        return Err(Declined::for_good(format!("a worker may not write more than {MAX_WRITE_BYTES} bytes at once")));
+        return Err(Declined::permanent(format!("a worker may not write more than {MAX_WRITE_BYTES} bytes at once")));
     }
     let uid = match &forwarded_write {
         ForwardedWrite::Create(object) => return Ok(create(view, worker, object)?.map(|change| (Author::Client, change))),
         ForwardedWrite::Edit(uid, _) | ForwardedWrite::Report(uid, ..) | ForwardedWrite::Delete(uid) => *uid,
     };
     let Some(entry) = view.by_uid(uid) else {
-        return if view.is_gone(uid) { Ok(None) } else { Err(Declined::for_now("the leader does not know the object yet")) };
+        return if view.is_gone(uid) { Ok(None) } else { Err(Declined::transient("the leader does not know the object yet")) };
     };
     let (name, kind) = (worker.name.as_str(), entry.key.kind);
     let (verb, change) = match forwarded_write {
@@ -65,21 +65,21 @@ pub(super) fn judge(
         }
         ForwardedWrite::Edit(_, patch) => ("change", edit(view, name, entry, &patch)),
         ForwardedWrite::Report(_, seen, _) if may_report(view, name, entry) && seen != digest(&entry.value()["status"]) => {
-            return Err(Declined::for_now("the object's status has changed in the meantime"));
+            return Err(Declined::transient("the object's status has changed in the meantime"));
         }
         ForwardedWrite::Report(_, _, status) => (
             "report on",
             (may_report(view, name, entry) && has_types(kind, &json!({"status": status})))
-                .then(|| storage::report(entry, status)),
+                .then(|| storage::update_status(entry, status)),
         ),
         _ => (
             "delete",
-            snapshots::doomed(view, name).into_iter().find(|content| content.uid == uid).map(|it| storage::delete(it)),
+            snapshots::deletable(view, name).into_iter().find(|content| content.uid == uid).map(|it| storage::delete(it)),
         ),
     };
     change
         .map(|change| Some((Author::Client, change)))
-        .ok_or_else(|| Declined::for_good(format!("a worker may not {verb} {}", entry.key)))
+        .ok_or_else(|| Declined::permanent(format!("a worker may not {verb} {}", entry.key)))
 }
 
 fn create(view: &Snapshot, worker: &Member, object: &Value) -> Result<Option<Change>, Declined> {
@@ -95,20 +95,20 @@ fn create(view: &Snapshot, worker: &Member, object: &Value) -> Result<Option<Cha
             checked(&kinds::CSI_NODE, json!({"metadata": {"ownerReferences": [owner]}, "spec": object["spec"]}))
         }),
         "PersistentVolume" => VolumeBinding::of(view, name).filter(|binding| binding.primary == worker.name).and_then(|binding| {
-            let claim = Claim::with(view, binding.claim?)?;
-            Some(Volume::made(&binding, &claim, &claim.class(view)?))
+            let claim = Claim::by_uid(view, binding.claim?)?;
+            Some(Volume::provisioned(&binding, &claim, &claim.class(view)?))
         }),
         "VolumeSnapshotContent" => snapshots_at(view, &worker.name).into_iter().find_map(|(snapshot, claim)| {
             let volume = claim.volume(view).filter(|_| snapshots::content_name(&snapshot) == name)?;
-            snapshots::begun(view, &snapshot, &volume, &worker.name).ok()
+            snapshots::create_content(view, &snapshot, &volume, &worker.name).ok()
         }),
         _ => None,
     };
-    let refused = || Declined::for_good(format!("a worker may not make the {:?} {:?}", crop(kind), crop(name)));
+    let refused = || Declined::permanent(format!("a worker may not make the {:?} {:?}", truncate(kind), truncate(name)));
     Ok(Some(change.ok_or_else(refused)?).filter(|change| view.get(change.key()).is_none()))
 }
 
-fn crop(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
@@ -143,7 +143,7 @@ fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<C
 }
 
 fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
-    match Claim::with(view, entry.uid) {
+    match Claim::by_uid(view, entry.uid) {
         Some(claim) => {
             VolumeBinding::of_claim(view, entry.uid)
                 .is_some_and(|binding| binding.primary == worker || binding.to.as_deref() == Some(worker))
@@ -161,16 +161,16 @@ fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
 fn is_doomed_volume(view: &Snapshot, worker: &str, entry: &std::sync::Arc<Entry>) -> bool {
     *entry.key.kind == kinds::PERSISTENT_VOLUME
         && VolumeBinding::of(view, &entry.key.name).is_some_and(|binding| binding.primary == worker)
-        && Volume::read(entry).is_doomed(view)
+        && Volume::read(entry).should_delete(view)
 }
 
 /// Lists the volume snapshots that a node should take, with their claims.
 fn snapshots_at(view: &Snapshot, worker: &str) -> Vec<(std::sync::Arc<Entry>, Claim)> {
     let claims = VolumeBinding::of_node(view, worker)
         .filter(|binding| binding.primary == worker)
-        .filter_map(|binding| Claim::with(view, binding.claim?));
+        .filter_map(|binding| Claim::by_uid(view, binding.claim?));
     claims
-        .flat_map(|claim| snapshots::wanted(view, &claim).into_iter().map(move |snapshot| (snapshot, claim.clone())))
+        .flat_map(|claim| snapshots::pending(view, &claim).into_iter().map(move |snapshot| (snapshot, claim.clone())))
         .collect()
 }
 

@@ -8,7 +8,7 @@ use super::*;
 #[test]
 fn a_worker_hands_over_a_volume_but_adds_no_owner_to_its_binding() {
     let (view, key) = view_with(&VolumeBinding { to: Some("n1".into()), ..VolumeBinding::new("data", VolumeKind::Local, None, "n4") });
-    let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().give("n1") else { panic!("expected an update") };
+    let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().hand_over("n1") else { panic!("expected an update") };
     assert!(may_write_lease(&view, "n4", &key, &object));
     object["metadata"]["ownerReferences"] = json!([{"uid": Uid([2; 16]), "blockOwnerDeletion": true}]);
     assert!(!may_write_lease(&view, "n4", &key, &object));
@@ -19,7 +19,7 @@ fn view_with(binding: &VolumeBinding) -> (Snapshot, Key) {
     let Change::Create { key, mut object } = binding.write() else { panic!("expected a creation") };
     object["metadata"]["uid"] = json!(Uid([1; 16]));
     let mut view = Snapshot::default();
-    view.show(&key, Some(Entry::of(key.clone(), Revision(1), &object).into()), Revision(1));
+    view.publish(&key, Some(Entry::of(key.clone(), Revision(1), &object).into()), Revision(1));
     (view, key)
 }
 
@@ -28,7 +28,7 @@ fn a_promoted_worker_cannot_say_that_the_former_primary_handed_over() {
     let (view, key) =
         view_with(&VolumeBinding { to: Some("n4".into()), forced: true, ..VolumeBinding::new("data", VolumeKind::Local, None, "n1") });
     let binding = VolumeBinding::of(&view, "data").unwrap();
-    for (change, is_allowed) in [(binding.take("n4"), true), (binding.give("n4"), false)] {
+    for (change, is_allowed) in [(binding.take_over("n4"), true), (binding.hand_over("n4"), false)] {
         let Change::Update { object, .. } = change else { panic!("expected an update") };
         assert_eq!(may_write_lease(&view, "n4", &key, &object), is_allowed);
     }
@@ -37,7 +37,7 @@ fn a_promoted_worker_cannot_say_that_the_former_primary_handed_over() {
 #[test]
 fn a_worker_writes_no_field_of_a_wrong_type_into_a_binding() {
     let (view, key) = view_with(&VolumeBinding { to: Some("n1".into()), ..VolumeBinding::new("data", VolumeKind::Local, None, "n4") });
-    let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().give("n1") else { panic!("expected an update") };
+    let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().hand_over("n1") else { panic!("expected an update") };
     object["spec"]["renewTime"] = json!(5);
     assert!(!may_write_lease(&view, "n4", &key, &object));
 }
@@ -48,10 +48,10 @@ fn a_worker_reports_no_field_of_a_wrong_type_on_its_claim() {
     let (mut view, _) = view_with(&VolumeBinding::new("data", VolumeKind::Local, Some(uid), "n4"));
     let key = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "shop", "data");
     let claim = json!({"metadata": {"name": "data", "namespace": "shop", "uid": uid}});
-    view.show(&key, Some(Entry::of(key.clone(), Revision(2), &claim).into()), Revision(2));
+    view.publish(&key, Some(Entry::of(key.clone(), Revision(2), &claim).into()), Revision(2));
     let report = |phase: Value| {
         let forwarded_write = ForwardedWrite::Report(uid, digest(&Value::Null), json!({"phase": phase}));
-        judge(&view, &skein_auth::trust::fixtures::member(4, 1), forwarded_write, Wall(0)).is_ok()
+        authorize(&view, &skein_auth::trust::fixtures::member(4, 1), forwarded_write, Wall(0)).is_ok()
     };
     assert!(report(json!("Bound")));
     assert!(!report(json!(5)));

@@ -55,16 +55,16 @@ impl KeyRotation {
 impl Guard {
     /// Adds a new key to `ring`.
     pub(super) fn add_key(&mut self, ring: &mut KeyRing, now: Now) {
-        ring.seals.push(self.chance.of("a key"));
+        ring.seals.push(self.chance.derive("a key"));
         ring.since = now.wall;
         // Ratchet the seed, so that later memory contents cannot reveal this key.
-        self.chance = self.chance.of("the next");
+        self.chance = self.chance.derive("the next");
     }
 }
 
 impl Node {
     /// Runs the next step of the rotation. Returns the new ring if it should change.
-    pub(super) fn next_of_the_ring(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
+    pub(super) fn next_rotation_step(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
         let newest = ring.seals.last().map(skein_base::crypto::EncryptionKey::id);
         let ends = |(_, until): &(String, _)| *until <= now.wall;
         if let Some((authorities, _)) =
@@ -74,15 +74,15 @@ impl Node {
         } else if newest.is_none() || ring.seals.len() == 1 && now.wall >= ring.since + KEY_LIFETIME {
             self.guard.add_key(&mut ring, now);
         } else if ring.current != newest {
-            ring.current = newest.filter(|_| self.all_are_heard(now));
+            ring.current = newest.filter(|_| self.all_trusted_synced(now));
             ring.current.as_ref()?;
         } else {
-            return self.go_through_secrets(now, ring);
+            return self.scan_secrets(now, ring);
         }
         Some(ring)
     }
 
-    fn go_through_secrets(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
+    fn scan_secrets(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
         if self.may_use(Feature::PaddedSecrets) && !self.guard.turning.with_annotations {
             self.guard.turning = KeyRotation { with_annotations: true, ..KeyRotation::default() };
         }
@@ -91,20 +91,20 @@ impl Node {
         }
         // With a single key, only plaintext Secrets need work, and looking for them involves no other member.
         let is_turning = ring.seals.len() > 1;
-        if is_turning && !self.all_are_heard(now) {
+        if is_turning && !self.all_trusted_synced(now) {
             return None;
         }
         let (mut left, mut is_clean) =
             self.guard.turning.pass.take().unwrap_or_else(|| (self.ledger.store.secrets(), true));
         for uid in left.split_off(left.len().saturating_sub(SECRETS_PER_TICK)) {
-            match self.ledger.store.want_of(uid) {
+            match self.ledger.store.secret_task(uid) {
                 None => continue,
                 // The write-ahead logs are rewritten only when a key is dropped.
                 Some(SecretTask::Encrypt | SecretTask::Compact) if !is_turning => {
                     self.guard.add_key(&mut ring, now);
                     return Some(ring);
                 }
-                Some(_) => self.ledger.store.tend_secret(now, self.ledger.term, uid),
+                Some(_) => self.ledger.store.maintain_secret(now, self.ledger.term, uid),
             }
             is_clean = false;
         }
@@ -122,15 +122,15 @@ impl Node {
 
     /// Returns whether this node has everything that each trusted member held after the last step. Requests
     /// anti-entropy with those that are behind.
-    fn all_are_heard(&mut self, now: Now) -> bool {
+    fn all_trusted_synced(&mut self, now: Now) -> bool {
         let (me, since) = (self.ledger.store.node_id(), *self.guard.turning.since.get_or_insert(now.mono));
         let peers = &self.cluster.peers;
         let others: Vec<NodeId> = peers.members.trusted().map(|member| member.id).filter(|id| *id != me).collect();
-        if !others.iter().all(|id| peers.answers(id)) || !self.is_whole() {
+        if !others.iter().all(|id| peers.is_alive(id)) || !self.is_complete() {
             return false;
         }
-        let unheard = peers.unheard_since(since);
-        let behind: Vec<_> = others.into_iter().filter(|id| unheard.contains(id) || !peers.was_heard_out(id)).collect();
+        let unheard = peers.unsynced_since(since);
+        let behind: Vec<_> = others.into_iter().filter(|id| unheard.contains(id) || !peers.is_synced(id)).collect();
         behind.iter().for_each(|peer| self.cluster.exchange_soon(now, &mut self.ledger, *peer));
         behind.is_empty()
     }

@@ -49,9 +49,9 @@ impl Node {
                 continue;
             }
             let value = (secrets.len() * MIN_BYTES_PER_SECRET <= MAX_VALUE)
-                .then(|| KeyEnvelope::close(&ring.grant(secrets), digest.clone(), &self.guard.key, &worker.id))
+                .then(|| KeyEnvelope::encrypt(&ring.grant(secrets), digest.clone(), &self.guard.key, &worker.id))
                 .flatten()
-                .map(|envelope| json(&envelope.naming(secrets.clone())));
+                .map(|envelope| json(&envelope.with_secrets(secrets.clone())));
             let fits = |value: &Vec<u8>| {
                 let reserve = if value.len() > old.len() { RESERVE_BYTES } else { 0 };
                 value.len() <= MAX_VALUE && used + size(&name, value) + reserve <= MAX_ALL

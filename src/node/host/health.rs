@@ -44,7 +44,7 @@ pub(crate) struct DiskHealth {
 
 impl DiskHealth {
     /// Returns whether no records are known to be lost.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.lost.is_empty()
     }
 
@@ -69,7 +69,7 @@ impl DiskHealth {
 
     /// Returns whether the backlog of a failing disk has reached its memory limit, and if so records that data is
     /// dropped.
-    pub fn must_let_go(&mut self, store: &Store) -> bool {
+    pub fn must_shed(&mut self, store: &Store) -> bool {
         let (records, bytes) = store.unsaved();
         let must = self.error.is_some() && (records >= MAX_UNSAVED_RECORDS || bytes >= MAX_UNSAVED_BYTES);
         self.missed |= must;
@@ -81,13 +81,13 @@ impl DiskHealth {
     pub fn must_drop(&mut self, store: &Store, record: &Record) -> bool {
         let deletes_pod = matches!(record.body, Body::Mark { uid, .. } | Body::Tombstone { uid, .. }
             if store.snapshot().by_uid(uid).is_some_and(|entry| *entry.key.kind == kinds::POD));
-        !deletes_pod && self.must_let_go(store)
+        !deletes_pod && self.must_shed(store)
     }
 
     /// Returns whether this node, in a cluster of `members` nodes, must not make decisions yet because its peers may
     /// hold records that it has lost.
-    pub fn must_learn_first(&mut self, now: Mono, members: usize) -> bool {
-        if self.is_whole() || members < 2 {
+    pub fn must_catch_up(&mut self, now: Mono, members: usize) -> bool {
+        if self.is_complete() || members < 2 {
             return false;
         }
         let since = *self.since.get_or_insert(now);
@@ -103,15 +103,15 @@ impl Host {
     /// Records the data that the disk has lost, one message per loss. From then on an object's absence is not taken as
     /// proof of its deletion.
     pub(super) fn lost_records(&mut self, store: &mut Store, lost: Vec<String>) {
-        store.lost_records();
+        store.mark_records_lost();
         self.health.lost = lost;
         self.health.show(&mut self.kubelet);
     }
 
     /// Clears the data loss state, because the records were recovered or an operator accepted the loss.
-    pub(super) fn forget_the_loss(&mut self, now: Now, ledger: &mut Ledger) {
+    pub(super) fn clear_data_loss(&mut self, now: Now, ledger: &mut Ledger) {
         self.health.lost.clear();
-        ledger.store.is_complete_again();
+        ledger.store.clear_records_lost();
         self.health.show(&mut self.kubelet);
         self.wake(now, ledger, kubelet::Input::Changed);
     }
@@ -124,7 +124,7 @@ impl Host {
         self.wake(now, ledger, kubelet::Input::Changed);
         if let Err(refused) = self.health.check(&ledger.name) {
             let why = format!("{refused}; earlier requests may still take effect once the disk is writable again");
-            ledger.refuse_who_waits(&why);
+            ledger.fail_waiting_requests(&why);
             return false;
         }
         std::mem::take(&mut self.health.missed)

@@ -57,12 +57,12 @@ impl LeaseHolder {
     }
 
     /// Makes the next request due now, because a pod was bound to this node or has stopped.
-    pub fn ask_soon(&mut self) {
+    pub fn request_soon(&mut self) {
         self.next = Mono::default();
     }
 
     /// Builds the next request for `claims`. It names one pod per slot, preferring the one that may be running.
-    fn ask(&mut self, now: Mono, claims: &SlotClaims) -> SlotReport {
+    fn request(&mut self, now: Mono, claims: &SlotClaims) -> SlotReport {
         self.number += 1;
         self.asked.insert(self.number, now);
         while self.asked.len() > MAX_REQUESTS {
@@ -92,7 +92,7 @@ impl LeaseHolder {
     }
 
     /// Applies the leases granted for request `number`. Returns whether any is new or extended.
-    fn take(&mut self, number: u64, leased: &[RunLease]) -> bool {
+    fn accept(&mut self, number: u64, leased: &[RunLease]) -> bool {
         let Some(asked) = self.asked.get(&number).copied() else { return false };
         let mut changed = false;
         for RunLease { slot, pod, millis } in leased {
@@ -111,7 +111,7 @@ impl LeaseHolder {
     }
 
     /// Returns whether any requested pod lacks a valid lease.
-    fn lacks(&self, now: Mono) -> bool {
+    fn is_missing_lease(&self, now: Mono) -> bool {
         self.wanted.values().any(|(pod, _)| self.leases.get(pod).is_none_or(|until| *until <= now))
     }
 }
@@ -119,7 +119,7 @@ impl LeaseHolder {
 impl Host {
     /// Starts or stops enforcing run-leases for exactly-one pods. `needed` is whether the cluster uses them, as far as
     /// this node knows.
-    pub(super) fn hold_to_leases(&mut self, now: Now, needed: bool) {
+    pub(super) fn enforce_leases(&mut self, now: Now, needed: bool) {
         if needed == self.holding.begun {
             return;
         }
@@ -127,7 +127,7 @@ impl Host {
         if needed {
             self.kubelet.set_leases(now, self.holding.leases.clone());
         } else {
-            self.kubelet.need_no_leases(now);
+            self.kubelet.disable_leases(now);
         }
     }
 
@@ -145,18 +145,18 @@ impl Host {
         let claims = self.kubelet.claims()?;
         let idle = claims.claims.is_empty() && self.holding.wanted.is_empty();
         let before = self.holding.leases.len();
-        let held = self.holding.ask(now.mono, &claims);
+        let held = self.holding.request(now.mono, &claims);
         if self.holding.leases.len() != before {
             self.leases_changed(now, ledger);
         }
-        let pause = if self.holding.lacks(now.mono) { RETRY_INTERVAL } else { RENEW_INTERVAL };
+        let pause = if self.holding.is_missing_lease(now.mono) { RETRY_INTERVAL } else { RENEW_INTERVAL };
         self.holding.next = now.mono + pause;
         (!idle || heeded()).then_some((self.holding.run, held))
     }
 
     /// Applies the leases that the leader granted in response to a request.
     pub fn leased(&mut self, now: Now, ledger: &mut Ledger, run: u64, number: u64, leased: &[RunLease]) {
-        if run == self.holding.run && self.holding.take(number, leased) {
+        if run == self.holding.run && self.holding.accept(number, leased) {
             self.leases_changed(now, ledger);
         }
     }
@@ -169,7 +169,7 @@ impl Host {
     /// Returns the pods' deadlines if they have changed. The effect must precede the start of any pod that needs it.
     pub fn deadlines(&mut self) -> Option<Effect> {
         // Until the running pods are known, the deadlines from the earlier run stay in force.
-        if !self.holding.begun || !self.kubelet.has_looked() {
+        if !self.holding.begun || !self.kubelet.is_synced() {
             return None;
         }
         let deadlines = self.kubelet.deadlines();

@@ -19,30 +19,30 @@ fn all(claims: &[SlotClaim]) -> SlotClaims {
 #[test]
 fn a_lease_counts_from_when_it_was_asked_for_and_two_thirds_are_used() {
     let mut holding = LeaseHolder::default();
-    let held = holding.ask(at(0), &all(&[claim("d/0", 1, true)]));
+    let held = holding.request(at(0), &all(&[claim("d/0", 1, true)]));
     assert!(held.complete && held.names(&Slot("d/0".into()), Uid([1; 16])));
-    assert!(holding.lacks(at(0)));
-    assert!(holding.take(held.number, &[leased("d/0", 1, 15_000)]));
+    assert!(holding.is_missing_lease(at(0)));
+    assert!(holding.accept(held.number, &[leased("d/0", 1, 15_000)]));
     assert_eq!(holding.leases[&Uid([1; 16])], at(10));
-    assert!(!holding.lacks(at(9)) && holding.lacks(at(10)));
-    assert!(!holding.take(held.number, &[leased("d/0", 1, 9_000)]), "a shorter lease does not move the deadline");
-    holding.take(held.number, &[leased("d/0", 1, u64::MAX)]);
+    assert!(!holding.is_missing_lease(at(9)) && holding.is_missing_lease(at(10)));
+    assert!(!holding.accept(held.number, &[leased("d/0", 1, 9_000)]), "a shorter lease does not move the deadline");
+    holding.accept(held.number, &[leased("d/0", 1, u64::MAX)]);
     assert_eq!(holding.leases[&Uid([1; 16])], at(10), "a grant is capped at the lease duration");
 }
 
 #[test]
 fn what_was_not_asked_for_or_was_let_go_meanwhile_is_not_taken() {
     let mut holding = LeaseHolder::default();
-    let early = holding.ask(at(0), &all(&[claim("d/0", 1, true)]));
-    holding.take(99, &[leased("d/0", 1, 15_000)]);
-    holding.take(early.number, &[leased("d/0", 2, 15_000), leased("d/1", 1, 15_000)]);
+    let early = holding.request(at(0), &all(&[claim("d/0", 1, true)]));
+    holding.accept(99, &[leased("d/0", 1, 15_000)]);
+    holding.accept(early.number, &[leased("d/0", 2, 15_000), leased("d/1", 1, 15_000)]);
     assert!(holding.leases.is_empty());
     // Released and requested again: the leader may have taken the release as the end of the first lease.
-    holding.ask(at(1), &all(&[]));
-    let late = holding.ask(at(2), &all(&[claim("d/0", 1, false)]));
-    holding.take(early.number, &[leased("d/0", 1, 15_000)]);
+    holding.request(at(1), &all(&[]));
+    let late = holding.request(at(2), &all(&[claim("d/0", 1, false)]));
+    holding.accept(early.number, &[leased("d/0", 1, 15_000)]);
     assert!(holding.leases.is_empty());
-    holding.take(late.number, &[leased("d/0", 1, 15_000)]);
+    holding.accept(late.number, &[leased("d/0", 1, 15_000)]);
     assert_eq!(holding.leases.len(), 1);
 }
 
@@ -51,11 +51,11 @@ fn of_two_pods_of_a_slot_the_one_that_may_be_running_is_asked_for() {
     let mut holding = LeaseHolder::default();
     let slot = Slot("d/0".into());
     for claims in [[claim("d/0", 1, false), claim("d/0", 2, true)], [claim("d/0", 2, true), claim("d/0", 1, false)]] {
-        let held = holding.ask(at(0), &all(&claims));
+        let held = holding.request(at(0), &all(&claims));
         assert_eq!(held.slots, [(slot.clone(), Uid([2; 16]))]);
         assert!(held.complete, "the other pod has not started");
     }
-    let held = holding.ask(at(1), &all(&[claim("d/0", 1, true), claim("d/0", 2, true)]));
+    let held = holding.request(at(1), &all(&[claim("d/0", 1, true), claim("d/0", 2, true)]));
     assert!(!held.complete, "an unreported pod may be running");
 }
 
@@ -63,6 +63,6 @@ fn of_two_pods_of_a_slot_the_one_that_may_be_running_is_asked_for() {
 fn leases_of_an_earlier_run_are_kept_for_what_is_still_there() {
     let (one, other) = (Uid([1; 16]), Uid([2; 16]));
     let mut holding = LeaseHolder::new(1, BTreeMap::from([(one, at(9)), (other, at(9))]));
-    holding.ask(at(0), &all(&[claim("d/0", 1, true)]));
+    holding.request(at(0), &all(&[claim("d/0", 1, true)]));
     assert_eq!(holding.leases, BTreeMap::from([(one, at(9))]));
 }

@@ -61,7 +61,7 @@ impl Machine {
     }
 
     /// Sets the host's address.
-    pub fn moved(&mut self, address: Ipv4Addr) {
+    pub fn set_address(&mut self, address: Ipv4Addr) {
         self.address = address;
     }
 

@@ -76,7 +76,7 @@ impl Host {
     /// Recomputes all projections of the snapshot.
     pub fn resync(&mut self, now: Now, ledger: &mut Ledger) {
         self.traffic.start(ledger.store.snapshot());
-        self.root_ca.show_everywhere(now, &mut ledger.store);
+        self.root_ca.publish_all(now, &mut ledger.store);
     }
 
     /// Publishes the CA bundle for pods if it has changed.
@@ -84,7 +84,7 @@ impl Host {
         let root_ca = RootCa::new(ca_certificate);
         if root_ca != self.root_ca {
             self.root_ca = root_ca;
-            self.root_ca.show_everywhere(now, &mut ledger.store);
+            self.root_ca.publish_all(now, &mut ledger.store);
         }
     }
 
@@ -95,17 +95,17 @@ impl Host {
     }
 
     /// Updates the traffic state and a namespace's CA bundle from a watch event.
-    pub fn notice(&mut self, now: Now, ledger: &mut Ledger, event: &WatchEvent) {
-        self.traffic.notice(event, ledger.store.snapshot());
+    pub fn on_event(&mut self, now: Now, ledger: &mut Ledger, event: &WatchEvent) {
+        self.traffic.on_event(event, ledger.store.snapshot());
         if event.key().kind == &kinds::NAMESPACE {
-            self.root_ca.show(now, &mut ledger.store, event.key());
+            self.root_ca.publish(now, &mut ledger.store, event.key());
         }
     }
 
     /// Wakes the kubelet if any of `events` concerns this node's pods.
-    pub fn hear(&mut self, now: Now, ledger: &mut Ledger, events: &[Arc<WatchEvent>]) {
+    pub fn notify_kubelet(&mut self, now: Now, ledger: &mut Ledger, events: &[Arc<WatchEvent>]) {
         if events.iter().any(|e| local::concerns(e, &ledger.name, ledger.store.snapshot())) {
-            self.holding.ask_soon();
+            self.holding.request_soon();
             self.wake(now, ledger, kubelet::Input::Changed);
         }
     }
@@ -126,7 +126,7 @@ impl Host {
     }
 
     /// Recomputes everything that depends on the host's address.
-    fn moved(&mut self, now: Now, ledger: &mut Ledger) {
+    fn on_address_changed(&mut self, now: Now, ledger: &mut Ledger) {
         self.traffic.start(ledger.store.snapshot());
         self.wake(now, ledger, kubelet::Input::Changed);
     }
@@ -162,14 +162,14 @@ impl Node {
     }
 
     /// Returns whether no records are known to be lost.
-    pub fn is_whole(&self) -> bool {
-        self.host.health.is_whole()
+    pub fn is_complete(&self) -> bool {
+        self.host.health.is_complete()
     }
 
     /// Clears the data loss state, because the records were recovered or an operator accepted the loss.
-    pub fn forget_the_loss(&mut self, now: Now) {
-        self.host.forget_the_loss(now, &mut self.ledger);
-        if self.cluster.decides().is_some() {
+    pub fn clear_data_loss(&mut self, now: Now) {
+        self.host.clear_data_loss(now, &mut self.ledger);
+        if self.cluster.acting_as().is_some() {
             self.leader_tasks.resync();
         }
     }
@@ -177,14 +177,14 @@ impl Node {
     /// Clears the data loss state once a majority of members, including this one, has synced. No write that was
     /// acknowledged by another node can be missing then.
     pub(super) fn note_exchanges(&mut self, now: Now) {
-        if self.is_whole() {
+        if self.is_complete() {
             return;
         }
         let all: Vec<NodeId> = self.cluster.peers.members.iter().map(|member| member.id).collect();
         let known = 1 + all.iter().filter(|id| self.cluster.peers.has_exchanged(id)).count();
         if known > 1 && known > all.len() / 2 {
             tracing::info!("recovered the lost records from the other members");
-            self.forget_the_loss(now);
+            self.clear_data_loss(now);
         }
     }
 
@@ -192,42 +192,42 @@ impl Node {
     pub(super) fn disk_changed(&mut self, now: Now, error: Option<String>) {
         if self.host.disk_changed(now, &mut self.ledger, error) {
             let all = self.cluster.peers.members.iter().map(|member| member.id);
-            let answering: Vec<NodeId> = all.filter(|id| self.cluster.peers.answers(id)).collect();
+            let answering: Vec<NodeId> = all.filter(|id| self.cluster.peers.is_alive(id)).collect();
             answering.into_iter().for_each(|peer| self.cluster.exchange(now, &mut self.ledger, peer));
         }
     }
 
     /// Handles a change of the host's address.
-    pub(super) fn moved(&mut self, now: Now, address: Ipv4Addr) {
+    pub(super) fn on_address_changed(&mut self, now: Now, address: Ipv4Addr) {
         tracing::info!(%address, "the host address changed");
-        self.host.machine.moved(address);
+        self.host.machine.set_address(address);
         self.host.kubelet.set_host_address(address);
         self.upkeep(now);
-        self.host.moved(now, &mut self.ledger);
+        self.host.on_address_changed(now, &mut self.ledger);
     }
 
     /// Makes exactly-one pods require a run-lease if the cluster's feature level has them. A node that has not heard
     /// from a leader does not know the level and requires them too, until the level turns out to be older.
-    pub(super) fn begin_holding(&mut self, now: Now) {
-        self.host.hold_to_leases(now, self.cluster.might_use(Feature::RunLeases));
+    pub(super) fn enforce_run_leases(&mut self, now: Now) {
+        self.host.enforce_leases(now, self.cluster.might_use(Feature::RunLeases));
     }
 
     /// Reports this node's slots to the leader when that is due.
-    pub(super) fn ask_for_run_leases(&mut self, now: Now) {
-        self.begin_holding(now);
+    pub(super) fn request_run_leases(&mut self, now: Now) {
+        self.enforce_run_leases(now);
         let me = self.ledger.store.node_id();
         let is_holder = || holders(self.cluster.leading.registers()).any(|(_, holder)| holder.node() == me);
         let Some((run, held)) = self.host.claim(now, &mut self.ledger, is_holder) else { return };
         match self.cluster.leading.leader(me) {
-            Some(leader) if leader == me => self.asked_for_run_leases(now, me, run, held),
-            Some(leader) => self.ledger.out.say(leader, Message::Held { run, held }),
+            Some(leader) if leader == me => self.on_slot_report(now, me, run, held),
+            Some(leader) => self.ledger.out.send(leader, Message::Held { run, held }),
             None => {}
         }
     }
 
     /// Handles run-leases granted by the leader. Grants from an older term are ignored: the next leader may have given
     /// the slot to another node.
-    pub(super) fn leased(&mut self, now: Now, term: Term, run: u64, number: u64, leased: &[RunLease]) {
+    pub(super) fn on_run_leases(&mut self, now: Now, term: Term, run: u64, number: u64, leased: &[RunLease]) {
         if term >= self.cluster.leading.term() {
             self.host.leased(now, &mut self.ledger, run, number, leased);
         }

@@ -19,16 +19,16 @@ impl RootCa {
     }
 
     /// Publishes the ConfigMap in every namespace.
-    pub fn show_everywhere(&self, now: Now, store: &mut Store) {
+    pub fn publish_all(&self, now: Now, store: &mut Store) {
         let namespaces: Vec<Key> =
             store.snapshot().list(&kinds::NAMESPACE, None).map(|entry| entry.key.clone()).collect();
         for namespace in namespaces {
-            self.show(now, store, &namespace);
+            self.publish(now, store, &namespace);
         }
     }
 
     /// Publishes the ConfigMap in `namespace`, or removes it if the namespace is gone.
-    pub fn show(&self, now: Now, store: &mut Store, namespace: &Key) {
+    pub fn publish(&self, now: Now, store: &mut Store, namespace: &Key) {
         let owner = store.snapshot().get(namespace).filter(|_| !self.0.is_empty());
         let map = owner.map(|owner| {
             json!({

@@ -44,7 +44,7 @@ impl Traffic {
     }
 
     /// Marks the Services and routes that `event` affects as stale.
-    pub fn notice(&mut self, event: &WatchEvent, view: &Snapshot) {
+    pub fn on_event(&mut self, event: &WatchEvent, view: &Snapshot) {
         self.stale.extend(routing::affected(view, event));
         let kind = event.key().kind;
         let member = |side: &Option<Arc<Entry>>| side.as_deref().and_then(Member::of);

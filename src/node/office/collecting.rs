@@ -55,7 +55,7 @@ impl TombstoneGc {
     /// Proposes dropping the tombstones that all members are done with, if there are any.
     fn collection(&mut self, store: &Store, cluster: &mut Cluster) -> Option<election::Input> {
         let me = store.node_id();
-        let standing = |id: &NodeId| if *id == me { store.watermark_progress() } else { cluster.watermarks.standing(id) };
+        let standing = |id: &NodeId| if *id == me { store.watermark_progress() } else { cluster.watermarks.progress_of(id) };
         let standings: Vec<WatermarkProgress> = cluster.peers.members.iter().map(|member| standing(&member.id)).collect();
         let floor = standings.iter().map(|s| s.acked).min().unwrap_or(0);
         let known = cluster.registered_watermark()?;
@@ -77,7 +77,7 @@ impl TombstoneGc {
             let next = known.advanced(store.watermark_progress().acked, batch);
             return Some(self.propose(cluster, &next, Some(next.number)));
         }
-        if may_hurry(cluster, &known, idle) && store.has_unsealed(self.many) {
+        if may_advance_early(cluster, &known, idle) && store.has_unbatched(self.many) {
             self.sealed = store.close_gc_batch(now);
             self.next_check = now.mono;
             return None;
@@ -85,7 +85,7 @@ impl TombstoneGc {
         let slice = self.period / SLICES;
         let passed = u32::try_from(now.mono.since(self.counted).as_nanos() / slice.as_nanos().max(1));
         let passed = passed.unwrap_or(SLICES).min(SLICES);
-        if passed == 0 || !store.has_unsealed(1) {
+        if passed == 0 || !store.has_unbatched(1) {
             return None;
         }
         self.counted = now.mono;
@@ -98,7 +98,7 @@ impl TombstoneGc {
     }
 
     fn propose(&mut self, cluster: &mut Cluster, watermark: &Watermark, acks: Option<u64>) -> election::Input {
-        let id = cluster.leading.number();
+        let id = cluster.leading.next_proposal_id();
         self.proposed = Some((id, acks));
         election::Input::Propose { id, key: WATERMARK.into(), value: watermark.to_bytes() }
     }
@@ -117,8 +117,8 @@ impl TombstoneGc {
 /// this requires that all members are reachable and done with the previous one; a member that leaves now is then not
 /// done with the next. It also requires idle controllers, which find a deleted object's dependents through its
 /// tombstone.
-fn may_hurry(cluster: &Cluster, known: &Watermark, idle: bool) -> bool {
-    known.cleared == known.number && !cluster.peers.is_anyone_silent() && idle
+fn may_advance_early(cluster: &Cluster, known: &Watermark, idle: bool) -> bool {
+    known.cleared == known.number && !cluster.peers.any_unreachable() && idle
 }
 
 impl LeaderTasks {
@@ -147,7 +147,7 @@ impl LeaderTasks {
         if store.is_too_old() || cluster.watermarks.may_be_behind() || self.collecting.proposed.is_some() {
             return None;
         }
-        let settled = now.mono.since(leader_since) >= self.collecting.period / WARMUP_DIVISOR && cluster.knows_most();
+        let settled = now.mono.since(leader_since) >= self.collecting.period / WARMUP_DIVISOR && cluster.has_synced_majority();
         if !sole && settled && !self.collecting.sure {
             self.collecting.sure = true;
             store.set_complete(true);

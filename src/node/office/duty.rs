@@ -44,7 +44,7 @@ pub(super) struct SelfCheck {
 
 impl SelfCheck {
     /// Resets the timer because a pod was scheduled or this node has stepped down.
-    pub fn done(&mut self) {
+    pub fn reset(&mut self) {
         self.undone = None;
     }
 
@@ -62,7 +62,7 @@ impl SelfCheck {
 
     /// Takes the pods that could be scheduled. Returns one that has waited too long, which shows that this leader is
     /// stuck.
-    fn judge(&mut self, now: Mono, fitting: &[Key]) -> Option<Key> {
+    fn find_overdue(&mut self, now: Mono, fitting: &[Key]) -> Option<Key> {
         let same = self.undone.take().filter(|(key, _)| fitting.contains(key));
         let (key, since) = same.or_else(|| Some((fitting.first()?.clone(), now)))?;
         let idle = now.since(since) >= STALL_TIMEOUT;
@@ -111,31 +111,31 @@ impl Node {
         self.leader_tasks.self_check.next = now.mono + CHECK_INTERVAL;
         let waits = self.host.health.check(&self.ledger.name).is_err() || self.ledger.durable < self.ledger.taken;
         if self.leader_tasks.self_check.watch_disk(now.mono, waits.then_some(self.ledger.durable)) {
-            self.say_whether_able(now);
+            self.update_eligibility(now);
         }
         if !self.cluster.leading.is_leader() {
-            return self.leader_tasks.self_check.done();
+            return self.leader_tasks.self_check.reset();
         }
         if self.leader_tasks.self_check.hindered {
-            return self.leave_for_the_disk(now);
+            return self.resign_for_disk(now);
         }
-        if self.must_learn_first(now) {
-            return self.leader_tasks.self_check.done();
+        if self.must_catch_up(now) {
+            return self.leader_tasks.self_check.reset();
         }
         let fitting = self.leader_tasks.fitting(&self.ledger.store);
-        if let Some(pod) = self.leader_tasks.self_check.judge(now.mono, &fitting) {
+        if let Some(pod) = self.leader_tasks.self_check.find_overdue(now.mono, &fitting) {
             tracing::warn!(%pod, "failed to schedule a pod that fits; transferring leadership");
             self.elect(now, election::Input::Resign);
         }
     }
 
     /// Passes this node's fitness to lead to the election. A witness leads only if no other node does.
-    pub(crate) fn say_whether_able(&mut self, now: Now) {
+    pub(crate) fn update_eligibility(&mut self, now: Now) {
         let able = !self.leader_tasks.self_check.hindered && !self.host.machine.is_witness();
         self.elect(now, election::Input::Eligible(able));
     }
 
-    fn leave_for_the_disk(&mut self, now: Now) {
+    fn resign_for_disk(&mut self, now: Now) {
         if self.can_transfer_leadership() && self.leader_tasks.self_check.asked.is_none_or(|asked| now.mono.since(asked) >= STALL_TIMEOUT) {
             self.leader_tasks.self_check.asked = Some(now.mono);
             tracing::warn!("the disk takes no writes; transferring leadership");
@@ -159,12 +159,12 @@ mod tests {
     #[test]
     fn five_idle_seconds_are_too_many() {
         let mut check = SelfCheck::default();
-        assert_eq!(check.judge(at(10), &[]), None);
+        assert_eq!(check.find_overdue(at(10), &[]), None);
         for second in 11..16 {
-            assert_eq!(check.judge(at(second), &[pod("a"), pod("b")]), None);
+            assert_eq!(check.find_overdue(at(second), &[pod("a"), pod("b")]), None);
         }
-        assert_eq!(check.judge(at(16), &[pod("a")]), Some(pod("a")));
-        assert_eq!(check.judge(at(17), &[pod("a")]), None, "the timer restarts after a transfer request");
+        assert_eq!(check.find_overdue(at(16), &[pod("a")]), Some(pod("a")));
+        assert_eq!(check.find_overdue(at(17), &[pod("a")]), None, "the timer restarts after a transfer request");
     }
 
     #[test]
@@ -183,9 +183,9 @@ mod tests {
     fn one_that_places_pods_works() {
         let mut check = SelfCheck::default();
         for second in 10..30 {
-            assert_eq!(check.judge(at(second), &[pod("a")]), None);
+            assert_eq!(check.find_overdue(at(second), &[pod("a")]), None);
             if second % 4 == 0 {
-                check.done();
+                check.reset();
             }
         }
     }
@@ -194,7 +194,7 @@ mod tests {
     fn a_pod_that_is_placed_at_last_is_no_reproach() {
         let mut check = SelfCheck::default();
         for second in 10..30 {
-            assert_eq!(check.judge(at(second), &[pod(&format!("pod-{}", second / 4))]), None);
+            assert_eq!(check.find_overdue(at(second), &[pod(&format!("pod-{}", second / 4))]), None);
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct Epochs {
 
 impl Epochs {
     /// Runs the due history compaction. Does nothing while no history is long.
-    pub fn cut_histories(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
+    pub fn compact_histories(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
         let (looked, large) = self.looked;
         let soon = ledger.store.large_records() != large && now.mono.since(looked) >= POLL_INTERVAL;
         if now.mono < self.next && !soon {
@@ -57,35 +57,35 @@ impl Epochs {
         self.next = now.mono + SCAN_INTERVAL;
         if self.watermark != ledger.store.watermark() {
             self.watermark = ledger.store.watermark();
-            ledger.store.forget_former_documents();
+            ledger.store.drop_previous_epochs();
         }
         if !cluster.leading.may_use(Feature::Epochs) {
             return;
         }
-        for at in ledger.store.misled() {
+        for at in ledger.store.with_invalid_epoch() {
             tracing::warn!(uid = %at.uid, "correcting a wrong compaction of an object's history");
-            ledger.store.cut(now, at);
+            ledger.store.compact(now, at);
         }
         if !cluster.leading.is_leader() {
             self.found = None;
             return;
         }
         let found = self.found.take().or_else(|| {
-            let histories = ledger.store.overgrown(MAX_CANDIDATES);
+            let histories = ledger.store.compaction_candidates(MAX_CANDIDATES);
             (!histories.is_empty()).then_some(CompactionCandidates { since: now.mono, asked: None, histories })
         });
         if let Some(found) = found {
-            self.cut_if_held(now, ledger, cluster, found);
+            self.compact_when_synced(now, ledger, cluster, found);
         }
     }
 
     /// Compacts one candidate, once all reachable members have completed anti-entropy with this node since the scan.
-    fn cut_if_held(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster, mut found: CompactionCandidates) {
-        let behind = cluster.peers.unheard_since(found.since);
+    fn compact_when_synced(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster, mut found: CompactionCandidates) {
+        let behind = cluster.peers.unsynced_since(found.since);
         if behind.is_empty() {
             self.next = now.mono + RETRY_INTERVAL;
             if let Some(at) = found.histories.pop() {
-                let cut = ledger.store.cut(now, at);
+                let cut = ledger.store.compact(now, at);
                 let joined = !cut && ledger.store.join(at.uid);
                 tracing::debug!(uid = %at.uid, epoch = at.epoch, cut, joined, "compacting a long history");
             }

@@ -97,7 +97,7 @@ pub(super) struct LeaseGranter {
 
 impl LeaseGranter {
     /// Stores a node's report unless a newer one is known. Returns whether it was stored.
-    fn hear(&mut self, from: NodeId, run: u64, held: SlotReport) -> bool {
+    fn record_report(&mut self, from: NodeId, run: u64, held: SlotReport) -> bool {
         let last = self.said.get(&from).map(|(run, held)| (*run, held.number));
         let newer = last.is_none_or(|last| (run, held.number) > last);
         if newer {
@@ -189,7 +189,7 @@ impl LeaseGranter {
     }
 
     /// Asks the voters to vouch while any node requests leases.
-    fn have_vouched(&mut self, now: Mono, me: NodeId, term: Term, voters: &Voters, out: &mut Outbox) {
+    fn request_vouches(&mut self, now: Mono, me: NodeId, term: Term, voters: &Voters, out: &mut Outbox) {
         let asked = self.said.values().any(|(_, held)| !held.slots.is_empty());
         if !asked || now < self.next {
             return;
@@ -197,7 +197,7 @@ impl LeaseGranter {
         self.next = now + VOUCH_INTERVAL;
         let at = u64::try_from(now.0.as_micros()).unwrap_or(u64::MAX);
         for voter in voters.members.iter().filter(|voter| **voter != me) {
-            out.say(*voter, Message::Vouch { term, at });
+            out.send(*voter, Message::Vouch { term, at });
         }
     }
 
@@ -249,12 +249,12 @@ fn is_out_of_service(view: &Snapshot, node: &str) -> bool {
 /// Slot holders are committed through the election, and the leader itself may request leases.
 impl Node {
     /// Handles a node's slot report. Only the leader responds.
-    pub(crate) fn asked_for_run_leases(&mut self, now: Now, from: NodeId, run: u64, held: SlotReport) {
+    pub(crate) fn on_slot_report(&mut self, now: Now, from: NodeId, run: u64, held: SlotReport) {
         if !self.cluster.leading.is_leader() || !self.may_use(Feature::RunLeases) {
             return;
         }
         let slots = held.slots.clone();
-        if self.leader_tasks.granting.hear(from, run, held) {
+        if self.leader_tasks.granting.record_report(from, run, held) {
             self.give_slots(now, from, slots);
             self.give_leases(now, from);
         }
@@ -278,7 +278,7 @@ impl Node {
     }
 
     fn decide_holder(&mut self, now: Now, slot: Slot, value: Vec<u8>) {
-        let id = self.cluster.leading.number();
+        let id = self.cluster.leading.next_proposal_id();
         let key = format!("{REGISTERS}{slot}");
         self.leader_tasks.granting.deciding.insert(id, slot);
         self.elect(now, election::Input::Propose { id, key, value });
@@ -303,26 +303,26 @@ impl Node {
         let given = self.leader_tasks.granting.leases(now.mono, me, &self.cluster.leading, self.ledger.store.snapshot(), node);
         let Some((run, number, leased)) = given else { return };
         if node == me {
-            self.leased(now, term, run, number, &leased);
+            self.on_run_leases(now, term, run, number, &leased);
         } else {
-            self.ledger.out.say(node, Message::Leased { term, run, number, leased });
+            self.ledger.out.send(node, Message::Leased { term, run, number, leased });
         }
     }
 
     /// Asks the voters to vouch while any node requests leases, and frees the slots of deleted pods.
-    pub(crate) fn keep_granting(&mut self, now: Now) {
+    pub(crate) fn poll_lease_granter(&mut self, now: Now) {
         let Some(term) = self.leads() else { return };
         let (me, voters) = (self.ledger.store.node_id(), self.cluster.leading.voters());
-        self.leader_tasks.granting.have_vouched(now.mono, me, term, voters, &mut self.ledger.out);
+        self.leader_tasks.granting.request_vouches(now.mono, me, term, voters, &mut self.ledger.out);
         for slot in self.leader_tasks.granting.idle_slots(now.mono, &self.cluster, self.ledger.store.snapshot()) {
             self.decide_holder(now, slot, Vec::new());
         }
     }
 
     /// Confirms to the leader of `term` that this node has not voted in a newer term, if that is so.
-    pub(crate) fn asked_to_vouch(&mut self, from: NodeId, term: Term, at: u64) {
+    pub(crate) fn on_vouch_request(&mut self, from: NodeId, term: Term, at: u64) {
         if self.cluster.leading.vouches_for(term) {
-            self.ledger.out.say(from, Message::Vouched { term, at });
+            self.ledger.out.send(from, Message::Vouched { term, at });
         }
     }
 

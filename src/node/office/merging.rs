@@ -10,21 +10,21 @@ use super::LeaderTasks;
 
 impl LeaderTasks {
     /// Resolves the conflicts left by merges, once every reachable member has synced.
-    pub(super) fn put_in_order(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
-        let (Some(leader_since), Some(since)) = (cluster.leading.since(), ledger.store.in_disorder_since()) else { return };
+    pub(super) fn resolve_conflicts(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
+        let (Some(leader_since), Some(since)) = (cluster.leading.since(), ledger.store.unresolved_since()) else { return };
         let since = since.max(leader_since);
-        let unheard = cluster.peers.unheard_since(since);
+        let unheard = cluster.peers.unsynced_since(since);
         if !unheard.is_empty() {
             for peer in unheard {
                 cluster.exchange_soon(now, ledger, peer);
             }
             return;
         }
-        if cluster.returns.waits_for_others() {
+        if cluster.returns.is_paused() {
             // The controllers must be able to adopt released objects at once, before their new owner is deleted.
             return;
         }
-        let orders = ledger.store.put_in_order(now, ledger.term);
+        let orders = ledger.store.resolve_conflicts(now, ledger.term);
         self.work.add_all(orders.release.into_iter().map(|key| (Controller::Garbage, key)), now.mono);
         for note in orders.notes {
             ledger.note(now, &note);

@@ -91,8 +91,8 @@ impl LeaderTasks {
     /// Stops the leader tasks when this node steps down.
     pub fn stop(&mut self, now: Now, ledger: &mut Ledger) {
         self.forget_reviews(now, ledger);
-        self.work.rest();
-        self.placement.rest();
+        self.work.clear();
+        self.placement.clear();
         self.granting = LeaseGranter::default();
     }
 
@@ -103,9 +103,9 @@ impl LeaderTasks {
     }
 
     /// Wakes the controllers and the scheduler with a watch event.
-    pub fn notice(&mut self, now: Now, view: &Snapshot, event: &WatchEvent) {
+    pub fn on_event(&mut self, now: Now, view: &Snapshot, event: &WatchEvent) {
         self.work.add_all(skein_control::controllers::affected(event, view), now.mono);
-        self.placement.notice(event);
+        self.placement.on_event(event);
     }
 
     /// Returns whether more work is due than fit into this iteration.
@@ -116,7 +116,7 @@ impl LeaderTasks {
     /// Records that a pod's binding has become visible.
     pub fn binding_shown(&mut self) {
         self.placement.binding_shown();
-        self.self_check.done();
+        self.self_check.reset();
     }
 }
 
@@ -128,9 +128,9 @@ impl Node {
     }
 
     /// Runs the due maintenance: name conflicts after merges, history compaction and tombstone collection.
-    pub(super) fn tidy_up(&mut self, now: Now) {
-        self.leader_tasks.put_in_order(now, &mut self.ledger, &mut self.cluster);
-        self.leader_tasks.epochs.cut_histories(now, &mut self.ledger, &mut self.cluster);
+    pub(super) fn run_maintenance(&mut self, now: Now) {
+        self.leader_tasks.resolve_conflicts(now, &mut self.ledger, &mut self.cluster);
+        self.leader_tasks.epochs.compact_histories(now, &mut self.ledger, &mut self.cluster);
         if self.leader_tasks.upkeep.is_due(now.mono) {
             self.upkeep(now);
         }

@@ -100,7 +100,7 @@ struct SchedulingFailure {
 impl Placement {
     /// Starts a scan for all pending pods.
     pub fn start(&mut self) {
-        self.rest();
+        self.clear();
         self.search = Some(Key::new(&kinds::POD, "", ""));
     }
 
@@ -109,13 +109,13 @@ impl Placement {
         let Some(last) = self.search.take() else { return true };
         let pods = view.all_after(Some(&last)).take_while(|entry| entry.key.kind == &kinds::POD);
         let pods: Vec<_> = pods.take(SCAN_BATCH).collect();
-        pods.iter().filter(|pod| waits(pod)).for_each(|pod| self.line_up(pod));
+        pods.iter().filter(|pod| is_pending(pod)).for_each(|pod| self.enqueue(pod));
         self.search = pods.get(SCAN_BATCH - 1).map(|pod| pod.key.clone());
         self.search.is_none()
     }
 
     /// Clears the queue when this node steps down.
-    pub fn rest(&mut self) {
+    pub fn clear(&mut self) {
         *self = Self { bindings: self.bindings, ..Self::default() };
     }
 
@@ -139,23 +139,23 @@ impl Placement {
         let view = self.view.get_or_insert_with(|| View::of(snapshot));
         view.refresh(snapshot);
         let answer = ask(view);
-        view.rest();
+        view.release_snapshot();
         answer
     }
 
     /// Tracks pending pods, and changes that may let unschedulable ones fit.
-    pub fn notice(&mut self, event: &WatchEvent) {
+    pub fn on_event(&mut self, event: &WatchEvent) {
         if let Some(view) = &mut self.view {
             view.notice(event);
         }
         let key = event.key();
         if key.kind == &kinds::POD {
             let is_same = event.old.as_ref().map(|old| old.uid) == event.new.as_ref().map(|new| new.uid);
-            match event.new.as_ref().filter(|pod| waits(pod)) {
+            match event.new.as_ref().filter(|pod| is_pending(pod)) {
                 None => self.forget(key),
                 Some(pod) if !is_same || !self.was_tried(key) => {
                     self.forget(key);
-                    self.line_up(pod);
+                    self.enqueue(pod);
                 }
                 Some(_) => {}
             }
@@ -164,23 +164,23 @@ impl Placement {
     }
 
     /// Queues a pod for an immediate attempt.
-    fn line_up(&mut self, pod: &Entry) {
+    fn enqueue(&mut self, pod: &Entry) {
         let rank = Rank::of(pod);
         self.ranks.insert(pod.key.clone(), rank);
         self.fresh.insert((rank, pod.key.clone()));
     }
 
-    fn place_of(&self, key: &Key) -> QueuePosition {
+    fn position_of(&self, key: &Key) -> QueuePosition {
         (self.ranks.get(key).copied().unwrap_or_default(), key.clone())
     }
 
     fn was_tried(&self, key: &Key) -> bool {
-        let place = self.place_of(key);
+        let place = self.position_of(key);
         self.stuck.contains_key(&place) || self.put_off.0.contains(&place)
     }
 
     fn forget(&mut self, key: &Key) {
-        let place = self.place_of(key);
+        let place = self.position_of(key);
         self.ranks.remove(key);
         self.fresh.remove(&place);
         self.put_off.0.remove(&place);
@@ -215,11 +215,11 @@ impl Placement {
         due.into_iter().map(|(_, key)| key).collect()
     }
 
-    fn put_off(&mut self, key: &Key, now: Mono) {
+    fn defer(&mut self, key: &Key, now: Mono) {
         if self.put_off.0.is_empty() {
             self.put_off.1 = now + DEFER_INTERVAL;
         }
-        let place = self.place_of(key);
+        let place = self.position_of(key);
         self.stuck.remove(&place);
         self.put_off.0.insert(place);
     }
@@ -239,7 +239,7 @@ impl Placement {
 }
 
 /// Returns whether a pod is unscheduled and needs a node.
-fn waits(pod: &Entry) -> bool {
+fn is_pending(pod: &Entry) -> bool {
     pod.node.is_none() && !pod.terminating && !finished(pod)
 }
 
@@ -290,11 +290,11 @@ impl LeaderTasks {
         let mut view = self.placement.view.take().unwrap_or_else(|| View::of(snapshot));
         view.refresh(snapshot);
         view.set_cautious(acting_as == ActingAs::Caretaker);
-        let returns = cluster.returns.waits_for_others() || cluster.is_anyone_returning();
+        let returns = cluster.returns.is_paused() || cluster.is_anyone_returning();
         let preempts = acting_as == ActingAs::Leader && !returns;
         let mut cycle = SchedulingCycle { acting_as, view, misfits: BTreeMap::new(), preempts };
         for key in due {
-            let known = self.placement.stuck.get(&self.placement.place_of(&key));
+            let known = self.placement.stuck.get(&self.placement.position_of(&key));
             if known.is_some_and(|stuck| {
                 let found = stuck.needs.and_then(|needs| cycle.misfits.get(&needs));
                 let has_no_news =
@@ -307,15 +307,15 @@ impl LeaderTasks {
                 self.placement.forget(&key);
                 continue;
             };
-            if cluster.returns.may_decide_about(ledger.store.snapshot(), &key)
+            if cluster.returns.allows(ledger.store.snapshot(), &key)
                 && cluster.may_bind(now, ledger, acting_as, &entry)
             {
                 self.place(now, ledger, &mut cycle, &entry);
             } else {
-                self.placement.put_off(&key, now.mono);
+                self.placement.defer(&key, now.mono);
             }
         }
-        cycle.view.rest();
+        cycle.view.release_snapshot();
         self.placement.view = Some(cycle.view);
     }
 
@@ -339,7 +339,7 @@ impl LeaderTasks {
                 let node = self.try_preemption(now, ledger, cycle, &pod, &mut why);
                 let reason = why.to_string();
                 // Do not cache the result: each pod with the same requirements needs its own preemption.
-                let needs = if node.is_none() { scheduler::needs(&cycle.view, &pod) } else { None };
+                let needs = if node.is_none() { scheduler::equivalence_hash(&cycle.view, &pod) } else { None };
                 cycle.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
                 let moved = node != nominated(&pod);
                 self.report_unschedulable(now, ledger, cycle.acting_as, entry, SchedulingFailure { reason, needs, node, moved });
@@ -364,7 +364,7 @@ impl LeaderTasks {
             }
             Err(rejected) => {
                 self.placement.bindings -= 1;
-                self.placement.put_off(&key, now.mono);
+                self.placement.defer(&key, now.mono);
                 tracing::debug!(%key, %rejected, "failed to bind a pod");
                 false
             }
@@ -375,7 +375,7 @@ impl LeaderTasks {
     fn report_unschedulable(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, verdict: SchedulingFailure) {
         let SchedulingFailure { reason, needs, node, moved } = verdict;
         let reason_hash = hash(&reason);
-        let place = self.placement.place_of(&entry.key);
+        let place = self.placement.position_of(&entry.key);
         let before = self.placement.stuck.get_mut(&place);
         let is_first = before.is_none();
         if let Some(before) = before {

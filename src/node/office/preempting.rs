@@ -40,7 +40,7 @@ impl LeaderTasks {
             None => before,
             Some(Ok(Preemption { node, victims })) => {
                 for victim in victims {
-                    cycle.view.doom(victim.uid);
+                    cycle.view.assume_terminating(victim.uid);
                     self.preempt(now, ledger, &victim, pod, &node);
                 }
                 Some(node)

@@ -39,7 +39,7 @@ pub(crate) struct Rebalancing {
 
 impl Rebalancing {
     /// Tracks nodes that return or leave.
-    pub fn notice(&mut self, now: Mono, event: &WatchEvent) {
+    pub fn on_event(&mut self, now: Mono, event: &WatchEvent) {
         let (Some(old), Some(new)) = (&event.old, &event.new) else { return };
         if *new.key.kind != kinds::NODE {
             return;

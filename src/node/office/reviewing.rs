@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use skein_base::ids::Revision;
 use skein_base::time::{Mono, Now};
-use skein_object::admission::{Operation, RequestMatcher, forms};
+use skein_object::admission::{Operation, RequestMatcher, served_versions};
 use skein_object::kinds::{
     LIMIT_RANGE, MUTATING_WEBHOOK_CONFIGURATION, NAMESPACE, VALIDATING_ADMISSION_POLICY,
     VALIDATING_WEBHOOK_CONFIGURATION,
@@ -66,7 +66,7 @@ struct HeldPlan {
 
 impl Reviews {
     /// Returns whether a webhook, a LimitRange or a quota applies to `change`.
-    fn want(&mut self, view: &Snapshot, change: &Change) -> bool {
+    fn needs_review(&mut self, view: &Snapshot, change: &Change) -> bool {
         let Change::Create { key, object } = change else { return false };
         if is_limited(view, key) {
             return true;
@@ -77,7 +77,7 @@ impl Reviews {
         }
         let namespace = || Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, &*key.namespace))?.labels));
         let wants = |reach: &RequestMatcher| {
-            let form = reach.form(Operation::Create, key.kind, "", forms(key.kind));
+            let form = reach.matching_version(Operation::Create, key.kind, "", served_versions(key.kind));
             let selects =
                 |form| reach.selects(Operation::Create, form, "", &key.name, [object, &Value::Null], namespace);
             // The API applies the failure policy to a selector that cannot be evaluated.
@@ -90,7 +90,7 @@ impl Reviews {
 /// Returns whether a LimitRange or a quota may apply to a new object.
 fn is_limited(view: &Snapshot, key: &Key) -> bool {
     let has_range = || view.list(&LIMIT_RANGE, Some(&key.namespace)).next().is_some();
-    quota::is_counted(key.kind) && view.tally(&key.namespace).is_some() || limits::concern(key.kind) && has_range()
+    quota::is_counted(key.kind) && view.tally(&key.namespace).is_some() || limits::applies_to(key.kind) && has_range()
 }
 
 fn read(view: &Snapshot) -> Vec<RequestMatcher> {
@@ -104,7 +104,7 @@ fn read(view: &Snapshot) -> Vec<RequestMatcher> {
 
 impl Reviews {
     /// Submits a controller's validated change for review if any admission rule applies. Otherwise returns it.
-    pub(super) fn have_reviewed(
+    pub(super) fn submit(
         &mut self,
         now: Now,
         ledger: &mut Ledger,
@@ -112,7 +112,7 @@ impl Reviews {
         work: &Work,
         change: Change,
     ) -> Option<Change> {
-        if !self.want(ledger.store.snapshot(), &change) {
+        if !self.needs_review(ledger.store.snapshot(), &change) {
             return Some(change);
         }
         self.asks += 1;
@@ -139,18 +139,18 @@ impl LeaderTasks {
         for (_, PendingReview { work, .. }) in std::mem::take(&mut self.reviews.asked) {
             self.work.change_shown(&work, now.mono);
             self.reviews.plans.entry(work.clone()).and_modify(|held| held.notes.clear());
-            self.answered_for(now, ledger, &work);
+            self.finish_review(now, ledger, &work);
         }
     }
 
     /// Counts one finished review of a plan, and finishes the plan after the last.
-    fn answered_for(&mut self, now: Now, ledger: &mut Ledger, work: &Work) {
+    fn finish_review(&mut self, now: Now, ledger: &mut Ledger, work: &Work) {
         let Some(held) = self.reviews.plans.get_mut(work) else { return };
         held.changes -= 1;
         if held.changes == 0
             && let Some(HeldPlan { refused, notes, .. }) = self.reviews.plans.remove(work)
         {
-            self.work.handed_in(now, ledger, work, refused, notes, false);
+            self.work.finish_plan(now, ledger, work, refused, notes, false);
         }
     }
 }
@@ -163,9 +163,9 @@ impl Node {
         let made = match result {
             Ok(change)
                 if self.may_act(now) == Some(acting_as)
-                    && self.cluster.returns.may_decide_about(self.ledger.store.snapshot(), &work.1) =>
+                    && self.cluster.returns.allows(self.ledger.store.snapshot(), &work.1) =>
             {
-                self.make(now, acting_as, &work, change)
+                self.commit_admitted(now, acting_as, &work, change)
             }
             Ok(_) => Err(None),
             Err(why) => Err(Some(why)),
@@ -174,11 +174,11 @@ impl Node {
             self.leader_tasks.work.refuse(now, &mut self.ledger, &work, &change, why);
             self.leader_tasks.reviews.plans.entry(work.clone()).and_modify(|held| held.refused = true);
         }
-        self.leader_tasks.answered_for(now, &mut self.ledger, &work);
+        self.leader_tasks.finish_review(now, &mut self.ledger, &work);
     }
 
     /// Fails the reviews that have timed out.
-    pub(crate) fn give_up_on_reviews(&mut self, now: Now) {
+    pub(crate) fn expire_reviews(&mut self, now: Now) {
         let late = self.leader_tasks.reviews.asked.iter().filter(|(_, asked)| asked.until <= now.mono).map(|(id, _)| *id);
         for id in late.collect::<Vec<_>>() {
             let why = "Timeout: request did not complete within requested timeout - context deadline exceeded";

@@ -59,7 +59,7 @@ impl Node {
             return;
         }
         self.leader_tasks.scaling.memories.retain(|uid, _| there.contains(uid));
-        let survey = controllers::survey(self.ledger.store.snapshot());
+        let survey = controllers::metrics_request(self.ledger.store.snapshot());
         self.ledger.out.push(Effect::Measure(survey));
     }
 

@@ -115,7 +115,7 @@ impl Node {
     ///
     /// # Errors
     /// The reason for the failure, if it is worth reporting.
-    pub(super) fn make(&mut self, now: Now, acting_as: ActingAs, work: &Work, change: Change) -> Result<(), Option<String>> {
+    pub(super) fn commit_admitted(&mut self, now: Now, acting_as: ActingAs, work: &Work, change: Change) -> Result<(), Option<String>> {
         if let Some(why) = self.leader_tasks.securing.forbidden(self.ledger.store.snapshot(), &change) {
             return Err(Some(why));
         }

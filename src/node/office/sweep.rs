@@ -50,7 +50,7 @@ mod tests {
             let key = Key::new(&kinds::JOB, "default", format!("job-{n}"));
             let uid = format!("00000000-0000-4000-8000-{n:012}");
             let entry = Entry::of(key.clone(), Revision(n), &json!({"metadata": {"uid": uid}}));
-            view.show(&key, Some(entry.into()), Revision(n));
+            view.publish(&key, Some(entry.into()), Revision(n));
         }
         let mut sweep = Sweep::default();
         let stretches: Vec<Vec<Work>> = std::iter::from_fn(|| sweep.next(&view)).collect();

@@ -54,12 +54,12 @@ impl Upkeep {
         securing: &mut PodSecurityState,
     ) {
         self.next = now.mono + UPKEEP_INTERVAL;
-        cluster.show_leader(now, ledger);
+        cluster.publish_leader(now, ledger);
         let me = ledger.store.node_id();
         if cluster.peers.members.removal(&me).is_some() {
             return;
         }
-        if !may_found(&ledger.store, cluster) || cluster.peers.is_too_old(&ledger.store) {
+        if !may_bootstrap(&ledger.store, cluster) || cluster.peers.is_too_old(&ledger.store) {
             // The first anti-entropy session brings the cluster's existing objects.
             self.next = now.mono + RETRY_INTERVAL;
             return;
@@ -74,25 +74,25 @@ impl Upkeep {
         if is_trusted {
             ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
         }
-        let result = say_where_the_mesh_is(now, ledger, machine);
+        let result = publish_mesh_address(now, ledger, machine);
         let knows = cluster.leading.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
         if securing.raise_default(now, ledger, knows) || !result {
             self.next = now.mono + RETRY_INTERVAL;
         }
-        for member in cluster.peers.here(ledger.store.node_id()) {
+        for member in cluster.peers.reachable(ledger.store.node_id()) {
             renew_lease(now, &mut ledger.store, &member.name);
         }
     }
 }
 
 /// Returns whether this node may create the built-in objects: it is the only member, or it has received the cluster's.
-fn may_found(store: &Store, cluster: &Cluster) -> bool {
+fn may_bootstrap(store: &Store, cluster: &Cluster) -> bool {
     let sole = cluster.peers.members.iter().all(|member| member.id == store.node_id());
     sole || store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, "default")).is_some()
 }
 
 /// Updates the annotation through which other members find this node. Returns whether it is correct or about to be.
-fn say_where_the_mesh_is(now: Now, ledger: &mut Ledger, machine: &Machine) -> bool {
+fn publish_mesh_address(now: Now, ledger: &mut Ledger, machine: &Machine) -> bool {
     let key = Key::cluster(&kinds::NODE, &ledger.name);
     let Some(entry) = ledger.store.snapshot().get(&key) else { return true };
     // While the host has no address of its own, the last one is the best guess.

@@ -9,7 +9,7 @@ use skein_control::controllers::{self, Controller, Plan};
 use skein_object::{Key, Note, write};
 use skein_state::store::{Change, Rejected, Snapshot, Store};
 
-use crate::cluster::{ActingAs, signed};
+use crate::cluster::{ActingAs, mark_caretaker_pod};
 use crate::io::{Effect, TICK};
 use crate::ledger::Ledger;
 use crate::{Node, slice};
@@ -70,7 +70,7 @@ impl WorkQueue {
 
     /// Clears the queue when this node steps down. Changes that are not visible yet stay tracked, in case it leads
     /// again.
-    pub fn rest(&mut self) {
+    pub fn clear(&mut self) {
         self.due.clear();
         self.sweep = None;
         self.parked.clear();
@@ -119,7 +119,7 @@ impl WorkQueue {
     }
 
     /// Requeues parked keys: one more than fits into an iteration, so that the next iteration follows at once.
-    fn go_on(&mut self, capacity: usize) {
+    fn unpark(&mut self, capacity: usize) {
         for _ in 0..=capacity {
             let Some((work, at)) = self.parked.pop_first() else { return };
             self.add(work, at);
@@ -147,8 +147,8 @@ impl Node {
             ActingAs::Leader => controllers::reconcile,
             ActingAs::Caretaker => controllers::reconcile_as_caretaker,
         };
-        if !self.cluster.returns.waits_for_others() {
-            self.leader_tasks.work.go_on(self.slice.remaining());
+        if !self.cluster.returns.is_paused() {
+            self.leader_tasks.work.unpark(self.slice.remaining());
         }
         if self.slice.remaining() > 0 {
             self.leader_tasks.work.sweep(now, &self.ledger.store);
@@ -156,7 +156,7 @@ impl Node {
         while self.slice.remaining() > 0 {
             let Some(work) = self.leader_tasks.work.due.next(now.mono) else { break };
             self.slice.spend(slice::RECONCILE_COST);
-            if !self.cluster.returns.may_decide_about(self.ledger.store.snapshot(), &work.1) {
+            if !self.cluster.returns.allows(self.ledger.store.snapshot(), &work.1) {
                 self.leader_tasks.work.parked.insert(work, now.mono);
                 continue;
             }
@@ -180,11 +180,11 @@ impl Node {
                 (_, (controller, key)) => reconcile(*controller, view, key, now),
             };
             self.slice.spend(slice::CHANGE_COST * plan.changes.len());
-            self.carry_out(now, acting_as, &work, plan);
+            self.apply_plan(now, acting_as, &work, plan);
         }
     }
 
-    fn carry_out(&mut self, now: Now, acting_as: ActingAs, work: &Work, plan: Plan) {
+    fn apply_plan(&mut self, now: Now, acting_as: ActingAs, work: &Work, plan: Plan) {
         let Plan { changes, notes, again, unsigned } = plan;
         if let Some(unsigned) = unsigned {
             // The key does not become busy: if the token is requested twice, the second write finds a changed Secret.
@@ -198,34 +198,34 @@ impl Node {
         let quiet = changes.is_empty();
         let mut refused = false;
         for change in changes {
-            if let Err((change, why)) = self.carry_out_change(now, acting_as, work, change) {
+            if let Err((change, why)) = self.apply_change(now, acting_as, work, change) {
                 refused = true;
                 self.leader_tasks.work.refuse(now, &mut self.ledger, work, &change, why);
             }
         }
         if let Some(notes) = self.leader_tasks.reviews.hold_plan(work, refused, notes) {
-            self.leader_tasks.work.handed_in(now, &mut self.ledger, work, refused, notes, quiet);
+            self.leader_tasks.work.finish_plan(now, &mut self.ledger, work, refused, notes, quiet);
         }
     }
 
     /// Submits one change. On failure, returns it with the reason if that is worth reporting, which a stale snapshot is
     /// not.
-    fn carry_out_change(
+    fn apply_change(
         &mut self,
         now: Now,
         acting_as: ActingAs,
         work: &Work,
         change: Change,
     ) -> Result<(), (Change, Option<String>)> {
-        let change = if acting_as == ActingAs::Caretaker { signed(change) } else { change };
+        let change = if acting_as == ActingAs::Caretaker { mark_caretaker_pod(change) } else { change };
         tracing::debug!(node = self.ledger.name, ?acting_as, controller = ?work.0, key = %work.1, about = %change.key(), "change");
         let view = self.ledger.store.snapshot();
         let complete = complete(change.clone()).and_then(|complete| classified(view, complete));
         let complete = complete.map_err(|why| (change.clone(), Some(why)))?;
         let done = self.check_kind(&complete).map_err(reason);
         let done =
-            done.and_then(|()| match self.leader_tasks.reviews.have_reviewed(now, &mut self.ledger, acting_as, work, complete) {
-                Some(complete) => self.make(now, acting_as, work, complete),
+            done.and_then(|()| match self.leader_tasks.reviews.submit(now, &mut self.ledger, acting_as, work, complete) {
+                Some(complete) => self.commit_admitted(now, acting_as, work, complete),
                 None => Ok(()),
             });
         done.map_err(|why| (change, why))
@@ -253,7 +253,7 @@ impl WorkQueue {
     }
 
     /// Finishes the submission of a plan. The key can be reconciled again once no change is outstanding.
-    pub(super) fn handed_in(
+    pub(super) fn finish_plan(
         &mut self,
         now: Now,
         ledger: &mut Ledger,

@@ -28,7 +28,7 @@ impl Conditions {
     ///
     /// # Errors
     /// Returns the evaluation errors, joined by commas, if no condition is false.
-    pub fn hold(&self, request: &Value) -> Result<bool, String> {
+    pub fn evaluate(&self, request: &Value) -> Result<bool, String> {
         if self.0.is_empty() {
             return Ok(true);
         }
@@ -58,7 +58,7 @@ mod tests {
     fn one_that_does_not_hold_counts_more_than_one_that_cannot_be_computed() {
         let conditions = |texts: &[&str]| {
             let all: Vec<_> = texts.iter().map(|text| json!({"name": "x", "expression": text})).collect();
-            Conditions::of(&json!(all)).hold(&json!({"operation": "CREATE", "object": {"a": 1}, "oldObject": null}))
+            Conditions::of(&json!(all)).evaluate(&json!({"operation": "CREATE", "object": {"a": 1}, "oldObject": null}))
         };
         assert_eq!(conditions(&[]), Ok(true));
         assert_eq!(conditions(&["object.a == 1 && oldObject == null", "request.operation == 'CREATE'"]), Ok(true));

@@ -7,8 +7,8 @@ mod reach;
 
 pub use conditions::{Conditions, VARIABLES};
 pub use hook::{Hook, WebhookTarget};
-pub use policy::{Binding, Denied, ParamNotFoundAction, ParamRef, Policy, faults as policy_faults};
-pub use reach::{MatchError, RequestMatcher, forms};
+pub use policy::{Binding, Denied, ParamNotFoundAction, ParamRef, Policy, compile_errors as policy_faults};
+pub use reach::{MatchError, RequestMatcher, served_versions};
 
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Operation {
 
 impl Operation {
     /// Returns the operation as spelled in the API, such as `CREATE`.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
             Self::Update => "UPDATE",

@@ -95,12 +95,12 @@ fn text(json: &Value) -> String {
     json.as_str().unwrap_or_default().trim().to_owned()
 }
 
-fn read(json: &Value, wanted: Option<Type>) -> Compiled {
+fn compile(json: &Value, wanted: Option<Type>) -> Compiled {
     Program::compile(&text(json), &POLICY_VARIABLES.map(|name| (name, StaticType::Any)), wanted).map_err(|bad| bad.to_string())
 }
 
 /// Returns the compile errors in a policy's `spec` as `(list, index, field, message)`.
-pub fn faults(spec: &Value) -> Vec<(&'static str, usize, &'static str, String)> {
+pub fn compile_errors(spec: &Value) -> Vec<(&'static str, usize, &'static str, String)> {
     const EXPRESSION_FIELDS: [(&str, &str, Option<Type>); 3] = [
         ("variables", "expression", None),
         ("validations", "expression", Some(Type::Boolean)),
@@ -110,7 +110,7 @@ pub fn faults(spec: &Value) -> Vec<(&'static str, usize, &'static str, String)> 
     for (list, field, wanted) in EXPRESSION_FIELDS {
         for (at, item) in spec[list].as_array().into_iter().flatten().enumerate() {
             let json = &item[field];
-            if let Some(why) = read(json, wanted).err().filter(|_| !json.is_null()) {
+            if let Some(why) = compile(json, wanted).err().filter(|_| !json.is_null()) {
                 found.push((list, at, field, why));
             }
         }
@@ -125,9 +125,9 @@ impl Policy {
         let all = |name: &str| spec[name].as_array().into_iter().flatten();
         let validation = |json: &Value| Validation {
             text: text(&json["expression"]),
-            rule: read(&json["expression"], Some(Type::Boolean)),
+            rule: compile(&json["expression"], Some(Type::Boolean)),
             message: text(&json["message"]),
-            better_message: read(&json["messageExpression"], Some(Type::String)).ok(),
+            better_message: compile(&json["messageExpression"], Some(Type::String)).ok(),
             reason: text(&json["reason"]),
         };
         let params = &spec["paramKind"];
@@ -137,14 +137,14 @@ impl Policy {
             conditions: Conditions::of(&spec["matchConditions"]),
             ignores_failure: spec["failurePolicy"] == "Ignore",
             params: params.is_object().then(|| (text(&params["apiVersion"]), text(&params["kind"]))),
-            variables: all("variables").map(|v| (text(&v["name"]), read(&v["expression"], None))).collect(),
+            variables: all("variables").map(|v| (text(&v["name"]), compile(&v["expression"], None))).collect(),
             validations: all("validations").map(validation).collect(),
         })
     }
 
     /// Runs the policy's validations against `request`, an AdmissionRequest. `params` and `namespace` are objects or
     /// null.
-    pub fn judge(&self, request: &Value, params: &Value, namespace: &Value) -> Vec<Denied> {
+    pub fn validate(&self, request: &Value, params: &Value, namespace: &Value) -> Vec<Denied> {
         let about = [&request["object"], &request["oldObject"], request, params, namespace];
         let mut names: Vec<(&str, Val<'_>)> =
             POLICY_VARIABLES.iter().copied().zip(about.map(|json| Val::of(json, None))).collect();
@@ -159,10 +159,10 @@ impl Policy {
             names.pop();
         }
         names.push(("variables", Val::map(variables)));
-        self.validations.iter().filter_map(|validation| self.ask(validation, &names, &mut budget)).collect()
+        self.validations.iter().filter_map(|validation| self.run_validation(validation, &names, &mut budget)).collect()
     }
 
-    fn ask<'a>(&self, rule: &'a Validation, names: &[(&'a str, Val<'a>)], budget: &mut Budget) -> Option<Denied> {
+    fn run_validation<'a>(&self, rule: &'a Validation, names: &[(&'a str, Val<'a>)], budget: &mut Budget) -> Option<Denied> {
         let failed = |why: &str| {
             let message = format!("expression '{}' resulted in error: {why}", rule.text);
             (!self.ignores_failure).then(|| Denied { message, reason: String::new() })
@@ -231,7 +231,7 @@ mod tests {
         let request =
             json!({"operation": "UPDATE", "object": {"spec": {"replicas": 7}}, "oldObject": {"spec": {"replicas": 2}}});
         let namespace = json!({"metadata": {"labels": {"env": "test"}}});
-        policy.judge(&request, params, &namespace).into_iter().map(|denied| denied.message).collect()
+        policy.validate(&request, params, &namespace).into_iter().map(|denied| denied.message).collect()
     }
 
     #[test]
@@ -273,7 +273,7 @@ mod tests {
     fn expressions_that_make_no_sense_are_found() {
         let spec = json!({"variables": [{"name": "a", "expression": "1 +"}], "validations": [
             {"expression": "self.a"}, {"expression": "true", "messageExpression": "true"}]});
-        let found: Vec<_> = faults(&spec).into_iter().map(|(list, at, field, _)| (list, at, field)).collect();
+        let found: Vec<_> = compile_errors(&spec).into_iter().map(|(list, at, field, _)| (list, at, field)).collect();
         assert_eq!(
             found,
             [("variables", 0, "expression"), ("validations", 0, "expression"), ("validations", 1, "messageExpression")]

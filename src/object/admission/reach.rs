@@ -74,14 +74,14 @@ impl Rule {
             let (resource, sub) = wanted.split_once('/').unwrap_or((wanted, ""));
             (resource == "*" || resource == kind.plural) && (sub == subresource || sub == "*")
         };
-        among(&self.operations, operation.word())
+        among(&self.operations, operation.as_str())
             && among(&self.groups, kind.group)
             && among(&self.versions, kind.version)
             && in_scope
             && self.resources.iter().any(resource)
     }
 
-    fn names(&self, name: &str) -> bool {
+    fn matches_name(&self, name: &str) -> bool {
         self.names.is_empty() || self.names.iter().any(|one| one == name)
     }
 }
@@ -103,13 +103,13 @@ impl RequestMatcher {
     }
 
     /// Returns whether there are no resource rules. In a binding, this matches all resources of its policy.
-    pub fn names_nothing(&self) -> bool {
+    pub fn has_no_rules(&self) -> bool {
         self.rules.is_empty()
     }
 
     /// Returns the version in which a matching request is presented: `kind` itself or, with `matchPolicy: Equivalent`,
     /// the first match in `forms`. Does not depend on the object's contents.
-    pub fn form(
+    pub fn matching_version(
         &self,
         operation: Operation,
         kind: &'static Kind,
@@ -137,7 +137,7 @@ impl RequestMatcher {
         [new, old]: [&Value; 2],
         namespace: impl FnOnce() -> Option<Arc<BTreeMap<String, String>>>,
     ) -> Result<bool, MatchError> {
-        let fits = |rule: &Rule| rule.matches(operation, form, subresource) && rule.names(name);
+        let fits = |rule: &Rule| rule.matches(operation, form, subresource) && rule.matches_name(name);
         if self.excluded.iter().any(fits) || !(self.rules.is_empty() || self.rules.iter().any(fits)) {
             return Ok(false);
         }
@@ -167,7 +167,7 @@ impl RequestMatcher {
 }
 
 /// Returns the versions in which a built-in kind is served.
-pub fn forms(kind: &'static Kind) -> impl Iterator<Item = &'static Kind> {
+pub fn served_versions(kind: &'static Kind) -> impl Iterator<Item = &'static Kind> {
     SERVED.iter().copied().filter(move |other| std::ptr::eq(other.stored(), kind.stored()))
 }
 
@@ -184,18 +184,18 @@ mod tests {
 
     use super::*;
 
-    fn wants(rule: &Value, operation: Operation, kind: &'static Kind, subresource: &str) -> bool {
+    fn rule_matches(rule: &Value, operation: Operation, kind: &'static Kind, subresource: &str) -> bool {
         let reach = RequestMatcher::of(&json!({"rules": [rule], "matchPolicy": "Exact"}));
-        reach.form(operation, kind, subresource, forms(kind)).is_some()
+        reach.matching_version(operation, kind, subresource, served_versions(kind)).is_some()
     }
 
     #[test]
     fn rules_name_what_is_asked_about() {
         let pods = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
-        assert!(wants(&pods, Operation::Create, &POD, ""));
-        assert!(!wants(&pods, Operation::Update, &POD, ""));
-        assert!(!wants(&pods, Operation::Create, &POD, "status"));
-        assert!(!wants(&pods, Operation::Create, &DEPLOYMENT, ""));
+        assert!(rule_matches(&pods, Operation::Create, &POD, ""));
+        assert!(!rule_matches(&pods, Operation::Update, &POD, ""));
+        assert!(!rule_matches(&pods, Operation::Create, &POD, "status"));
+        assert!(!rule_matches(&pods, Operation::Create, &DEPLOYMENT, ""));
         let any = |resources: &str, scope: &str| json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resources], "scope": scope});
         for (resources, scope, kind, subresource, expected) in [
             ("*", "*", &POD, "", true),
@@ -209,7 +209,7 @@ mod tests {
             ("*", "Namespaced", &NAMESPACE, "", false),
         ] {
             assert_eq!(
-                wants(&any(resources, scope), Operation::Update, kind, subresource),
+                rule_matches(&any(resources, scope), Operation::Update, kind, subresource),
                 expected,
                 "{resources} {scope}"
             );
@@ -223,7 +223,7 @@ mod tests {
         for (policy, version) in [("Equivalent", Some("v1")), ("Exact", None)] {
             let reach = RequestMatcher::of(&json!({"rules": [rule], "matchPolicy": policy}));
             let kind = &HORIZONTAL_POD_AUTOSCALER;
-            let form = reach.form(Operation::Create, kind, "", forms(kind));
+            let form = reach.matching_version(Operation::Create, kind, "", served_versions(kind));
             assert_eq!(form.map(|form| form.version), version);
         }
     }

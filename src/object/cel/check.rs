@@ -61,7 +61,7 @@ pub struct CheckOutput {
 pub fn check<'s>(expr: &mut Expr, names: &[(&str, StaticType<'s>)], wanted: Option<Type>) -> Result<CheckOutput, CheckError> {
     let names = names.iter().map(|(name, shape)| ((*name).to_owned(), *shape)).collect::<Vec<_>>();
     let mut checker = Checker { outer: names.len(), names, facts: CheckOutput::default() };
-    let found = checker.shape(expr)?;
+    let found = checker.type_of(expr)?;
     if let Some(wanted) = wanted.filter(|wanted| found.kind().is_some_and(|kind| kind != *wanted)) {
         let wanted = if wanted == Type::Boolean { "bool" } else { wanted.name() };
         return Err(CheckError::Invalid(0, format!("must evaluate to a {wanted}")));
@@ -78,24 +78,24 @@ struct Checker<'s> {
 }
 
 impl<'s> Checker<'s> {
-    fn shape(&mut self, expr: &mut Expr) -> Result<StaticType<'s>, CheckError> {
+    fn type_of(&mut self, expr: &mut Expr) -> Result<StaticType<'s>, CheckError> {
         match expr {
-            Expr::Literal(literal) => Ok(written(literal)),
+            Expr::Literal(literal) => Ok(literal_type(literal)),
             Expr::Name(name) => self.named(name),
             Expr::Select(select) => self.select(select),
             Expr::Index(index) => {
-                let of = self.shape(&mut index.of)?;
-                self.shape(&mut index.at)?;
+                let of = self.type_of(&mut index.of)?;
+                self.type_of(&mut index.at)?;
                 Ok(if index.optional { StaticType::Any } else { element(of) })
             }
             Expr::List(items) => {
-                items.iter_mut().try_for_each(|(_, item)| self.shape(item).map(drop))?;
+                items.iter_mut().try_for_each(|(_, item)| self.type_of(item).map(drop))?;
                 Ok(StaticType::Is(Type::Array))
             }
             Expr::Map(entries) => {
                 for (_, key, value) in entries {
-                    self.shape(key)?;
-                    self.shape(value)?;
+                    self.type_of(key)?;
+                    self.type_of(value)?;
                 }
                 Ok(StaticType::Is(Type::Object))
             }
@@ -110,22 +110,22 @@ impl<'s> Checker<'s> {
             Expr::If(parts) => {
                 let [condition, yes, no] = &mut **parts;
                 self.condition(condition)?;
-                let (yes, no) = (self.shape(yes)?, self.shape(no)?);
+                let (yes, no) = (self.type_of(yes)?, self.type_of(no)?);
                 Ok(yes.kind().filter(|kind| no.kind() == Some(*kind)).map_or(StaticType::Any, StaticType::Is))
             }
-            Expr::Minus(inner) => self.shape(inner).map(|_| StaticType::Any),
+            Expr::Minus(inner) => self.type_of(inner).map(|_| StaticType::Any),
             Expr::Binary(op, parts) => {
-                parts.iter_mut().try_for_each(|part| self.shape(part).map(drop))?;
+                parts.iter_mut().try_for_each(|part| self.type_of(part).map(drop))?;
                 let adds = matches!(op, Op::Add | Op::Subtract | Op::Multiply | Op::Divide | Op::Modulo);
                 Ok(if adds { StaticType::Any } else { StaticType::Is(Type::Boolean) })
             }
             Expr::Call(call) => self.call(call),
-            Expr::Loop(inner) => self.each(inner),
+            Expr::Loop(inner) => self.comprehension(inner),
             Expr::Bind(bind) => {
-                let value = self.shape(&mut bind.value)?;
+                let value = self.type_of(&mut bind.value)?;
                 let value = if bind.how == super::expr::Binding::Plain { value } else { StaticType::Any };
                 self.names.push((bind.name.clone(), value));
-                let body = self.shape(&mut bind.body)?;
+                let body = self.type_of(&mut bind.body)?;
                 self.names.pop();
                 Ok(if bind.how == super::expr::Binding::Plain { body } else { StaticType::Any })
             }
@@ -134,7 +134,7 @@ impl<'s> Checker<'s> {
 
     /// Checks an expression that must be a boolean.
     fn condition(&mut self, expr: &mut Expr) -> Result<(), CheckError> {
-        let kind = self.shape(expr)?.kind();
+        let kind = self.type_of(expr)?.kind();
         match kind.filter(|kind| *kind != Type::Boolean) {
             None => Ok(()),
             Some(kind) => Err(CheckError::Invalid(0, format!("expected type 'bool' but found '{}'", kind.name()))),
@@ -151,14 +151,14 @@ impl<'s> Checker<'s> {
         if type_named(&name.name).is_some() {
             return Ok(StaticType::Any);
         }
-        if functions::is_missing_family(&name.name) {
+        if functions::is_unsupported_namespace(&name.name) {
             return Err(CheckError::Unsupported(name.name.clone()));
         }
         Err(undeclared(name.at, &name.name))
     }
 
     fn select(&mut self, select: &mut Select) -> Result<StaticType<'s>, CheckError> {
-        let of = self.shape(&mut select.of)?;
+        let of = self.type_of(&mut select.of)?;
         let member = member(of, select)?;
         Ok(match select.how {
             SelectMode::Value => member,
@@ -171,15 +171,15 @@ impl<'s> Checker<'s> {
         let is_variable =
             |name: &Expr| matches!(name, Expr::Name(name) if self.names.iter().any(|(n, _)| *n == name.name));
         if !call.target.as_ref().is_some_and(is_variable)
-            && let Some(name) = functions::of_family(call)
+            && let Some(name) = functions::qualified_name(call)
         {
             (call.name, call.target) = (name, None);
         }
         if let Some(target) = &mut call.target {
-            self.shape(target)?;
+            self.type_of(target)?;
         }
-        call.args.iter_mut().try_for_each(|arg| self.shape(arg).map(drop))?;
-        match functions::known(&call.name, call.target.is_some(), call.args.len()) {
+        call.args.iter_mut().try_for_each(|arg| self.type_of(arg).map(drop))?;
+        match functions::lookup(&call.name, call.target.is_some(), call.args.len()) {
             FunctionSupport::Supported => {}
             FunctionSupport::Unsupported => return Err(CheckError::Unsupported(call.name.clone())),
             FunctionSupport::Undeclared => return Err(undeclared(call.at, &call.name)),
@@ -198,8 +198,8 @@ impl<'s> Checker<'s> {
         Ok(if is_test { StaticType::Is(Type::Boolean) } else { StaticType::Any })
     }
 
-    fn each(&mut self, inner: &mut Comprehension) -> Result<StaticType<'s>, CheckError> {
-        let over = self.shape(&mut inner.over)?;
+    fn comprehension(&mut self, inner: &mut Comprehension) -> Result<StaticType<'s>, CheckError> {
+        let over = self.type_of(&mut inner.over)?;
         let depth = self.names.len();
         let one = if over.kind() == Some(Type::Array) { element(over) } else { StaticType::Any };
         let shapes = if inner.names.len() == 1 { [one, StaticType::Any] } else { [StaticType::Any, element(over)] };
@@ -208,7 +208,7 @@ impl<'s> Checker<'s> {
             self.condition(filter)?;
         }
         if matches!(inner.sort, ComprehensionKind::Map | ComprehensionKind::TransformMap) {
-            self.shape(&mut inner.body)?;
+            self.type_of(&mut inner.body)?;
         } else {
             self.condition(&mut inner.body)?;
         }
@@ -226,7 +226,7 @@ fn undeclared(at: usize, name: &str) -> CheckError {
     CheckError::Invalid(at, format!("undeclared reference to '{name}' (in container '')"))
 }
 
-fn written<'s>(literal: &Literal) -> StaticType<'s> {
+fn literal_type<'s>(literal: &Literal) -> StaticType<'s> {
     match literal {
         Literal::Bool(_) => StaticType::Is(Type::Boolean),
         Literal::Text(_) => StaticType::Is(Type::String),

@@ -4,12 +4,12 @@ use super::budget::{EvalResult, EvalError, no_overload};
 use super::expr::{Comprehension, ComprehensionKind};
 use super::functions;
 use super::run::Evaluator;
-use super::value::{Val, same};
+use super::value::{Val, values_equal};
 
 impl<'a> Evaluator<'a, '_> {
     /// Evaluates a comprehension, stopping as soon as the result is known.
-    pub(super) fn each(&mut self, inner: &'a Comprehension) -> EvalResult<'a> {
-        let over = self.value(&inner.over)?;
+    pub(super) fn comprehension(&mut self, inner: &'a Comprehension) -> EvalResult<'a> {
+        let over = self.eval(&inner.over)?;
         let is_map = matches!(over, Val::Map(_));
         let entries = match &over {
             Val::List(list) => (0..).map(Val::Int).zip(list.iter()).collect(),
@@ -19,7 +19,7 @@ impl<'a> Evaluator<'a, '_> {
         self.budget.spend(entries.len() as u64)?;
         let mut state = Accumulator::default();
         for (key, value) in entries {
-            self.pay(Some(&value))?;
+            self.charge_read(Some(&value))?;
             let depth = self.names.len();
             let one = if is_map { key.clone() } else { value.clone() };
             match &*inner.names {
@@ -33,7 +33,7 @@ impl<'a> Evaluator<'a, '_> {
                 return Ok(answer);
             }
         }
-        state.end(inner.sort)
+        state.finish(inner.sort)
     }
 
     /// Processes one element. Returns the result if the remaining elements cannot change it.
@@ -45,32 +45,32 @@ impl<'a> Evaluator<'a, '_> {
         state: &mut Accumulator<'a>,
     ) -> Result<Option<Val<'a>>, EvalError> {
         if let Some(filter) = &inner.filter
-            && !self.truth(filter)?
+            && !self.eval_bool(filter)?
         {
             return Ok(None);
         }
         match inner.sort {
             ComprehensionKind::All | ComprehensionKind::Exists => {
                 let decisive = inner.sort == ComprehensionKind::Exists;
-                match self.truth(&inner.body) {
+                match self.eval_bool(&inner.body) {
                     Ok(holds) if holds == decisive => return Ok(Some(Val::Bool(decisive))),
                     Ok(_) => {}
                     Err(EvalError::Cost) => return Err(EvalError::Cost),
                     Err(error) => state.fault = state.fault.take().or(Some(error)),
                 }
             }
-            ComprehensionKind::ExistsOne => state.count += usize::from(self.truth(&inner.body)?),
+            ComprehensionKind::ExistsOne => state.count += usize::from(self.eval_bool(&inner.body)?),
             ComprehensionKind::Filter => {
-                if self.truth(&inner.body)? {
+                if self.eval_bool(&inner.body)? {
                     state.items.push(item);
                 }
             }
             ComprehensionKind::Map => {
-                let value = self.value(&inner.body)?;
+                let value = self.eval(&inner.body)?;
                 state.items.push(value);
             }
             ComprehensionKind::TransformMap => {
-                let value = self.value(&inner.body)?;
+                let value = self.eval(&inner.body)?;
                 self.insert(&mut state.entries, key, value)?;
             }
         }
@@ -88,8 +88,8 @@ impl<'a> Evaluator<'a, '_> {
         if !matches!(key, Val::Text(_) | Val::Int(_) | Val::Uint(_) | Val::Bool(_)) {
             return Err(EvalError::Error(format!("unsupported key type: {}", key.type_name())));
         }
-        if map.iter().any(|(known, _)| same(known, &key)) {
-            return Err(EvalError::Error(format!("insert failed: key {} already exists", functions::shown(&key))));
+        if map.iter().any(|(known, _)| values_equal(known, &key)) {
+            return Err(EvalError::Error(format!("insert failed: key {} already exists", functions::display(&key))));
         }
         map.push((key, value));
         Ok(())
@@ -106,7 +106,7 @@ struct Accumulator<'a> {
 }
 
 impl<'a> Accumulator<'a> {
-    fn end(self, sort: ComprehensionKind) -> EvalResult<'a> {
+    fn finish(self, sort: ComprehensionKind) -> EvalResult<'a> {
         if let Some(fault) = self.fault {
             return Err(fault);
         }

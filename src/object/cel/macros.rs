@@ -4,7 +4,7 @@ use super::expr::{Bind, Binding, Call, Expr, SelectMode, Comprehension, Comprehe
 use super::parse::SyntaxError;
 
 /// Expands `call` if it is a macro, and otherwise returns it as a plain call.
-pub fn expanded(mut call: Call) -> Result<Expr, SyntaxError> {
+pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {
     let count = call.args.len();
     let Some(target) = call.target.take() else {
         return if call.name == "has" && count == 1 { has(call) } else { Ok(Expr::Call(Box::new(call))) };

@@ -68,10 +68,10 @@ impl Program {
         if text.len() > MAX_EXPRESSION_BYTES {
             return Err(CompileError::Invalid(format!("an expression may not be longer than {MAX_EXPRESSION_BYTES} bytes")));
         }
-        let mut expr = parse::parse(text).map_err(|(at, why)| CompileError::Invalid(placed(text, at, &why)))?;
+        let mut expr = parse::parse(text).map_err(|(at, why)| CompileError::Invalid(format_error(text, at, &why)))?;
         match check::check(&mut expr, names, wanted) {
             Ok(facts) => Ok(Self { expr, reads: facts.reads, patterns: facts.patterns }),
-            Err(CheckError::Invalid(at, why)) => Err(CompileError::Invalid(placed(text, at, &why))),
+            Err(CheckError::Invalid(at, why)) => Err(CompileError::Invalid(format_error(text, at, &why))),
             Err(CheckError::Unsupported(name)) => Err(CompileError::Unsupported(name)),
         }
     }
@@ -86,7 +86,7 @@ impl Program {
     /// # Errors
     /// [`EvalError`] if evaluation fails or `budget` runs out.
     pub fn run<'a>(&'a self, names: &[(&'a str, Val<'a>)], budget: &mut Budget) -> Result<Val<'a>, EvalError> {
-        Evaluator { names: names.to_vec(), patterns: &self.patterns, budget }.value(&self.expr)
+        Evaluator { names: names.to_vec(), patterns: &self.patterns, budget }.eval(&self.expr)
     }
 
     /// Evaluates the expression in at most `limit` steps, which are charged to the shared `budget`.
@@ -108,7 +108,7 @@ impl Program {
 }
 
 /// Formats an error with its line, column and a caret, as upstream does.
-fn placed(text: &str, at: usize, why: &str) -> String {
+fn format_error(text: &str, at: usize, why: &str) -> String {
     let before: String = text.chars().take(at).collect();
     let line = before.matches('\n').count();
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count();

@@ -2,7 +2,7 @@
 //! stack.
 
 use super::expr::{Call, Expr, SelectMode, Index, Literal, Name, Op, Select, is_reserved, unescape};
-use super::macros::expanded;
+use super::macros::expand;
 use super::token::{Token, TokenKind, tokens};
 
 /// Maximum depth of the syntax tree; `a.b.c` has depth three.
@@ -66,7 +66,7 @@ impl Parser {
         &self.tokens[self.at].word
     }
 
-    fn place(&self) -> usize {
+    fn offset(&self) -> usize {
         self.tokens[self.at].at
     }
 
@@ -77,7 +77,7 @@ impl Parser {
         word
     }
 
-    fn takes(&mut self, sign: &str) -> bool {
+    fn eat(&mut self, sign: &str) -> bool {
         let there = matches!(self.peek(), TokenKind::Punct(found) if *found == sign);
         if there {
             self.next();
@@ -86,7 +86,7 @@ impl Parser {
     }
 
     fn expect(&mut self, sign: &str) -> Result<(), SyntaxError> {
-        if self.takes(sign) { Ok(()) } else { Err(self.unexpected(&format!("'{sign}'"))) }
+        if self.eat(sign) { Ok(()) } else { Err(self.unexpected(&format!("'{sign}'"))) }
     }
 
     fn unexpected(&self, wanted: &str) -> SyntaxError {
@@ -97,14 +97,14 @@ impl Parser {
             TokenKind::Text(text) => format!("{text:?}"),
             other => format!("{other:?}"),
         };
-        (self.place(), format!("Syntax error: mismatched input '{found}' expecting {wanted}"))
+        (self.offset(), format!("Syntax error: mismatched input '{found}' expecting {wanted}"))
     }
 
     /// Wraps `expr`, whose children have the given `depths`. Fails if the result is deeper than `MAX_DEPTH`.
-    fn above(&self, depths: impl IntoIterator<Item = usize>, expr: Expr) -> Parsed {
+    fn node(&self, depths: impl IntoIterator<Item = usize>, expr: Expr) -> Parsed {
         let depth = 1 + depths.into_iter().max().unwrap_or_default();
         if depth > MAX_DEPTH {
-            return Err((self.place(), format!("expression is nested more than {MAX_DEPTH} levels deep")));
+            return Err((self.offset(), format!("expression is nested more than {MAX_DEPTH} levels deep")));
         }
         Ok(Subtree { expr, depth })
     }
@@ -112,15 +112,15 @@ impl Parser {
     fn expression(&mut self) -> Parsed {
         self.depth += 1;
         if self.depth > MAX_DEPTH / 2 {
-            return Err((self.place(), format!("brackets are nested more than {} levels deep", MAX_DEPTH / 2)));
+            return Err((self.offset(), format!("brackets are nested more than {} levels deep", MAX_DEPTH / 2)));
         }
-        let condition = self.any()?;
-        let part = if self.takes("?") {
-            let yes = self.any()?;
+        let condition = self.disjunction()?;
+        let part = if self.eat("?") {
+            let yes = self.disjunction()?;
             self.expect(":")?;
             let no = self.expression()?;
             let depths = [condition.depth, yes.depth, no.depth];
-            self.above(depths, Expr::If(Box::new([condition.expr, yes.expr, no.expr])))
+            self.node(depths, Expr::If(Box::new([condition.expr, yes.expr, no.expr])))
         } else {
             Ok(condition)
         };
@@ -128,34 +128,34 @@ impl Parser {
         part
     }
 
-    fn any(&mut self) -> Parsed {
-        self.several("||", Self::all, Expr::Or)
+    fn disjunction(&mut self) -> Parsed {
+        self.chain("||", Self::conjunction, Expr::Or)
     }
 
-    fn all(&mut self) -> Parsed {
-        self.several("&&", |parser| parser.pairs(0), Expr::And)
+    fn conjunction(&mut self) -> Parsed {
+        self.chain("&&", |parser| parser.binary(0), Expr::And)
     }
 
-    fn several(
+    fn chain(
         &mut self,
         sign: &str,
         inner: impl Fn(&mut Self) -> Parsed,
         outer: impl Fn(Vec<Expr>) -> Expr,
     ) -> Parsed {
         let mut parts = vec![inner(self)?];
-        while self.takes(sign) {
+        while self.eat(sign) {
             parts.push(inner(self)?);
         }
         if parts.len() == 1 {
             return Ok(parts.remove(0));
         }
         let depths: Vec<usize> = parts.iter().map(|part| part.depth).collect();
-        self.above(depths, outer(parts.into_iter().map(|part| part.expr).collect()))
+        self.node(depths, outer(parts.into_iter().map(|part| part.expr).collect()))
     }
 
-    fn pairs(&mut self, level: usize) -> Parsed {
-        let Some(operators) = PRECEDENCE.get(level) else { return self.signed() };
-        let mut left = self.pairs(level + 1)?;
+    fn binary(&mut self, level: usize) -> Parsed {
+        let Some(operators) = PRECEDENCE.get(level) else { return self.unary() };
+        let mut left = self.binary(level + 1)?;
         loop {
             let found = match self.peek() {
                 TokenKind::Punct(sign) => operators.iter().find(|(text, _)| text == sign),
@@ -164,31 +164,31 @@ impl Parser {
             };
             let Some((_, op)) = found else { return Ok(left) };
             self.next();
-            let right = self.pairs(level + 1)?;
+            let right = self.binary(level + 1)?;
             let depths = [left.depth, right.depth];
-            left = self.above(depths, Expr::Binary(*op, Box::new([left.expr, right.expr])))?;
+            left = self.node(depths, Expr::Binary(*op, Box::new([left.expr, right.expr])))?;
         }
     }
 
     /// Parses an operand with any number of leading `!` or `-`. Pairs of them cancel out.
-    fn signed(&mut self) -> Parsed {
+    fn unary(&mut self) -> Parsed {
         for (sign, outer) in [("!", Expr::Not as fn(Box<Expr>) -> Expr), ("-", Expr::Minus)] {
             let mut odd = false;
             let begin = self.at;
-            while self.takes(sign) {
+            while self.eat(sign) {
                 odd = !odd;
             }
             if self.at == begin {
                 continue;
             }
             if let (TokenKind::Int(number), true, "-") = (self.peek().clone(), odd, sign) {
-                let place = self.place();
+                let place = self.offset();
                 self.next();
                 let number = 0_i64.checked_sub_unsigned(number).ok_or((place, "invalid int literal".into()))?;
                 return self.members(Subtree::leaf(Expr::Literal(Literal::Int(number))));
             }
             let inner = self.value()?;
-            return if odd { self.above([inner.depth], outer(Box::new(inner.expr))) } else { Ok(inner) };
+            return if odd { self.node([inner.depth], outer(Box::new(inner.expr))) } else { Ok(inner) };
         }
         self.value()
     }
@@ -199,7 +199,7 @@ impl Parser {
     }
 
     fn primary(&mut self) -> Parsed {
-        let (at, begin) = (self.place(), self.at);
+        let (at, begin) = (self.offset(), self.at);
         let literal = |literal| Ok(Subtree::leaf(Expr::Literal(literal)));
         match self.next() {
             TokenKind::Int(number) => {
@@ -221,7 +221,7 @@ impl Parser {
                 "true" => literal(Literal::Bool(true)),
                 "false" => literal(Literal::Bool(false)),
                 name if is_reserved(name) => Err((at, format!("reserved identifier: {name}"))),
-                _ if self.takes("(") => self.call(at, name, None),
+                _ if self.eat("(") => self.call(at, name, None),
                 _ => Ok(Subtree::leaf(Expr::Name(Name { at, name }))),
             },
             _ => {
@@ -233,59 +233,59 @@ impl Parser {
 
     fn list(&mut self) -> Parsed {
         let (mut found, mut depths) = (Vec::new(), Vec::new());
-        while !self.takes("]") {
-            let optional = self.takes("?");
+        while !self.eat("]") {
+            let optional = self.eat("?");
             let element = self.expression()?;
             depths.push(element.depth);
             found.push((optional, element.expr));
-            if !self.takes(",") {
+            if !self.eat(",") {
                 self.expect("]")?;
                 break;
             }
         }
-        self.above(depths, Expr::List(found))
+        self.node(depths, Expr::List(found))
     }
 
     fn map(&mut self) -> Parsed {
         let (mut found, mut depths) = (Vec::new(), Vec::new());
-        while !self.takes("}") {
-            let optional = self.takes("?");
+        while !self.eat("}") {
+            let optional = self.eat("?");
             let key = self.expression()?;
             self.expect(":")?;
             let value = self.expression()?;
             depths.extend([key.depth, value.depth]);
             found.push((optional, key.expr, value.expr));
-            if !self.takes(",") {
+            if !self.eat(",") {
                 self.expect("}")?;
                 break;
             }
         }
-        self.above(depths, Expr::Map(found))
+        self.node(depths, Expr::Map(found))
     }
 
     /// Parses the postfix operations after an operand: field selections, indexes and method calls.
     fn members(&mut self, mut part: Subtree) -> Parsed {
         loop {
-            let at = self.place();
-            if self.takes(".") {
-                let optional = self.takes("?");
+            let at = self.offset();
+            if self.eat(".") {
+                let optional = self.eat("?");
                 let TokenKind::Name(name) = self.peek().clone() else { return Err(self.unexpected("IDENTIFIER")) };
                 self.next();
-                if !optional && self.takes("(") {
+                if !optional && self.eat("(") {
                     part = self.call(at, name, Some(part))?;
                     continue;
                 }
                 let how = if optional { SelectMode::Optional } else { SelectMode::Value };
                 let depth = part.depth;
                 let select = Select { at, of: part.expr, unescaped: unescape(&name), field: name, how };
-                part = self.above([depth], Expr::Select(Box::new(select)))?;
-            } else if self.takes("[") {
-                let optional = self.takes("?");
+                part = self.node([depth], Expr::Select(Box::new(select)))?;
+            } else if self.eat("[") {
+                let optional = self.eat("?");
                 let index = self.expression()?;
                 self.expect("]")?;
                 let depths = [part.depth, index.depth];
                 let index = Index { of: part.expr, at: index.expr, optional };
-                part = self.above(depths, Expr::Index(Box::new(index)))?;
+                part = self.node(depths, Expr::Index(Box::new(index)))?;
             } else {
                 return Ok(part);
             }
@@ -295,19 +295,19 @@ impl Parser {
     /// Parses a call whose opening parenthesis has been consumed.
     fn call(&mut self, at: usize, name: String, target: Option<Subtree>) -> Parsed {
         let (mut args, mut depths) = (Vec::new(), Vec::new());
-        while !self.takes(")") {
+        while !self.eat(")") {
             let arg = self.expression()?;
             depths.push(arg.depth);
             args.push(arg.expr);
-            if !self.takes(",") {
+            if !self.eat(",") {
                 self.expect(")")?;
                 break;
             }
         }
         depths.extend(target.as_ref().map(|target| target.depth));
         let call = Call { at, name, target: target.map(|target| target.expr), args };
-        let expr = expanded(call)?;
-        self.above(depths, expr)
+        let expr = expand(call)?;
+        self.node(depths, expr)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::custom::Pattern;
 use super::budget::{EvalResult, Budget, EvalError, no_overload};
 use super::expr::{Bind, Binding, Expr, SelectMode, Index, Literal, Op, Select};
 use super::functions;
-use super::value::{Map, Text, Val, compare, same};
+use super::value::{Map, Text, Val, compare, values_equal};
 
 /// The state of one CEL evaluation.
 pub struct Evaluator<'a, 'b> {
@@ -21,32 +21,32 @@ pub struct Evaluator<'a, 'b> {
 
 impl<'a> Evaluator<'a, '_> {
     /// Evaluates an expression.
-    pub fn value(&mut self, expr: &'a Expr) -> EvalResult<'a> {
+    pub fn eval(&mut self, expr: &'a Expr) -> EvalResult<'a> {
         self.budget.spend(1)?;
         match expr {
-            Expr::Literal(literal) => Ok(written(literal)),
+            Expr::Literal(literal) => Ok(literal_value(literal)),
             Expr::Name(name) => self.named(&name.name),
             Expr::Select(select) => self.select(select),
             Expr::Index(index) => self.index(index),
             Expr::List(items) => self.list(items),
             Expr::Map(entries) => self.map(entries),
-            Expr::And(parts) => self.holds(parts, false),
-            Expr::Or(parts) => self.holds(parts, true),
+            Expr::And(parts) => self.logical(parts, false),
+            Expr::Or(parts) => self.logical(parts, true),
             Expr::If(parts) => {
                 let [condition, yes, no] = &**parts;
-                if self.truth(condition)? { self.value(yes) } else { self.value(no) }
+                if self.eval_bool(condition)? { self.eval(yes) } else { self.eval(no) }
             }
-            Expr::Not(inner) => self.truth(inner).map(|holds| Val::Bool(!holds)),
-            Expr::Minus(inner) => minus(&self.value(inner)?),
-            Expr::Binary(op, parts) => self.pair(*op, parts),
+            Expr::Not(inner) => self.eval_bool(inner).map(|holds| Val::Bool(!holds)),
+            Expr::Minus(inner) => minus(&self.eval(inner)?),
+            Expr::Binary(op, parts) => self.binary(*op, parts),
             Expr::Call(call) => functions::call(self, call),
-            Expr::Loop(inner) => self.each(inner),
+            Expr::Loop(inner) => self.comprehension(inner),
             Expr::Bind(bind) => self.bind(bind),
         }
     }
 
-    pub(super) fn truth(&mut self, expr: &'a Expr) -> Result<bool, EvalError> {
-        match self.value(expr)? {
+    pub(super) fn eval_bool(&mut self, expr: &'a Expr) -> Result<bool, EvalError> {
+        match self.eval(expr)? {
             Val::Bool(holds) => Ok(holds),
             _ => no_overload(),
         }
@@ -58,7 +58,7 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     fn select(&mut self, select: &'a Select) -> EvalResult<'a> {
-        let of = self.value(&select.of)?;
+        let of = self.eval(&select.of)?;
         let (of, chained) = match of {
             Val::Optional(None) if select.how == SelectMode::Has => return Ok(Val::Bool(false)),
             Val::Optional(None) => return Ok(Val::Optional(None)),
@@ -67,7 +67,7 @@ impl<'a> Evaluator<'a, '_> {
         };
         let Val::Map(map) = of else { return no_overload() };
         let found = select.unescaped.as_deref().and_then(|name| map.member(name)).or_else(|| map.member(&select.field));
-        self.pay(found.as_ref())?;
+        self.charge_read(found.as_ref())?;
         match select.how {
             SelectMode::Has => Ok(Val::Bool(found.is_some())),
             SelectMode::Optional => Ok(Val::optional(found)),
@@ -77,12 +77,12 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     /// Charges for reading a value. Only bytes cost anything, because they are decoded on every access.
-    pub(super) fn pay(&mut self, found: Option<&Val<'a>>) -> Result<(), EvalError> {
+    pub(super) fn charge_read(&mut self, found: Option<&Val<'a>>) -> Result<(), EvalError> {
         if let Some(Val::Bytes(bytes)) = found { self.budget.spend(bytes.len() as u64 / 10) } else { Ok(()) }
     }
 
     fn index(&mut self, index: &'a Index) -> EvalResult<'a> {
-        let (of, at) = (self.value(&index.of)?, self.value(&index.at)?);
+        let (of, at) = (self.eval(&index.of)?, self.eval(&index.at)?);
         let (of, optional) = match of {
             Val::Optional(None) => return Ok(Val::Optional(None)),
             Val::Optional(Some(inner)) => ((*inner).clone(), true),
@@ -94,18 +94,18 @@ impl<'a> Evaluator<'a, '_> {
                 found.ok_or_else(|| format!("index out of bounds: {number}"))
             }
             (Val::Map(map), key) => {
-                self.budget.spend(search(map))?;
-                map.at(key).ok_or_else(|| format!("no such key: {}", functions::shown(key)))
+                self.budget.spend(lookup_cost(map))?;
+                map.at(key).ok_or_else(|| format!("no such key: {}", functions::display(key)))
             }
             _ => return no_overload(),
         };
-        self.pay(found.as_ref().ok())?;
+        self.charge_read(found.as_ref().ok())?;
         if optional { Ok(Val::optional(found.ok())) } else { found.map_err(EvalError::Error) }
     }
 
     /// Evaluates an element of a list or map literal. Returns `None` if it is marked with `?` and is an empty optional.
     fn element(&mut self, marked: bool, expr: &'a Expr) -> Result<Option<Val<'a>>, EvalError> {
-        match (marked, self.value(expr)?) {
+        match (marked, self.eval(expr)?) {
             (true, Val::Optional(value)) => Ok(value.map(|value| (*value).clone())),
             (true, _) => no_overload(),
             (false, value) => Ok(Some(value)),
@@ -123,7 +123,7 @@ impl<'a> Evaluator<'a, '_> {
     fn map(&mut self, entries: &'a [(bool, Expr, Expr)]) -> EvalResult<'a> {
         let mut found = Vec::with_capacity(entries.len());
         for (marked, key, value) in entries {
-            let key = self.value(key)?;
+            let key = self.eval(key)?;
             if let Some(value) = self.element(*marked, value)? {
                 self.insert(&mut found, key, value)?;
             }
@@ -133,10 +133,10 @@ impl<'a> Evaluator<'a, '_> {
 
     /// Evaluates an `&&` or `||` chain. An operand equal to `decisive` determines the result, even if other operands
     /// fail.
-    fn holds(&mut self, parts: &'a [Expr], decisive: bool) -> EvalResult<'a> {
+    fn logical(&mut self, parts: &'a [Expr], decisive: bool) -> EvalResult<'a> {
         let mut fault = None;
         for part in parts {
-            match self.truth(part) {
+            match self.eval_bool(part) {
                 Ok(holds) if holds == decisive => return Ok(Val::Bool(decisive)),
                 Ok(_) => {}
                 Err(EvalError::Cost) => return Err(EvalError::Cost),
@@ -146,9 +146,9 @@ impl<'a> Evaluator<'a, '_> {
         fault.map_or(Ok(Val::Bool(!decisive)), Err)
     }
 
-    fn pair(&mut self, op: Op, parts: &'a [Expr; 2]) -> EvalResult<'a> {
-        let (left, right) = (self.value(&parts[0])?, self.value(&parts[1])?);
-        self.budget.spend(effort(op, &left, &right))?;
+    fn binary(&mut self, op: Op, parts: &'a [Expr; 2]) -> EvalResult<'a> {
+        let (left, right) = (self.eval(&parts[0])?, self.eval(&parts[1])?);
+        self.budget.spend(operator_cost(op, &left, &right))?;
         let ordered = |fits: fn(std::cmp::Ordering) -> bool| match compare(&left, &right) {
             Some(order) => Ok(Val::Bool(fits(order))),
             // NaN is unordered.
@@ -156,8 +156,8 @@ impl<'a> Evaluator<'a, '_> {
             None => no_overload(),
         };
         match op {
-            Op::Equal => Ok(Val::Bool(same(&left, &right))),
-            Op::NotEqual => Ok(Val::Bool(!same(&left, &right))),
+            Op::Equal => Ok(Val::Bool(values_equal(&left, &right))),
+            Op::NotEqual => Ok(Val::Bool(!values_equal(&left, &right))),
             Op::Less => ordered(std::cmp::Ordering::is_lt),
             Op::LessOrEqual => ordered(std::cmp::Ordering::is_le),
             Op::Greater => ordered(std::cmp::Ordering::is_gt),
@@ -171,10 +171,10 @@ impl<'a> Evaluator<'a, '_> {
         match of {
             Val::List(list) => {
                 self.budget.spend((1 + item.weight()).saturating_mul(list.len() as u64))?;
-                Ok(Val::Bool(list.iter().any(|other| same(item, &other))))
+                Ok(Val::Bool(list.iter().any(|other| values_equal(item, &other))))
             }
             Val::Map(map) => {
-                self.budget.spend(search(map))?;
+                self.budget.spend(lookup_cost(map))?;
                 Ok(Val::Bool(map.at(item).is_some()))
             }
             _ => no_overload(),
@@ -182,14 +182,14 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     fn bind(&mut self, bind: &'a Bind) -> EvalResult<'a> {
-        let value = match (bind.how, self.value(&bind.value)?) {
+        let value = match (bind.how, self.eval(&bind.value)?) {
             (Binding::Plain, value) => value,
             (_, Val::Optional(None)) => return Ok(Val::Optional(None)),
             (_, Val::Optional(Some(value))) => (*value).clone(),
             _ => return no_overload(),
         };
         self.names.push((&bind.name, value));
-        let found = self.value(&bind.body);
+        let found = self.eval(&bind.body);
         self.names.pop();
         let found = found?;
         Ok(if bind.how == Binding::Optional { Val::optional(Some(found)) } else { found })
@@ -197,7 +197,7 @@ impl<'a> Evaluator<'a, '_> {
 }
 
 /// Returns the cost of applying `op` to these operands.
-fn effort(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
+fn operator_cost(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
     match (left, right) {
         (Val::Text(a), Val::Text(b)) if op == Op::Add => (a.len() + b.len()) as u64 / 10,
         (Val::Bytes(a), Val::Bytes(b)) if op == Op::Add => (a.len() + b.len()) as u64 / 10,
@@ -213,11 +213,11 @@ fn effort(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
 }
 
 /// Returns the cost of a key lookup in `map`.
-fn search(map: &Map<'_>) -> u64 {
+fn lookup_cost(map: &Map<'_>) -> u64 {
     if matches!(map, Map::Owned(_)) { map.len() as u64 } else { 1 }
 }
 
-fn written(literal: &Literal) -> Val<'_> {
+fn literal_value(literal: &Literal) -> Val<'_> {
     match literal {
         Literal::Null => Val::Null,
         Literal::Bool(value) => Val::Bool(*value),

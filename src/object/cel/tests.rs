@@ -6,32 +6,32 @@ use crate::custom::Schema;
 
 use super::*;
 
-fn computed(text: &str, object: &Value) -> Result<String, String> {
-    computed_by(text, object, None)
+fn eval(text: &str, object: &Value) -> Result<String, String> {
+    eval_with_schema(text, object, None)
 }
 
-fn computed_by(text: &str, object: &Value, schema: Option<&Schema>) -> Result<String, String> {
+fn eval_with_schema(text: &str, object: &Value, schema: Option<&Schema>) -> Result<String, String> {
     let program = Program::compile(text, &[("self", StaticType::Any)], None);
     let program = program.map_err(|bad| bad.to_string())?;
     let mut budget = Budget::new(1_000_000);
     match program.run(&[("self", Val::of(object, schema))], &mut budget) {
-        Ok(value) => Ok(functions::shown(&value)),
+        Ok(value) => Ok(functions::display(&value)),
         Err(EvalError::Error(why)) => Err(why),
         Err(EvalError::Cost) => Err("too much".into()),
     }
 }
 
 #[track_caller]
-fn come_to(table: &[(&str, &str)], object: &Value) {
+fn assert_results(table: &[(&str, &str)], object: &Value) {
     for (text, value) in table {
-        assert_eq!(computed(text, object).as_deref(), Ok(*value), "{text}");
+        assert_eq!(eval(text, object).as_deref(), Ok(*value), "{text}");
     }
 }
 
 #[test]
 fn operators_are_upstreams() {
     let object = json!({"n": 3, "f": 1.5, "t": "text", "l": [1, 2, 3], "m": {"a": 1, "b": 2}, "x": null});
-    come_to(
+    assert_results(
         &[
             ("1 + 2 * 3 - 4 / 2", "5"),
             ("7 % 4 == 3 && -self.n == -3", "true"),
@@ -59,14 +59,14 @@ fn operators_are_upstreams() {
         ("self.t < 1", "no such overload"),
         ("int('x')", "type conversion error from \"string\" to \"int\""),
     ] {
-        assert_eq!(computed(text, &object), Err(why.into()), "{text}");
+        assert_eq!(eval(text, &object), Err(why.into()), "{text}");
     }
 }
 
 #[test]
 fn one_decisive_side_is_enough() {
     let object = json!({"l": [{"a": 1}, {}, {"a": 3}]});
-    come_to(
+    assert_results(
         &[
             ("self.none == 1 || true", "true"),
             ("self.none == 1 && false", "false"),
@@ -76,14 +76,14 @@ fn one_decisive_side_is_enough() {
         &object,
     );
     for text in ["self.none == 1 || false", "self.l.all(x, x.a > 0)", "self.l.exists_one(x, x.a == 1)"] {
-        assert!(computed(text, &object).is_err(), "{text}");
+        assert!(eval(text, &object).is_err(), "{text}");
     }
 }
 
 #[test]
 fn lists_and_maps_are_looked_through() {
     let object = json!({"l": [3, 1, 2], "m": {"a": 1, "b": 2}});
-    come_to(
+    assert_results(
         &[
             ("self.l.map(x, x * 2)", "[6, 2, 4]"),
             ("self.l.map(x, x > 1, x * 2)", "[6, 4]"),
@@ -108,7 +108,7 @@ fn lists_and_maps_are_looked_through() {
 
 #[test]
 fn texts_are_upstreams() {
-    come_to(
+    assert_results(
         &[
             ("'hello'.startsWith('he') && 'hello'.endsWith('lo') && 'hello'.contains('ell')", "true"),
             ("'abc123'.matches('^[a-z]+[0-9]+$') && !matches('abc', '[0-9]')", "true"),
@@ -129,13 +129,13 @@ fn texts_are_upstreams() {
     for text in
         ["'abc'.substring(4)", "'abc'.substring(2, 1)", "'abc'.charAt(-1)", "'%d'.format(['a'])", "'%s'.format([])"]
     {
-        assert!(computed(text, &Value::Null).is_err(), "{text}");
+        assert!(eval(text, &Value::Null).is_err(), "{text}");
     }
 }
 
 #[test]
 fn what_kubernetes_adds_is_there() {
-    come_to(
+    assert_results(
         &[
             ("quantity('1Gi').isGreaterThan(quantity('500Mi')) && quantity('1') == quantity('1000m')", "true"),
             ("quantity('200M').compareTo(quantity('0.2G')) + quantity('-5').sign()", "-1"),
@@ -158,7 +158,7 @@ fn what_kubernetes_adds_is_there() {
 #[test]
 fn what_may_be_nothing_can_be_asked() {
     let object = json!({"a": {"b": 1}, "l": [1]});
-    come_to(
+    assert_results(
         &[
             ("self.?a.?b.orValue(7) + self.?x.?b.orValue(7)", "8"),
             ("self.?a.b.hasValue() && !self.?x.b.hasValue() && self.l[?0].value() == 1", "true"),
@@ -190,7 +190,7 @@ fn a_schema_says_what_texts_and_numbers_are() {
         "self.a__dash__b == 'x'",
         "self.set == self.other && ['a', 'b'] != self.other",
     ] {
-        assert_eq!(computed_by(text, &object, Some(&schema)).as_deref(), Ok("true"), "{text}");
+        assert_eq!(eval_with_schema(text, &object, Some(&schema)).as_deref(), Ok("true"), "{text}");
     }
 }
 
@@ -206,7 +206,7 @@ fn an_expression_ends_when_its_budget_is_spent() {
         "self.l.map(x, self.t.matches('(a+)+' + string(x))).size()",
         "self.l.map(x, self.l).map(y, self.l.map(x, self.l)).size() > 0 && self.l.all(x, self.l.map(y, self.l) == self.l.map(y, self.l))",
     ] {
-        assert_eq!(computed(text, &object), Err("too much".into()), "{text}");
+        assert_eq!(eval(text, &object), Err("too much".into()), "{text}");
     }
 }
 
@@ -245,6 +245,6 @@ fn rules_as_operators_write_them_are_understood() {
         (&pipe, "self.sinks.filter(s, s.sort == 'Copy').size() <= 1 && !('x' in self)"),
     ];
     for (object, rule) in table {
-        assert_eq!(computed(rule, object).as_deref(), Ok("true"), "{rule}");
+        assert_eq!(eval(rule, object).as_deref(), Ok("true"), "{rule}");
     }
 }

@@ -8,7 +8,7 @@ const UNITS: &[(&str, f64)] =
     &[("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3_600e9)];
 
 /// Parses a Go duration such as `1h30m` into nanoseconds.
-pub fn span(text: &str) -> Option<i64> {
+pub fn parse_duration(text: &str) -> Option<i64> {
     let (sign, mut rest) = match text.strip_prefix(['-', '+']) {
         Some(rest) => (if text.starts_with('-') { -1.0 } else { 1.0 }, rest),
         None => (1.0, text),
@@ -32,7 +32,7 @@ pub fn span(text: &str) -> Option<i64> {
 }
 
 /// Returns the error that Go's `time.ParseDuration` gives for the invalid duration `text`.
-pub fn why_no_span(text: &str) -> String {
+pub fn duration_error(text: &str) -> String {
     let is_number = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     while rest.starts_with(is_number) {
@@ -51,12 +51,12 @@ pub fn why_no_span(text: &str) -> String {
 
 /// Formats a duration in seconds: `5400s`.
 #[allow(clippy::cast_precision_loss, reason = "matches upstream")]
-pub fn written(nanos: i64) -> String {
+pub fn format_duration(nanos: i64) -> String {
     format!("{}s", nanos as f64 / 1e9)
 }
 
 /// Returns the timestamp component for the accessor `name`, in UTC or in a zone given as a fixed offset.
-pub fn part(time: Timestamp, name: &str, zone: Option<&str>) -> Result<i64, String> {
+pub fn component(time: Timestamp, name: &str, zone: Option<&str>) -> Result<i64, String> {
     let zoned: Zoned = time.to_zoned(match zone {
         None | Some("UTC" | "") => TimeZone::UTC,
         Some(zone) => TimeZone::fixed(offset(zone).ok_or_else(|| format!("unknown time zone {zone}"))?),
@@ -83,7 +83,7 @@ fn offset(zone: &str) -> Option<Offset> {
 }
 
 /// Converts a duration to the unit of the accessor `name`, truncating.
-pub fn whole(nanos: i64, name: &str) -> i64 {
+pub fn in_units(nanos: i64, name: &str) -> i64 {
     nanos
         / match name {
             "getHours" => 3_600_000_000_000,
@@ -106,12 +106,12 @@ mod tests {
             ("10ms", Some(10_000_000)),
         ];
         for (text, nanos) in table {
-            assert_eq!(span(text), nanos, "{text}");
+            assert_eq!(parse_duration(text), nanos, "{text}");
         }
         for bad in ["", "1", "h", "1x", "-", "99999999999h", "1h5"] {
-            assert_eq!(span(bad), None, "{bad}");
+            assert_eq!(parse_duration(bad), None, "{bad}");
         }
-        assert_eq!((written(5_400_000_000_000), written(1_500_000_000)), ("5400s".into(), "1.5s".into()));
+        assert_eq!((format_duration(5_400_000_000_000), format_duration(1_500_000_000)), ("5400s".into(), "1.5s".into()));
     }
 
     #[test]
@@ -119,10 +119,10 @@ mod tests {
         let time: Timestamp = "2024-03-01T23:30:05Z".parse().unwrap();
         let all = |zone| {
             ["getFullYear", "getMonth", "getDate", "getDayOfWeek", "getHours"]
-                .map(|name| part(time, name, zone).unwrap())
+                .map(|name| component(time, name, zone).unwrap())
         };
         assert_eq!(all(None), [2024, 2, 1, 5, 23]);
         assert_eq!(all(Some("+01:00")), [2024, 2, 2, 6, 0]);
-        assert!(part(time, "getHours", Some("Mars")).is_err());
+        assert!(component(time, "getHours", Some("Mars")).is_err());
     }
 }

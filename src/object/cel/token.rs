@@ -44,7 +44,7 @@ pub fn tokens(text: &str) -> Result<Vec<Token>, (usize, String)> {
     loop {
         reader.skip();
         let at = reader.at;
-        let word = reader.word().map_err(|why| (at, why))?;
+        let word = reader.token().map_err(|why| (at, why))?;
         let last = word == TokenKind::End;
         found.push(Token { at, word });
         if last {
@@ -81,7 +81,7 @@ impl Lexer {
         }
     }
 
-    fn word(&mut self) -> Result<TokenKind, String> {
+    fn token(&mut self) -> Result<TokenKind, String> {
         let Some(first) = self.peek(0) else { return Ok(TokenKind::End) };
         if let Some((raw, bytes, length)) = self.quote() {
             self.at += length;
@@ -187,7 +187,7 @@ impl Lexer {
         if self.peek(0) == Some('0') && matches!(self.peek(1), Some('x' | 'X')) {
             self.at += 2;
             let digits = self.take_while(|c| c.is_ascii_hexdigit());
-            return self.whole(u64::from_str_radix(&digits, 16).ok());
+            return self.integer(u64::from_str_radix(&digits, 16).ok());
         }
         let mut text = self.take_while(|c| c.is_ascii_digit());
         let mut whole = true;
@@ -203,12 +203,12 @@ impl Lexer {
             whole = false;
         }
         if whole {
-            return self.whole(text.parse().ok());
+            return self.integer(text.parse().ok());
         }
         text.parse().map(TokenKind::Double).map_err(|_| format!("invalid double literal: {text}"))
     }
 
-    fn whole(&mut self, number: Option<u64>) -> Result<TokenKind, String> {
+    fn integer(&mut self, number: Option<u64>) -> Result<TokenKind, String> {
         let number = number.ok_or("invalid int literal")?;
         if matches!(self.peek(0), Some('u' | 'U')) {
             self.at += 1;

@@ -142,7 +142,7 @@ impl<'a> Map<'a> {
         match (self, key) {
             (Self::Borrowed(..), Val::Text(name)) => self.member(name),
             (Self::Borrowed(..), _) => None,
-            (Self::Owned(entries), _) => entries.iter().find(|(k, _)| same(k, key)).map(|(_, value)| value.clone()),
+            (Self::Owned(entries), _) => entries.iter().find(|(k, _)| values_equal(k, key)).map(|(_, value)| value.clone()),
         }
     }
 
@@ -198,7 +198,7 @@ impl<'a> Val<'a> {
             "byte" => STANDARD.decode(text).ok().map(|bytes| Self::Bytes(bytes.into())),
             "date-time" | "datetime" => text.parse().ok().map(Self::Time),
             "date" => format!("{text}T00:00:00Z").parse().ok().map(Self::Time),
-            "duration" => time::span(text).map(Self::Duration),
+            "duration" => time::parse_duration(text).map(Self::Duration),
             _ => None,
         }
     }
@@ -271,17 +271,17 @@ fn weight(json: &Value) -> u64 {
 }
 
 /// Returns whether two values are equal. Values of different types are unequal, except for numbers.
-pub fn same(a: &Val<'_>, b: &Val<'_>) -> bool {
+pub fn values_equal(a: &Val<'_>, b: &Val<'_>) -> bool {
     match (a, b) {
         (Val::Null, Val::Null) | (Val::Optional(None), Val::Optional(None)) => true,
-        (Val::Optional(Some(a)), Val::Optional(Some(b))) => same(a, b),
+        (Val::Optional(Some(a)), Val::Optional(Some(b))) => values_equal(a, b),
         (Val::Type(a), Val::Type(b)) => a == b,
         (Val::Url(a), Val::Url(b)) => a == b,
         (Val::Address(a), Val::Address(b)) => a == b,
         (Val::Network(a), Val::Network(b)) => a == b,
-        (Val::List(a), Val::List(b)) => same_lists(a, b),
+        (Val::List(a), Val::List(b)) => lists_equal(a, b),
         (Val::Map(a), Val::Map(b)) => {
-            let equal = |(key, value): &(Val<'_>, Val<'_>)| b.at(key).is_some_and(|other| same(value, &other));
+            let equal = |(key, value): &(Val<'_>, Val<'_>)| b.at(key).is_some_and(|other| values_equal(value, &other));
             a.len() == b.len() && a.entries().iter().all(equal)
         }
         _ => compare(a, b) == Some(Ordering::Equal),
@@ -289,13 +289,13 @@ pub fn same(a: &Val<'_>, b: &Val<'_>) -> bool {
 }
 
 /// Compares two lists. Lists of type `set` or `map` are equal regardless of order.
-fn same_lists(a: &List<'_>, b: &List<'_>) -> bool {
+fn lists_equal(a: &List<'_>, b: &List<'_>) -> bool {
     if a.len() != b.len() {
         return false;
     }
     match (a.unordered(), b.unordered()) {
         (Some(a), Some(b)) => sorted(a) == sorted(b),
-        _ => a.iter().zip(b.iter()).all(|(a, b)| same(&a, &b)),
+        _ => a.iter().zip(b.iter()).all(|(a, b)| values_equal(&a, &b)),
     }
 }
 

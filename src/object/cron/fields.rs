@@ -41,7 +41,7 @@ impl Fields {
         let mut fields = [0; 5];
         for ((field, part), bounds) in fields.iter_mut().zip(&parts).zip(BOUNDS) {
             for range in part.split(',').filter(|range| !range.is_empty()) {
-                *field |= range_of(range, bounds)?;
+                *field |= parse_range(range, bounds)?;
             }
         }
         let [minutes, hours, days, months, weekdays] = fields;
@@ -67,7 +67,7 @@ impl Fields {
                 () if !has(self.months, clock.month()) => {
                     zone.start(day.first_of_month().checked_add(1.month()).ok()?)?
                 }
-                () if !self.fits(day) => zone.start(day.tomorrow().ok()?)?,
+                () if !self.matches_day(day) => zone.start(day.tomorrow().ok()?)?,
                 () if !has(self.hours, clock.hour()) => at + (60 - minute) * 60,
                 () if !has(self.minutes, clock.minute()) => at + self.until_minute(minute) * 60,
                 () => return Some(at),
@@ -78,7 +78,7 @@ impl Fields {
 
     /// Returns whether `day` matches. If day of month or day of week is `*`, both must match; otherwise either
     /// suffices.
-    fn fits(&self, day: Date) -> bool {
+    fn matches_day(&self, day: Date) -> bool {
         let fits = (has(self.days, day.day()), has(self.weekdays, day.weekday().to_sunday_zero_offset()));
         if (self.days | self.weekdays) & ANY != 0 { fits.0 && fits.1 } else { fits.0 || fits.1 }
     }
@@ -95,7 +95,7 @@ fn has(field: u64, number: i8) -> bool {
 }
 
 /// Parses `*`, `7` or `1-5`, each with an optional step such as `/2`, into a bit set.
-fn range_of(text: &str, (least, most, words): Bounds) -> Result<u64, String> {
+fn parse_range(text: &str, (least, most, words): Bounds) -> Result<u64, String> {
     let (range, step) = text.split_once('/').map_or((text, None), |(range, step)| (range, Some(step)));
     let ends: Vec<&str> = range.split('-').collect();
     let number = |word: &str| match words.iter().position(|w| w.eq_ignore_ascii_case(word)) {

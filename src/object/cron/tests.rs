@@ -6,7 +6,7 @@ fn at(text: &str) -> Wall {
 }
 
 /// Returns the next `count` activation times after `after`, formatted in `zone`.
-fn moments(schedule: &str, zone: &str, after: &str, count: usize) -> Vec<String> {
+fn next_times(schedule: &str, zone: &str, after: &str, count: usize) -> Vec<String> {
     let (schedule, zone) = (Schedule::parse(schedule).unwrap(), Zone::find(zone).unwrap());
     let next = |after: &Wall| schedule.next(&zone, *after);
     std::iter::successors(next(&at(after)), next).take(count).map(|at| zone.write(at)).collect()
@@ -40,16 +40,16 @@ fn schedules_mean_what_they_mean_upstream() {
         ("@every 1.9s", "2012-07-09T23:35:00Z", "2012-07-09T23:35:01Z"),
         ("@every -5m", "2012-07-09T23:35:00Z", "2012-07-09T23:35:01Z"),
     ] {
-        assert_eq!(moments(schedule, "UTC", after, 1), [next], "{schedule}");
+        assert_eq!(next_times(schedule, "UTC", after, 1), [next], "{schedule}");
     }
     for never in ["0 0 30 Feb ?", "0 0 31 4 *", ", * * * *", "* , * * *", "* * * , *"] {
-        assert_eq!(moments(never, "UTC", "2012-07-09T23:35:00Z", 1), [""; 0], "{never}");
+        assert_eq!(next_times(never, "UTC", "2012-07-09T23:35:00Z", 1), [""; 0], "{never}");
     }
 }
 
 #[test]
 fn clocks_that_are_put_forward_and_back_skip_and_repeat() {
-    let new_york = |schedule, after| moments(schedule, "America/New_York", after, 3);
+    let new_york = |schedule, after| next_times(schedule, "America/New_York", after, 3);
     let times = |hours: [&str; 3]| hours.map(str::to_owned);
     assert_eq!(
         new_york("0 * * * *", "2012-03-11T00:00:00-05:00"),
@@ -66,12 +66,12 @@ fn clocks_that_are_put_forward_and_back_skip_and_repeat() {
     );
     assert_eq!(new_york("30 2 4 Nov ?", "2012-11-04T00:00:00-04:00")[0], "2012-11-04T02:30:00-05:00");
     // If midnight is skipped, the day starts at 01:00.
-    assert_eq!(moments("0 9 10 * ?", "America/Sao_Paulo", "2018-10-17T09:00:00Z", 1), ["2018-11-10T09:00:00-02:00"]);
-    assert_eq!(moments("0 12 * * 5", "Africa/Cairo", "2024-04-25T12:00:00Z", 1), ["2024-04-26T12:00:00+03:00"]);
+    assert_eq!(next_times("0 9 10 * ?", "America/Sao_Paulo", "2018-10-17T09:00:00Z", 1), ["2018-11-10T09:00:00-02:00"]);
+    assert_eq!(next_times("0 12 * * 5", "Africa/Cairo", "2024-04-25T12:00:00Z", 1), ["2024-04-26T12:00:00+03:00"]);
     // If a whole day is skipped, the search continues with the next day.
-    assert_eq!(moments("0 9 * * 6", "Pacific/Apia", "2011-12-29T20:00:00Z", 1), ["2011-12-31T09:00:00+14:00"]);
-    assert_eq!(moments("14 14 * * *", "Asia/Kolkata", "2016-01-03T13:09:03+05:30", 1), ["2016-01-03T14:14:00+05:30"]);
-    assert_eq!(moments("0 0 * * *", "Europe/London", "2016-01-03T13:00:00Z", 1), ["2016-01-04T00:00:00Z"]);
+    assert_eq!(next_times("0 9 * * 6", "Pacific/Apia", "2011-12-29T20:00:00Z", 1), ["2011-12-31T09:00:00+14:00"]);
+    assert_eq!(next_times("14 14 * * *", "Asia/Kolkata", "2016-01-03T13:09:03+05:30", 1), ["2016-01-03T14:14:00+05:30"]);
+    assert_eq!(next_times("0 0 * * *", "Europe/London", "2016-01-03T13:00:00Z", 1), ["2016-01-04T00:00:00Z"]);
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Catalog {
         all.sort_by(|a, b| (&a.created, &a.name).cmp(&(&b.created, &b.name)));
         let mut catalog = Self::default();
         for definition in all {
-            if catalog.taken(&definition).is_empty() {
+            if catalog.name_conflicts(&definition).is_empty() {
                 catalog.served.insert((definition.group.clone(), definition.plural.clone()), definition);
             }
         }
@@ -40,7 +40,7 @@ impl Catalog {
     }
 
     /// Returns the names requested by `definition` that other served CRDs already use.
-    pub fn taken(&self, definition: &Definition) -> Vec<NameConflict> {
+    pub fn name_conflicts(&self, definition: &Definition) -> Vec<NameConflict> {
         let others = || self.of_group(&definition.group).filter(|other| other.name != definition.name);
         let resources: BTreeSet<&str> = others().flat_map(|other| other.resource_names()).collect();
         let kinds: BTreeSet<&str> = others().flat_map(|other| [&*other.kind, &*other.list_kind]).collect();
@@ -153,7 +153,7 @@ mod tests {
         let catalog = Catalog::of([new.clone(), other, old, core]);
         let served: Vec<_> = catalog.definitions().map(|d| d.name.as_str()).collect();
         assert_eq!(served, ["widgets.catalog.example.com", "widgets.other.example.com"]);
-        assert_eq!(catalog.taken(&new), [NameConflict { what: "ShortNames", name: "w".into() }]);
+        assert_eq!(catalog.name_conflicts(&new), [NameConflict { what: "ShortNames", name: "w".into() }]);
         assert_eq!(catalog.groups()["other.example.com"], ["v1", "v1beta1"]);
         let v1 = catalog.find("catalog.example.com", "v1", "widgets").unwrap();
         assert_eq!((v1.kind.kind, v1.list_kind.as_str()), ("Widget", "WidgetList"));

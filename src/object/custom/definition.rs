@@ -120,7 +120,7 @@ impl Definition {
     }
 
     /// Parses only the metadata, group and names of a CRD from its JSON, as served.
-    pub fn heading(json: &[u8]) -> Option<Self> {
+    pub fn names_only(json: &[u8]) -> Option<Self> {
         /// The fields to parse. The rest of a CRD, which may be large, is skipped.
         #[derive(serde::Deserialize)]
         struct Heading {
@@ -198,20 +198,20 @@ impl Version {
 
     /// Converts an object stored in any version to this version. Conversion changes only `apiVersion`; an object that
     /// predates the schema also gets its missing defaults.
-    pub fn show(&self, object: &mut Value) {
+    pub fn convert(&self, object: &mut Value) {
         object["apiVersion"] = self.kind.api_version().into();
         if self.has_defaults {
-            self.complete(object);
+            self.apply_defaults(object);
         }
     }
 
     /// Returns whether [`Version::convert`] also applies defaults.
-    pub fn completes(&self) -> bool {
+    pub fn applies_defaults(&self) -> bool {
         self.has_defaults
     }
 
     /// Applies the schema's defaults to `object` and removes nulls from non-nullable fields.
-    pub fn complete(&self, object: &mut Value) {
+    pub fn apply_defaults(&self, object: &mut Value) {
         // The schema does not apply to metadata.
         let metadata = object.as_object_mut().and_then(|members| members.remove("metadata"));
         fill::defaults(object, &self.schema);

@@ -111,7 +111,7 @@ fn drop_nulls(members: &mut Map<String, Value>, schema: &Schema) {
 }
 
 /// Converts floats such as `1.0` to integers where the schema requires an integer.
-pub fn whole_numbers(value: &mut Value, schema: &Schema) {
+pub fn normalize_integers(value: &mut Value, schema: &Schema) {
     match value {
         Value::Number(number) if schema.kind == Some(Type::Integer) && number.is_f64() => {
             #[allow(clippy::cast_possible_truncation, reason = "the range is checked first")]
@@ -122,13 +122,13 @@ pub fn whole_numbers(value: &mut Value, schema: &Schema) {
         Value::Object(members) => {
             for (name, value) in members {
                 if let Some(inner) = schema.member(name) {
-                    whole_numbers(value, inner);
+                    normalize_integers(value, inner);
                 }
             }
         }
         Value::Array(items) => {
             if let Some(inner) = schema.items.as_deref() {
-                items.iter_mut().for_each(|item| whole_numbers(item, inner));
+                items.iter_mut().for_each(|item| normalize_integers(item, inner));
             }
         }
         _ => {}

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 /// Returns whether `text` is valid for `format`. Unknown formats accept any string.
-pub fn text_fits(format: &str, text: &str) -> bool {
+pub fn is_valid_string(format: &str, text: &str) -> bool {
     match format {
         "date-time" | "datetime" => is_date_time(text),
         "date" => text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
@@ -25,7 +25,7 @@ pub fn text_fits(format: &str, text: &str) -> bool {
 }
 
 /// Returns whether `number` is valid for `format`.
-pub fn number_fits(format: &str, number: &serde_json::Number) -> bool {
+pub fn is_valid_number(format: &str, number: &serde_json::Number) -> bool {
     match format {
         "int32" => {
             number.as_i64().is_none_or(|n| i32::try_from(n).is_ok())
@@ -126,10 +126,10 @@ mod tests {
             ("email", "a@example.com", "example.com"),
             ("hostname", "example.com", "-x"),
         ] {
-            assert!(text_fits(format, good), "{format} {good}");
-            assert!(!text_fits(format, bad), "{format} {bad}");
+            assert!(is_valid_string(format, good), "{format} {good}");
+            assert!(!is_valid_string(format, bad), "{format} {bad}");
         }
-        assert!(text_fits("unheard-of", "anything"));
-        assert!(number_fits("int32", &5.into()) && !number_fits("int32", &(1_i64 << 40).into()));
+        assert!(is_valid_string("unheard-of", "anything"));
+        assert!(is_valid_number("int32", &5.into()) && !is_valid_number("int32", &(1_i64 << 40).into()));
     }
 }

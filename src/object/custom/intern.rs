@@ -47,13 +47,13 @@ static KINDS: [OnceLock<&'static Link>; CHAINS] = [const { OnceLock::new() }; CH
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 
 impl KindNames<'_> {
-    fn are_of(&self, kind: &Kind) -> bool {
+    fn matches(&self, kind: &Kind) -> bool {
         (self.plural, self.group, self.version, self.kind) == (kind.plural, kind.group, kind.version, kind.kind)
             && (self.namespaced, self.subresources) == (kind.namespaced, kind.subresources)
     }
 
     /// Returns whether a CRD could have these names. Invalid names are never interned, whatever their source.
-    fn are_names(&self) -> bool {
+    fn are_valid(&self) -> bool {
         let fits = |text: &str, most: usize, dot: bool| {
             let known = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || (dot && b == b'.');
             !text.is_empty() && text.len() <= most && text.bytes().all(known)
@@ -95,7 +95,7 @@ impl KindNames<'_> {
 /// Returns the interned kind for `names`. Returns `None` if the names are invalid or [`MAX_KINDS`] other kinds are
 /// already interned.
 pub fn kind(names: KindNames<'_>) -> Option<&'static Kind> {
-    if !names.are_names() {
+    if !names.are_valid() {
         return None;
     }
     let mut slot = &KINDS[names.chain()];
@@ -104,7 +104,7 @@ pub fn kind(names: KindNames<'_>) -> Option<&'static Kind> {
             return None;
         }
         let link = slot.get_or_init(|| names.link());
-        if names.are_of(&link.kind) {
+        if names.matches(&link.kind) {
             return Some(&link.kind);
         }
         slot = &link.next;

@@ -45,7 +45,7 @@ pub struct CompiledRule {
 
 impl CompiledRule {
     /// Returns whether this is a transition rule, that is, whether it reads `oldSelf`.
-    pub fn is_of_change(&self) -> bool {
+    pub fn is_transition(&self) -> bool {
         self.rule.reads("oldSelf")
     }
 }
@@ -90,7 +90,7 @@ impl Rule {
     }
 
     /// Returns the text by which upstream's errors refer to the rule.
-    fn shown(&self) -> &str {
+    fn label(&self) -> &str {
         if self.message.is_empty() { &self.text } else { &self.message }
     }
 
@@ -101,7 +101,7 @@ impl Rule {
 
 /// Runs the schema's CEL rules on `object`; `old` is its previous state. `faults` are the schema validation errors,
 /// some of which prevent rules from running.
-pub fn judge(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cause]) -> Vec<Cause> {
+pub fn validate_rules(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cause]) -> Vec<Cause> {
     use CauseReason::{
         FieldValueNotSupported, FieldValueRequired, FieldValueTooLong, FieldValueTooMany, FieldValueTypeInvalid,
     };
@@ -118,7 +118,7 @@ pub fn judge(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cau
     }
     let mut judge = RuleValidator { budget: Budget::new(OBJECT_COST_BUDGET), causes: Vec::new() };
     // The reason for stopping early is already in `causes`.
-    let _ = judge.place(schema, "", object, old);
+    let _ = judge.visit(schema, "", object, old);
     judge.causes
 }
 
@@ -131,7 +131,7 @@ struct RuleValidator {
 }
 
 impl RuleValidator {
-    fn place(&mut self, schema: &Schema, path: &str, new: &Value, old: Option<&Value>) -> Result<(), Stopped> {
+    fn visit(&mut self, schema: &Schema, path: &str, new: &Value, old: Option<&Value>) -> Result<(), Stopped> {
         // Nullability is checked with the enclosing value.
         if !schema.is_ruled || new.is_null() {
             return Ok(());
@@ -139,10 +139,10 @@ impl RuleValidator {
         let old = old.filter(|old| !old.is_null());
         if !schema.validations.is_empty() {
             let same = old == Some(new);
-            schema.validations.iter().try_for_each(|rule| self.ask(rule, schema, path, new, old, same))?;
+            schema.validations.iter().try_for_each(|rule| self.run_rule(rule, schema, path, new, old, same))?;
         }
         for also in &schema.rules.all_of {
-            self.place(also, path, new, old)?;
+            self.visit(also, path, new, old)?;
         }
         match new {
             Value::Object(members) => {
@@ -150,9 +150,9 @@ impl RuleValidator {
                     let old = old.and_then(|old| old.get(name));
                     if let Some(inner) = schema.properties.get(name) {
                         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-                        self.place(inner, &path, value, old)?;
+                        self.visit(inner, &path, value, old)?;
                     } else if let Some(inner) = &schema.values {
-                        self.place(inner, &format!("{path}[{name}]"), value, old)?;
+                        self.visit(inner, &format!("{path}[{name}]"), value, old)?;
                     }
                 }
             }
@@ -161,7 +161,7 @@ impl RuleValidator {
                 let before = keyed(schema, old);
                 for (at, item) in items.iter().enumerate() {
                     let old = key(schema, item).and_then(|key| before.get(&key).copied());
-                    self.place(inner, &format!("{path}[{at}]"), item, old)?;
+                    self.visit(inner, &format!("{path}[{at}]"), item, old)?;
                 }
             }
             _ => {}
@@ -169,7 +169,7 @@ impl RuleValidator {
         Ok(())
     }
 
-    fn ask(
+    fn run_rule(
         &mut self,
         rule: &Rule,
         schema: &Schema,
@@ -179,7 +179,7 @@ impl RuleValidator {
         same: bool,
     ) -> Result<(), Stopped> {
         let Some(compiled) = rule.compiled() else { return Ok(()) };
-        let (of_change, value) = (compiled.is_of_change(), Val::of(new, Some(schema)));
+        let (of_change, value) = (compiled.is_transition(), Val::of(new, Some(schema)));
         let before = old.map(|old| Val::of(old, Some(schema)));
         let mut names = vec![("self", value)];
         match (of_change, before) {
@@ -203,10 +203,10 @@ impl RuleValidator {
                 let why = if why == "no such overload" {
                     format!(
                         "'{why}': call arguments did not match a supported operator, function or macro signature for rule: {}",
-                        rule.shown()
+                        rule.label()
                     )
                 } else {
-                    format!("{why} evaluating rule: {}", rule.shown())
+                    format!("{why} evaluating rule: {}", rule.label())
                 };
                 self.invalid(field, kind, &why);
                 Ok(())
@@ -219,7 +219,7 @@ impl RuleValidator {
                     format!(
                         "'operation cancelled: actual cost limit exceeded': no further validation rules will be run due to call \
                          cost exceeds limit for rule: {}",
-                        rule.shown()
+                        rule.label()
                     )
                 };
                 self.invalid(field, kind, &why);
@@ -272,11 +272,11 @@ mod tests {
     fn messages(schema: &Value, old: Option<&Value>, new: &Value) -> Vec<String> {
         let schema = json!({"type": "object", "properties": {"spec": schema}});
         let old = old.map(|old| json!({"spec": old}));
-        let found = judge(&json!({"spec": new}), old.as_ref(), &Schema::of(&schema), &[]);
+        let found = validate_rules(&json!({"spec": new}), old.as_ref(), &Schema::of(&schema), &[]);
         found.iter().map(ToString::to_string).collect()
     }
 
-    fn ruled(rule: &Value) -> Value {
+    fn schema_with_rule(rule: &Value) -> Value {
         json!({"type": "object", "x-kubernetes-validations": [rule],
             "properties": {"min": {"type": "integer"}, "max": {"type": "integer"}}})
     }
@@ -306,9 +306,9 @@ mod tests {
                 "spec: Invalid value: \"object\": no such key: other evaluating rule: m",
             ),
         ] {
-            assert_eq!(messages(&ruled(&rule), None, &bad), [fault]);
+            assert_eq!(messages(&schema_with_rule(&rule), None, &bad), [fault]);
         }
-        assert!(messages(&ruled(&json!({"rule": "self.min <= self.max"})), None, &json!({"min": 1, "max": 2})).is_empty());
+        assert!(messages(&schema_with_rule(&json!({"rule": "self.min <= self.max"})), None, &json!({"min": 1, "max": 2})).is_empty());
     }
 
     #[test]
@@ -323,11 +323,11 @@ mod tests {
 
     #[test]
     fn a_rule_about_a_change_is_asked_of_changes_only() {
-        let schema = ruled(&json!({"rule": "self.min >= oldSelf.min", "message": "may only grow"}));
+        let schema = schema_with_rule(&json!({"rule": "self.min >= oldSelf.min", "message": "may only grow"}));
         let (one, two) = (json!({"min": 1}), json!({"min": 2}));
         assert!(messages(&schema, None, &one).is_empty() && messages(&schema, Some(&one), &two).is_empty());
         assert_eq!(messages(&schema, Some(&two), &one), ["spec: Invalid value: \"object\": may only grow"]);
-        let always = ruled(&json!({"rule": "oldSelf.hasValue() || self.min == 1", "optionalOldSelf": true}));
+        let always = schema_with_rule(&json!({"rule": "oldSelf.hasValue() || self.min == 1", "optionalOldSelf": true}));
         assert!(messages(&always, Some(&one), &two).is_empty() && messages(&always, None, &one).is_empty());
         assert_eq!(messages(&always, None, &two).len(), 1);
     }
@@ -344,7 +344,7 @@ mod tests {
 
     #[test]
     fn what_was_wrong_before_may_stay_until_it_is_touched() {
-        let schema = json!({"type": "object", "properties": {"a": ruled(&json!({"rule": "self.min > 5"})), "b": {"type": "string"}}});
+        let schema = json!({"type": "object", "properties": {"a": schema_with_rule(&json!({"rule": "self.min > 5"})), "b": {"type": "string"}}});
         let old = json!({"a": {"min": 1}, "b": "x"});
         assert!(messages(&schema, Some(&old), &json!({"a": {"min": 1}, "b": "y"})).is_empty());
         assert_eq!(messages(&schema, Some(&old), &json!({"a": {"min": 2}, "b": "x"})).len(), 1);
@@ -362,13 +362,13 @@ mod tests {
 
     #[test]
     fn an_object_that_is_no_such_object_is_not_asked_about() {
-        let schema = Schema::of(&ruled(&json!({"rule": "false"})));
+        let schema = Schema::of(&schema_with_rule(&json!({"rule": "false"})));
         let cause = |reason| Cause { reason, field: "a".into(), message: String::new() };
-        let found = judge(&json!({}), None, &schema, &[cause(CauseReason::FieldValueRequired)]);
+        let found = validate_rules(&json!({}), None, &schema, &[cause(CauseReason::FieldValueRequired)]);
         assert!(
             found[0].to_string().starts_with("<nil>: Invalid value: \"null\": some validation rules were not checked")
         );
-        let found = judge(&json!({}), None, &schema, &[cause(CauseReason::FieldValueInvalid)]);
+        let found = validate_rules(&json!({}), None, &schema, &[cause(CauseReason::FieldValueInvalid)]);
         assert_eq!(found[0].to_string(), "<nil>: Invalid value: \"object\": failed rule: false");
     }
 }

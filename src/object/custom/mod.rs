@@ -21,9 +21,9 @@ mod validate;
 
 pub use catalog::{Catalog, NameConflict, is_builtin, status};
 pub use definition::{Column, Definition, ScalePaths, Version};
-pub use fill::{defaults, prune, whole_numbers};
+pub use fill::{defaults, prune, normalize_integers};
 pub use intern::{MAX_KINDS, KindNames, kind};
-pub use judge::{Rule, judge};
+pub use judge::{Rule, validate_rules};
 pub use path::{JsonPath, at, put};
 pub use schema::{Pattern, Range, ValueValidations, Schema, Type, pattern};
 pub use validate::{validate, validate_value};

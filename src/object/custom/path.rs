@@ -65,7 +65,7 @@ fn walk<'a>(value: &'a Value, steps: &[PathSegment]) -> Option<&'a Value> {
         }
         PathSegment::All => children(value).find_map(|item| walk(item, rest)),
         PathSegment::Filter(path, condition) => {
-            children(value).filter(|item| holds(item, path, condition.as_ref())).find_map(|item| walk(item, rest))
+            children(value).filter(|item| matches_filter(item, path, condition.as_ref())).find_map(|item| walk(item, rest))
         }
     }
 }
@@ -75,7 +75,7 @@ fn children(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten().chain(members)
 }
 
-fn holds(item: &Value, path: &[PathSegment], condition: Option<&(Compare, Value)>) -> bool {
+fn matches_filter(item: &Value, path: &[PathSegment], condition: Option<&(Compare, Value)>) -> bool {
     let Some(found) = walk(item, path) else { return false };
     let Some((compare, wanted)) = condition else { return true };
     let order = match (found, wanted) {

@@ -150,7 +150,7 @@ impl Pattern {
     }
 
     /// Returns whether `text` matches. An invalid pattern, which validation prevents, matches everything.
-    pub fn fits(&self, text: &str) -> bool {
+    pub fn is_match(&self, text: &str) -> bool {
         self.regex().is_none_or(|regex| regex.is_match(text))
     }
 }

@@ -104,7 +104,7 @@ impl SchemaValidator {
             Value::Object(members) => self.members(schema, path, members),
             Value::Null | Value::Bool(_) => {}
         }
-        self.several(rules, path, value);
+        self.combinators(rules, path, value);
     }
 
     fn text(&mut self, rules: &ValueValidations, path: &str, text: &str) {
@@ -118,10 +118,10 @@ impl SchemaValidator {
             let unit = if most == 1 { "byte" } else { "bytes" };
             self.add(CauseReason::FieldValueTooLong, path, format!("Too long: may not be more than {most} {unit}"));
         }
-        if let Some(pattern) = rules.pattern.as_ref().filter(|pattern| !pattern.fits(text)) {
+        if let Some(pattern) = rules.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
             self.invalid(path, &value, &format!("should match '{}'", pattern.text));
         }
-        if let Some(format) = rules.format.as_ref().filter(|format| !formats::text_fits(format, text)) {
+        if let Some(format) = rules.format.as_ref().filter(|format| !formats::is_valid_string(format, text)) {
             self.invalid(path, &value, &format!("must be of type {format}: {text:?}"));
         }
     }
@@ -149,7 +149,7 @@ impl SchemaValidator {
         {
             self.invalid(path, &value, &format!("should be a multiple of {factor}"));
         }
-        if let Some(format) = rules.format.as_ref().filter(|format| !formats::number_fits(format, number)) {
+        if let Some(format) = rules.format.as_ref().filter(|format| !formats::is_valid_number(format, number)) {
             self.invalid(path, &value, &format!("must be of type {format}: {value:?}"));
         }
     }
@@ -195,7 +195,7 @@ impl SchemaValidator {
         }
     }
 
-    fn several(&mut self, rules: &ValueValidations, path: &str, value: &Value) {
+    fn combinators(&mut self, rules: &ValueValidations, path: &str, value: &Value) {
         let tried = |schemas: &[Schema]| -> Vec<Vec<Cause>> {
             let judge = |schema: &Schema| {
                 let mut found = Self::default();

@@ -77,7 +77,7 @@ impl Target {
         if self.group.is_empty() { self.version.to_owned() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    fn refuse_as(&self, kind: &str, version: &str, why: &str) -> String {
+    fn type_error(&self, kind: &str, version: &str, why: &str) -> String {
         format!("{kind} in version {version:?} cannot be handled as a {}: {why}", self.kind)
     }
 }
@@ -93,14 +93,14 @@ pub fn decode(
     content_type: &str,
     validation: FieldValidation,
 ) -> Result<Decoded, DecodeError> {
-    decode_by(target, body, content_type, validation, |raw| typed(target, raw))
+    decode_with(target, body, content_type, validation, |raw| typed(target, raw))
 }
 
 /// Like [`decode`], but uses `typed` to convert and prune the fields. For a custom kind, `typed` applies its CRD.
 ///
 /// # Errors
 /// See [`decode`].
-pub fn decode_by(
+pub fn decode_with(
     target: &Target,
     body: &[u8],
     content_type: &str,
@@ -109,9 +109,9 @@ pub fn decode_by(
 ) -> Result<Decoded, DecodeError> {
     let raw = read(target, body, content_type)?;
     check_kind(target, &raw).map_err(DecodeError::Content)?;
-    let refuse = |why: String| DecodeError::Content(target.refuse_as(target.kind, target.version, &why));
+    let refuse = |why: String| DecodeError::Content(target.type_error(target.kind, target.version, &why));
     let (object, faults) = typed(raw).map_err(refuse)?;
-    let warnings = judged(faults, validation).map_err(refuse)?;
+    let warnings = apply_field_validation(faults, validation).map_err(refuse)?;
     Ok(Decoded { object, warnings })
 }
 
@@ -119,7 +119,7 @@ pub fn decode_by(
 ///
 /// # Errors
 /// All of `faults` in one message, if validation is strict.
-pub fn judged(faults: Vec<String>, validation: FieldValidation) -> Result<Vec<String>, String> {
+pub fn apply_field_validation(faults: Vec<String>, validation: FieldValidation) -> Result<Vec<String>, String> {
     match validation {
         FieldValidation::Strict if !faults.is_empty() => Err(format!("strict decoding error: {}", faults.join(", "))),
         FieldValidation::Strict | FieldValidation::Ignore => Ok(Vec::new()),
@@ -211,7 +211,7 @@ pub fn check_kind(target: &Target, raw: &Raw) -> Result<(), String> {
             ),
             None => format!("no kind {kind:?} is registered for version {api_version:?} in scheme"),
         };
-        return Err(target.refuse_as(kind, version, &why));
+        return Err(target.type_error(kind, version, &why));
     }
     if api_version != expected {
         return Err(format!(

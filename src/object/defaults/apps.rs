@@ -2,15 +2,15 @@
 
 use serde_json::Value;
 
-use super::batch::{take_labels, template_labels};
-use super::fill::{Members, each, fill, fill_text, open, open_or_make, text_of};
+use super::batch::{inherit_labels, template_labels};
+use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, text_of};
 use super::{pod, storage};
 
 /// Sets the defaults of a Deployment.
 pub(super) fn deployment(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     fill(spec, "replicas", 1);
-    if let Some(strategy) = open_or_make(spec, "strategy") {
+    if let Some(strategy) = ensure_object(spec, "strategy") {
         rolling_update(strategy);
     }
     fill(spec, "revisionHistoryLimit", 10);
@@ -23,7 +23,7 @@ fn rolling_update(strategy: &mut Members) {
     if text_of(strategy, "type") != "RollingUpdate" {
         return;
     }
-    if let Some(rolling) = open_or_make(strategy, "rollingUpdate") {
+    if let Some(rolling) = ensure_object(strategy, "rollingUpdate") {
         fill(rolling, "maxUnavailable", "25%");
         fill(rolling, "maxSurge", "25%");
     }
@@ -31,18 +31,18 @@ fn rolling_update(strategy: &mut Members) {
 
 /// Sets the defaults of a ReplicaSet. Labels are not copied from the template, because apps/v1 does not do so.
 pub(super) fn replica_set(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     fill(spec, "replicas", 1);
     pod::template(spec);
 }
 
 /// Sets the defaults of a DaemonSet.
 pub(super) fn daemon_set(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
-    if let Some(strategy) = open_or_make(spec, "updateStrategy") {
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
+    if let Some(strategy) = ensure_object(spec, "updateStrategy") {
         fill_text(strategy, "type", "RollingUpdate");
         if text_of(strategy, "type") == "RollingUpdate"
-            && let Some(rolling) = open_or_make(strategy, "rollingUpdate")
+            && let Some(rolling) = ensure_object(strategy, "rollingUpdate")
         {
             fill(rolling, "maxUnavailable", 1);
             fill(rolling, "maxSurge", 0);
@@ -54,17 +54,17 @@ pub(super) fn daemon_set(object: &mut Value) {
 
 /// Sets the defaults of a StatefulSet.
 pub(super) fn stateful_set(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     fill_text(spec, "podManagementPolicy", "OrderedReady");
-    if let Some(strategy) = open_or_make(spec, "updateStrategy") {
+    if let Some(strategy) = ensure_object(spec, "updateStrategy") {
         fill_text(strategy, "type", "RollingUpdate");
         if text_of(strategy, "type") == "RollingUpdate"
-            && let Some(rolling) = open_or_make(strategy, "rollingUpdate")
+            && let Some(rolling) = ensure_object(strategy, "rollingUpdate")
         {
             fill(rolling, "partition", 0);
         }
     }
-    if let Some(retention) = open_or_make(spec, "persistentVolumeClaimRetentionPolicy") {
+    if let Some(retention) = ensure_object(spec, "persistentVolumeClaimRetentionPolicy") {
         fill_text(retention, "whenDeleted", "Retain");
         fill_text(retention, "whenScaled", "Retain");
     }
@@ -74,7 +74,7 @@ pub(super) fn stateful_set(object: &mut Value) {
         fill_text(claim, "apiVersion", "v1");
         fill_text(claim, "kind", "PersistentVolumeClaim");
         storage::claim_of(claim);
-        if let Some(status) = open_or_make(claim, "status") {
+        if let Some(status) = ensure_object(claim, "status") {
             fill_text(status, "phase", "Pending");
         }
     }
@@ -84,16 +84,16 @@ pub(super) fn stateful_set(object: &mut Value) {
 /// Sets the defaults of a ReplicationController. Its labels and selector default to the template's labels.
 pub(super) fn replication_controller(object: &mut Value) {
     let Some(controller) = object.as_object_mut() else { return };
-    let Some(spec) = open_or_make(controller, "spec") else { return };
+    let Some(spec) = ensure_object(controller, "spec") else { return };
     fill(spec, "replicas", 1);
     pod::template(spec);
     let labels = template_labels(spec);
     if let Some(labels) = &labels
-        && open(spec, "selector").is_none_or(|selector| selector.is_empty())
+        && object_mut(spec, "selector").is_none_or(|selector| selector.is_empty())
     {
         spec.insert("selector".into(), labels.clone());
     }
-    take_labels(controller, labels);
+    inherit_labels(controller, labels);
 }
 
 /// Sets the defaults of a PodTemplate.

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use skein_base::ids::Uid;
 
-use super::fill::{Members, each, fill, fill_text, open, open_or_make};
+use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object};
 use super::pod;
 
 /// Label that holds the Job's uid on its pods. Pods also get the legacy unprefixed label.
@@ -17,7 +17,7 @@ const OLD_JOB_NAME: &str = "job-name";
 /// Sets the defaults of a Job.
 pub(super) fn job(object: &mut Value) {
     let Some(job) = object.as_object_mut() else { return };
-    let Some(spec) = open_or_make(job, "spec") else { return };
+    let Some(spec) = ensure_object(job, "spec") else { return };
     if absent(spec, "completions") && absent(spec, "parallelism") {
         fill(spec, "completions", 1);
     }
@@ -32,17 +32,17 @@ pub(super) fn job(object: &mut Value) {
     failure_policy(spec);
     pod::template(spec);
     let labels = template_labels(spec);
-    take_labels(job, labels);
+    inherit_labels(job, labels);
 }
 
 /// Sets the defaults of a CronJob. Its Jobs get the remaining Job defaults when they are created.
 pub(super) fn cron_job(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     fill_text(spec, "concurrencyPolicy", "Allow");
     fill(spec, "suspend", false);
     fill(spec, "successfulJobsHistoryLimit", 3);
     fill(spec, "failedJobsHistoryLimit", 1);
-    if let Some(job) = open_or_make(spec, "jobTemplate").and_then(|template| open_or_make(template, "spec")) {
+    if let Some(job) = ensure_object(spec, "jobTemplate").and_then(|template| ensure_object(template, "spec")) {
         failure_policy(job);
         pod::template(job);
     }
@@ -50,33 +50,33 @@ pub(super) fn cron_job(object: &mut Value) {
 
 /// Generates the selector and pod labels of a new Job once its uid is known. Values set by the user are kept. Does
 /// nothing if `manualSelector` is true.
-pub fn name_pods(job: &mut Map<String, Value>, name: &str, uid: Uid) {
-    let Some(spec) = open(job, "spec") else { return };
+pub fn generate_selector(job: &mut Map<String, Value>, name: &str, uid: Uid) {
+    let Some(spec) = object_mut(job, "spec") else { return };
     if spec.get("manualSelector") == Some(&Value::Bool(true)) {
         return;
     }
     let own = [CONTROLLER_UID, OLD_CONTROLLER_UID].map(|label| (label, uid.to_string()));
     let named = [JOB_NAME, OLD_JOB_NAME].map(|label| (label, name.to_owned()));
-    let labels = open_or_make(spec, "template")
-        .and_then(|template| open_or_make(template, "metadata"))
-        .and_then(|metadata| open_or_make(metadata, "labels"));
+    let labels = ensure_object(spec, "template")
+        .and_then(|template| ensure_object(template, "metadata"))
+        .and_then(|metadata| ensure_object(metadata, "labels"));
     if let Some(labels) = labels {
         for (label, value) in own.into_iter().chain(named) {
             fill_text(labels, label, &value);
         }
     }
-    if let Some(labels) = open_or_make(spec, "selector").and_then(|selector| open_or_make(selector, "matchLabels")) {
+    if let Some(labels) = ensure_object(spec, "selector").and_then(|selector| ensure_object(selector, "matchLabels")) {
         fill_text(labels, CONTROLLER_UID, &uid.to_string());
     }
     let labels = template_labels(spec);
-    take_labels(job, labels);
+    inherit_labels(job, labels);
 }
 
 /// Copies the pod template's `labels` to a Job or other workload that has no labels of its own.
-pub(super) fn take_labels(object: &mut Members, labels: Option<Value>) {
+pub(super) fn inherit_labels(object: &mut Members, labels: Option<Value>) {
     if let Some(labels) = labels
-        && let Some(meta) = open_or_make(object, "metadata")
-        && open(meta, "labels").is_none_or(|labels| labels.is_empty())
+        && let Some(meta) = ensure_object(object, "metadata")
+        && object_mut(meta, "labels").is_none_or(|labels| labels.is_empty())
     {
         meta.insert("labels".into(), labels);
     }
@@ -90,7 +90,7 @@ pub(super) fn template_labels(spec: &Members) -> Option<Value> {
 }
 
 fn failure_policy(spec: &mut Members) {
-    for rule in open(spec, "podFailurePolicy").into_iter().flat_map(|policy| each(policy, "rules")) {
+    for rule in object_mut(spec, "podFailurePolicy").into_iter().flat_map(|policy| each(policy, "rules")) {
         each(rule, "onPodConditions").for_each(|pattern| fill_text(pattern, "status", "True"));
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::{Kind, kinds};
 
 use super::core::spec_of;
-use super::fill::{Members, each, fill, fill_text, open_or_make, text_of};
+use super::fill::{Members, each, fill, fill_text, ensure_object, text_of};
 
 /// Copies cluster-assigned values that `new` omits from `old`, like upstream's `patchAllocatedValues`: a Service's IPs
 /// and node ports, a pod's priority and service account, and a namespace's finalizers. Call it for whole-object
@@ -21,7 +21,7 @@ pub fn carry_over(kind: &'static Kind, new: &mut Value, old: &Value) {
 
 /// Keeps a namespace's finalizers, which only namespace deletion removes.
 fn namespace(new: &mut Value, old: &Value) {
-    let Some(spec) = new.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = new.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     match old.get("finalizers") {
         Some(finalizers) => spec.insert("finalizers".into(), finalizers.clone()),
         None => spec.remove("finalizers"),
@@ -47,7 +47,7 @@ fn service(new: &mut Value, old: &Value) {
     if with_node_ports(&kind) && with_node_ports(was) {
         node_ports(spec, old);
     }
-    drop_of_former_type(spec, &kind, old, was);
+    drop_type_dependent_fields(spec, &kind, old, was);
 }
 
 fn with_node_ports(kind: &str) -> bool {
@@ -71,7 +71,7 @@ fn addresses(spec: &mut Members, old: &Value) {
 
 /// Removes fields that only the previous Service type used, unless the update also changed them (upstream's
 /// `dropTypeDependentFields`), so that patching only `type` works.
-fn drop_of_former_type(spec: &mut Members, kind: &str, old: &Value, was: &str) {
+fn drop_type_dependent_fields(spec: &mut Members, kind: &str, old: &Value, was: &str) {
     if with_node_ports(was)
         && !with_node_ports(kind)
         && node_ports_of(spec.get("ports")) == node_ports_of(old.get("ports"))

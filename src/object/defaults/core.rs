@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{Kind, Quantity, kinds};
 
-use super::fill::{Members, each, fill, fill_text, open, open_or_make, resources, text_of};
+use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, resources, text_of};
 
 /// Defaults a Secret's type and merges `stringData` into `data`. `stringData` wins on conflict.
 pub(super) fn secret(object: &mut Value) {
@@ -17,7 +17,7 @@ pub(super) fn secret(object: &mut Value) {
     let Some(plain) = secret.get("stringData").and_then(Value::as_object).cloned() else { return };
     if plain.values().all(Value::is_string) {
         secret.remove("stringData");
-        if let Some(data) = open_or_make(secret, "data").filter(|_| !plain.is_empty()) {
+        if let Some(data) = ensure_object(secret, "data").filter(|_| !plain.is_empty()) {
             data.extend(plain.iter().map(|(key, v)| (key.clone(), encoded(v))));
         } else if secret.get("data").and_then(Value::as_object).is_some_and(serde_json::Map::is_empty) {
             secret.remove("data");
@@ -32,17 +32,17 @@ fn encoded(text: &Value) -> Value {
 /// Adds a Namespace's name label, and the finalizer that empties it before deletion.
 pub(super) fn namespace(object: &mut Value) {
     let Some(namespace) = object.as_object_mut() else { return };
-    let Some(meta) = open(namespace, "metadata") else { return };
+    let Some(meta) = object_mut(namespace, "metadata") else { return };
     let name = text_of(meta, "name").to_owned();
     let terminating = meta.contains_key("deletionTimestamp");
     if !name.is_empty()
-        && let Some(labels) = open_or_make(meta, "labels")
+        && let Some(labels) = ensure_object(meta, "labels")
     {
         labels.insert("kubernetes.io/metadata.name".into(), name.into());
     }
     // Do not restore the finalizer of a terminating namespace.
     if !terminating
-        && let Some(spec) = open_or_make(namespace, "spec")
+        && let Some(spec) = ensure_object(namespace, "spec")
         && spec.get("finalizers").and_then(Value::as_array).is_none_or(Vec::is_empty)
     {
         spec.insert("finalizers".into(), json!(["kubernetes"]));
@@ -52,8 +52,8 @@ pub(super) fn namespace(object: &mut Value) {
 /// Sets the defaults of a Node: `allocatable` defaults to `capacity`.
 pub(super) fn node(object: &mut Value) {
     let Some(node) = object.as_object_mut() else { return };
-    open_or_make(node, "spec");
-    let Some(status) = open(node, "status") else { return };
+    ensure_object(node, "spec");
+    let Some(status) = object_mut(node, "status") else { return };
     resources(status, "capacity");
     resources(status, "allocatable");
     if let Some(capacity) = status.get("capacity").filter(|c| c.is_object()).cloned() {
@@ -131,5 +131,5 @@ fn compute(list: &Value) -> BTreeMap<&'static str, Quantity> {
 
 /// Returns the `spec` of `object` for modification, for `carry_over`.
 pub(super) fn spec_of(object: &mut Value) -> Option<&mut Members> {
-    object.as_object_mut().and_then(|o| open(o, "spec"))
+    object.as_object_mut().and_then(|o| object_mut(o, "spec"))
 }

@@ -4,15 +4,15 @@ use serde_json::{Value, json};
 
 use crate::custom::CLEANUP;
 
-use super::fill::{fill, fill_text, open, open_or_make, text_of};
+use super::fill::{fill, fill_text, object_mut, ensure_object, text_of};
 
 /// Sets the defaults of a CRD: derived names, the `None` conversion strategy, and the finalizer that deletes its
 /// objects first.
 pub(super) fn custom_resource_definition(object: &mut Value) {
     let Some(crd) = object.as_object_mut() else { return };
-    if let Some(spec) = open(crd, "spec") {
+    if let Some(spec) = object_mut(crd, "spec") {
         fill(spec, "conversion", json!({"strategy": "None"}));
-        if let Some(names) = open(spec, "names") {
+        if let Some(names) = object_mut(spec, "names") {
             let kind = text_of(names, "kind").to_owned();
             if !kind.is_empty() {
                 fill_text(names, "singular", &kind.to_lowercase());
@@ -20,7 +20,7 @@ pub(super) fn custom_resource_definition(object: &mut Value) {
             }
         }
     }
-    let Some(meta) = open_or_make(crd, "metadata") else { return };
+    let Some(meta) = ensure_object(crd, "metadata") else { return };
     // Do not restore the finalizer of a terminating CRD.
     if !meta.contains_key("deletionTimestamp") {
         fill(meta, "finalizers", json!([]));

@@ -9,14 +9,14 @@ use crate::Quantity;
 pub(super) type Members = Map<String, Value>;
 
 /// Returns the field `name` for modification, if it is an object.
-pub(super) fn open<'a>(members: &'a mut Members, name: &str) -> Option<&'a mut Members> {
+pub(super) fn object_mut<'a>(members: &'a mut Members, name: &str) -> Option<&'a mut Members> {
     members.get_mut(name).and_then(Value::as_object_mut)
 }
 
 /// Like [`object_mut`], but inserts an empty object if the field is absent.
-pub(super) fn open_or_make<'a>(members: &'a mut Members, name: &str) -> Option<&'a mut Members> {
+pub(super) fn ensure_object<'a>(members: &'a mut Members, name: &str) -> Option<&'a mut Members> {
     fill(members, name, Map::new());
-    open(members, name)
+    object_mut(members, name)
 }
 
 /// Iterates mutably over the objects in the list `name`.
@@ -33,20 +33,20 @@ pub(super) fn fill(members: &mut Members, name: &str, value: impl Into<Value>) {
 
 /// Sets a string field if it is absent or empty.
 pub(super) fn fill_text(members: &mut Members, name: &str, text: &str) {
-    if text_of(members, name).is_empty() && !is_odd(members, name, Value::is_string) {
+    if text_of(members, name).is_empty() && !has_wrong_type(members, name, Value::is_string) {
         members.insert(name.to_owned(), text.into());
     }
 }
 
 /// Sets a number field if it is absent or zero.
 pub(super) fn fill_number(members: &mut Members, name: &str, number: i64) {
-    if members.get(name).and_then(Value::as_i64).unwrap_or_default() == 0 && !is_odd(members, name, Value::is_number) {
+    if members.get(name).and_then(Value::as_i64).unwrap_or_default() == 0 && !has_wrong_type(members, name, Value::is_number) {
         members.insert(name.to_owned(), number.into());
     }
 }
 
 /// Returns whether a field is present with the wrong type. Such fields are left for validation.
-fn is_odd(members: &Members, name: &str, right: fn(&Value) -> bool) -> bool {
+fn has_wrong_type(members: &Members, name: &str, right: fn(&Value) -> bool) -> bool {
     members.get(name).is_some_and(|v| !v.is_null() && !right(v))
 }
 
@@ -57,7 +57,7 @@ pub(super) fn text_of<'a>(members: &'a Members, name: &str) -> &'a str {
 
 /// Canonicalizes a resource list, rounding quantities up to thousandths as upstream stores them.
 pub(super) fn resources(members: &mut Members, name: &str) {
-    for value in open(members, name).into_iter().flat_map(Map::values_mut) {
+    for value in object_mut(members, name).into_iter().flat_map(Map::values_mut) {
         canonical(value, Quantity::rounded_to_millis);
     }
 }

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::{Kind, kinds};
 
-pub use batch::{CONTROLLER_UID, JOB_NAME, name_pods};
+pub use batch::{CONTROLLER_UID, JOB_NAME, generate_selector};
 pub use carry::carry_over;
 pub use core::{empty_status, initial_status, qos_class};
 
@@ -34,12 +34,12 @@ pub fn apply(kind: &'static Kind, object: &mut Value) {
         k if *k == kinds::CUSTOM_RESOURCE_DEFINITION => extensions::custom_resource_definition(object),
         k if *k == kinds::ENDPOINT_SLICE => core::endpoint_slice(object),
         k if *k == kinds::API_SERVICE => extensions::api_service(object),
-        other => of_level_5(other, object),
+        other => apply_level_5(other, object),
     }
 }
 
 /// Applies the defaults of the kinds introduced at feature level 5.
-fn of_level_5(kind: &Kind, object: &mut Value) {
+fn apply_level_5(kind: &Kind, object: &mut Value) {
     match (kind.group, kind.plural) {
         ("", "endpoints") => storage::endpoints(object),
         ("", "limitranges") => policy::limit_range(object),

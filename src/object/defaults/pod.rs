@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
-use super::fill::{Members, each, fill, fill_number, fill_text, open, open_or_make, quantity, resources, text_of};
+use super::fill::{Members, each, fill, fill_number, fill_text, object_mut, ensure_object, quantity, resources, text_of};
 
 /// Sets the defaults of a Pod, including those that upstream applies to pods but not to templates.
 pub(super) fn pod(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     // From the ServiceAccount admission plugin. `serviceAccountName` wins over the deprecated `serviceAccount`.
     let deprecated = text_of(spec, "serviceAccount").to_owned();
     fill_text(spec, "serviceAccountName", if deprecated.is_empty() { "default" } else { &deprecated });
@@ -25,7 +25,7 @@ pub(super) fn pod(object: &mut Value) {
 
 /// Sets the defaults of a workload's pod template.
 pub(super) fn template(owner_spec: &mut Members) {
-    if let Some(spec) = open_or_make(owner_spec, "template").and_then(|t| open_or_make(t, "spec")) {
+    if let Some(spec) = ensure_object(owner_spec, "template").and_then(|t| ensure_object(t, "spec")) {
         pod_spec(spec);
     }
 }
@@ -36,7 +36,7 @@ fn pod_spec(spec: &mut Members) {
     fill_text(spec, "schedulerName", "default-scheduler");
     fill(spec, "terminationGracePeriodSeconds", 30);
     fill(spec, "securityContext", Map::new());
-    same_service_account(spec);
+    sync_service_account(spec);
     resources(spec, "overhead");
     each(spec, "volumes").for_each(volume);
     for list in ["initContainers", "containers", "ephemeralContainers"] {
@@ -45,7 +45,7 @@ fn pod_spec(spec: &mut Members) {
 }
 
 /// Keeps `serviceAccountName` and its deprecated alias `serviceAccount` equal.
-fn same_service_account(spec: &mut Members) {
+fn sync_service_account(spec: &mut Members) {
     let deprecated = text_of(spec, "serviceAccount").to_owned();
     if !deprecated.is_empty() {
         fill_text(spec, "serviceAccountName", &deprecated);
@@ -61,18 +61,18 @@ fn container(container: &mut Members) {
     fill_text(container, "imagePullPolicy", policy);
     fill_text(container, "terminationMessagePath", "/dev/termination-log");
     fill_text(container, "terminationMessagePolicy", "File");
-    if let Some(demands) = open_or_make(container, "resources") {
+    if let Some(demands) = ensure_object(container, "resources") {
         resources(demands, "limits");
         resources(demands, "requests");
     }
     each(container, "ports").for_each(|port| fill_text(port, "protocol", "TCP"));
-    each(container, "env").filter_map(|e| open(e, "valueFrom")).for_each(references);
+    each(container, "env").filter_map(|e| object_mut(e, "valueFrom")).for_each(references);
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        open(container, name).into_iter().for_each(probe);
+        object_mut(container, name).into_iter().for_each(probe);
     }
-    if let Some(lifecycle) = open(container, "lifecycle") {
+    if let Some(lifecycle) = object_mut(container, "lifecycle") {
         for hook in ["postStart", "preStop"] {
-            open(lifecycle, hook).and_then(|h| open(h, "httpGet")).into_iter().for_each(http_get);
+            object_mut(lifecycle, hook).and_then(|h| object_mut(h, "httpGet")).into_iter().for_each(http_get);
         }
     }
 }
@@ -94,8 +94,8 @@ fn probe(probe: &mut Members) {
     {
         fill_number(probe, name, number);
     }
-    open(probe, "httpGet").into_iter().for_each(http_get);
-    if let Some(grpc) = open(probe, "grpc") {
+    object_mut(probe, "httpGet").into_iter().for_each(http_get);
+    if let Some(grpc) = object_mut(probe, "grpc") {
         fill(grpc, "service", "");
     }
 }
@@ -107,21 +107,21 @@ fn http_get(action: &mut Members) {
 
 /// Sets the defaults of `fieldRef` and `resourceFieldRef`, in environment variables and downward API volumes.
 fn references(source: &mut Members) {
-    if let Some(field) = open(source, "fieldRef") {
+    if let Some(field) = object_mut(source, "fieldRef") {
         fill_text(field, "apiVersion", "v1");
     }
-    if let Some(resource) = open(source, "resourceFieldRef") {
+    if let Some(resource) = object_mut(source, "resourceFieldRef") {
         fill(resource, "divisor", "0");
         quantity(resource, "divisor");
     }
 }
 
 fn requests_from_limits(container: &mut Members) {
-    let Some(demands) = open(container, "resources") else { return };
+    let Some(demands) = object_mut(container, "resources") else { return };
     let Some(limits) = demands.get("limits").and_then(Value::as_object).filter(|l| !l.is_empty()).cloned() else {
         return;
     };
-    if let Some(requests) = open_or_make(demands, "requests") {
+    if let Some(requests) = ensure_object(demands, "requests") {
         for (name, limit) in limits {
             fill(requests, &name, limit);
         }
@@ -156,23 +156,23 @@ fn volume(volume: &mut Members) {
         volume.insert("emptyDir".into(), json!({}));
     }
     for (source, name, text) in VOLUMES {
-        open(volume, source).into_iter().for_each(|s| fill(s, name, *text));
+        object_mut(volume, source).into_iter().for_each(|s| fill(s, name, *text));
     }
     for source in ["configMap", "secret", "downwardAPI", "projected"] {
-        open(volume, source).into_iter().for_each(|s| fill(s, "defaultMode", FILE_MODE));
+        object_mut(volume, source).into_iter().for_each(|s| fill(s, "defaultMode", FILE_MODE));
     }
-    open(volume, "emptyDir").into_iter().for_each(|s| quantity(s, "sizeLimit"));
-    open(volume, "downwardAPI").into_iter().for_each(downward);
-    let projections = open(volume, "projected").into_iter().flat_map(|s| each(s, "sources"));
+    object_mut(volume, "emptyDir").into_iter().for_each(|s| quantity(s, "sizeLimit"));
+    object_mut(volume, "downwardAPI").into_iter().for_each(downward);
+    let projections = object_mut(volume, "projected").into_iter().flat_map(|s| each(s, "sources"));
     for source in projections {
-        open(source, "downwardAPI").into_iter().for_each(downward);
-        open(source, "serviceAccountToken").into_iter().for_each(|t| fill(t, "expirationSeconds", 3_600));
+        object_mut(source, "downwardAPI").into_iter().for_each(downward);
+        object_mut(source, "serviceAccountToken").into_iter().for_each(|t| fill(t, "expirationSeconds", 3_600));
     }
-    if let Some(source) = open(volume, "image") {
+    if let Some(source) = object_mut(volume, "image") {
         let policy = pull_policy(text_of(source, "reference"));
         fill_text(source, "pullPolicy", policy);
     }
-    let claim = open(volume, "ephemeral").and_then(|e| open(e, "volumeClaimTemplate")).and_then(|t| open(t, "spec"));
+    let claim = object_mut(volume, "ephemeral").and_then(|e| object_mut(e, "volumeClaimTemplate")).and_then(|t| object_mut(t, "spec"));
     claim.into_iter().for_each(|spec| fill(spec, "volumeMode", "Filesystem"));
 }
 

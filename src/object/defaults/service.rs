@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::fill::{Members, each, fill, fill_text, open, open_or_make, text_of};
+use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, text_of};
 
 /// Default `ClientIP` session affinity timeout: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;
@@ -10,7 +10,7 @@ const AFFINITY_SECONDS: i64 = 10_800;
 /// Sets the defaults of a Service. The store allocates its IPs and node ports.
 pub(super) fn service(object: &mut Value) {
     let Some(object) = object.as_object_mut() else { return };
-    let Some(spec) = open_or_make(object, "spec") else { return };
+    let Some(spec) = ensure_object(object, "spec") else { return };
     fill_text(spec, "type", "ClusterIP");
     fill_text(spec, "sessionAffinity", "None");
     affinity(spec);
@@ -29,7 +29,7 @@ pub(super) fn service(object: &mut Value) {
     }
     if kind == "LoadBalancer" {
         fill(spec, "allocateLoadBalancerNodePorts", true);
-        let status = open(object, "status").and_then(|s| open(s, "loadBalancer"));
+        let status = object_mut(object, "status").and_then(|s| object_mut(s, "loadBalancer"));
         for ingress in status.into_iter().flat_map(|s| each(s, "ingress")) {
             if !text_of(ingress, "ip").is_empty() {
                 fill(ingress, "ipMode", "VIP");
@@ -45,7 +45,7 @@ fn affinity(spec: &mut Members) {
         }
         "ClientIP" => {
             fill(spec, "sessionAffinityConfig", Map::new());
-            let client = open(spec, "sessionAffinityConfig").and_then(|c| open_or_make(c, "clientIP"));
+            let client = object_mut(spec, "sessionAffinityConfig").and_then(|c| ensure_object(c, "clientIP"));
             client.into_iter().for_each(|c| fill(c, "timeoutSeconds", AFFINITY_SECONDS));
         }
         _ => {}

@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json};
 
-use super::fill::{Members, each, fill, fill_text, open, open_or_make, resources};
+use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, resources};
 
 /// Sets the defaults of a PersistentVolume.
 pub(super) fn volume(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     fill_text(spec, "persistentVolumeReclaimPolicy", "Retain");
     fill_text(spec, "volumeMode", "Filesystem");
     resources(spec, "capacity");
-    if let Some(path) = open(spec, "hostPath") {
+    if let Some(path) = object_mut(spec, "hostPath") {
         fill(path, "type", "");
     }
 }
@@ -24,9 +24,9 @@ pub(super) fn claim(object: &mut Value) {
 
 /// Sets the defaults of a claim or of a StatefulSet's volume claim template.
 pub(super) fn claim_of(claim: &mut Members) {
-    let Some(spec) = open_or_make(claim, "spec") else { return };
+    let Some(spec) = ensure_object(claim, "spec") else { return };
     fill_text(spec, "volumeMode", "Filesystem");
-    if let Some(demands) = open(spec, "resources") {
+    if let Some(demands) = object_mut(spec, "resources") {
         resources(demands, "limits");
         resources(demands, "requests");
     }
@@ -41,7 +41,7 @@ pub(super) fn class(object: &mut Value) {
 
 /// Sets the defaults of a CSIDriver.
 pub(super) fn driver(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     fill(spec, "attachRequired", true);
     for off in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
         fill(spec, off, false);
@@ -54,15 +54,15 @@ pub(super) fn driver(object: &mut Value) {
 
 /// Sets the defaults of an IngressClass.
 pub(super) fn ingress_class(object: &mut Value) {
-    let spec = object.as_object_mut().and_then(|o| open(o, "spec"));
-    if let Some(parameters) = spec.and_then(|spec| open(spec, "parameters")) {
+    let spec = object.as_object_mut().and_then(|o| object_mut(o, "spec"));
+    if let Some(parameters) = spec.and_then(|spec| object_mut(spec, "parameters")) {
         fill_text(parameters, "scope", "Cluster");
     }
 }
 
 /// Sets the defaults of a NetworkPolicy. `policyTypes` defaults to `Ingress`, plus `Egress` if there are egress rules.
 pub(super) fn network_policy(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| open_or_make(o, "spec")) else { return };
+    let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     for rule in ["ingress", "egress"] {
         for rule in each(spec, rule) {
             each(rule, "ports").for_each(|port| fill_text(port, "protocol", "TCP"));

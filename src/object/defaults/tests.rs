@@ -297,9 +297,9 @@ fn a_job_gets_all_its_defaults_and_its_own_labels() {
     let uid = skein_base::ids::Uid([7; 16]);
     let named = |mut job: Value| {
         let members = job.as_object_mut().unwrap();
-        name_pods(members, "pi", uid);
+        generate_selector(members, "pi", uid);
         let once = members.clone();
-        name_pods(members, "pi", uid);
+        generate_selector(members, "pi", uid);
         assert_eq!(*members, once);
         job
     };

@@ -59,7 +59,7 @@ pub struct HostPort {
 
 impl HostPort {
     /// Returns whether the two ports cannot be bound at the same time.
-    fn clashes(&self, other: &Self) -> bool {
+    fn conflicts_with(&self, other: &Self) -> bool {
         const ALL: &str = "0.0.0.0";
         (self.port, &self.protocol) == (other.port, &other.protocol)
             && (self.ip == other.ip || self.ip == ALL || other.ip == ALL)
@@ -165,7 +165,7 @@ impl<'a> PodRequirements<'a> {
         if !matches_node(spec, node) {
             return vec![Misfit::Affinity];
         }
-        if self.ports.iter().any(|port| usage.host_ports.iter().any(|held| held.clashes(port))) {
+        if self.ports.iter().any(|port| usage.host_ports.iter().any(|held| held.conflicts_with(port))) {
             return vec![Misfit::HostPorts];
         }
         shortages(&self.requests, allocatable, usage)

@@ -34,7 +34,7 @@ fn raise(most: &mut Resources, other: &Resources) {
 /// Returns the pod's effective requests: the larger of the sum over containers and sidecars, and any init container
 /// plus the sidecars started before it. Pod overhead is added.
 pub fn requests(spec: &PodSpec) -> Resources {
-    requests_with(spec, &|container| stated(container))
+    requests_with(spec, &|container| container_requests(container))
 }
 
 /// Returns the effective requests of a pod during an in-place resize: the larger of its desired and allocated
@@ -46,20 +46,20 @@ pub fn requests_while_resized(spec: &PodSpec, status: &PodStatus) -> Resources {
         let mut statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
         let mut has = amounts(statuses.find(|s| s.name == container.name).and_then(|s| s.allocated_resources.as_ref()));
         if !never {
-            raise(&mut has, &stated(container));
+            raise(&mut has, &container_requests(container));
         }
         has
     })
 }
 
-fn stated(container: &Container) -> Resources {
+fn container_requests(container: &Container) -> Resources {
     amounts(container.resources.as_ref().and_then(|r| r.requests.as_ref()))
 }
 
 /// Returns the pod's effective limits, computed like [`requests`]. Overhead is added only to resources that have a
 /// limit.
 pub fn limits(spec: &PodSpec) -> Resources {
-    let mut sum = of_containers(spec, &limited);
+    let mut sum = of_containers(spec, &container_limits);
     let mut overhead = amounts(spec.overhead.as_ref());
     overhead.retain(|name, _| sum.contains_key(name));
     add(&mut sum, &overhead);
@@ -68,10 +68,10 @@ pub fn limits(spec: &PodSpec) -> Resources {
 
 /// Returns the pod's effective requests and limits, without the overhead.
 pub fn without_overhead(spec: &PodSpec) -> [Resources; 2] {
-    [of_containers(spec, &stated), of_containers(spec, &limited)]
+    [of_containers(spec, &container_requests), of_containers(spec, &container_limits)]
 }
 
-fn limited(container: &Container) -> Resources {
+fn container_limits(container: &Container) -> Resources {
     amounts(container.resources.as_ref().and_then(|r| r.limits.as_ref()))
 }
 
@@ -110,7 +110,7 @@ const DEFAULT_MEMORY: i64 = 200 << 20;
 /// defaults, so that they do not pile up on one node.
 pub fn scored_requests(spec: &PodSpec) -> (i64, i64) {
     let of = |container: &Container| {
-        let mut own = stated(container);
+        let mut own = container_requests(container);
         own.entry("cpu".into()).or_insert(Quantity::millis(DEFAULT_MILLI_CPU));
         own.entry("memory".into()).or_insert(Quantity::binary(DEFAULT_MEMORY));
         own

@@ -98,14 +98,14 @@ mod tests {
     use super::*;
 
     /// Returns the validation errors and the defaulted object for a `spec` given in YAML.
-    fn judged(kind: &str, spec: &str) -> (String, Value) {
+    fn validate_spec(kind: &str, spec: &str) -> (String, Value) {
         let definition = definitions().find(|definition| definition["spec"]["names"]["kind"] == kind).unwrap();
         let definition = Definition::of(&definition).unwrap();
         let schema = &definition.versions[0].schema;
         let mut object: Value = serde_yaml_ng::from_str(&format!("spec: {{{spec}}}")).unwrap();
         custom::defaults(&mut object, schema);
         let mut causes = custom::validate(&object, schema);
-        causes.extend(custom::judge(&object, None, schema, &causes));
+        causes.extend(custom::validate_rules(&object, None, schema, &causes));
         (causes.iter().map(ToString::to_string).collect(), object)
     }
 
@@ -144,14 +144,14 @@ mod tests {
                 "must not contain both",
             ),
         ] {
-            let (said, _) = judged(kind, &spec);
+            let (said, _) = validate_spec(kind, &spec);
             assert!(said.contains(words) && said.is_empty() == words.is_empty(), "{spec}: {said}");
         }
     }
 
     #[test]
     fn a_class_of_no_controller_is_pending() {
-        let (said, class) = judged("GatewayClass", "controllerName: a.test/b");
+        let (said, class) = validate_spec("GatewayClass", "controllerName: a.test/b");
         assert_eq!((&*said, &class["status"]["conditions"][0]["reason"]), ("", &json!("Pending")));
     }
 }

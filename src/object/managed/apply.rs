@@ -79,11 +79,11 @@ pub fn apply(
             let left: Vec<_> = conflicts.into_iter().filter(|(_, set)| !set.difference(&allowed).is_empty()).collect();
             if !left.is_empty() {
                 let left = left.into_iter().map(|(manager, set)| (manager, set.difference(&allowed))).collect();
-                return Err(ApplyError::Conflicts(shown(left)));
+                return Err(ApplyError::Conflicts(to_field_conflicts(left)));
             }
-            work.run(true).map_err(|conflicts| ApplyError::Conflicts(shown(conflicts)))
+            work.run(true).map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts)))
         }
-        other => other.map_err(|conflicts| ApplyError::Conflicts(shown(conflicts))),
+        other => other.map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts))),
     }
 }
 
@@ -135,12 +135,12 @@ impl ApplyContext<'_> {
             return merged;
         }
         let root = self.root;
-        let all = named(root, &fields(root, &merged));
-        let last = named(root, last);
+        let all = with_named_parents(root, &fields(root, &merged));
+        let last = with_named_parents(root, last);
         let pruned = remove(root, &merged, &last);
-        let kept = named(root, &fields(root, &pruned)).union(&named(root, owned));
+        let kept = with_named_parents(root, &fields(root, &pruned)).union(&with_named_parents(root, owned));
         let pruned = remove(root, &merged, &all.difference(&kept));
-        let kept = named(root, &fields(root, &pruned));
+        let kept = with_named_parents(root, &fields(root, &pruned));
         remove(root, &merged, &all.difference(&kept).intersection(&last))
     }
 
@@ -156,14 +156,14 @@ impl ApplyContext<'_> {
 
 /// Adds the struct fields that are prefixes of paths in `set`, so that owning a struct's contents counts as owning the
 /// struct.
-fn named(root: Topology<'_>, set: &FieldSet) -> FieldSet {
-    set.with_beginnings(root, Topology::step, |place, element| place.names(element))
+fn with_named_parents(root: Topology<'_>, set: &FieldSet) -> FieldSet {
+    set.with_prefixes(root, Topology::step, |place, element| place.declares(element))
 }
 
 /// Checks that the elements of applied associative lists have complete and unique keys.
 fn check(place: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<(), ApplyError> {
     match value {
-        Value::Object(members) if place.branches(value) => {
+        Value::Object(members) if place.is_granular(value) => {
             for (name, item) in members {
                 let element = Element::Field(name.clone());
                 path.push(element.clone());
@@ -171,7 +171,7 @@ fn check(place: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<
                 path.pop();
             }
         }
-        Value::Array(items) if place.branches(value) => {
+        Value::Array(items) if place.is_granular(value) => {
             let mut seen = std::collections::BTreeSet::new();
             for (at, item) in items.iter().enumerate() {
                 let here = show(path);
@@ -195,7 +195,7 @@ fn check(place: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<
     Ok(())
 }
 
-fn shown(conflicts: Conflicts) -> Vec<FieldConflict> {
+fn to_field_conflicts(conflicts: Conflicts) -> Vec<FieldConflict> {
     let mut all = Vec::new();
     for (manager, set) in conflicts {
         let mut name = format!("{:?}", manager.name);

@@ -10,7 +10,7 @@ use super::set::FieldSet;
 
 /// Returns `live` with `applied` merged into it.
 pub fn merge(place: Topology<'_>, live: &Value, applied: &Value) -> Value {
-    if !(place.branches(live) && place.branches(applied)) {
+    if !(place.is_granular(live) && place.is_granular(applied)) {
         return applied.clone();
     }
     match (live, applied) {
@@ -59,7 +59,7 @@ fn list(place: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
 /// schema's types do not distinguish empty from absent.
 pub fn remove(place: Topology<'_>, value: &Value, gone: &FieldSet) -> Value {
     match value {
-        Value::Object(members) if place.branches(value) => {
+        Value::Object(members) if place.is_granular(value) => {
             let mut out = Map::new();
             for (name, item) in members {
                 let element = Element::Field(name.clone());
@@ -69,7 +69,7 @@ pub fn remove(place: Topology<'_>, value: &Value, gone: &FieldSet) -> Value {
             }
             Value::Object(out)
         }
-        Value::Array(items) if place.branches(value) => {
+        Value::Array(items) if place.is_granular(value) => {
             let elements = place.elements(items);
             let left = elements.iter().zip(items).filter_map(|(element, item)| {
                 if gone.has(element) { None } else { Some(inside(place, item, element, gone)) }

@@ -48,7 +48,7 @@ pub struct WriteInfo<'a> {
 ///
 /// As upstream, an existing object without managed fields stays untracked until its first apply. Otherwise the first
 /// updater would appear to own the field it changed, and the other fields would have no owner.
-pub fn note(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, new: &mut Value, by: &WriteInfo<'_>) {
+pub fn track_update(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, new: &mut Value, by: &WriteInfo<'_>) {
     // Events and pods are numerous, short-lived and rarely applied, and managed fields would grow a pod by half. A pod
     // is tracked from its first apply.
     if *kind == kinds::EVENT || (*kind == kinds::POD && live.is_none()) {
@@ -57,7 +57,7 @@ pub fn note(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, 
     let given = Managers::of(new).or_else(|_| Managers::of(live.unwrap_or(&Value::Null)));
     let mut managers = given.unwrap_or_default();
     if live.is_some() && managers.is_empty() {
-        put(new, None);
+        set_managed_fields(new, None);
         return;
     }
     let nothing = json!({});
@@ -69,11 +69,11 @@ pub fn note(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, 
     let before = managers.get(&me).map(|owned| owned.fields.difference(&changes.removed)).unwrap_or_default();
     let mine = before.union(&ownable(kind, by.subresource, &written));
     managers.set(&me, &api_version, mine, !changes.is_same(), by.now);
-    put(new, managers.into_json());
+    set_managed_fields(new, managers.into_json());
 }
 
 /// Sets or removes an object's `managedFields`.
-fn put(object: &mut Value, managed: Option<Value>) {
+fn set_managed_fields(object: &mut Value, managed: Option<Value>) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     match managed {
         Some(managed) => metadata.insert("managedFields".into(), managed),
@@ -114,7 +114,7 @@ fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
 }
 
 /// Formats an object as apply errors do: `shop/web; apps/v1, Kind=Deployment`.
-pub fn named(key: &Key) -> String {
+pub fn describe(key: &Key) -> String {
     let place = if key.namespace.is_empty() { String::new() } else { format!("{}/", key.namespace) };
     format!("{place}{}; {}, Kind={}", key.name, key.kind.api_version(), key.kind.kind)
 }

@@ -87,7 +87,7 @@ impl<'a> Topology<'a> {
     }
 
     /// Returns whether `element` is a field declared in the schema.
-    pub fn names(self, element: &Element) -> bool {
+    pub fn declares(self, element: &Element) -> bool {
         match (self, element) {
             (Self::Struct(shape), Element::Field(name)) => shape.field(name).is_some(),
             (Self::Root(schema), Element::Field(name)) => name == "metadata" || schema.properties.contains_key(name),
@@ -98,7 +98,7 @@ impl<'a> Topology<'a> {
 
     /// Returns whether this is a map with arbitrary keys. A manager that adds an entry then owns the entry itself, not
     /// just its contents.
-    pub fn is_free(self) -> bool {
+    pub fn is_map(self) -> bool {
         match self {
             Self::Map(_) | Self::Any => true,
             Self::Custom(schema) => schema.properties.is_empty(),
@@ -107,7 +107,7 @@ impl<'a> Topology<'a> {
     }
 
     /// Returns whether `value` has parts that can be owned separately.
-    pub fn branches(self, value: &Value) -> bool {
+    pub fn is_granular(self, value: &Value) -> bool {
         match self {
             Self::Leaf => false,
             Self::Struct(_) | Self::Map(_) | Self::Root(_) | Self::Any => value.is_object(),

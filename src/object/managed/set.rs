@@ -108,7 +108,7 @@ impl FieldSet {
     /// Returns the set plus those prefixes of its paths for which `also` is true. `also` gets the parent's state, which
     /// `step` derives from `place`, and the last element of the prefix.
     #[must_use]
-    pub fn with_beginnings<P: Copy>(
+    pub fn with_prefixes<P: Copy>(
         &self,
         place: P,
         step: impl Fn(P, &Element) -> Option<P> + Copy,
@@ -118,7 +118,7 @@ impl FieldSet {
         for (element, node) in &self.0 {
             let begins = !node.inside.is_empty() && also(place, element);
             let inside = match step(place, element) {
-                Some(next) => node.inside.with_beginnings(next, step, also),
+                Some(next) => node.inside.with_prefixes(next, step, also),
                 None => node.inside.clone(),
             };
             out.put(element.clone(), node.member || begins, inside);

@@ -11,7 +11,7 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(1_700_000_000 + second).unwrap()
 }
 
-fn by(manager: &str, second: i64) -> WriteInfo<'_> {
+fn writer(manager: &str, second: i64) -> WriteInfo<'_> {
     WriteInfo { manager, subresource: "", now: at(second) }
 }
 
@@ -19,8 +19,8 @@ fn key(kind: &'static Kind) -> Key {
     Key::new(kind, "shop", "web")
 }
 
-fn how(manager: &str, force: bool, second: i64) -> ApplyOptions<'_> {
-    ApplyOptions { part: Part::Spec, validation: FieldValidation::Strict, by: by(manager, second), force }
+fn options(manager: &str, force: bool, second: i64) -> ApplyOptions<'_> {
+    ApplyOptions { part: Part::Spec, validation: FieldValidation::Strict, by: writer(manager, second), force }
 }
 
 fn applied(kind: &'static Kind, live: Option<&Value>, config: &Value, how: ApplyOptions<'_>) -> Result<Value, WriteError> {
@@ -28,7 +28,7 @@ fn applied(kind: &'static Kind, live: Option<&Value>, config: &Value, how: Apply
 }
 
 fn apply_as(manager: &str, live: Option<&Value>, config: &Value) -> Result<Value, WriteError> {
-    applied(&CONFIG_MAP, live, config, how(manager, false, 0))
+    applied(&CONFIG_MAP, live, config, options(manager, false, 0))
 }
 
 fn map(data: &Value) -> Value {
@@ -45,14 +45,14 @@ fn put(kind: &'static Kind, live: &Value, body: &Value, by: &WriteInfo<'_>) -> V
     let body = body.to_string();
     let validation = FieldValidation::Strict;
     let mut new = write::update(kind, live, body.as_bytes(), "", Part::Spec, validation).unwrap().object;
-    note(kind, None, Some(live), &mut new, by);
+    track_update(kind, None, Some(live), &mut new, by);
     new
 }
 
 fn post(kind: &'static Kind, body: &Value, by: &WriteInfo<'_>) -> Value {
     let body = body.to_string();
     let mut new = write::create(kind, "shop", body.as_bytes(), "", FieldValidation::Strict, "").unwrap().object;
-    note(kind, None, None, &mut new, by);
+    track_update(kind, None, None, &mut new, by);
     new
 }
 
@@ -103,7 +103,7 @@ fn field_sets_have_upstreams_form() {
 
 #[test]
 fn who_creates_owns_what_it_said_and_the_defaults() {
-    let made = post(&DEPLOYMENT, &deployment(), &by("kubectl-create", 0));
+    let made = post(&DEPLOYMENT, &deployment(), &writer("kubectl-create", 0));
     let entry = &made["metadata"]["managedFields"][0];
     assert_eq!(
         (&entry["operation"], &entry["apiVersion"], &entry["fieldsType"], &entry["time"], entry.get("subresource")),
@@ -125,11 +125,11 @@ fn who_creates_owns_what_it_said_and_the_defaults() {
 
 #[test]
 fn who_changes_a_field_owns_it_and_who_removes_it_leaves_it_to_nobody() {
-    let made = post(&DEPLOYMENT, &deployment(), &by("a", 0));
+    let made = post(&DEPLOYMENT, &deployment(), &writer("a", 0));
     let mut body = made.clone();
     body["spec"]["replicas"] = 5.into();
     body["metadata"]["labels"] = json!({"tier": "front"});
-    let changed = put(&DEPLOYMENT, &made, &body, &by("b", 100));
+    let changed = put(&DEPLOYMENT, &made, &body, &writer("b", 100));
     assert_eq!(owned(&changed, "b"), json!({"f:metadata": {"f:labels": {"f:tier": {}}}, "f:spec": {"f:replicas": {}}}));
     assert_eq!(owned(&changed, "a")["f:spec"].get("f:replicas"), None);
     assert_eq!(owned(&changed, "a")["f:metadata"], json!({"f:labels": {}}), "the removed label has no owner");
@@ -140,26 +140,26 @@ fn who_changes_a_field_owns_it_and_who_removes_it_leaves_it_to_nobody() {
 
 #[test]
 fn a_write_that_changes_nothing_leaves_the_entries_alone() {
-    let made = post(&DEPLOYMENT, &deployment(), &by("a", 0));
-    assert_eq!(put(&DEPLOYMENT, &made, &made, &by("b", 1_000)), made);
-    assert_eq!(put(&DEPLOYMENT, &made, &made, &by("a", 1_000)), made);
+    let made = post(&DEPLOYMENT, &deployment(), &writer("a", 0));
+    assert_eq!(put(&DEPLOYMENT, &made, &made, &writer("b", 1_000)), made);
+    assert_eq!(put(&DEPLOYMENT, &made, &made, &writer("a", 1_000)), made);
 }
 
 #[test]
 fn an_entrys_time_is_renewed_by_other_fields_at_once_and_by_other_values_after_a_minute() {
-    let made = post(&CONFIG_MAP, &map(&json!({"a": "1"})), &by("a", 0));
+    let made = post(&CONFIG_MAP, &map(&json!({"a": "1"})), &writer("a", 0));
     let time = |o: &Value| o["metadata"]["managedFields"][0]["time"].clone();
-    let soon = put(&CONFIG_MAP, &made, &map(&json!({"a": "2"})), &by("a", 59));
+    let soon = put(&CONFIG_MAP, &made, &map(&json!({"a": "2"})), &writer("a", 59));
     assert_eq!(time(&soon), time(&made));
-    let late = put(&CONFIG_MAP, &soon, &map(&json!({"a": "3"})), &by("a", 61));
+    let late = put(&CONFIG_MAP, &soon, &map(&json!({"a": "3"})), &writer("a", 61));
     assert_eq!(time(&late), "2023-11-14T22:14:21Z");
-    let more = put(&CONFIG_MAP, &made, &map(&json!({"a": "1", "b": "1"})), &by("a", 5));
+    let more = put(&CONFIG_MAP, &made, &map(&json!({"a": "1", "b": "1"})), &writer("a", 5));
     assert_eq!(time(&more), "2023-11-14T22:13:25Z");
 }
 
 #[test]
 fn an_apply_makes_what_is_not_there_and_owns_what_it_names() {
-    let made = applied(&DEPLOYMENT, None, &deployment(), how("me", false, 0)).unwrap();
+    let made = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     assert_eq!(made["metadata"]["namespace"], "shop");
     assert_eq!(made["spec"]["revisionHistoryLimit"], 10, "defaults are applied");
     let entry = &made["metadata"]["managedFields"][0];
@@ -182,20 +182,20 @@ fn an_apply_makes_what_is_not_there_and_owns_what_it_names() {
 
 #[test]
 fn to_apply_again_changes_nothing() {
-    let made = applied(&DEPLOYMENT, None, &deployment(), how("me", false, 0)).unwrap();
-    assert_eq!(applied(&DEPLOYMENT, Some(&made), &deployment(), how("me", false, 500)).unwrap(), made);
+    let made = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
+    assert_eq!(applied(&DEPLOYMENT, Some(&made), &deployment(), options("me", false, 500)).unwrap(), made);
 }
 
 #[test]
 fn what_is_no_longer_applied_goes_with_the_defaults_it_brought() {
-    let made = applied(&DEPLOYMENT, None, &deployment(), how("me", false, 0)).unwrap();
+    let made = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     let mut less = deployment();
     let container = &mut less["spec"]["template"]["spec"]["containers"][0];
     container["env"] = json!([{"name": "B", "value": "2"}]);
     container.as_object_mut().unwrap().remove("ports");
     container.as_object_mut().unwrap().remove("args");
     less["spec"].as_object_mut().unwrap().remove("replicas");
-    let after = applied(&DEPLOYMENT, Some(&made), &less, how("me", false, 1)).unwrap();
+    let after = applied(&DEPLOYMENT, Some(&made), &less, options("me", false, 1)).unwrap();
     let container = &after["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["env"], json!([{"name": "B", "value": "2"}]));
     assert_eq!((container.get("ports"), container.get("args")), (None, None));
@@ -226,7 +226,7 @@ fn to_change_what_others_own_is_a_conflict_in_upstreams_words() {
     assert_eq!(message, "Apply failed with 1 conflict: conflict with \"a\": .data.x");
     assert_eq!((&*conflicts[0].manager, &*conflicts[0].field), ("\"a\"", ".data.x"));
 
-    let made = put(&CONFIG_MAP, &made, &map(&json!({"x": "1", "y": "1", "z": "1"})), &by("edit", 0));
+    let made = put(&CONFIG_MAP, &made, &map(&json!({"x": "1", "y": "1", "z": "1"})), &writer("edit", 0));
     let other = map(&json!({"x": "2", "y": "2", "z": "2"}));
     let WriteError::FieldConflicts { message, conflicts } = apply_as("b", Some(&made), &other).unwrap_err() else {
         panic!("no conflict")
@@ -241,7 +241,7 @@ fn to_change_what_others_own_is_a_conflict_in_upstreams_words() {
 #[test]
 fn force_takes_what_others_own() {
     let made = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
-    let forced = applied(&CONFIG_MAP, Some(&made), &map(&json!({"x": "2"})), how("b", true, 9)).unwrap();
+    let forced = applied(&CONFIG_MAP, Some(&made), &map(&json!({"x": "2"})), options("b", true, 9)).unwrap();
     assert_eq!(forced["data"], json!({"x": "2", "y": "1"}));
     assert_eq!(owned(&forced, "a"), json!({"f:data": {"f:y": {}}}));
     assert_eq!(owned(&forced, "b"), json!({"f:data": {"f:x": {}}}));
@@ -257,24 +257,24 @@ fn elements_of_lists_and_sets_have_owners_of_their_own() {
     };
     let a = with(&json!([{"name": "B", "value": "b"}, {"name": "A", "value": "a"}]), &json!(["x/a"]));
     let b = with(&json!([{"name": "C", "value": "c"}, {"name": "A", "value": "a"}]), &json!(["x/b"]));
-    let made = applied(&DEPLOYMENT, None, &a, how("a", false, 0)).unwrap();
-    let both = applied(&DEPLOYMENT, Some(&made), &b, how("b", false, 0)).unwrap();
+    let made = applied(&DEPLOYMENT, None, &a, options("a", false, 0)).unwrap();
+    let both = applied(&DEPLOYMENT, Some(&made), &b, options("b", false, 0)).unwrap();
     let names = |o: &Value| {
         let env = o["spec"]["template"]["spec"]["containers"][0]["env"].as_array().cloned().unwrap_or_default();
         env.iter().map(|e| e["name"].as_str().unwrap().to_owned()).collect::<String>()
     };
     assert_eq!(names(&both), "CBA", "applied items keep their order");
     assert_eq!(both["metadata"]["finalizers"], json!(["x/b", "x/a"]));
-    let less = applied(&DEPLOYMENT, Some(&both), &with(&json!([]), &json!([])), how("a", false, 0)).unwrap();
+    let less = applied(&DEPLOYMENT, Some(&both), &with(&json!([]), &json!([])), options("a", false, 0)).unwrap();
     assert_eq!(names(&less), "CA");
     assert_eq!(less["metadata"]["finalizers"], json!(["x/b"]));
 }
 
 #[test]
 fn what_was_there_before_anybody_applied_belongs_to_a_manager_of_its_own() {
-    let mut old = post(&CONFIG_MAP, &map(&json!({"x": "1", "y": "1"})), &by("a", 0));
+    let mut old = post(&CONFIG_MAP, &map(&json!({"x": "1", "y": "1"})), &writer("a", 0));
     old["metadata"].as_object_mut().unwrap().remove("managedFields");
-    let put = put(&CONFIG_MAP, &old, &map(&json!({"x": "9", "y": "1"})), &by("a", 0));
+    let put = put(&CONFIG_MAP, &old, &map(&json!({"x": "9", "y": "1"})), &writer("a", 0));
     assert_eq!(put["metadata"].get("managedFields"), None, "no manager is tracked before the first apply");
     let after = apply_as("me", Some(&old), &map(&json!({"x": "1"}))).unwrap();
     assert_eq!(after["data"], json!({"x": "1", "y": "1"}));
@@ -292,15 +292,15 @@ fn a_pod_is_noted_from_its_first_apply_on() {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"},
             "spec": {"containers": [{"name": "web", "image": image}]}})
     };
-    let made = post(&POD, &pod("nginx:1"), &by("kubectl-run", 0));
+    let made = post(&POD, &pod("nginx:1"), &writer("kubectl-run", 0));
     assert_eq!(made["metadata"].get("managedFields"), None);
     let mut labelled = made.clone();
     labelled["metadata"]["labels"] = json!({"a": "b"});
-    let labelled = put(&POD, &made, &labelled, &by("kubectl-label", 0));
+    let labelled = put(&POD, &made, &labelled, &writer("kubectl-label", 0));
     assert_eq!(labelled["metadata"].get("managedFields"), None);
-    let after = applied(&POD, Some(&labelled), &pod("nginx:1"), how("me", false, 0)).unwrap();
+    let after = applied(&POD, Some(&labelled), &pod("nginx:1"), options("me", false, 0)).unwrap();
     assert_eq!(after["metadata"]["managedFields"].as_array().unwrap().len(), 2, "the applier and before-first-apply");
-    assert!(applied(&POD, Some(&labelled), &pod("nginx:2"), how("me", false, 0)).is_err());
+    assert!(applied(&POD, Some(&labelled), &pod("nginx:2"), options("me", false, 0)).is_err());
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn kubectl_may_take_over_what_it_applied_on_the_clients_side() {
         body["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/last-applied-configuration": last});
         body
     };
-    let made = post(&CONFIG_MAP, &annotated(&json!({"x": "1", "y": "1"})), &by("kubectl-client-side-apply", 0));
+    let made = post(&CONFIG_MAP, &annotated(&json!({"x": "1", "y": "1"})), &writer("kubectl-client-side-apply", 0));
     let config = map(&json!({"x": "2"}));
     assert!(apply_as("other", Some(&made), &config).is_err());
     assert_eq!(apply_as("kubectl", Some(&made), &config).unwrap()["data"], json!({"x": "2", "y": "1"}));
@@ -319,7 +319,7 @@ fn kubectl_may_take_over_what_it_applied_on_the_clients_side() {
     let said = after["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"].as_str().unwrap();
     assert_eq!(serde_json::from_str::<Value>(said).unwrap()["data"], json!({"x": "2"}), "the annotation is updated");
     assert_eq!(apply_as("kubectl", Some(&after), &config).unwrap(), after);
-    let edited = put(&CONFIG_MAP, &made, &annotated(&json!({"x": "7", "y": "1"})), &by("edit", 0));
+    let edited = put(&CONFIG_MAP, &made, &annotated(&json!({"x": "7", "y": "1"})), &writer("edit", 0));
     assert!(apply_as("kubectl", Some(&edited), &config).is_err(), "another manager changed the field");
 }
 
@@ -327,18 +327,18 @@ fn kubectl_may_take_over_what_it_applied_on_the_clients_side() {
 fn a_status_that_is_applied_with_the_object_is_dropped() {
     let mut config = deployment();
     config["status"] = json!({"replicas": 7});
-    let made = applied(&DEPLOYMENT, None, &config, how("me", false, 0)).unwrap();
+    let made = applied(&DEPLOYMENT, None, &config, options("me", false, 0)).unwrap();
     assert_eq!(made["status"], json!({}));
     assert_eq!(owned(&made, "me").get("f:status"), None);
 }
 
 #[test]
 fn a_status_and_a_scale_are_applied_apart() {
-    let made = applied(&DEPLOYMENT, None, &deployment(), how("me", false, 0)).unwrap();
+    let made = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     let part = |part: Part, force| ApplyOptions {
         part,
-        by: WriteInfo { subresource: part.subresource(), ..by("op", 0) },
-        ..how("", force, 0)
+        by: WriteInfo { subresource: part.subresource(), ..writer("op", 0) },
+        ..options("", force, 0)
     };
     let status = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "labels": {"x": "y"}},
         "spec": {"replicas": 9}, "status": {"replicas": 2}});
@@ -390,7 +390,7 @@ fn what_cannot_be_applied_is_refused() {
     let service = |ports: &Value| {
         let config =
             json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {"ports": ports}});
-        applied(&SERVICE, None, &config, how("me", false, 0)).map_err(|e| e.to_string())
+        applied(&SERVICE, None, &config, options("me", false, 0)).map_err(|e| e.to_string())
     };
     assert!(service(&json!([{"name": "a", "port": 80}, {"name": "b", "port": 80, "protocol": "UDP"}])).is_ok());
     assert_eq!(
@@ -403,11 +403,11 @@ fn what_cannot_be_applied_is_refused() {
 
 #[test]
 fn a_client_may_rewrite_the_entries_and_nonsense_is_passed_over() {
-    let made = post(&CONFIG_MAP, &map(&json!({"x": "1"})), &by("a", 0));
+    let made = post(&CONFIG_MAP, &map(&json!({"x": "1"})), &writer("a", 0));
     let with = |entries: Value| {
         let mut body = made.clone();
         body["metadata"]["managedFields"] = entries;
-        put(&CONFIG_MAP, &made, &body, &by("b", 0))["metadata"].get("managedFields").cloned()
+        put(&CONFIG_MAP, &made, &body, &writer("b", 0))["metadata"].get("managedFields").cloned()
     };
     let mut renamed = made["metadata"]["managedFields"].clone();
     renamed[0]["manager"] = "c".into();
@@ -419,11 +419,11 @@ fn a_client_may_rewrite_the_entries_and_nonsense_is_passed_over() {
 
 #[test]
 fn of_many_updaters_the_oldest_become_one() {
-    let mut object = post(&CONFIG_MAP, &map(&json!({"k0": "v"})), &by("m0", 0));
+    let mut object = post(&CONFIG_MAP, &map(&json!({"k0": "v"})), &writer("m0", 0));
     for n in 1..15 {
         let mut body = object.clone();
         body["data"][format!("k{n}")] = "v".into();
-        object = put(&CONFIG_MAP, &object, &body, &by(&format!("m{n}"), n * 100));
+        object = put(&CONFIG_MAP, &object, &body, &writer(&format!("m{n}"), n * 100));
     }
     let entries = object["metadata"]["managedFields"].as_array().unwrap();
     assert_eq!(entries.len(), 10);
@@ -456,7 +456,7 @@ fn state(object: &Value) -> BTreeMap<String, u8> {
     says
 }
 
-fn says() -> impl Strategy<Value = BTreeMap<String, u8>> {
+fn applied_values() -> impl Strategy<Value = BTreeMap<String, u8>> {
     proptest::collection::btree_map("[a-e]", 0..3_u8, 0..6)
 }
 
@@ -464,9 +464,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn an_apply_is_idempotent(first in says(), second in says(), other in says()) {
+    fn an_apply_is_idempotent(first in applied_values(), second in applied_values(), other in applied_values()) {
         let run = |live: Option<&Value>, who: &str, says: &BTreeMap<String, u8>, time| {
-            applied(&DEPLOYMENT, live, &config(says), how(who, true, time)).unwrap()
+            applied(&DEPLOYMENT, live, &config(says), options(who, true, time)).unwrap()
         };
         let live = run(None, "a", &first, 0);
         let live = run(Some(&live), "b", &other, 1);
@@ -476,22 +476,22 @@ proptest! {
 
     /// A field is removed if the applier listed it before, omits it now, and no other manager lists it.
     #[test]
-    fn a_subset_removes_what_was_this_managers_alone(all in says(), keep in proptest::collection::btree_set("[a-e]", 0..5), other in says()) {
-        let live = applied(&DEPLOYMENT, None, &config(&all), how("a", false, 0)).unwrap();
-        let live = applied(&DEPLOYMENT, Some(&live), &config(&other), how("b", true, 0)).unwrap();
+    fn a_subset_removes_what_was_this_managers_alone(all in applied_values(), keep in proptest::collection::btree_set("[a-e]", 0..5), other in applied_values()) {
+        let live = applied(&DEPLOYMENT, None, &config(&all), options("a", false, 0)).unwrap();
+        let live = applied(&DEPLOYMENT, Some(&live), &config(&other), options("b", true, 0)).unwrap();
         let subset: BTreeMap<_, _> = all.iter().filter(|(n, _)| keep.contains(*n)).map(|(n, v)| (n.clone(), *v)).collect();
-        let after = applied(&DEPLOYMENT, Some(&live), &config(&subset), how("a", true, 0)).unwrap();
+        let after = applied(&DEPLOYMENT, Some(&live), &config(&subset), options("a", true, 0)).unwrap();
         let mut expected = other.clone();
         expected.extend(subset);
         prop_assert_eq!(state(&after), expected);
     }
 
     #[test]
-    fn disjoint_appliers_never_conflict(a in says(), b in says(), again in says()) {
+    fn disjoint_appliers_never_conflict(a in applied_values(), b in applied_values(), again in applied_values()) {
         let b: BTreeMap<_, _> = b.into_iter().map(|(name, v)| (name.to_uppercase(), v)).collect();
-        let live = applied(&DEPLOYMENT, None, &config(&a), how("a", false, 0)).unwrap();
-        let live = applied(&DEPLOYMENT, Some(&live), &config(&b), how("b", false, 0)).unwrap();
-        let after = applied(&DEPLOYMENT, Some(&live), &config(&again), how("a", false, 0)).unwrap();
+        let live = applied(&DEPLOYMENT, None, &config(&a), options("a", false, 0)).unwrap();
+        let live = applied(&DEPLOYMENT, Some(&live), &config(&b), options("b", false, 0)).unwrap();
+        let after = applied(&DEPLOYMENT, Some(&live), &config(&again), options("a", false, 0)).unwrap();
         let mut expected = b;
         expected.extend(again);
         prop_assert_eq!(state(&after), expected);

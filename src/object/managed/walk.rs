@@ -19,14 +19,14 @@ pub fn fields(place: Topology<'_>, value: &Value) -> FieldSet {
         let inner = place.member(&element);
         let inside = fields(inner, item);
         let empty = item.as_object().is_some_and(serde_json::Map::is_empty);
-        out.put(element, always || empty || !inner.branches(item), inside);
+        out.put(element, always || empty || !inner.is_granular(item), inside);
     };
     match (place, value) {
-        (_, Value::Object(members)) if place.branches(value) => {
-            let free = place.is_free();
+        (_, Value::Object(members)) if place.is_granular(value) => {
+            let free = place.is_map();
             members.iter().for_each(|(name, item)| put(Element::Field(name.clone()), item, free));
         }
-        (_, Value::Array(items)) if place.branches(value) => {
+        (_, Value::Array(items)) if place.is_granular(value) => {
             place.elements(items).into_iter().zip(items).for_each(|(element, item)| put(element, item, true));
         }
         _ => {}
@@ -64,8 +64,8 @@ impl Comparison {
     }
 
     fn walk(&mut self, place: Topology<'_>, path: &mut Path, old: Option<&Value>, new: Option<&Value>) {
-        let full = |v: Option<&Value>| v.is_some_and(|v| place.branches(v) && !is_empty(v));
-        let fits = |v: Option<&Value>| v.is_none_or(|v| place.branches(v));
+        let full = |v: Option<&Value>| v.is_some_and(|v| place.is_granular(v) && !is_empty(v));
+        let fits = |v: Option<&Value>| v.is_none_or(|v| place.is_granular(v));
         if !(full(old) || full(new)) || !(fits(old) && fits(new)) {
             match (old, new) {
                 (None, Some(_)) => self.added.insert(path),
@@ -83,14 +83,14 @@ impl Comparison {
             path.pop();
         }
         match (old, new) {
-            (None, _) if !is_always_there(place, path) => self.added.insert(path),
+            (None, _) if !is_always_present(place, path) => self.added.insert(path),
             (_, None) => self.removed.insert(path),
             _ => {}
         }
     }
 }
 
-fn is_always_there(place: Topology<'_>, path: &[Element]) -> bool {
+fn is_always_present(place: Topology<'_>, path: &[Element]) -> bool {
     let name = match path.last() {
         Some(Element::Field(name)) => name.as_str(),
         _ => return false,

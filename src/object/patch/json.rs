@@ -20,7 +20,7 @@ const MAX_COPIED_BYTES: usize = 3 << 20;
 pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError> {
     let malformed = |why: &dyn std::fmt::Display| PatchError::Malformed(format!("error decoding patch: {why}"));
     let raw = Raw::json(patch).map_err(|e| malformed(&e))?;
-    let faults = faults(&raw);
+    let faults = field_errors(&raw);
     let Raw::List(operations) = raw else {
         return Err(malformed(&"json: cannot unmarshal into Go value of type []handlers.jsonPatchOp"));
     };
@@ -37,11 +37,11 @@ pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError
     let mut value = current.clone();
     let mut copied = 0;
     for operation in &operations {
-        if tests_for_nothing(&value, operation) {
+        if tests_absent_field_for_null(&value, operation) {
             continue;
         }
         check(&value, operation, &mut copied)?;
-        patch_unsafe(&mut value, std::slice::from_ref(operation)).map_err(|e| unfit(operation, &e.kind))?;
+        patch_unsafe(&mut value, std::slice::from_ref(operation)).map_err(|e| inapplicable(operation, &e.kind))?;
     }
     let resource_version = operations.iter().rev().find_map(set_version);
     Ok(Patched { shown: value.to_string(), value, faults, resource_version })
@@ -49,7 +49,7 @@ pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError
 
 /// Returns whether `operation` tests an absent field for null. Upstream's library treats absent as null, and clients
 /// rely on that to check that a field has not been added yet.
-fn tests_for_nothing(value: &Value, operation: &PatchOperation) -> bool {
+fn tests_absent_field_for_null(value: &Value, operation: &PatchOperation) -> bool {
     let PatchOperation::Test(test) = operation else { return false };
     let holder = test.path.parent().and_then(|parent| value.pointer(parent.as_str()));
     test.value.is_null() && holder.is_some_and(Value::is_object) && value.pointer(test.path.as_str()).is_none()
@@ -60,9 +60,9 @@ fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Resul
     let (path, moved) = match operation {
         PatchOperation::Add(op) => (&op.path, Some(&op.value)),
         PatchOperation::Replace(op) => (&op.path, Some(&op.value)),
-        PatchOperation::Copy(op) => (&op.path, charged(value, &op.from, copied)?),
+        PatchOperation::Copy(op) => (&op.path, charge_copy(value, &op.from, copied)?),
         // Measuring depth costs as much as copying, so do it only for moves to a deeper path.
-        PatchOperation::Move(op) if op.path.count() > op.from.count() => (&op.path, charged(value, &op.from, copied)?),
+        PatchOperation::Move(op) if op.path.count() > op.from.count() => (&op.path, charge_copy(value, &op.from, copied)?),
         PatchOperation::Move(_) | PatchOperation::Remove(_) | PatchOperation::Test(_) => return Ok(()),
     };
     if path.count() + moved.map_or(0, depth) > MAX_DEPTH {
@@ -72,7 +72,7 @@ fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Resul
 }
 
 /// Returns the source value of a copy and adds its size to `copied`.
-fn charged<'a>(value: &'a Value, from: &Pointer, copied: &mut usize) -> Result<Option<&'a Value>, PatchError> {
+fn charge_copy<'a>(value: &'a Value, from: &Pointer, copied: &mut usize) -> Result<Option<&'a Value>, PatchError> {
     let source = value.pointer(from.as_str());
     *copied += source.map_or(0, |source| source.to_string().len());
     if *copied > MAX_COPIED_BYTES {
@@ -92,7 +92,7 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-fn unfit(operation: &PatchOperation, kind: &json_patch::PatchErrorKind) -> PatchError {
+fn inapplicable(operation: &PatchOperation, kind: &json_patch::PatchErrorKind) -> PatchError {
     let (name, path) = (name(operation), operation.path());
     PatchError::Inapplicable(match kind {
         json_patch::PatchErrorKind::TestFailed => format!("testing value {path} failed: test failed"),
@@ -112,7 +112,7 @@ fn name(operation: &PatchOperation) -> &'static str {
 }
 
 /// Returns the field validation errors of a patch: unknown and duplicate members of its operations.
-fn faults(patch: &Raw) -> Vec<String> {
+fn field_errors(patch: &Raw) -> Vec<String> {
     let mut found = Vec::new();
     let Raw::List(operations) = patch else { return found };
     for (i, operation) in operations.iter().enumerate() {

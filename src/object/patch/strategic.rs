@@ -21,16 +21,16 @@ type Members = Map<String, Value>;
 pub(super) fn apply(original: Value, patch: Value, shape: &'static Struct) -> Result<Value, PatchError> {
     match (original, patch) {
         (Value::Object(original), Value::Object(patch)) => Ok(Value::Object(merge(original, patch, Some(shape))?)),
-        _ => Err(bad("Invalid JSON document")),
+        _ => Err(malformed("Invalid JSON document")),
     }
 }
 
 fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struct>) -> Result<Members, PatchError> {
     match patch.remove(PATCH).as_ref().map(Value::as_str) {
         None | Some(Some("merge")) => {}
-        Some(Some("replace")) => return Ok(patch.into_iter().filter_map(|(n, v)| Some((n, plain(v)?))).collect()),
+        Some(Some("replace")) => return Ok(patch.into_iter().filter_map(|(n, v)| Some((n, strip_directives(v)?))).collect()),
         Some(Some("delete")) => return Ok(Members::new()),
-        Some(_) => return Err(bad(unknown(&Value::Object(patch)))),
+        Some(_) => return Err(malformed(unknown(&Value::Object(patch)))),
     }
     if let Some(keys) = patch.remove(RETAIN_KEYS) {
         retain(&mut original, &patch, &keys)?;
@@ -52,7 +52,7 @@ fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struc
             (Some(Value::Array(before)), Value::Array(change)) => {
                 Some(Value::Array(merge_list(&before, change, field, &name)?))
             }
-            (_, change) => plain(change),
+            (_, change) => strip_directives(change),
         };
         match after {
             Some(value) => original.insert(name, value),
@@ -64,7 +64,7 @@ fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struc
 
 /// Applies `$retainKeys`: removes the unlisted fields, and rejects a patch that sets an unlisted field.
 fn retain(original: &mut Members, patch: &Members, keys: &Value) -> Result<(), PatchError> {
-    let invalid = || bad("invalid patch format of retainKeys");
+    let invalid = || malformed("invalid patch format of retainKeys");
     let keys = keys.as_array().ok_or_else(invalid)?;
     let named = |name: &str| keys.iter().any(|k| k == name);
     let is_list_directive = |name: &str| name.starts_with(DELETE) || name.starts_with(SET_ORDER);
@@ -81,13 +81,13 @@ fn ordered_lists(original: &mut Members, patch: &mut Members, shape: Option<&'st
     for directive in directives {
         let name = &directive[SET_ORDER.len()..];
         let wanted = list(patch.remove(&directive))
-            .ok_or_else(|| bad(format!("invalid patch format of setElementOrder list: {directive}")))?;
+            .ok_or_else(|| malformed(format!("invalid patch format of setElementOrder list: {directive}")))?;
         if patch.get(name).is_some_and(Value::is_null) {
             continue;
         }
         let field = shape.and_then(|s| s.field(name));
         let key = field.and_then(|f| f.merge_key.as_deref());
-        let wrong = |what: &str| bad(format!("{name} in the {what} is not a list"));
+        let wrong = |what: &str| malformed(format!("{name} in the {what} is not a list"));
         let before = original.get(name).map(|v| v.as_array().cloned().ok_or_else(|| wrong("object"))).transpose()?;
         let change = patch.get(name).map(|v| v.as_array().cloned().ok_or_else(|| wrong("patch"))).transpose()?;
         for item in wanted.iter().chain(before.iter().flatten()) {
@@ -101,7 +101,7 @@ fn ordered_lists(original: &mut Members, patch: &mut Members, shape: Option<&'st
                 let live = before.as_deref().map(|before| live_order(before, &change, key)).unwrap_or_default();
                 match before {
                     Some(before) => (merge_list(&before, change, field, name)?, live),
-                    None => (plain_items(change), live),
+                    None => (strip_list_directives(change), live),
                 }
             }
         };
@@ -143,7 +143,7 @@ fn check_order(change: &[Value], wanted: &[Value], key: Key<'_>) -> Result<(), P
     for item in change.iter().filter(|item| item.get(PATCH).is_none()) {
         let id = require_key(item, key)?;
         if !rest.any(|other| identity(other, key) == Some(id)) {
-            return Err(bad(format!(
+            return Err(malformed(format!(
                 "The order in patch list:\n{}\n doesn't match $setElementOrder list:\n{}\n",
                 super::go_value(&Value::Array(change.to_vec())),
                 super::go_value(&Value::Array(wanted.to_vec()))
@@ -160,16 +160,16 @@ fn merge_list(
     field: Option<&'static Field>,
     name: &str,
 ) -> Result<Vec<Value>, PatchError> {
-    let Some(field) = field.filter(|f| f.merge) else { return Ok(plain_items(patch)) };
+    let Some(field) = field.filter(|f| f.merge) else { return Ok(strip_list_directives(patch)) };
     let objects = patch.iter().chain(original).filter(|item| item.is_object()).count();
     if objects != 0 && objects != patch.len() + original.len() {
-        return Err(unfit(format!("list element types are not identical: {name}")));
+        return Err(inapplicable(format!("list element types are not identical: {name}")));
     }
     if patch.iter().any(Value::is_array) {
-        return Err(unfit("lists of lists are not supported"));
+        return Err(inapplicable("lists of lists are not supported"));
     }
     match &field.merge_key {
-        None if objects > 0 => Err(unfit(format!("cannot merge lists without merge key for {name}"))),
+        None if objects > 0 => Err(inapplicable(format!("cannot merge lists without merge key for {name}"))),
         None => Ok(merge_scalars(original, &patch)),
         Some(key) => merge_objects(original, patch, field, key),
     }
@@ -199,11 +199,11 @@ fn merge_objects(
                 require_key(&item, key)?;
                 gone.push(item);
             }
-            Some(_) => return Err(bad(unknown(&item))),
+            Some(_) => return Err(malformed(unknown(&item))),
         }
     }
     if replace {
-        return Ok(plain_items(changes));
+        return Ok(strip_list_directives(changes));
     }
     let gone = ListIndex::of(&gone, key);
     let mut merged: Vec<Value> = original.iter().filter(|item| gone.find(item).is_none()).cloned().collect();
@@ -212,7 +212,7 @@ fn merge_objects(
     for change in &changes {
         require_key(change, key)?;
         let Some(at) = places.find(change) else {
-            merged.extend(plain(change.clone()));
+            merged.extend(strip_directives(change.clone()));
             continue;
         };
         let inner = field.shape.inner_struct();
@@ -226,7 +226,7 @@ fn merge_objects(
 
 /// Applies `$deleteFromPrimitiveList/x`: removes scalars from the list `x`.
 fn delete_scalars(original: &mut Members, name: &str, gone: &Value) -> Result<(), PatchError> {
-    let gone = gone.as_array().ok_or_else(|| bad("invalid patch format of primitive list"))?;
+    let gone = gone.as_array().ok_or_else(|| malformed("invalid patch format of primitive list"))?;
     let gone = ListIndex::of(gone, None);
     if let Some(Value::Array(items)) = original.get_mut(name) {
         items.retain(|item| gone.find(item).is_none());
@@ -237,13 +237,13 @@ fn delete_scalars(original: &mut Members, name: &str, gone: &Value) -> Result<()
 fn require_key<'a>(item: &'a Value, key: Key<'_>) -> Result<&'a Value, PatchError> {
     identity(item, key).ok_or_else(|| {
         let key = key.unwrap_or_default();
-        unfit(format!("map: {} does not contain declared merge key: {key}", super::go_value(item)))
+        inapplicable(format!("map: {} does not contain declared merge key: {key}", super::go_value(item)))
     })
 }
 
 /// Strips directives and nulls from a patch value that has nothing to merge into. Returns `None` if the value is to be
 /// deleted. Upstream differs here: it leaves some directives in, or drops their sibling fields.
-fn plain(value: Value) -> Option<Value> {
+fn strip_directives(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
         Value::Object(mut members) => match members.remove(PATCH).as_ref().map(Value::as_str) {
@@ -251,20 +251,20 @@ fn plain(value: Value) -> Option<Value> {
                 members
                     .into_iter()
                     .filter(|(name, _)| !is_directive(name))
-                    .filter_map(|(name, v)| Some((name, plain(v)?)))
+                    .filter_map(|(name, v)| Some((name, strip_directives(v)?)))
                     .collect(),
             )),
             Some(_) => None,
         },
-        Value::Array(items) => Some(Value::Array(plain_items(items))),
+        Value::Array(items) => Some(Value::Array(strip_list_directives(items))),
         other => Some(other),
     }
 }
 
 /// Strips directives from a list. An element with a `$patch` directive other than `merge` is dropped entirely.
-fn plain_items(items: Vec<Value>) -> Vec<Value> {
+fn strip_list_directives(items: Vec<Value>) -> Vec<Value> {
     let is_item = |item: &Value| item.get(PATCH).is_none_or(|directive| directive == "merge");
-    items.into_iter().filter(is_item).filter_map(plain).collect()
+    items.into_iter().filter(is_item).filter_map(strip_directives).collect()
 }
 
 fn is_directive(name: &str) -> bool {
@@ -275,10 +275,10 @@ fn unknown(map: &Value) -> String {
     format!("unknown patch type in map: {map}")
 }
 
-fn bad(why: impl Into<String>) -> PatchError {
+fn malformed(why: impl Into<String>) -> PatchError {
     PatchError::Malformed(why.into())
 }
 
-fn unfit(why: impl Into<String>) -> PatchError {
+fn inapplicable(why: impl Into<String>) -> PatchError {
     PatchError::Inapplicable(why.into())
 }

@@ -12,12 +12,12 @@ use serde_json::Value;
 use super::ENFORCE;
 
 /// Returns whether pods in a namespace may mount the data directory. `enforce` is the value of its [`ENFORCE`] label.
-pub fn sees_data(enforce: Option<&str>) -> bool {
+pub fn allows_data_dir(enforce: Option<&str>) -> bool {
     enforce == Some("privileged")
 }
 
 /// Returns the error message for a `hostPath` that exposes the data directory.
-pub fn shows_data(path: &str) -> String {
+pub fn data_dir_error(path: &str) -> String {
     format!(
         "hostPath {path:?} exposes the agent's data directory, which requires a namespace with the label \
          {ENFORCE}=privileged"
@@ -25,20 +25,20 @@ pub fn shows_data(path: &str) -> String {
 }
 
 /// Returns the error for the first volume of a pod that exposes the data directory, if any.
-pub(super) fn shown(spec: &Value, dir: &Path) -> Option<String> {
+pub(super) fn check_volumes(spec: &Value, dir: &Path) -> Option<String> {
     let volumes = spec["volumes"].as_array().into_iter().flatten();
     let mut paths = volumes.filter_map(|volume| volume["hostPath"]["path"].as_str());
-    let dir = plain(dir);
-    paths.find(|path| meet(&plain(Path::new(path)), &dir)).map(shows_data)
+    let dir = normalize(dir);
+    paths.find(|path| paths_overlap(&normalize(Path::new(path)), &dir)).map(data_dir_error)
 }
 
 /// Returns whether one path equals or contains the other.
-pub fn meet(one: &Path, other: &Path) -> bool {
+pub fn paths_overlap(one: &Path, other: &Path) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
 /// Normalizes a path lexically, ignoring symlinks. Relative paths start at the root, as they do when mounted.
-fn plain(path: &Path) -> PathBuf {
+fn normalize(path: &Path) -> PathBuf {
     let mut plain = PathBuf::from("/");
     for part in path.components() {
         match part {
@@ -61,7 +61,7 @@ mod tests {
     fn neither_the_folder_nor_what_is_in_it_nor_what_it_is_in() {
         let shows = |path: &str| {
             let spec = json!({"volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "hostPath": {"path": path}}]});
-            shown(&spec, Path::new("/var/lib/skein/")).is_some()
+            check_volumes(&spec, Path::new("/var/lib/skein/")).is_some()
         };
         for path in
             ["/", "/var", "/var/lib/", "/var/lib/skein", "//var/./lib/skein/pods", "/srv/../var/lib", "var/lib", ""]
@@ -72,10 +72,10 @@ mod tests {
             assert!(!shows(path), "{path}");
         }
         let said =
-            shown(&json!({"volumes": [{"name": "a", "hostPath": {"path": "/var"}}]}), Path::new("/var/lib/skein"));
+            check_volumes(&json!({"volumes": [{"name": "a", "hostPath": {"path": "/var"}}]}), Path::new("/var/lib/skein"));
         let text = "hostPath \"/var\" exposes the agent's data directory, which requires a namespace with the label \
              pod-security.kubernetes.io/enforce=privileged";
         assert_eq!(said.as_deref(), Some(text));
-        assert!(sees_data(Some("privileged")) && !sees_data(Some("baseline")) && !sees_data(None));
+        assert!(allows_data_dir(Some("privileged")) && !allows_data_dir(Some("baseline")) && !allows_data_dir(None));
     }
 }

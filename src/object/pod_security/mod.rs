@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::Kind;
 
-pub use data::{meet, sees_data, shows_data};
+pub use data::{paths_overlap, allows_data_dir, data_dir_error};
 pub use policy::{BadLabel, ENFORCE, Policy};
 pub use standard::{Level, Standard, Version};
 pub use survey::{MAX_PODS, ExistingPodsCheck};
@@ -72,13 +72,13 @@ impl Rules {
             // The API rejects invalid values. Fail closed if one arrives by another route.
             level.parse().unwrap_or(Level::Restricted)
         });
-        let sees_data = sees_data(label(ENFORCE));
+        let sees_data = allows_data_dir(label(ENFORCE));
         let (policy, bad) = Policy::of(label, Policy::of_level(default));
         Self { policy, bad, sees_data }
     }
 
     /// Returns the labels with invalid values.
-    pub fn bad(&self) -> &[BadLabel] {
+    pub fn invalid_labels(&self) -> &[BadLabel] {
         &self.bad
     }
 
@@ -92,7 +92,7 @@ impl Rules {
         let mut verdict = self.on_standards(pod, old);
         // Volumes are immutable, so check them only on creation.
         if verdict.refused.is_none() && old.is_null() && !self.sees_data {
-            verdict.refused = data::shown(&pod["spec"], dir);
+            verdict.refused = data::check_volumes(&pod["spec"], dir);
         }
         verdict
     }
@@ -106,14 +106,14 @@ impl Rules {
         if !old.is_null() && !is_significant(pod, old) {
             return Verdict::default();
         }
-        self.judge(pod, true)
+        self.evaluate(pod, true)
     }
 
     /// Evaluates a pod template.
     pub fn on_template(&self, template: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.standards_of_template(template);
         if !self.sees_data {
-            let shown = data::shown(&template["spec"], dir);
+            let shown = data::check_volumes(&template["spec"], dir);
             verdict.warnings.extend(shown.map(|why| format!("its pods will be refused: {why}")));
         }
         verdict
@@ -124,10 +124,10 @@ impl Rules {
         if self.bad.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
             return Verdict::default();
         }
-        self.judge(template, false)
+        self.evaluate(template, false)
     }
 
-    fn judge(&self, pod: &Value, enforce: bool) -> Verdict {
+    fn evaluate(&self, pod: &Value, enforce: bool) -> Verdict {
         let pod = Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] };
         let Policy { enforce: enforced, audit, warn } = self.policy;
         let mut verdict = Verdict::default();
@@ -135,7 +135,7 @@ impl Rules {
             verdict.notes.push((ERROR_ANNOTATION, self.error()));
         }
         let broken = |standard: Standard| {
-            let found = checks::breaches(standard, &pod);
+            let found = checks::violations(standard, &pod);
             (!found.is_empty()).then(|| format!("PodSecurity \"{standard}\": {}", details(&found)))
         };
         if enforce {

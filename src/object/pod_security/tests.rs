@@ -19,7 +19,7 @@ fn pod(spec: &Value) -> Value {
 }
 
 /// Returns a data directory that no test pod mounts.
-fn nowhere() -> &'static Path {
+fn data_dir() -> &'static Path {
     Path::new("/var/lib/skein")
 }
 
@@ -30,7 +30,7 @@ fn with_host_network() -> Value {
 #[test]
 fn a_pod_is_refused_noted_and_warned_of() {
     let why = "PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
-    let refused = rules(&[("enforce", "baseline")], None).on_pod(&with_host_network(), &Value::Null, nowhere());
+    let refused = rules(&[("enforce", "baseline")], None).on_pod(&with_host_network(), &Value::Null, data_dir());
     assert_eq!(refused.refused, Some(format!("violates {why}")));
     assert_eq!(refused.warnings, Vec::<String>::new(), "a rejected pod gets no warning");
     assert_eq!(refused.notes, [(ENFORCE_POLICY_ANNOTATION, "baseline:latest".to_owned())]);
@@ -38,20 +38,20 @@ fn a_pod_is_refused_noted_and_warned_of() {
     let warned = rules(&[("warn", "baseline"), ("audit", "baseline")], None).on_pod(
         &with_host_network(),
         &Value::Null,
-        nowhere(),
+        data_dir(),
     );
     let would = format!("would violate {why}");
     assert_eq!((warned.refused, warned.warnings), (None, vec![would.clone()]));
     assert_eq!(warned.notes, [(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned()), (AUDIT_VIOLATIONS_ANNOTATION, would)]);
 
-    let free = rules(&[], None).on_pod(&with_host_network(), &Value::Null, nowhere());
+    let free = rules(&[], None).on_pod(&with_host_network(), &Value::Null, data_dir());
     assert_eq!(free, Verdict { notes: vec![(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned())], ..Verdict::default() });
 }
 
 #[test]
 fn templates_are_told_of_and_let_in() {
     let enforced = rules(&[("enforce", "baseline")], None);
-    let verdict = enforced.on_template(&with_host_network(), nowhere());
+    let verdict = enforced.on_template(&with_host_network(), data_dir());
     let why = "would violate PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
     assert_eq!((verdict.refused, verdict.warnings), (None, vec![why.to_owned()]));
     let object = json!({"spec": {"template": 1, "jobTemplate": {"spec": {"template": {"a": 1}}}}, "template": {}});
@@ -67,7 +67,7 @@ fn only_other_containers_or_images_are_looked_at_again() {
         let mut new = old.clone();
         let (parent, name) = pointer.rsplit_once('/').unwrap();
         new.pointer_mut(parent).unwrap()[name] = value;
-        rules.on_pod(&new, &old, nowhere()).refused.is_some()
+        rules.on_pod(&new, &old, data_dir()).refused.is_some()
     };
     assert!(!refuses("/metadata/labels", json!({"a": "b"})));
     assert!(!refuses("/spec/activeDeadlineSeconds", json!(5)));

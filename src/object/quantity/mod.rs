@@ -110,7 +110,7 @@ impl Quantity {
     }
 
     /// Returns whether the quantity is an integer.
-    pub fn is_whole(self) -> bool {
+    pub fn is_integer(self) -> bool {
         self.nanos % NANO == 0
     }
 
@@ -238,7 +238,7 @@ impl fmt::Display for Quantity {
             return f.write_str("0");
         }
         let small = self.nanos.unsigned_abs() < 1_024 * NANO.unsigned_abs();
-        if self.format == Format::BinarySi && !small && self.is_whole() {
+        if self.format == Format::BinarySi && !small && self.is_integer() {
             let (number, power) = reduced(self.nanos / NANO, 1_024, 0, BINARY.len());
             return write!(f, "{number}{}", if power == 0 { "" } else { BINARY[power - 1].0 });
         }

@@ -47,13 +47,13 @@ impl Class {
             until: until(meta),
             ends: spec.active_deadline_seconds.is_some_and(|seconds| seconds >= 0),
             best_effort: is_best_effort(spec),
-            crosses: crosses(spec),
+            crosses: has_cross_namespace_affinity(spec),
             priority: spec.priority_class_name.clone().unwrap_or_default(),
         }
     }
 
     /// Returns whether the time for stopping these pods has passed, in which case their node is presumed lost.
-    pub(super) fn is_over(&self, now: Wall) -> bool {
+    pub(super) fn is_expired(&self, now: Wall) -> bool {
         self.until.is_some_and(|until| until < now)
     }
 
@@ -117,7 +117,7 @@ impl Cost {
     }
 
     /// Returns the increase in usage over `before`. Decreases are ignored.
-    pub fn beyond(&self, before: &Self) -> Resources {
+    pub fn increase_over(&self, before: &Self) -> Resources {
         let more = self.takes.iter().map(|(name, amount)| {
             let mut more = *amount;
             more -= before.takes.get(name).copied().unwrap_or_default();
@@ -185,7 +185,7 @@ fn of_claim(takes: &mut Resources, claim: &PersistentVolumeClaim) {
     // During a volume expansion, or after a failed one, more storage may be allocated than requested.
     let given = amounts(claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref()));
     let storage = asked.get("storage").map(|asked| given.get("storage").copied().unwrap_or_default().max(*asked));
-    let storage = storage.map(|size| if size.is_whole() { size } else { Quantity::units(size.value()) });
+    let storage = storage.map(|size| if size.is_integer() { size } else { Quantity::units(size.value()) });
     count(takes, "persistentvolumeclaims", 1);
     if let Some(storage) = storage {
         takes.insert("requests.storage".into(), storage);
@@ -213,7 +213,7 @@ fn is_best_effort(spec: &PodSpec) -> bool {
     !lists.map(amounts).any(asks)
 }
 
-fn crosses(spec: &PodSpec) -> bool {
+fn has_cross_namespace_affinity(spec: &PodSpec) -> bool {
     let Some(affinity) = &spec.affinity else { return false };
     let term = |term: &PodAffinityTerm| {
         term.namespaces.as_ref().is_some_and(|names| !names.is_empty()) || term.namespace_selector.is_some()

@@ -51,10 +51,10 @@ pub struct Charge {
 impl Charge {
     /// Returns the usage that this charge still reserves, given the object's visible cost, or `None` in `shown` if it
     /// is not visible.
-    pub fn open(&self, shown: Option<&Cost>) -> Option<Resources> {
+    pub fn outstanding(&self, shown: Option<&Cost>) -> Option<Resources> {
         match (self.grows, shown) {
             (false, None) => Some(self.cost.takes.clone()),
-            (true, Some(shown)) => Some(self.cost.beyond(shown)),
+            (true, Some(shown)) => Some(self.cost.increase_over(shown)),
             _ => None,
         }
     }
@@ -119,7 +119,7 @@ impl Ledger {
 
     /// Returns the Lease that stores the charges, or `None` if they do not fit. `lease` is the current Lease, if there
     /// is one, and `quotas` become its owners.
-    pub fn written(&self, at: &Key, lease: Option<Value>, quotas: &[(String, Uid)]) -> Option<Value> {
+    pub fn to_lease(&self, at: &Key, lease: Option<Value>, quotas: &[(String, Uid)]) -> Option<Value> {
         let mut lease = lease.unwrap_or_else(|| {
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {},
                 "metadata": {"name": at.name, "namespace": at.namespace}})

@@ -66,7 +66,7 @@ impl Quota {
     pub fn used(&self, tally: &Tally, now: Wall) -> Resources {
         let mut used: Resources = self.hard.keys().map(|name| (name.clone(), super::Quantity::ZERO)).collect();
         for (class, sum) in tally.classes().filter(|(class, _)| self.counts(*class)) {
-            let is_over = class.is_some_and(|class| class.is_over(now));
+            let is_over = class.is_some_and(|class| class.is_expired(now));
             self.add(&mut used, sum.iter().filter(|(name, _)| !is_over || *name == PODS));
         }
         used
@@ -103,11 +103,11 @@ impl Quota {
     }
 
     /// Returns the error message if `pod` omits requests or limits that this quota requires.
-    pub fn unstated(&self, pod: &Value) -> Option<String> {
+    pub fn missing_resources(&self, pod: &Value) -> Option<String> {
         let spec = Pod::deserialize(pod).ok()?.spec?;
         let all = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let missing = REQUIRED_RESOURCES.iter().filter(|name| self.hard.contains_key(**name)).filter_map(|name| {
-            let silent: BTreeSet<&str> = all().filter(|c| !states(c, name)).map(|c| c.name.as_str()).collect();
+            let silent: BTreeSet<&str> = all().filter(|c| !specifies(c, name)).map(|c| c.name.as_str()).collect();
             let names = || silent.iter().copied().collect::<Vec<_>>().join(",");
             (!silent.is_empty()).then(|| format!("{name} for: {}", names()))
         });
@@ -118,7 +118,7 @@ impl Quota {
 }
 
 /// Returns whether `container` specifies the quota resource `name`.
-fn states(container: &Container, name: &str) -> bool {
+fn specifies(container: &Container, name: &str) -> bool {
     let Some(resources) = &container.resources else { return false };
     let (list, name) = match name.strip_prefix("limits.") {
         Some(name) => (&resources.limits, name),

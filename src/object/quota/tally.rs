@@ -41,7 +41,7 @@ impl Tally {
     }
 
     /// Returns the next time at which a deleted pod stops counting without any update to it.
-    pub fn next_over(&self, now: Wall) -> Option<Wall> {
+    pub fn next_expiry(&self, now: Wall) -> Option<Wall> {
         self.0.keys().filter_map(|class| class.as_ref()?.until).filter(|until| *until >= now).min()
     }
 }

@@ -18,7 +18,7 @@ fn pod(resources: &Value) -> Value {
 }
 
 /// Returns an object's quota usage as text.
-fn takes(kind: &Kind, object: &Value) -> String {
+fn usage(kind: &Kind, object: &Value) -> String {
     let cost = Cost::of(kind, object);
     assert_eq!(cost, Cost::of(kind, &mut serde_json::Deserializer::from_slice(object.to_string().as_bytes())));
     cost.takes.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
@@ -65,7 +65,7 @@ fn objects_take_what_upstream_says() {
         ),
     ];
     for (kind, object, text) in table {
-        assert_eq!(takes(kind, &object), text, "{kind}");
+        assert_eq!(usage(kind, &object), text, "{kind}");
     }
 }
 
@@ -117,8 +117,8 @@ fn what_is_too_much_is_said_as_upstream_says_it() {
     assert_eq!(tally, Tally::default());
 
     let text = "failed quota: q: must specify requests.cpu for: a; requests.memory for: a";
-    assert_eq!(quota.unstated(&pod(&json!({}))).as_deref(), Some(text));
-    assert_eq!(quota.unstated(&pod(&asks)), None);
+    assert_eq!(quota.missing_resources(&pod(&json!({}))).as_deref(), Some(text));
+    assert_eq!(quota.missing_resources(&pod(&asks)), None);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn what_was_too_much_before_keeps_nobody_from_what_takes_none_of_it() {
     let plain = Cost::of(&kinds::SERVICE, json!({}));
     let text = "exceeded quota: q, requested: services=1, used: services=1, limited: services=1";
     assert_eq!(quota.exceeded(&plain.takes, &quota.used(&tally, NOW)).as_deref(), Some(text));
-    assert_eq!(plain.beyond(&Cost::of(&kinds::SERVICE, &node_port)), Resources::new());
+    assert_eq!(plain.increase_over(&Cost::of(&kinds::SERVICE, &node_port)), Resources::new());
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_pod_whose_node_does_not_end_it_counts_for_twice_its_grace_period() {
         [&used["pods"], &used["count/pods"]].map(ToString::to_string)
     };
     assert_eq!([used(89), used(120), used(121)], [["1", "1"], ["1", "1"], ["0", "1"]]);
-    assert_eq!([60, 121].map(|at| tally.next_over(Wall::from_secs(at))), [Some(Wall::from_secs(120)), None]);
+    assert_eq!([60, 121].map(|at| tally.next_expiry(Wall::from_secs(at))), [Some(Wall::from_secs(120)), None]);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn charges_are_kept_in_a_lease_until_their_objects_are_shown() {
     let mut ledger = Ledger((0..200).map(|n| charge(n, n == 7)).collect());
     ledger.0[9].key = Some(crate::Key::new(&kinds::JOB, "shop", "tidy-1"));
     let key = ledger_of("shop");
-    let lease = ledger.written(&key, None, &[("q".into(), Uid([1; 16]))]).unwrap();
+    let lease = ledger.to_lease(&key, None, &[("q".into(), Uid([1; 16]))]).unwrap();
     assert!(lease.to_string().len() < 6_000, "similar charges are grouped");
     let mut read = Ledger::of(&lease, Wall::from_secs(1_100));
     read.0.sort_by_key(|charge| charge.uid);
@@ -165,9 +165,9 @@ fn charges_are_kept_in_a_lease_until_their_objects_are_shown() {
     assert_eq!(Ledger::of(&lease, Wall::from_secs(2_000)), Ledger::default(), "stale charges expire");
     assert_eq!(Ledger::of(&json!({"metadata": {"annotations": {"skein.dev/charges": "{"}}}), at), Ledger::default());
     let many = Ledger((0..=255).cycle().take(1_000).map(|n| charge(n, false)).collect());
-    assert_eq!(many.written(&key, Some(lease), &[]), None);
+    assert_eq!(many.to_lease(&key, Some(lease), &[]), None);
 
-    assert_eq!(charge(1, false).open(None), Some(cost.takes.clone()));
-    assert_eq!(charge(1, false).open(Some(&cost)), None);
-    assert_eq!(charge(1, true).open(Some(&cost)), Some(Resources::new()));
+    assert_eq!(charge(1, false).outstanding(None), Some(cost.takes.clone()));
+    assert_eq!(charge(1, false).outstanding(Some(&cost)), None);
+    assert_eq!(charge(1, true).outstanding(Some(&cost)), Some(Resources::new()));
 }

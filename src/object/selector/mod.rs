@@ -130,7 +130,7 @@ impl Selector {
     }
 
     /// Iterates over the labels for which the selector requires one exact value.
-    pub fn needs(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
         let requirements = match &self.0 {
             Terms::All(requirements) => requirements.as_slice(),
             Terms::Nothing => &[],

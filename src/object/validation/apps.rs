@@ -52,7 +52,7 @@ fn selector_and_template(spec: &Field<'_>, template: &Field<'_>, kind: &str, cau
     } else {
         causes.required(&field, "");
     }
-    judge_template(template, &field, Selector::of_object(field.value), causes);
+    check_template(template, &field, Selector::of_object(field.value), causes);
     let deadline = template.child("spec").child("activeDeadlineSeconds");
     if deadline.is_set() {
         // A Deployment's pods are created by a ReplicaSet.
@@ -78,7 +78,7 @@ pub(super) fn daemon_set(root: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks a DaemonSet's rolling update: exactly one of `maxUnavailable` and `maxSurge` must be non-zero.
-pub(super) fn rolling_daemons(root: &Field<'_>, causes: &mut Causes) {
+pub(super) fn daemon_set_rolling_update(root: &Field<'_>, causes: &mut Causes) {
     let strategy = root.child("spec").child("updateStrategy");
     let rolling = strategy.child("rollingUpdate");
     if strategy.child("type").text() != "RollingUpdate" || !rolling.is_set() {
@@ -87,7 +87,7 @@ pub(super) fn rolling_daemons(root: &Field<'_>, causes: &mut Causes) {
     let (unavailable, surge) = (rolling.child("maxUnavailable"), rolling.child("maxSurge"));
     for field in [&unavailable, &surge] {
         number_or_percent(field, causes);
-        not_above_all(field, causes);
+        at_most_100_percent(field, causes);
     }
     match (amount(&unavailable), amount(&surge)) {
         (0, 0) => causes.required(&unavailable, "cannot be 0 when maxSurge is 0"),
@@ -184,7 +184,7 @@ pub(super) fn replication_controller(root: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks that a ReplicationController's pods restart always and have no deadline.
-pub(super) fn lasting_pods(root: &Field<'_>, causes: &mut Causes) {
+pub(super) fn replication_controller_template(root: &Field<'_>, causes: &mut Causes) {
     let pod = root.child("spec").child("template").child("spec");
     let (policy, deadline) = (pod.child("restartPolicy"), pod.child("activeDeadlineSeconds"));
     if pod.is_set() && policy.text() != "Always" {
@@ -204,7 +204,7 @@ pub(super) fn selects_template(spec: &Field<'_>, field: &Field<'_>, causes: &mut
     }
 }
 
-fn judge_template(
+fn check_template(
     template: &Field<'_>,
     field: &Field<'_>,
     selector: Result<Selector, BadSelector>,
@@ -248,11 +248,11 @@ fn rolling_update(rolling: &Field<'_>, causes: &mut Causes) {
     if amount(&unavailable) == 0 && amount(&surge) == 0 {
         causes.invalid_as(&unavailable, &shown(&unavailable), "may not be 0 when `maxSurge` is 0");
     }
-    not_above_all(&unavailable, causes);
+    at_most_100_percent(&unavailable, causes);
 }
 
 /// Checks that a percentage is at most 100%.
-pub(super) fn not_above_all(share: &Field<'_>, causes: &mut Causes) {
+pub(super) fn at_most_100_percent(share: &Field<'_>, causes: &mut Causes) {
     if names::percent_value(share.text()).is_some_and(|percent| percent > 100) {
         causes.invalid_as(share, &shown(share), "must not be greater than 100%");
     }
@@ -330,7 +330,7 @@ fn counts_of_replicas(status: &Field<'_>, counts: &[&str], parts: &[&str], cause
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::validation::{on_birth, on_create, on_status, on_update};
+    use crate::validation::{on_client_create, on_create, on_status, on_update};
     use crate::{defaults, kinds};
 
     fn web(change: impl FnOnce(&mut Value)) -> Value {
@@ -344,16 +344,16 @@ mod tests {
         web
     }
 
-    fn faults(change: impl FnOnce(&mut Value)) -> Vec<String> {
+    fn errors(change: impl FnOnce(&mut Value)) -> Vec<String> {
         on_create(&kinds::DEPLOYMENT, &web(change)).iter().map(ToString::to_string).collect()
     }
 
     #[test]
     fn a_sound_deployment_passes() {
-        assert_eq!(faults(|_| {}), [""; 0]);
-        assert_eq!(faults(|w| w["spec"]["strategy"] = json!({"type": "Recreate"})), [""; 0]);
+        assert_eq!(errors(|_| {}), [""; 0]);
+        assert_eq!(errors(|w| w["spec"]["strategy"] = json!({"type": "Recreate"})), [""; 0]);
         let all = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": "100%"}});
-        assert_eq!(faults(|w| w["spec"]["strategy"] = all), [""; 0]);
+        assert_eq!(errors(|w| w["spec"]["strategy"] = all), [""; 0]);
         assert_eq!(on_create(&kinds::REPLICA_SET, &web(|_| {})), []);
     }
 
@@ -426,7 +426,7 @@ mod tests {
             ),
         ];
         for (change, words) in table {
-            assert_eq!(faults(change), words);
+            assert_eq!(errors(change), words);
         }
     }
 
@@ -440,7 +440,7 @@ mod tests {
                 "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]}});
         change(&mut set);
         defaults::apply(&kinds::STATEFUL_SET, &mut set);
-        let causes = on_create(&kinds::STATEFUL_SET, &set).into_iter().chain(on_birth(&kinds::STATEFUL_SET, &set));
+        let causes = on_create(&kinds::STATEFUL_SET, &set).into_iter().chain(on_client_create(&kinds::STATEFUL_SET, &set));
         causes.map(|cause| cause.to_string()).collect()
     }
 

@@ -51,7 +51,7 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
             causes.required(&rule, "at least one of succeededCount or succeededIndexes must be specified");
         }
         let mut bounds = vec![(completions, "the number of specified completions")];
-        match indexes.is_set().then(|| number_of(indexes.text(), completions)) {
+        match indexes.is_set().then(|| count_indexes(indexes.text(), completions)) {
             Some(Ok(number)) => {
                 bounds.push((number, "the number of indexes in the specified succeededIndexes field"));
             }
@@ -68,7 +68,7 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Returns the number of indexes in a list such as `0-2,4`.
-fn number_of(text: &str, completions: i64) -> Result<i64, String> {
+fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
     let (mut number, mut before) = (0, None);
     let read = |text: &str| {
         let index: i64 = text.parse().map_err(|_| format!("cannot convert string to integer for index: {text:?}"))?;

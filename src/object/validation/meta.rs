@@ -18,7 +18,7 @@ pub(super) fn on_create(kind: &'static Kind, root: &Field<'_>, causes: &mut Caus
     if name.text().is_empty() {
         causes.required(&name, "name or generateName is required");
     } else {
-        causes.invalid_each(&name, name_faults(kind, name.text()));
+        causes.invalid_each(&name, name_errors(kind, name.text()));
     }
     namespace(kind, &meta.child("namespace"), causes);
     causes.not_negative(&meta.child("generation"));
@@ -38,7 +38,7 @@ pub(super) fn on_update(kind: &Kind, new: &Field<'_>, old: &Field<'_>, causes: &
 }
 
 /// Returns the errors in `name` under the naming rule of `kind`.
-fn name_faults(kind: &'static Kind, name: &str) -> Vec<String> {
+fn name_errors(kind: &'static Kind, name: &str) -> Vec<String> {
     if *kind == kinds::NAMESPACE {
         names::dns_label(name)
     } else if *kind == kinds::SERVICE {
@@ -57,7 +57,7 @@ fn generate_name(kind: &'static Kind, prefix: &Field<'_>, causes: &mut Causes) {
     let text = prefix.text();
     if !text.is_empty() {
         let masked = text.strip_suffix('-').map_or_else(|| text.to_owned(), |stem| format!("{stem}a"));
-        causes.invalid_each(prefix, name_faults(kind, &masked));
+        causes.invalid_each(prefix, name_errors(kind, &masked));
     }
 }
 

@@ -49,13 +49,13 @@ pub fn on_create(kind: &'static Kind, object: &Value) -> Vec<Cause> {
     if *kind == kinds::POD {
         pod::on_create(&root, &mut causes);
     } else {
-        judge(kind, &root, &mut causes);
+        common_rules(kind, &root, &mut causes);
     }
     causes.distinct()
 }
 
 /// Runs the extra checks for a client's create request. Existing objects need not satisfy them.
-pub fn on_birth(kind: &'static Kind, object: &Value) -> Vec<Cause> {
+pub fn on_client_create(kind: &'static Kind, object: &Value) -> Vec<Cause> {
     let mut causes = Causes::default();
     if *kind == kinds::JOB {
         batch::new_job(&Field::root(object), &mut causes);
@@ -64,21 +64,21 @@ pub fn on_birth(kind: &'static Kind, object: &Value) -> Vec<Cause> {
         batch::new_cron_job(&Field::root(object), &mut causes);
     }
     if *kind == kinds::POD {
-        pod::on_birth(&Field::root(object), &mut causes);
+        pod::on_client_create(&Field::root(object), &mut causes);
     }
     if *kind == kinds::STATEFUL_SET {
         apps::new_stateful_set(&Field::root(object), &mut causes);
     }
-    of_clients(kind, object, &mut causes);
+    client_rules(kind, object, &mut causes);
     causes.distinct()
 }
 
 /// Runs the extra checks for a client's update request. Errors that `old` already had are tolerated.
-pub fn on_edit(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
+pub fn on_client_update(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
     let (mut after, mut before) = (Causes::default(), Causes::default());
-    of_clients(kind, new, &mut after);
+    client_rules(kind, new, &mut after);
     if !after.0.is_empty() {
-        of_clients(kind, old, &mut before);
+        client_rules(kind, old, &mut before);
     }
     after.0.retain(|cause| !before.0.contains(cause));
     if *kind == kinds::RESOURCE_QUOTA {
@@ -89,7 +89,7 @@ pub fn on_edit(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
 
 /// Runs the checks that apply only to client writes, such as compiling CEL expressions. Merges skip them, because a
 /// merge must give the same result in every build and objects stored before a rule existed must stay valid.
-fn of_clients(kind: &'static Kind, object: &Value, causes: &mut Causes) {
+fn client_rules(kind: &'static Kind, object: &Value, causes: &mut Causes) {
     let root = Field::root(object);
     match kind {
         k if *k == kinds::CUSTOM_RESOURCE_DEFINITION => extensions::expressions(&root, causes),
@@ -101,9 +101,9 @@ fn of_clients(kind: &'static Kind, object: &Value, causes: &mut Causes) {
         k if *k == kinds::INGRESS => network::ingress(&root, causes),
         k if *k == kinds::NETWORK_POLICY => network::policy(&root, causes),
         k if *k == kinds::CRON_JOB => batch::schedule(&root, causes),
-        k if *k == kinds::DAEMON_SET => apps::rolling_daemons(&root, causes),
-        k if *k == kinds::REPLICATION_CONTROLLER => apps::lasting_pods(&root, causes),
-        k if *k == kinds::STATEFUL_SET => stateful_set::of_clients(&root, causes),
+        k if *k == kinds::DAEMON_SET => apps::daemon_set_rolling_update(&root, causes),
+        k if *k == kinds::REPLICATION_CONTROLLER => apps::replication_controller_template(&root, causes),
+        k if *k == kinds::STATEFUL_SET => stateful_set::client_rules(&root, causes),
         k if *k == kinds::RESOURCE_QUOTA => quota::quota(&root, causes),
         k if *k == kinds::LIMIT_RANGE => quota::limit_range(&root, causes),
         _ => {}
@@ -148,7 +148,7 @@ pub fn on_update(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
         }
         _ => {}
     }
-    judge(kind, &new, &mut causes);
+    common_rules(kind, &new, &mut causes);
     causes.distinct()
 }
 
@@ -165,7 +165,7 @@ pub fn on_status(kind: &'static Kind, new: &Value, old: &Value) -> Vec<Cause> {
         }
         k if *k == kinds::SERVICE => service::on_status(&new, &mut causes),
         k if *k == kinds::NODE => cluster::node_status(&new, &mut causes),
-        k if *k == kinds::CERTIFICATE_SIGNING_REQUEST => policy::decisions_stay(&new, &old, &mut causes),
+        k if *k == kinds::CERTIFICATE_SIGNING_REQUEST => policy::signing_request_status(&new, &old, &mut causes),
         _ => {}
     }
     causes.distinct()
@@ -186,7 +186,7 @@ pub fn on_resize(new: &Value, old: &Value) -> Vec<Cause> {
 }
 
 /// Runs the rules common to create and update, other than those for metadata and pods.
-fn judge(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
+fn common_rules(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
     match kind {
         k if *k == kinds::DEPLOYMENT => apps::deployment(root, causes),
         k if *k == kinds::REPLICA_SET => apps::replica_set(root, causes),

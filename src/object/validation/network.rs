@@ -82,14 +82,14 @@ fn exceptions(block: &Field<'_>, causes: &mut Causes) {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::validation::{on_birth, on_edit};
+    use crate::validation::{on_client_create, on_client_update};
     use crate::{Kind, kinds};
 
     fn check(kind: &'static Kind, spec: &str, expected: &str) {
         let object = json!({"spec": serde_yaml_ng::from_str::<Value>(spec).unwrap()});
-        let said: String = on_birth(kind, &object).iter().map(ToString::to_string).collect();
+        let said: String = on_client_create(kind, &object).iter().map(ToString::to_string).collect();
         assert!(said.contains(expected) && said.is_empty() == expected.is_empty(), "{spec}: {said}");
-        assert_eq!(on_edit(kind, &object, &object), [], "existing errors are tolerated on update");
+        assert_eq!(on_client_update(kind, &object, &object), [], "existing errors are tolerated on update");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::admission::policy_faults;
 
 use super::field::{Causes, Field};
 use super::selector::label_selector;
-use super::webhooks::{condition_texts, conditions, rule, selectors};
+use super::webhooks::{condition_expressions, conditions, rule, selectors};
 
 /// Checks a ValidatingAdmissionPolicy.
 pub(super) fn policy(root: &Field<'_>, causes: &mut Causes) {
@@ -18,7 +18,7 @@ pub(super) fn policy(root: &Field<'_>, causes: &mut Causes) {
     if spec.child("validations").len() == 0 && spec.child("auditAnnotations").len() == 0 {
         causes.required(&spec.child("validations"), "validations or auditAnnotations must contain at least one item");
     }
-    condition_texts(&spec.child("matchConditions"), causes);
+    condition_expressions(&spec.child("matchConditions"), causes);
     for (list, at, field, why) in policy_faults(spec.value) {
         if let Some(item) = spec.child(list).items().nth(at) {
             causes.invalid(&item.child(field), &format!("compilation failed: {why}"));
@@ -62,7 +62,7 @@ mod tests {
         let rule = json!({"operations": ["CREATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"], "scope": "*"});
         let mut spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.spec.replicas <= 5"}]});
         edit(&mut spec);
-        let causes = validation::on_birth(&kinds::VALIDATING_ADMISSION_POLICY, &json!({"spec": spec}));
+        let causes = validation::on_client_create(&kinds::VALIDATING_ADMISSION_POLICY, &json!({"spec": spec}));
         causes.iter().map(ToString::to_string).collect()
     }
 
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn a_binding_says_what_it_does() {
         let causes =
-            validation::on_birth(&kinds::VALIDATING_ADMISSION_POLICY_BINDING, &json!({"spec": {"policyName": "a"}}));
+            validation::on_client_create(&kinds::VALIDATING_ADMISSION_POLICY_BINDING, &json!({"spec": {"policyName": "a"}}));
         assert_eq!(causes[0].to_string(), "spec.validationActions: Required value");
     }
 }

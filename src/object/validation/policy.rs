@@ -171,7 +171,7 @@ pub(super) fn priority_class(root: &Field<'_>, causes: &mut Causes) {
     const MAX_USER_PRIORITY: i64 = 1_000_000_000;
     let (name, value) = (root.child("metadata").child("name"), root.child("value"));
     if name.text().starts_with("system-") {
-        if let Some(fault) = unlike_built_in(root, name.text()) {
+        if let Some(fault) = built_in_mismatch(root, name.text()) {
             let why = "priority class names with 'system-' prefix are reserved for system use only. error: ";
             causes.forbidden(&name, &format!("{why}{fault}"));
         }
@@ -186,7 +186,7 @@ pub(super) fn priority_class(root: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Returns how a `system-` class differs from the built-in class of that name, if it does.
-fn unlike_built_in(root: &Field<'_>, name: &str) -> Option<String> {
+fn built_in_mismatch(root: &Field<'_>, name: &str) -> Option<String> {
     let Some((_, value, _)) = classes::BUILT_IN.iter().find(|(known, ..)| *known == name) else {
         return Some(format!("{name} is not a known system priority class"));
     };
@@ -235,7 +235,7 @@ pub(super) fn signing_request(root: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks that a status update keeps the `Approved` or `Denied` condition set through `/approval`.
-pub(super) fn decisions_stay(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+pub(super) fn signing_request_status(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let of = |root: &Field<'_>, kind: &str| -> Vec<Value> {
         let conditions = root.child("status").child("conditions");
         conditions.items().filter(|c| c.child("type").text() == kind).map(|c| c.value.clone()).collect()

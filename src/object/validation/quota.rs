@@ -63,22 +63,22 @@ pub(super) fn quota(root: &Field<'_>, causes: &mut Causes) {
         }
         pod::resource_value(name, &amount, causes);
         let counts = QUOTA_RESOURCES[10..].contains(&name) || name.starts_with("count/");
-        if counts && name != "pods" && Quantity::of(amount.value).is_ok_and(|amount| !amount.is_whole()) {
+        if counts && name != "pods" && Quantity::of(amount.value).is_ok_and(|amount| !amount.is_integer()) {
             causes.invalid(&amount, "must be an integer");
         }
     }
     let scopes = spec.child("scopes");
     let given: Vec<&str> = scopes.items().map(|scope| scope.text()).collect();
-    these(&scopes, None, &given, &hard, causes);
+    check_scopes(&scopes, None, &given, &hard, causes);
     let expressions = spec.child("scopeSelector").child("matchExpressions");
     let given: Vec<&str> = expressions.items().map(|scope| scope.child("scopeName").text()).collect();
-    these(&expressions, Some(&expressions.child("scopeName")), &given, &hard, causes);
+    check_scopes(&expressions, Some(&expressions.child("scopeName")), &given, &hard, causes);
     expressions.items().for_each(|scope| expression(&expressions, &scope, causes));
 }
 
 /// Checks that scopes are known, compatible with each other, and applicable to the resources in `hard`. An unknown
 /// scope is reported on `name` if given, and otherwise on `all`.
-fn these(all: &Field<'_>, name: Option<&Field<'_>>, given: &[&str], hard: &Field<'_>, causes: &mut Causes) {
+fn check_scopes(all: &Field<'_>, name: Option<&Field<'_>>, given: &[&str], hard: &Field<'_>, causes: &mut Causes) {
     for scope in given {
         if !SCOPES.contains(scope) {
             match name {
@@ -231,11 +231,11 @@ fn amounts(item: &Field<'_>, causes: &mut Causes) {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::validation::{on_birth, on_edit, on_update};
+    use crate::validation::{on_client_create, on_client_update, on_update};
     use crate::{Kind, kinds};
 
     fn faults(kind: &'static Kind, spec: &Value) -> Vec<String> {
-        on_birth(kind, &json!({"metadata": {"name": "x"}, "spec": spec})).iter().map(ToString::to_string).collect()
+        on_client_create(kind, &json!({"metadata": {"name": "x"}, "spec": spec})).iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -271,8 +271,8 @@ mod tests {
         let words = words.map(|why| format!("spec.hard[podz]: Invalid value: \"podz\": {why}"));
         assert_eq!(faults(&kinds::RESOURCE_QUOTA, &json!({"hard": {"podz": "1"}})), words);
         let [old, new] = ["BestEffort", "Terminating"].map(|scope| json!({"spec": {"scopes": [scope]}}));
-        assert_eq!(on_edit(&kinds::RESOURCE_QUOTA, &old, &old), []);
-        let words = on_edit(&kinds::RESOURCE_QUOTA, &new, &old);
+        assert_eq!(on_client_update(&kinds::RESOURCE_QUOTA, &old, &old), []);
+        let words = on_client_update(&kinds::RESOURCE_QUOTA, &new, &old);
         assert_eq!(words[0].to_string(), "spec.scopes: Invalid value: [\"Terminating\"]: field is immutable");
     }
 
@@ -282,10 +282,10 @@ mod tests {
         let mut new = old.clone();
         new["metadata"]["labels"] = json!({"a": "b"});
         new["spec"]["hard"]["pods"] = "2".into();
-        assert_eq!(on_edit(&kinds::RESOURCE_QUOTA, &new, &old), []);
+        assert_eq!(on_client_update(&kinds::RESOURCE_QUOTA, &new, &old), []);
         assert_eq!(on_update(&kinds::RESOURCE_QUOTA, &new, &old), [], "merges skip these rules");
         new["spec"]["hard"]["pods"] = "-2".into();
-        assert_eq!(on_edit(&kinds::RESOURCE_QUOTA, &new, &old).len(), 1);
+        assert_eq!(on_client_update(&kinds::RESOURCE_QUOTA, &new, &old).len(), 1);
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! Client-only validation and warnings for StatefulSets.
 
-use super::apps::{amount, not_above_all, number_or_percent, shown};
+use super::apps::{amount, at_most_100_percent, number_or_percent, shown};
 use super::field::{Causes, Field};
 use super::meta;
 
 /// Checks the ordinals, update strategy, claim retention policy and partition annotation. Invalid values in objects
 /// that are already stored are treated as unset.
-pub(super) fn of_clients(root: &Field<'_>, causes: &mut Causes) {
+pub(super) fn client_rules(root: &Field<'_>, causes: &mut Causes) {
     meta::partition(root, causes);
     let spec = root.child("spec");
     causes.not_negative(&spec.child("ordinals").child("start"));
@@ -22,7 +22,7 @@ pub(super) fn of_clients(root: &Field<'_>, causes: &mut Causes) {
         if amount(&unavailable) == 0 {
             causes.invalid_as(&unavailable, &shown(&unavailable), "cannot be 0");
         }
-        not_above_all(&unavailable, causes);
+        at_most_100_percent(&unavailable, causes);
     }
     let retention = spec.child("persistentVolumeClaimRetentionPolicy");
     for name in ["whenDeleted", "whenScaled"] {
@@ -45,7 +45,7 @@ pub(super) fn warnings(root: &Field<'_>) -> Vec<String> {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::validation::{on_birth, warnings};
+    use crate::validation::{on_client_create, warnings};
     use crate::{defaults, kinds};
 
     fn faults(spec: &Value) -> Vec<String> {
@@ -54,7 +54,7 @@ mod tests {
                 "spec": {"containers": [{"name": "db", "image": "postgres"}]}}}});
         json_patch::merge(&mut set["spec"], spec);
         defaults::apply(&kinds::STATEFUL_SET, &mut set);
-        on_birth(&kinds::STATEFUL_SET, &set).iter().map(ToString::to_string).collect()
+        on_client_create(&kinds::STATEFUL_SET, &set).iter().map(ToString::to_string).collect()
     }
 
     #[test]

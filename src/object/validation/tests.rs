@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use crate::{Kind, defaults, kinds};
 
-use super::{on_birth, on_create, on_status, on_update};
+use super::{on_client_create, on_create, on_status, on_update};
 
-fn made(kind: &'static Kind, mut object: Value) -> Value {
+fn defaulted(kind: &'static Kind, mut object: Value) -> Value {
     object["metadata"]["name"] = json!("x");
     if kind.namespaced {
         object["metadata"]["namespace"] = json!("shop");
@@ -18,13 +18,13 @@ fn made(kind: &'static Kind, mut object: Value) -> Value {
 }
 
 fn faults(kind: &'static Kind, object: Value) -> Vec<String> {
-    let object = made(kind, object);
-    let causes = on_create(kind, &object).into_iter().chain(on_birth(kind, &object));
+    let object = defaulted(kind, object);
+    let causes = on_create(kind, &object).into_iter().chain(on_client_create(kind, &object));
     causes.map(|cause| cause.to_string()).collect()
 }
 
-fn changes(kind: &'static Kind, object: &Value, change: impl FnOnce(&mut Value)) -> Vec<String> {
-    let old = made(kind, object.clone());
+fn update_errors(kind: &'static Kind, object: &Value, change: impl FnOnce(&mut Value)) -> Vec<String> {
+    let old = defaulted(kind, object.clone());
     assert_eq!(on_update(kind, &old, &old), [], "{kind}: nothing changed");
     let mut new = old.clone();
     change(&mut new);
@@ -102,13 +102,13 @@ fn jobs_are_judged_in_upstreams_words() {
     }
     let job = json!({"spec": {"template": never, "suspend": true}});
     let image = |job: &mut Value| job["spec"]["template"]["spec"]["containers"][0]["image"] = json!("other");
-    assert!(changes(&kinds::JOB, &job, image)[0].ends_with("field is immutable"));
-    assert!(changes(&kinds::JOB, &job, |job| job["spec"]["completions"] = json!(9))[0].starts_with("spec.completions"));
-    assert_eq!(changes(&kinds::JOB, &job, |job| job["spec"]["parallelism"] = json!(9)), Vec::<String>::new());
+    assert!(update_errors(&kinds::JOB, &job, image)[0].ends_with("field is immutable"));
+    assert!(update_errors(&kinds::JOB, &job, |job| job["spec"]["completions"] = json!(9))[0].starts_with("spec.completions"));
+    assert_eq!(update_errors(&kinds::JOB, &job, |job| job["spec"]["parallelism"] = json!(9)), Vec::<String>::new());
     let place = |job: &mut Value| job["spec"]["template"]["spec"]["nodeSelector"] = json!({"disk": "fast"});
-    assert_eq!(changes(&kinds::JOB, &job, place), Vec::<String>::new(), "while it is suspended");
+    assert_eq!(update_errors(&kinds::JOB, &job, place), Vec::<String>::new(), "while it is suspended");
     let running = json!({"spec": {"template": never}});
-    assert_eq!(changes(&kinds::JOB, &running, place).len(), 1);
+    assert_eq!(update_errors(&kinds::JOB, &running, place).len(), 1);
 }
 
 #[test]
@@ -149,11 +149,11 @@ fn workloads_are_judged_in_upstreams_words() {
         assert_eq!(faults(kind, spec.clone()), Vec::<String>::new());
         assert_eq!(faults(kind, json!({"spec": {"template": template("Always")}}))[0], "spec.selector: Required value");
     }
-    let forbidden = changes(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["serviceName"] = json!("t"));
+    let forbidden = update_errors(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["serviceName"] = json!("t"));
     assert!(forbidden[0].starts_with("spec: Forbidden: updates to statefulset spec for fields other than 'replicas',"));
-    assert_eq!(changes(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["replicas"] = json!(3)), Vec::<String>::new());
+    assert_eq!(update_errors(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["replicas"] = json!(3)), Vec::<String>::new());
     let labels = |set: &mut Value| set["spec"]["selector"]["matchLabels"] = json!({"c": "d"});
-    assert!(changes(&kinds::DAEMON_SET, &spec, labels)[0].ends_with("field is immutable"));
+    assert!(update_errors(&kinds::DAEMON_SET, &spec, labels)[0].ends_with("field is immutable"));
     let wrong = json!({"spec": {"selector": {"a": "c"}, "template": template("Always")}});
     assert_eq!(faults(&kinds::REPLICATION_CONTROLLER, wrong).len(), 1);
     let mut brief = json!({"spec": {"selector": {"a": "b"}, "template": template("Never")}});
@@ -165,7 +165,7 @@ fn workloads_are_judged_in_upstreams_words() {
             "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in ReplicationController is not Supported",
         ]
     );
-    assert_eq!(changes(&kinds::REPLICATION_CONTROLLER, &brief, |_| {}), Vec::<String>::new(), "stored objects stay valid");
+    assert_eq!(update_errors(&kinds::REPLICATION_CONTROLLER, &brief, |_| {}), Vec::<String>::new(), "stored objects stay valid");
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn a_daemon_set_has_one_way_to_replace_pods() {
     assert_eq!(rolling(json!("101%"), json!(0)), at("maxUnavailable", &words));
     let both = json!({"spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template("Always"),
         "updateStrategy": {"rollingUpdate": {"maxSurge": 1}}}});
-    assert_eq!(changes(&kinds::DAEMON_SET, &both, |_| {}), Vec::<String>::new(), "stored objects stay valid");
+    assert_eq!(update_errors(&kinds::DAEMON_SET, &both, |_| {}), Vec::<String>::new(), "stored objects stay valid");
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn policies_are_judged_in_upstreams_words() {
     ] {
         assert_eq!(faults(kind, object), words, "{kind}");
     }
-    let words = changes(&kinds::ROLE_BINDING, &binding, |b| b["roleRef"]["name"] = json!("other"));
+    let words = update_errors(&kinds::ROLE_BINDING, &binding, |b| b["roleRef"]["name"] = json!("other"));
     let shown = format!(
         "roleRef: Invalid value: rbac.RoleRef{{APIGroup:\"{rbac}\", Kind:\"Role\", Name:\"other\"}}: cannot change roleRef"
     );
@@ -332,15 +332,15 @@ fn storage_and_networks_are_judged_in_upstreams_words() {
         assert_eq!(faults(kind, object), words, "{kind}");
     }
     assert_eq!(
-        changes(&kinds::PERSISTENT_VOLUME_CLAIM, &claim, |c| c["spec"]["volumeName"] = json!("v")),
+        update_errors(&kinds::PERSISTENT_VOLUME_CLAIM, &claim, |c| c["spec"]["volumeName"] = json!("v")),
         Vec::<String>::new()
     );
     assert_eq!(
-        changes(&kinds::PERSISTENT_VOLUME_CLAIM, &claim, |c| c["spec"]["accessModes"] = json!(["ReadOnlyMany"])).len(),
+        update_errors(&kinds::PERSISTENT_VOLUME_CLAIM, &claim, |c| c["spec"]["accessModes"] = json!(["ReadOnlyMany"])).len(),
         1
     );
-    assert_eq!(changes(&kinds::PERSISTENT_VOLUME, &volume, |v| v["spec"]["hostPath"]["path"] = json!("/y")).len(), 1);
+    assert_eq!(update_errors(&kinds::PERSISTENT_VOLUME, &volume, |v| v["spec"]["hostPath"]["path"] = json!("/y")).len(), 1);
     let class = json!({"provisioner": "test.dev/it", "parameters": {"a": "b"}});
-    let words = changes(&kinds::STORAGE_CLASS, &class, |c| c["parameters"] = json!({}));
+    let words = update_errors(&kinds::STORAGE_CLASS, &class, |c| c["parameters"] = json!({}));
     assert_eq!(words, ["parameters: Forbidden: updates to parameters are forbidden."]);
 }

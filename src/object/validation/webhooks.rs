@@ -93,7 +93,7 @@ pub(super) fn conditions(conditions: &Field<'_>, causes: &mut Causes) {
 /// Runs the client-only checks of a configuration: CEL expressions, selectors and Service ports.
 pub(super) fn expressions(root: &Field<'_>, causes: &mut Causes) {
     for hook in root.child("webhooks").items() {
-        condition_texts(&hook.child("matchConditions"), causes);
+        condition_expressions(&hook.child("matchConditions"), causes);
         selectors(&hook, causes);
         let port = hook.child("clientConfig").child("service").child("port");
         if let Some(number) = port.number() {
@@ -110,7 +110,7 @@ pub(super) fn selectors(parent: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks that the expressions of `matchConditions` compile.
-pub(super) fn condition_texts(conditions: &Field<'_>, causes: &mut Causes) {
+pub(super) fn condition_expressions(conditions: &Field<'_>, causes: &mut Causes) {
     let names = VARIABLES.map(|name| (name, StaticType::Any));
     for expression in conditions.items().map(|condition| condition.child("expression")) {
         if let Err(why) = Program::compile(expression.text(), &names, Some(Type::Boolean)) {
@@ -242,7 +242,7 @@ mod tests {
     fn conditions_are_read_when_a_client_writes_them() {
         let validate = |conditions: Value| {
             let object = json!({"webhooks": [{"name": "a.test.dev", "matchConditions": conditions}]});
-            let causes = validation::on_birth(&kinds::VALIDATING_WEBHOOK_CONFIGURATION, &object);
+            let causes = validation::on_client_create(&kinds::VALIDATING_WEBHOOK_CONFIGURATION, &object);
             causes.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         let condition = |expression: &str| json!([{"name": "x", "expression": expression}]);

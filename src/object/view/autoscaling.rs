@@ -8,25 +8,25 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
-pub(super) fn show(hpa: &mut Value) {
+pub(super) fn from_stored(hpa: &mut Value) {
     let mut notes = Map::new();
     let metrics = take_list(&mut hpa["spec"], "metrics");
-    let (cpu, others) = apart(metrics);
+    let (cpu, others) = split_cpu(metrics);
     if let Some(target) = cpu.and_then(|m| m["resource"]["target"]["averageUtilization"].as_i64()) {
         hpa["spec"]["targetCPUUtilizationPercentage"] = target.into();
     }
-    note(&mut notes, METRICS, &others.iter().map(old_target).collect());
+    put_annotation(&mut notes, METRICS, &others.iter().map(v1_target).collect());
     if let Some(behavior) = take(&mut hpa["spec"], "behavior") {
         notes.insert(BEHAVIOR.into(), behavior.to_string().into());
     }
     let current = take_list(&mut hpa["status"], "currentMetrics");
-    let (cpu, _) = apart(current.clone());
+    let (cpu, _) = split_cpu(current.clone());
     if let Some(now) = cpu.and_then(|m| m["resource"]["current"]["averageUtilization"].as_i64()) {
         hpa["status"]["currentCPUUtilizationPercentage"] = now.into();
     }
-    note(&mut notes, CURRENT_METRICS, &current.iter().map(old_current).collect());
+    put_annotation(&mut notes, CURRENT_METRICS, &current.iter().map(v1_current).collect());
     let conditions = take_list(&mut hpa["status"], "conditions");
-    note(&mut notes, CONDITIONS, &conditions);
+    put_annotation(&mut notes, CONDITIONS, &conditions);
     for count in ["currentReplicas", "desiredReplicas"] {
         if hpa["status"][count].is_null() {
             hpa["status"][count] = 0.into();
@@ -40,8 +40,8 @@ pub(super) fn show(hpa: &mut Value) {
     }
 }
 
-pub(super) fn store(hpa: &mut Value) {
-    let mut metrics: Vec<Value> = list(&take_note(hpa, METRICS)).iter().map(new_target).collect();
+pub(super) fn to_stored(hpa: &mut Value) {
+    let mut metrics: Vec<Value> = list(&take_annotation(hpa, METRICS)).iter().map(v2_target).collect();
     if let Some(target) = take(&mut hpa["spec"], "targetCPUUtilizationPercentage") {
         let target = json!({"type": "Utilization", "averageUtilization": target});
         metrics.insert(0, json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
@@ -49,19 +49,19 @@ pub(super) fn store(hpa: &mut Value) {
     if !metrics.is_empty() {
         hpa["spec"]["metrics"] = metrics.into();
     }
-    if let Some(behavior) = take_note(hpa, BEHAVIOR) {
+    if let Some(behavior) = take_annotation(hpa, BEHAVIOR) {
         hpa["spec"]["behavior"] = behavior;
     }
-    let mut current: Vec<Value> = list(&take_note(hpa, CURRENT_METRICS)).iter().map(new_current).collect();
+    let mut current: Vec<Value> = list(&take_annotation(hpa, CURRENT_METRICS)).iter().map(v2_current).collect();
     let utilization = take(&mut hpa["status"], "currentCPUUtilizationPercentage");
-    if let (Some(now), None) = (utilization, apart(current.clone()).0) {
+    if let (Some(now), None) = (utilization, split_cpu(current.clone()).0) {
         let now = json!({"averageUtilization": now});
         current.insert(0, json!({"type": "Resource", "resource": {"name": "cpu", "current": now}}));
     }
     if !current.is_empty() {
         hpa["status"]["currentMetrics"] = current.into();
     }
-    if let Some(conditions) = take_note(hpa, CONDITIONS) {
+    if let Some(conditions) = take_annotation(hpa, CONDITIONS) {
         hpa["status"]["conditions"] = conditions;
     }
     let annotations = hpa["metadata"]["annotations"].as_object();
@@ -71,7 +71,7 @@ pub(super) fn store(hpa: &mut Value) {
 }
 
 /// Splits the first CPU utilization metric from the other metrics.
-fn apart(mut metrics: Vec<Value>) -> (Option<Value>, Vec<Value>) {
+fn split_cpu(mut metrics: Vec<Value>) -> (Option<Value>, Vec<Value>) {
     let is_cpu = |m: &Value| {
         let values = [&m["resource"]["target"], &m["resource"]["current"]];
         m["type"] == "Resource"
@@ -108,24 +108,24 @@ fn value_names(sort: &str, is_target: bool) -> [(&'static str, &'static str); 3]
     [("value", value), ("averageValue", average), ("averageUtilization", utilization)]
 }
 
-fn old_target(metric: &Value) -> Value {
-    old(metric, "target")
+fn v1_target(metric: &Value) -> Value {
+    to_v1(metric, "target")
 }
 
-fn old_current(metric: &Value) -> Value {
-    old(metric, "current")
+fn v1_current(metric: &Value) -> Value {
+    to_v1(metric, "current")
 }
 
-fn new_target(metric: &Value) -> Value {
-    new(metric, "target")
+fn v2_target(metric: &Value) -> Value {
+    to_v2(metric, "target")
 }
 
-fn new_current(metric: &Value) -> Value {
-    new(metric, "current")
+fn v2_current(metric: &Value) -> Value {
+    to_v2(metric, "current")
 }
 
 /// Converts a v2 metric to v1. A metric of an unknown type is left unchanged.
-fn old(metric: &Value, values: &str) -> Value {
+fn to_v1(metric: &Value, values: &str) -> Value {
     let Some((sort, member, names)) = METRIC_TYPES.iter().find(|(sort, ..)| metric["type"] == *sort) else {
         return metric.clone();
     };
@@ -142,7 +142,7 @@ fn old(metric: &Value, values: &str) -> Value {
 }
 
 /// Converts a v1 metric to v2.
-fn new(metric: &Value, values: &str) -> Value {
+fn to_v2(metric: &Value, values: &str) -> Value {
     let Some((sort, member, names)) = METRIC_TYPES.iter().find(|(sort, ..)| metric["type"] == *sort) else {
         return metric.clone();
     };
@@ -185,12 +185,12 @@ fn list(value: &Option<Value>) -> Vec<Value> {
 }
 
 /// Removes an annotation and parses it as JSON. As upstream, invalid JSON is dropped.
-fn take_note(object: &mut Value, name: &str) -> Option<Value> {
+fn take_annotation(object: &mut Value, name: &str) -> Option<Value> {
     let annotations = object["metadata"].get_mut("annotations")?.as_object_mut()?;
     serde_json::from_str(annotations.remove(name)?.as_str()?).ok()
 }
 
-fn note(notes: &mut Map<String, Value>, name: &str, list: &Vec<Value>) {
+fn put_annotation(notes: &mut Map<String, Value>, name: &str, list: &Vec<Value>) {
     if !list.is_empty() {
         notes.insert(name.to_owned(), json!(list).to_string().into());
     }

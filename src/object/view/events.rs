@@ -16,18 +16,18 @@ const NAMES: [(&str, &str); 7] = [
     ("count", "deprecatedCount"),
 ];
 
-pub(super) fn show(event: &mut Value) {
+pub(super) fn from_stored(event: &mut Value) {
     for (core, events) in NAMES {
         rename(event, core, events);
     }
     // The schema requires `eventTime`, but core Events lack it. Upstream returns null, which strict clients reject.
     if event["eventTime"].is_null() {
-        event["eventTime"] = stand_in(event).into();
+        event["eventTime"] = fallback_event_time(event).into();
     }
 }
 
 /// Returns the `eventTime` to show for an Event that has none.
-fn stand_in(event: &Value) -> String {
+fn fallback_event_time(event: &Value) -> String {
     let times = [
         &event["deprecatedFirstTimestamp"],
         &event["deprecatedLastTimestamp"],
@@ -36,8 +36,8 @@ fn stand_in(event: &Value) -> String {
     times.into_iter().find_map(Value::as_str).unwrap_or("1970-01-01T00:00:00Z").replace('Z', ".000000Z")
 }
 
-pub(super) fn store(event: &mut Value) {
-    if event["eventTime"] == stand_in(event) {
+pub(super) fn to_stored(event: &mut Value) {
+    if event["eventTime"] == fallback_event_time(event) {
         event["eventTime"] = Value::Null;
     }
     for (core, events) in NAMES {

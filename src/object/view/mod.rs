@@ -11,21 +11,21 @@ use serde_json::Value;
 use super::{Kind, kinds};
 
 /// Converts a stored object to the kind `to`. Returns it unchanged if `to` is not a view.
-pub fn show(to: &'static Kind, mut object: Value) -> Value {
+pub fn from_stored(to: &'static Kind, mut object: Value) -> Value {
     match to {
         _ if !to.is_view() => return object,
-        k if std::ptr::eq(k, &kinds::EVENT_V1) => events::show(&mut object),
-        _ => autoscaling::show(&mut object),
+        k if std::ptr::eq(k, &kinds::EVENT_V1) => events::from_stored(&mut object),
+        _ => autoscaling::from_stored(&mut object),
     }
     named(object, to)
 }
 
 /// Converts an object of the kind `from` to its stored kind.
-pub fn store(from: &'static Kind, mut object: Value) -> Value {
+pub fn to_stored(from: &'static Kind, mut object: Value) -> Value {
     match from {
         _ if !from.is_view() => return object,
-        k if std::ptr::eq(k, &kinds::EVENT_V1) => events::store(&mut object),
-        _ => autoscaling::store(&mut object),
+        k if std::ptr::eq(k, &kinds::EVENT_V1) => events::to_stored(&mut object),
+        _ => autoscaling::to_stored(&mut object),
     }
     named(object, from.stored())
 }

@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use crate::kinds::{EVENT, EVENT_V1, HORIZONTAL_POD_AUTOSCALER as V2, HORIZONTAL_POD_AUTOSCALER_V1 as V1};
 
-use super::{show, store};
+use super::{from_stored, to_stored};
 
 fn hpa(metrics: &Value) -> Value {
     json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"},
@@ -15,18 +15,18 @@ fn hpa(metrics: &Value) -> Value {
 fn an_autoscaler_of_two_versions_is_one_object() {
     let cpu = json!({"type": "Resource", "resource": {"name": "cpu",
         "target": {"type": "Utilization", "averageUtilization": 70}}});
-    let old = show(&V1, hpa(&json!([cpu])));
+    let old = from_stored(&V1, hpa(&json!([cpu])));
     assert_eq!(
         (&old["apiVersion"], &old["spec"]["targetCPUUtilizationPercentage"]),
         (&json!("autoscaling/v1"), &json!(70))
     );
     assert_eq!(old["status"]["currentCPUUtilizationPercentage"], 7);
     assert_eq!((old["spec"].get("metrics"), old["spec"].get("behavior")), (None, None));
-    assert_eq!(store(&V1, old), hpa(&json!([cpu])), "round trip");
+    assert_eq!(to_stored(&V1, old), hpa(&json!([cpu])), "round trip");
 
     let manifest = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"},
         "spec": {"maxReplicas": 2, "targetCPUUtilizationPercentage": 50}});
-    let stored = store(&V1, manifest);
+    let stored = to_stored(&V1, manifest);
     assert_eq!(stored["apiVersion"], V2.api_version());
     assert_eq!(
         stored["spec"]["metrics"][0]["resource"]["target"],
@@ -46,7 +46,7 @@ fn metrics_that_the_old_version_has_no_field_for_go_along() {
             "target": {"type": "Utilization", "averageUtilization": 5}}},
         {"type": "External", "external": {"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "2"}}},
     ]);
-    let old = show(&V1, hpa(&metrics));
+    let old = from_stored(&V1, hpa(&metrics));
     let note = old["metadata"]["annotations"]["autoscaling.alpha.kubernetes.io/metrics"].as_str().unwrap();
     let noted: Value = serde_json::from_str(note).unwrap();
     assert_eq!(
@@ -54,9 +54,9 @@ fn metrics_that_the_old_version_has_no_field_for_go_along() {
         json!({"target": {"kind": "Service", "name": "web"}, "metricName": "hits", "targetValue": "10"})
     );
     assert_eq!(noted[3]["containerResource"]["targetAverageUtilization"], 5);
-    assert_eq!(store(&V1, old), hpa(&metrics), "round trip");
+    assert_eq!(to_stored(&V1, old), hpa(&metrics), "round trip");
     let odd = json!({"metadata": {"annotations": {"autoscaling.alpha.kubernetes.io/metrics": "{", "keep": "x"}}});
-    assert_eq!(store(&V1, odd)["metadata"]["annotations"], json!({"keep": "x"}));
+    assert_eq!(to_stored(&V1, odd)["metadata"]["annotations"], json!({"keep": "x"}));
 }
 
 #[test]
@@ -65,10 +65,10 @@ fn an_event_has_other_names_in_its_own_group() {
         "involvedObject": {"kind": "Pod", "name": "web"}, "message": "it is here", "source": {"component": "kubelet"},
         "firstTimestamp": "2025-01-01T00:00:00Z", "lastTimestamp": "2025-01-01T00:00:01Z", "count": 2,
         "reportingComponent": "kubelet", "reportingInstance": "n1", "type": "Normal"});
-    let shown = show(&EVENT_V1, event.clone());
+    let shown = from_stored(&EVENT_V1, event.clone());
     assert_eq!((&shown["apiVersion"], &shown["note"]), (&json!("events.k8s.io/v1"), &json!("it is here")));
     assert_eq!((&shown["regarding"]["name"], &shown["deprecatedCount"]), (&json!("web"), &json!(2)));
     assert_eq!((shown.get("message"), &shown["reportingController"]), (None, &json!("kubelet")));
-    assert_eq!(store(&EVENT_V1, shown), event);
-    assert_eq!(show(&EVENT, event.clone()), event, "the stored kind needs no conversion");
+    assert_eq!(to_stored(&EVENT_V1, shown), event);
+    assert_eq!(from_stored(&EVENT, event.clone()), event, "the stored kind needs no conversion");
 }

@@ -8,7 +8,7 @@ use crate::managed::{self, Applied, ApplyError, WriteInfo};
 use crate::raw::Raw;
 use crate::{Key, Kind, validation, view};
 
-use super::{Part, Rules, WriteError, Written, changed, made, meta, set};
+use super::{Part, Rules, WriteError, Written, prepare_update, prepare_create, meta, set};
 
 /// Media type of an apply request. JSON bodies are accepted too, since JSON is valid YAML.
 pub const APPLY: &str = "application/apply-patch+yaml";
@@ -39,7 +39,7 @@ pub fn apply<'a>(
 ) -> Result<Written, WriteError> {
     let rules = rules.into();
     let (config, mut warnings) = read(rules, key, body, how)?;
-    let mut config = if how.part == Part::Scale { config } else { view::store(key.kind, config) };
+    let mut config = if how.part == Part::Scale { config } else { view::to_stored(key.kind, config) };
     if current.is_none() {
         warnings.extend(key.kind.warning());
     }
@@ -56,16 +56,16 @@ pub fn apply<'a>(
         let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
         return Err(WriteError::Conflict(why));
     }
-    meta::place(key.kind, &key.namespace, &mut config)?;
+    meta::ensure_namespace(key.kind, &key.namespace, &mut config)?;
     meta::same_object(&config, live)?;
     if current.is_none() && revision.is_some() {
         return Err(WriteError::BadRequest("resourceVersion should not be set on objects to be created".into()));
     }
     let said = config.clone();
-    let config = of_part(rules, config, how.part);
+    let config = restrict_to_part(rules, config, how.part);
 
     let applied = managed::apply(key.kind, rules.schema(), live, current.is_none(), &config, &how.by, how.force);
-    let Applied { mut object, managed } = applied.map_err(|e| refused(key, e))?;
+    let Applied { mut object, managed } = applied.map_err(|e| to_write_error(key, e))?;
     if how.by.manager == managed::KUBECTL && how.part == Part::Spec {
         renew_last_applied(&mut object, said);
     }
@@ -73,9 +73,9 @@ pub fn apply<'a>(
         // The Scale has already been converted to fields of the object.
         Some(current) => {
             let part = if how.part == Part::Scale { Part::Spec } else { how.part };
-            changed(rules, current, object, part)?
+            prepare_update(rules, current, object, part)?
         }
-        None => made(rules, &key.namespace, object, "")?,
+        None => prepare_create(rules, &key.namespace, object, "")?,
     };
     warnings.extend(validation::warnings(key.kind, &object));
     if let Some(metadata) = object.get_mut("metadata") {
@@ -115,7 +115,7 @@ fn read(rules: Rules<'_>, key: &Key, body: &[u8], how: ApplyOptions<'_>) -> Resu
     }
     decode::check_kind(&target, &raw).map_err(WriteError::BadRequest)?;
     let refuse = |why: String| {
-        WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::named(key)))
+        WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::describe(key)))
     };
     let duplicates = raw.duplicates();
     let (mut object, faults) = rules.typed(how.part, raw).map_err(refuse)?;
@@ -123,7 +123,7 @@ fn read(rules: Rules<'_>, key: &Key, body: &[u8], how: ApplyOptions<'_>) -> Resu
     if let Some(field) = faults.iter().find_map(unknown) {
         return Err(refuse(format!(".{field}: field not declared in schema")));
     }
-    let warnings = decode::judged(duplicates, how.validation).map_err(WriteError::BadRequest)?;
+    let warnings = decode::apply_field_validation(duplicates, how.validation).map_err(WriteError::BadRequest)?;
     if object["metadata"].get("managedFields").is_some() {
         return Err(WriteError::BadRequest("metadata.managedFields must be nil".into()));
     }
@@ -134,7 +134,7 @@ fn read(rules: Rules<'_>, key: &Key, body: &[u8], how: ApplyOptions<'_>) -> Resu
 }
 
 /// Reduces `config` to the fields that a request for `part` can write, without server-set metadata.
-fn of_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
+fn restrict_to_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
     let kind = rules.kind();
     if part == Part::Scale {
         config = rules.of_scale(&config);
@@ -146,13 +146,13 @@ fn of_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
         Part::Spec if kind.has(crate::kinds::Subresource::Status) => set(&mut config, "status", None),
         Part::Status | Part::Approval => {
             let (status, said) = (config.get("status").cloned(), config.clone());
-            config = bare(kind, &config);
-            meta::take_beside_status(kind, &mut config, &said);
+            config = identity_only(kind, &config);
+            meta::copy_status_metadata(kind, &mut config, &said);
             set(&mut config, "status", status);
         }
         Part::EphemeralContainers => {
             let containers = config["spec"]["ephemeralContainers"].take();
-            config = bare(kind, &config);
+            config = identity_only(kind, &config);
             config["spec"] = json!({"ephemeralContainers": containers});
         }
         Part::Spec | Part::Scale | Part::Resize | Part::Finalize => {}
@@ -161,7 +161,7 @@ fn of_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
 }
 
 /// Returns only the identity of `config`: `apiVersion`, `kind`, name and namespace.
-fn bare(kind: &Kind, config: &Value) -> Value {
+fn identity_only(kind: &Kind, config: &Value) -> Value {
     let name = |field: &str| config["metadata"][field].clone();
     let mut metadata = json!({"name": name("name"), "namespace": name("namespace")});
     if !kind.namespaced {
@@ -170,10 +170,10 @@ fn bare(kind: &Kind, config: &Value) -> Value {
     json!({"apiVersion": config["apiVersion"], "kind": config["kind"], "metadata": metadata})
 }
 
-fn refused(key: &Key, error: ApplyError) -> WriteError {
+fn to_write_error(key: &Key, error: ApplyError) -> WriteError {
     match error {
         ApplyError::Malformed(why) => {
-            WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::named(key)))
+            WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::describe(key)))
         }
         ApplyError::Conflicts(ref conflicts) => {
             WriteError::FieldConflicts { message: error.to_string(), conflicts: conflicts.clone() }

@@ -47,7 +47,7 @@ fn text<'a>(object: &'a Value, name: &str) -> &'a str {
 }
 
 /// Sets the object's namespace from the request, and rejects a mismatch.
-pub(super) fn place(kind: &Kind, namespace: &str, object: &mut Value) -> Result<(), WriteError> {
+pub(super) fn ensure_namespace(kind: &Kind, namespace: &str, object: &mut Value) -> Result<(), WriteError> {
     let given = text(object, "namespace").to_owned();
     let Some(meta) = metadata(object) else { return Ok(()) };
     if !kind.namespaced {
@@ -62,7 +62,7 @@ pub(super) fn place(kind: &Kind, namespace: &str, object: &mut Value) -> Result<
 }
 
 /// Prepares the metadata of a new object, and generates its name if it has only a `generateName`.
-pub(super) fn begin(object: &mut Value, suffix: &str) -> Result<(), WriteError> {
+pub(super) fn prepare_create(object: &mut Value, suffix: &str) -> Result<(), WriteError> {
     /// Maximum length of the prefix, so that the generated name fits a DNS label, as upstream.
     const MAX_PREFIX_LEN: usize = 63 - SUFFIX_LENGTH;
     if !matches!(text(object, "resourceVersion"), "" | "0") {
@@ -82,7 +82,7 @@ pub(super) fn begin(object: &mut Value, suffix: &str) -> Result<(), WriteError> 
 }
 
 /// Copies the server-managed metadata from `current` to `new`.
-pub(super) fn keep(new: &mut Value, current: &Value) {
+pub(super) fn keep_system_fields(new: &mut Value, current: &Value) {
     let Some(meta) = metadata(new) else { return };
     for field in SYSTEM {
         match current["metadata"].get(field) {
@@ -103,7 +103,7 @@ pub(super) fn keep(new: &mut Value, current: &Value) {
 }
 
 /// Returns the metadata fields that a status update of `kind` may also change (upstream's status strategies).
-fn beside_status(kind: &Kind) -> &'static [&'static str] {
+fn status_metadata_fields(kind: &Kind) -> &'static [&'static str] {
     match kind {
         k if k.is_custom() || [&VOLUME_ATTACHMENT, &VALIDATING_ADMISSION_POLICY].contains(&k) => &[],
         k if *k == DEPLOYMENT => &["annotations", "finalizers", "ownerReferences"],
@@ -113,14 +113,14 @@ fn beside_status(kind: &Kind) -> &'static [&'static str] {
 }
 
 /// Copies from `new` the metadata that a status update may change.
-pub(super) fn take_beside_status(kind: &Kind, object: &mut Value, new: &Value) {
+pub(super) fn copy_status_metadata(kind: &Kind, object: &mut Value, new: &Value) {
     let says_nothing = |value: &Value| match value {
         Value::Object(members) => members.is_empty(),
         Value::Array(items) => items.is_empty(),
         other => other.is_null(),
     };
     let Some(meta) = metadata(object) else { return };
-    for field in beside_status(kind) {
+    for field in status_metadata_fields(kind) {
         match new["metadata"].get(field).filter(|value| !says_nothing(value)) {
             Some(value) => meta.insert((*field).to_owned(), value.clone()),
             None => meta.remove(*field),

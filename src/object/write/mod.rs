@@ -99,8 +99,8 @@ pub fn create<'a>(
 ) -> Result<Written, WriteError> {
     let rules = rules.into();
     let kind = rules.kind();
-    let decoded = decoded(rules, Part::Spec, body, content_type, validation)?;
-    let object = made(rules.stored(), namespace, view::store(kind, decoded.object), suffix)?;
+    let decoded = decode_body(rules, Part::Spec, body, content_type, validation)?;
+    let object = prepare_create(rules.stored(), namespace, view::to_stored(kind, decoded.object), suffix)?;
     let warnings =
         decoded.warnings.into_iter().chain(kind.warning()).chain(validation::warnings(kind, &object)).collect();
     Ok(Written { object, warnings, revision: None })
@@ -115,34 +115,34 @@ pub fn create_value(kind: &'static Kind, namespace: &str, object: Value) -> Resu
     let raw = Raw::from(object);
     decode::check_kind(&rules.target(Part::Spec), &raw).map_err(WriteError::BadRequest)?;
     let (object, faults) = rules.typed(Part::Spec, raw).map_err(WriteError::BadRequest)?;
-    let warnings = decode::judged(faults, FieldValidation::Strict).map_err(WriteError::BadRequest)?;
-    let object = made(rules, namespace, object, "")?;
+    let warnings = decode::apply_field_validation(faults, FieldValidation::Strict).map_err(WriteError::BadRequest)?;
+    let object = prepare_create(rules, namespace, object, "")?;
     Ok(Written { object, warnings, revision: None })
 }
 
 /// Decodes a request body.
-fn decoded(
+fn decode_body(
     rules: Rules<'_>,
     part: Part,
     body: &[u8],
     content_type: &str,
     validation: FieldValidation,
 ) -> Result<Decoded, DecodeError> {
-    decode::decode_by(&rules.target(part), body, content_type, validation, |raw| rules.typed(part, raw))
+    decode::decode_with(&rules.target(part), body, content_type, validation, |raw| rules.typed(part, raw))
 }
 
 /// Updates the managed fields of `new` for a non-apply write; see [`managed::track_update`].
-pub fn note<'a>(rules: impl Into<Rules<'a>>, live: Option<&Value>, new: &mut Value, by: &WriteInfo<'_>) {
+pub fn track_update<'a>(rules: impl Into<Rules<'a>>, live: Option<&Value>, new: &mut Value, by: &WriteInfo<'_>) {
     let rules = rules.into().stored();
-    managed::note(rules.kind(), rules.schema(), live, new, by);
+    managed::track_update(rules.kind(), rules.schema(), live, new, by);
 }
 
-fn made(rules: Rules<'_>, namespace: &str, mut object: Value, suffix: &str) -> Result<Value, WriteError> {
+fn prepare_create(rules: Rules<'_>, namespace: &str, mut object: Value, suffix: &str) -> Result<Value, WriteError> {
     let kind = rules.kind();
-    meta::place(kind, namespace, &mut object)?;
-    meta::begin(&mut object, suffix)?;
-    rules.complete(&mut object);
-    rules.begin_status(&mut object);
+    meta::ensure_namespace(kind, namespace, &mut object)?;
+    meta::prepare_create(&mut object, suffix)?;
+    rules.apply_defaults(&mut object);
+    rules.init_status(&mut object);
     let causes = rules.on_create(&object);
     WriteError::invalid(kind, &object, causes)?;
     Ok(object)
@@ -162,20 +162,20 @@ pub fn update<'a>(
 ) -> Result<Written, WriteError> {
     let rules = rules.into();
     let kind = rules.kind();
-    let Decoded { object, warnings } = decoded(rules, part, body, content_type, validation)?;
+    let Decoded { object, warnings } = decode_body(rules, part, body, content_type, validation)?;
     let given = object["metadata"]["resourceVersion"].as_str();
     let revision = meta::revision(kind, &object, given)?;
     if revision.is_none() && *kind == kinds::LEASE {
         return Err(meta::revision_required(kind, &object));
     }
-    let object = changed(rules.stored(), current, stored(kind, object, part), part)?;
+    let object = prepare_update(rules.stored(), current, stored(kind, object, part), part)?;
     let warnings = warnings.into_iter().chain(validation::warnings(kind, &object)).collect();
     Ok(Written { object, warnings, revision })
 }
 
 /// Converts a client's object to its stored form.
 fn stored(kind: &'static Kind, object: Value, part: Part) -> Value {
-    if part == Part::Scale { object } else { view::store(kind, object) }
+    if part == Part::Scale { object } else { view::to_stored(kind, object) }
 }
 
 /// Error message for a strategic merge patch of a custom object, whose lists have no patch strategies.
@@ -202,7 +202,7 @@ pub fn patch<'a>(
     let target = rules.target(part);
     let patched = match part {
         Part::Scale => patch::apply(&rules.scale(current), patch, form, target.shape)?,
-        _ if kind.is_view() => patch::apply(&view::show(kind, current.clone()), patch, form, target.shape)?,
+        _ if kind.is_view() => patch::apply(&view::from_stored(kind, current.clone()), patch, form, target.shape)?,
         _ => patch::apply(current, patch, form, target.shape)?,
     };
     let refuse = |why: String| WriteError::bad_patch(&patched.shown, &why);
@@ -210,23 +210,23 @@ pub fn patch<'a>(
     decode::check_kind(&target, &raw).map_err(refuse)?;
     let (object, faults) = rules.typed(part, raw).map_err(refuse)?;
     let faults = patched.faults.into_iter().chain(faults).collect();
-    let warnings = decode::judged(faults, validation).map_err(refuse)?;
+    let warnings = decode::apply_field_validation(faults, validation).map_err(refuse)?;
     let revision = meta::revision(kind, &object, patched.resource_version.as_deref())?;
-    let object = changed(rules.stored(), current, stored(kind, object, part), part)?;
+    let object = prepare_update(rules.stored(), current, stored(kind, object, part), part)?;
     let warnings = warnings.into_iter().chain(validation::warnings(kind, &object)).collect();
     Ok(Written { object, warnings, revision })
 }
 
 /// Returns `current` with `part` replaced from `new`, defaulted and validated.
-fn changed(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Result<Value, WriteError> {
+fn prepare_update(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Result<Value, WriteError> {
     let kind = rules.kind();
-    meta::place(kind, current["metadata"]["namespace"].as_str().unwrap_or_default(), &mut new)?;
+    meta::ensure_namespace(kind, current["metadata"]["namespace"].as_str().unwrap_or_default(), &mut new)?;
     meta::same_object(&new, current)?;
     match part {
         Part::Spec => {
-            meta::keep(&mut new, current);
+            meta::keep_system_fields(&mut new, current);
             rules.carry_over(&mut new, current);
-            rules.complete(&mut new);
+            rules.apply_defaults(&mut new);
             if kind.has(Subresource::Status) {
                 set(&mut new, "status", current.get("status").cloned());
             }
@@ -236,20 +236,20 @@ fn changed(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Res
         }
         Part::Status | Part::Approval => {
             let mut after = current.clone();
-            meta::take_beside_status(kind, &mut after, &new);
+            meta::copy_status_metadata(kind, &mut after, &new);
             if part == Part::Status {
                 set(&mut after, "status", new.get("status").cloned());
             } else {
                 after["status"]["conditions"] = new["status"]["conditions"].clone();
             }
-            rules.complete(&mut after);
+            rules.apply_defaults(&mut after);
             let causes = rules.on_status(&after, current);
             WriteError::invalid(kind, &after, causes)?;
             Ok(after)
         }
         Part::Finalize => {
             let mut after = current.clone();
-            meta::take_beside_status(kind, &mut after, &new);
+            meta::copy_status_metadata(kind, &mut after, &new);
             let waits = new["spec"]["finalizers"].as_array().is_some_and(|left| !left.is_empty());
             if !waits && current["metadata"]["deletionTimestamp"].is_string() {
                 after["metadata"]["annotations"][FINALIZED] = "true".into();
@@ -266,7 +266,7 @@ fn changed(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Res
         }
         Part::Resize => {
             let mut after = resized(current, &new);
-            rules.complete(&mut after);
+            rules.apply_defaults(&mut after);
             let causes = rules.on_resize(&after, current);
             WriteError::invalid(kind, &after, causes)?;
             Ok(after)
@@ -277,7 +277,7 @@ fn changed(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Res
             if let Some(spec) = after.get_mut("spec") {
                 set(spec, "ephemeralContainers", containers);
             }
-            rules.complete(&mut after);
+            rules.apply_defaults(&mut after);
             let causes = rules.on_ephemeral_containers(&after, current);
             WriteError::invalid(kind, &after, causes)?;
             Ok(after)

@@ -99,10 +99,10 @@ impl<'a> Rules<'a> {
         object
     }
 
-    pub(super) fn complete(self, object: &mut Value) {
+    pub(super) fn apply_defaults(self, object: &mut Value) {
         match self.version {
             None => defaults::apply(self.kind, object),
-            Some(version) => version.complete(object),
+            Some(version) => version.apply_defaults(object),
         }
     }
 
@@ -113,7 +113,7 @@ impl<'a> Rules<'a> {
     }
 
     /// Sets the initial status of a new object, for kinds whose status clients cannot set on create.
-    pub(super) fn begin_status(self, object: &mut Value) {
+    pub(super) fn init_status(self, object: &mut Value) {
         let kind = self.kind();
         // A Node is created with its status. Other kinds start with upstream's initial status.
         if kind.has(Subresource::Status) && *kind != kinds::NODE {
@@ -127,10 +127,10 @@ impl<'a> Rules<'a> {
             return Vec::new();
         }
         let mut causes = validation::on_create(self.kind(), object);
-        causes.extend(validation::on_birth(self.kind(), object));
+        causes.extend(validation::on_client_create(self.kind(), object));
         if let Some(version) = self.version {
             causes.extend(custom::validate(object, &version.schema));
-            causes.extend(custom::judge(object, None, &version.schema, &causes));
+            causes.extend(custom::validate_rules(object, None, &version.schema, &causes));
             causes.extend(replicas(version, object));
         }
         causes
@@ -140,21 +140,21 @@ impl<'a> Rules<'a> {
         if self.lenient {
             return Vec::new();
         }
-        let mut causes = brought_by(new, old, |new, old| validation::on_update(self.kind(), new, old));
-        causes.extend(validation::on_edit(self.kind(), new, old));
+        let mut causes = introduced_errors(new, old, |new, old| validation::on_update(self.kind(), new, old));
+        causes.extend(validation::on_client_update(self.kind(), new, old));
         if let Some(version) = self.version {
-            causes.extend(newly_wrong(version, new, old));
+            causes.extend(ratcheted_errors(version, new, old));
             causes.extend(replicas(version, new));
         }
         causes
     }
 
     pub(super) fn on_ephemeral_containers(self, new: &Value, old: &Value) -> Vec<Cause> {
-        if self.lenient { Vec::new() } else { brought_by(new, old, validation::on_ephemeral_containers) }
+        if self.lenient { Vec::new() } else { introduced_errors(new, old, validation::on_ephemeral_containers) }
     }
 
     pub(super) fn on_resize(self, new: &Value, old: &Value) -> Vec<Cause> {
-        if self.lenient { Vec::new() } else { brought_by(new, old, validation::on_resize) }
+        if self.lenient { Vec::new() } else { introduced_errors(new, old, validation::on_resize) }
     }
 
     pub(super) fn on_status(self, new: &Value, old: &Value) -> Vec<Cause> {
@@ -163,7 +163,7 @@ impl<'a> Rules<'a> {
         }
         let mut causes = validation::on_status(self.kind(), new, old);
         if let Some(version) = self.version {
-            causes.extend(newly_wrong(version, new, old));
+            causes.extend(ratcheted_errors(version, new, old));
         }
         causes
     }
@@ -171,7 +171,7 @@ impl<'a> Rules<'a> {
 
 /// Returns only the errors that an update introduces. An earlier build may have stored an object that current rules
 /// reject, which must not block unrelated changes or the removal of its last finalizer.
-fn brought_by(new: &Value, old: &Value, judge: impl Fn(&Value, &Value) -> Vec<Cause>) -> Vec<Cause> {
+fn introduced_errors(new: &Value, old: &Value, judge: impl Fn(&Value, &Value) -> Vec<Cause>) -> Vec<Cause> {
     let mut causes = judge(new, old);
     if !causes.is_empty() {
         let before = judge(old, old);
@@ -181,13 +181,13 @@ fn brought_by(new: &Value, old: &Value, judge: impl Fn(&Value, &Value) -> Vec<Ca
 }
 
 /// Validates a custom object with ratcheting: values that were invalid before may stay while they are unchanged.
-fn newly_wrong(version: &Version, new: &Value, old: &Value) -> Vec<Cause> {
+fn ratcheted_errors(version: &Version, new: &Value, old: &Value) -> Vec<Cause> {
     let mut causes = custom::validate(new, &version.schema);
     if !causes.is_empty() {
         let before = custom::validate(old, &version.schema);
         causes.retain(|cause| !before.contains(cause));
     }
-    causes.extend(custom::judge(new, Some(old), &version.schema, &causes));
+    causes.extend(custom::validate_rules(new, Some(old), &version.schema, &causes));
     causes
 }
 
@@ -215,7 +215,7 @@ fn typed(version: &Version, raw: Raw) -> Result<(Value, Vec<String>), String> {
         members.extend(rest);
     }
     faults.extend(custom::prune(&mut object, &version.schema));
-    custom::whole_numbers(&mut object, &version.schema);
+    custom::normalize_integers(&mut object, &version.schema);
     Ok((object, faults))
 }
 

@@ -68,7 +68,7 @@ fn a_created_object_is_placed_stripped_and_defaulted() {
 }
 
 /// Returns a minimal valid object of `kind`.
-fn of_level_5(kind: &str) -> Value {
+fn minimal_object(kind: &str) -> Value {
     let spec = web()["spec"].clone();
     let never = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
@@ -122,7 +122,7 @@ fn every_kind_can_be_written_and_written_again() {
             }
             "EndpointSlice" => json!({"metadata": {"name": "web"}, "addressType": "IPv4", "endpoints": []}),
             other => {
-                let mut object = of_level_5(other);
+                let mut object = minimal_object(other);
                 object["metadata"]["name"] = if other == "IPAddress" { "192.0.2.9".into() } else { "web".into() };
                 object
             }

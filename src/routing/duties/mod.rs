@@ -43,17 +43,17 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
     let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
     plan.notes = certificates::plan(reader, std::mem::take(&mut report.needs)).1;
     plan.notes.extend(settings::warnings(reader));
-    let balanced = services::ours(reader, &members);
-    let wishes: Vec<_> = balanced.iter().map(services::address_request).chain(web::wishes(&report)).collect();
-    let mut answers = wishes.iter().zip(addresses::grant(&wishes, &members));
+    let balanced = services::managed(reader, &members);
+    let wishes: Vec<_> = balanced.iter().map(services::address_request).chain(web::address_requests(&report)).collect();
+    let mut answers = wishes.iter().zip(addresses::allocate(&wishes, &members));
     for (service, (request, granted)) in balanced.iter().zip(&mut answers) {
         if granted == Ok(Allocation::Nodes) {
-            web::give_way(&mut report, request);
+            web::yield_ports(&mut report, request);
         }
         services::write_status(reader, &mut plan, service, &members, (request, granted));
     }
     web::write_statuses(&mut plan, report, &members, answers);
-    web::classes(reader, &mut plan);
+    web::ensure_classes(reader, &mut plan);
     sleep::plan(reader, &mut plan);
     plan
 }
@@ -89,7 +89,7 @@ impl StatusPlan {
     }
 
     /// Sets `fields` in the object's status, if they differ.
-    fn show<const N: usize>(&mut self, object: &Object, fields: [(&str, Value); N]) {
+    fn set_status<const N: usize>(&mut self, object: &Object, fields: [(&str, Value); N]) {
         let before = &object.value["status"];
         let mut status = Value::Object(before.as_object().cloned().unwrap_or_default());
         fields.into_iter().for_each(|(name, value)| status[name] = value);
@@ -122,7 +122,7 @@ impl StatusPlan {
 }
 
 /// Returns the client-facing addresses of an allocation, and a message listing nodes that cannot open one of `ports`.
-fn reached_at<'a>(
+fn reachable_addresses<'a>(
     granted: Allocation,
     ports: &[Listen],
     members: impl Iterator<Item = &'a Member>,

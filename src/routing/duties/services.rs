@@ -15,7 +15,7 @@ use crate::reader::{Object, Reader, items, number, text};
 use crate::routes::Listen;
 use crate::slices::SERVICE_NAME;
 
-use super::{StatusPlan, reached_at};
+use super::{StatusPlan, reachable_addresses};
 
 /// The `loadBalancerClass` of the built-in load balancer.
 const CLASS: &str = "skein.dev/lan";
@@ -23,12 +23,12 @@ const CLASS: &str = "skein.dev/lan";
 const PREFIXES: [&str; 3] = ["skein.dev", "metallb.io", "metallb.universe.tf"];
 
 /// Lists the Services handled by the built-in load balancer, excluding those with an address from another one.
-pub fn ours(reader: &Reader, members: &[Member]) -> Vec<Object> {
-    let has_cloud = members.iter().any(|member| member.says(CLOUD_PROVIDER).is_some());
+pub fn managed(reader: &Reader, members: &[Member]) -> Vec<Object> {
+    let has_cloud = members.iter().any(|member| member.annotation(CLOUD_PROVIDER).is_some());
     let mut all = reader.tied(&kinds::SERVICE, "LoadBalancer");
     all.retain(|service| match service.spec()["loadBalancerClass"].as_str() {
         Some(class) => class == CLASS,
-        None => !has_cloud && (reason(service).is_some() || points(service)[0].is_null()),
+        None => !has_cloud && (reason(service).is_some() || ingress_points(service)[0].is_null()),
     });
     all
 }
@@ -37,7 +37,7 @@ fn reason(service: &Object) -> Option<&str> {
     items(&service.value["status"]["conditions"]).find(|condition| condition["type"] == BALANCED)?["reason"].as_str()
 }
 
-fn points(service: &Object) -> &Value {
+fn ingress_points(service: &Object) -> &Value {
     &service.value["status"]["loadBalancer"]["ingress"]
 }
 
@@ -54,7 +54,7 @@ pub fn address_request(service: &Object) -> AddressRequest {
         asked: listed.or(spec["loadBalancerIP"].as_str()).map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned),
         has: match reason(service) {
             Some(ON_NODES) => Some(Allocation::Nodes),
-            _ => text(&points(service)[0]["ip"]).parse().ok().map(Allocation::Lan),
+            _ => text(&ingress_points(service)[0]["ip"]).parse().ok().map(Allocation::Lan),
         },
         sharing: annotation("allow-shared-ip").map(str::to_owned),
         needs_pods: (spec["externalTrafficPolicy"] == "Local")
@@ -76,8 +76,8 @@ pub fn write_status(
         Ok(Allocation::Nodes) => {
             let with_pods = request.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
             let has_pods = |member: &Member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name));
-            let members = members.iter().filter(|member| request.takes(member) && has_pods(member));
-            (ON_NODES, reached_at(Allocation::Nodes, &request.ports, members))
+            let members = members.iter().filter(|member| request.accepts(member) && has_pods(member));
+            (ON_NODES, reachable_addresses(Allocation::Nodes, &request.ports, members))
         }
     };
     if let Some(why) = &problem {
@@ -88,7 +88,7 @@ pub fn write_status(
     let conditions = plan.conditions(service, &service.value["status"]["conditions"], &[condition]);
     let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
     let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
-    plan.show(service, [("loadBalancer", balancer), ("conditions", conditions)]);
+    plan.set_status(service, [("loadBalancer", balancer), ("conditions", conditions)]);
 }
 
 fn nodes_with_pods(reader: &Reader, service: &Object) -> BTreeSet<String> {

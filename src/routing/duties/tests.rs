@@ -2,17 +2,17 @@ use skein_state::store::Snapshot;
 
 use crate::addresses::Pool;
 use crate::certificates::{OrderState, Failure};
-use crate::fixtures::{make, named, node, pod, remove, service_key, settle, show, thing, view};
+use crate::fixtures::{apply_change, named, node, pod, remove, service_key, settle, show, yaml_object, view};
 use crate::members::{ACME, CLOUD_PROVIDER, LAN_ADDRESSES};
 use crate::reader::text;
 
 use super::*;
 
 fn balancer(name: &str, port: u16, more: &str) -> Value {
-    thing("Service", name, &format!("type: LoadBalancer, ports: [{{port: {port}}}], {more}"))
+    yaml_object("Service", name, &format!("type: LoadBalancer, ports: [{{port: {port}}}], {more}"))
 }
 
-fn shown(view: &Snapshot, name: &str) -> String {
+fn ingress_ip(view: &Snapshot, name: &str) -> String {
     text(&named(view, name)["status"]["loadBalancer"]["ingress"][0]["ip"]).to_owned()
 }
 
@@ -36,10 +36,10 @@ fn addresses_are_kept_shared_and_given_again() {
         "d: the address \"x\" is neither a node address nor within --lan-addresses",
     ];
     assert_eq!(settle(&mut view, 0), warnings);
-    assert_eq!(["m", "o", "c"].map(|name| shown(&view, name)), ["192.0.2.3", "192.0.2.2", "192.0.2.2"]);
+    assert_eq!(["m", "o", "c"].map(|name| ingress_ip(&view, name)), ["192.0.2.3", "192.0.2.2", "192.0.2.2"]);
     remove(&mut view, &service_key("m"));
     settle(&mut view, 0);
-    assert_eq!(shown(&view, "a"), "192.0.2.3");
+    assert_eq!(ingress_ip(&view, "a"), "192.0.2.3");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn what_is_another_load_balancers_is_left_alone() {
         let mut view = view([node(1, annotations), has, theirs, ours, balancer("plain", 4, "")]);
         settle(&mut view, 0);
         assert_eq!(
-            ["has", "theirs", "ours", "plain"].map(|name| shown(&view, name)),
+            ["has", "theirs", "ours", "plain"].map(|name| ingress_ip(&view, name)),
             ["203.0.113.1", "", "192.0.2.1", plain]
         );
     }
@@ -78,7 +78,7 @@ fn nothing_is_computed_again_for_what_was_not_read() {
     let mut view = view([node(1, json!({}))]);
     let (_, mut read) = Reader::track(&view, |reader| plan(reader, Wall(0)));
     show(&mut view, pod("a", "10.240.1.2"));
-    show(&mut view, thing("Service", "plain", ""));
+    show(&mut view, yaml_object("Service", "plain", ""));
     assert!(!read.is_stale(&view));
     show(&mut view, balancer("plain", 80, ""));
     assert!(read.is_stale(&view));
@@ -86,10 +86,10 @@ fn nothing_is_computed_again_for_what_was_not_read() {
 
 #[test]
 fn a_workload_sleeps_when_idle_and_wakes_as_many_as_it_was() {
-    let mut service = thing("Service", "door", "selector: {app: a}");
+    let mut service = yaml_object("Service", "door", "selector: {app: a}");
     service["metadata"]["labels"] = json!({sleep::LABEL: "100s"});
     let workload =
-        |name| thing("Deployment", name, &format!("replicas: 3, template: {{metadata: {{labels: {{app: {name}}}}}}}"));
+        |name| yaml_object("Deployment", name, &format!("replicas: 3, template: {{metadata: {{labels: {{app: {name}}}}}}}"));
     let mut view = view([service, workload("a"), workload("b")]);
     for (seconds, writes, replicas) in
         [(0, None, 3), (20, Some(0), 3), (90, Some(1), 3), (200, None, 3), (220, None, 0), (900, Some(1), 3)]
@@ -98,7 +98,7 @@ fn a_workload_sleeps_when_idle_and_wakes_as_many_as_it_was() {
             let (changes, _) =
                 Reader::track(&view, |reader| sleep::used(reader, "shop", "door", Wall::from_secs(seconds)));
             assert_eq!(changes.len(), writes);
-            changes.into_iter().for_each(|change| make(&mut view, change));
+            changes.into_iter().for_each(|change| apply_change(&mut view, change));
         }
         settle(&mut view, seconds);
         assert_eq!(
@@ -110,7 +110,7 @@ fn a_workload_sleeps_when_idle_and_wakes_as_many_as_it_was() {
 }
 
 fn secured(host: &str, annotations: Value) -> Snapshot {
-    let mut ingress = thing("Ingress", "site", &format!("tls: [{{secretName: s, hosts: ['{host}']}}]"));
+    let mut ingress = yaml_object("Ingress", "site", &format!("tls: [{{secretName: s, hosts: ['{host}']}}]"));
     ingress["metadata"]["annotations"] = annotations;
     let mut view = view([node(1, json!({ACME: "https://acme.test"})), ingress]);
     settle(&mut view, 0);

@@ -11,7 +11,7 @@ use crate::members::Member;
 use crate::reader::{Object, Reader, items};
 use crate::routes::Listen;
 
-use super::{StatusPlan, creation, reached_at, warning};
+use super::{StatusPlan, creation, reachable_addresses, warning};
 
 const INGRESS_PORTS: [Listen; 2] =
     [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];
@@ -29,7 +29,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     HTTPRouteSchemeRedirect ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
 
 /// Creates the `skein` IngressClass and GatewayClass if they are missing.
-pub fn classes(reader: &Reader, plan: &mut StatusPlan) {
+pub fn ensure_classes(reader: &Reader, plan: &mut StatusPlan) {
     if reader.get(&kinds::INGRESS_CLASS, "", CLASS).is_none() {
         let is_default = http::default_class(reader).is_none().to_string();
         let class =
@@ -45,7 +45,7 @@ pub fn classes(reader: &Reader, plan: &mut StatusPlan) {
 }
 
 /// Returns one address request per Gateway, followed by one shared by all Ingresses.
-pub fn wishes(report: &Report) -> Vec<AddressRequest> {
+pub fn address_requests(report: &Report) -> Vec<AddressRequest> {
     let gateways = report.gateways.iter().map(|gateway| AddressRequest {
         who: gateway.object.title(),
         ports: gateway.listeners.iter().map(|listener| listener.at(None)).collect(),
@@ -65,7 +65,7 @@ pub fn wishes(report: &Report) -> Vec<AddressRequest> {
 }
 
 /// Marks listeners and Ingresses as unavailable on the node ports that `service` occupies.
-pub fn give_way(report: &mut Report, service: &AddressRequest) {
+pub fn yield_ports(report: &mut Report, service: &AddressRequest) {
     for port in &service.ports {
         let why = format!("{port} of the nodes' addresses is taken by {}", service.who);
         let listeners = report
@@ -92,17 +92,17 @@ pub fn write_statuses<'a>(
     for (class, accepted) in report.classes {
         let conditions = plan.conditions(&class, &class.value["status"]["conditions"], &[accepted]);
         let features = FEATURES.split_whitespace().map(|name| json!({"name": name})).collect();
-        plan.show(&class, [("conditions", conditions), ("supportedFeatures", features)]);
+        plan.set_status(&class, [("conditions", conditions), ("supportedFeatures", features)]);
     }
     for (gateway, (request, granted)) in report.gateways.iter().zip(&mut answers) {
         write_gateway_status(plan, gateway, members, request, &granted);
     }
     if let Some((request, granted)) = answers.next() {
-        let (addresses, problem) = reached_at(granted.unwrap_or(Allocation::Nodes), &request.ports, members.iter());
+        let (addresses, problem) = reachable_addresses(granted.unwrap_or(Allocation::Nodes), &request.ports, members.iter());
         let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
         let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
         for ingress in &report.ingresses {
-            plan.show(ingress, [("loadBalancer", balancer.clone())]);
+            plan.set_status(ingress, [("loadBalancer", balancer.clone())]);
             problem.iter().for_each(|why| plan.warn(&ingress.entry, "PortUnavailable", why.clone()));
         }
     }
@@ -124,7 +124,7 @@ fn write_gateway_status(
     let Gateway { object, accepted, listeners, .. } = gateway;
     let before = &object.value["status"];
     let reach = |ports: &[Listen]| match granted {
-        Ok(granted) => reached_at(*granted, ports, members.iter().filter(|member| request.takes(member))),
+        Ok(granted) => reachable_addresses(*granted, ports, members.iter().filter(|member| request.accepts(member))),
         Err(why) => (Vec::new(), Some(why.clone())),
     };
     let (addresses, problem) = reach(&request.ports);
@@ -162,7 +162,7 @@ fn write_gateway_status(
     let programmed = Condition { name: "Programmed", holds, reason, message: problem.unwrap_or_default() };
     let conditions = plan.conditions(object, &before["conditions"], &[accepted.clone(), programmed]);
     let addresses = addresses.iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
-    plan.show(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);
+    plan.set_status(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);
 }
 
 /// Replaces our entries in a status list shared with other controllers, which may reorder it.
@@ -175,6 +175,6 @@ fn write_parent_statuses(plan: &mut StatusPlan, object: &Object, (list, field): 
     };
     let after: Vec<_> = ours.iter().map(item).collect();
     if after.len() != before.len() || after.iter().any(|item| !before.contains(&item)) {
-        plan.show(object, [(list, others.into_iter().cloned().chain(after).collect())]);
+        plan.set_status(object, [(list, others.into_iter().cloned().chain(after).collect())]);
     }
 }

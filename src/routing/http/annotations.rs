@@ -66,13 +66,13 @@ impl Annotations {
             invalid.map(|(name, _)| format!("{PREFIX}{name}")).chain(ignored.map(|(key, _)| key.to_owned())).collect();
         read.host_guard = failed.iter().find(|key| guards::covers_host(key)).cloned();
         if let Some(key) = failed.first() {
-            read.close(guards::not_applied(key));
+            read.fail_closed(guards::not_applied(key));
         }
         read
     }
 
     /// Makes all requests fail with 503 and records `why` as a warning.
-    pub fn close(&mut self, why: String) {
+    pub fn fail_closed(&mut self, why: String) {
         self.complaints.push(("Unguarded", why));
         self.rule.filters = vec![Filter::Fail(503)];
     }
@@ -94,7 +94,7 @@ impl Annotations {
     }
 
     /// Applies `backend-protocol`. Like nginx, does not verify the backend's certificate.
-    pub fn spoken(&self, upstream: Upstream) -> Upstream {
+    pub fn with_protocol(&self, upstream: Upstream) -> Upstream {
         let name = if let BackendAddress::Named(host, _) = &upstream.place { host.clone() } else { String::new() };
         let tls = self.tls.then(|| Box::new(BackendTls { name, others: Vec::new(), roots: Roots::Any }));
         Upstream { h2: upstream.h2 || self.h2, tls, ..upstream }

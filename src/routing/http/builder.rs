@@ -142,14 +142,14 @@ impl Builder<'_> {
     }
 
     /// Adds a match to an existing site. Returns the rule of another object that shadows it, if any.
-    pub fn choice(&mut self, listen: Listen, site: &str, host: &str, choice: RouteMatch) -> Option<usize> {
+    pub fn add_match(&mut self, listen: Listen, site: &str, host: &str, choice: RouteMatch) -> Option<usize> {
         let own = &self.web.rules[choice.rule].source;
         let rival = self.entrances.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(choice)?;
         (self.web.rules[rival].source != *own).then_some(rival)
     }
 
     /// Builds the message saying that the rule `rival` takes precedence.
-    pub fn rivalry(&self, rival: usize, host: &str) -> String {
+    pub fn conflict_message(&self, rival: usize, host: &str) -> String {
         let (rival, host) = (&self.web.rules[rival].source, if host.is_empty() { "*" } else { host });
         format!("{rival} has the same match for host {host} and takes precedence")
     }

@@ -7,13 +7,13 @@ use crate::reader::Object;
 
 use super::annotations::Annotations;
 use super::expression::literal_prefix;
-use super::ingresses::{IngressCompiler, IngressPath, fits, ways};
+use super::ingresses::{IngressCompiler, IngressPath, fits, ingress_paths};
 use super::matching::{RouteMatch, Matcher, intersection};
 use super::rule::{Filter, Rule};
 
 impl IngressCompiler<'_, '_> {
     /// Responds with 503 to everything a rule might have matched, at the precedence that the rule would have had.
-    pub(super) fn close_way(&mut self, ingress: &Object, annotations: &Annotations, way: &IngressPath, why: &str) {
+    pub(super) fn close_path(&mut self, ingress: &Object, annotations: &Annotations, way: &IngressPath, why: &str) {
         let test = way.test(annotations).unwrap_or_else(|_| way.widest_test());
         self.close(ingress, way.host, way.text_prefix(&test).into_iter().chain([test]), why);
     }
@@ -21,7 +21,7 @@ impl IngressCompiler<'_, '_> {
     /// Closes the common path prefix of each host. Used for an Ingress that is too large to get one match per path.
     pub(super) fn close_all(&mut self, ingress: &Object, why: &str, mut wanted: impl FnMut(&str) -> bool) {
         let mut hosts: BTreeMap<&str, (String, usize)> = BTreeMap::new();
-        for way in ways(ingress) {
+        for way in ingress_paths(ingress) {
             let path = way.written().unwrap_or("/");
             let own = literal_prefix(path);
             let (common, rank) = hosts.entry(way.host).or_insert_with(|| (own.clone(), 0));
@@ -38,12 +38,12 @@ impl IngressCompiler<'_, '_> {
     pub(super) fn close_classless(&mut self, ingress: &Object, served: &[Object]) {
         let neighbours = || served.iter().filter(|other| other.namespace() == ingress.namespace());
         let has_default = neighbours().any(|other| other.spec()["defaultBackend"].is_object());
-        let hosts: BTreeSet<_> = neighbours().flat_map(ways).map(|way| way.host).collect();
+        let hosts: BTreeSet<_> = neighbours().flat_map(ingress_paths).map(|way| way.host).collect();
         let is_served = |host: &str| has_default || hosts.iter().any(|other| intersection(other, host).is_some());
         let annotations = Annotations::of(ingress);
         if fits(ingress, &annotations) {
-            for way in ways(ingress).iter().filter(|way| is_served(way.host)) {
-                self.close_way(ingress, &annotations, way, "its class does not exist");
+            for way in ingress_paths(ingress).iter().filter(|way| is_served(way.host)) {
+                self.close_path(ingress, &annotations, way, "its class does not exist");
             }
         } else {
             self.close_all(ingress, "its class does not exist", is_served);
@@ -55,7 +55,7 @@ impl IngressCompiler<'_, '_> {
             self.builder.rule(Rule { source: ingress.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
         // An existing rule with the identical match is older and stays.
         for test in tests {
-            self.everywhere(host, &RouteMatch::of(rule, test), None).ok();
+            self.add_on_all_ports(host, &RouteMatch::of(rule, test), None).ok();
         }
         self.builder.warn(
             ingress,

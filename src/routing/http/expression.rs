@@ -1,7 +1,7 @@
 //! Structural analysis of PCRE path expressions that the `regex` crate rejects.
 
 use super::matching::{Pattern, Matcher};
-use super::path::plain;
+use super::path::normalize;
 use super::spelling::canonical_expression;
 
 /// Maximum number of negative look-aheads in one expression. Each is compiled once more to count its groups.
@@ -23,7 +23,7 @@ fn anchored(path: &str) -> Result<Pattern, String> {
 /// Returns a prefix shared by every path that `path` could match, whether it is read as an expression or as a literal.
 pub(super) fn literal_prefix(path: &str) -> String {
     let is_single = operators(path).all(|operator| operator.sign != b'|' || operator.depth > 0);
-    let Some(path) = plain(path).filter(|_| is_single) else { return String::new() };
+    let Some(path) = normalize(path).filter(|_| is_single) else { return String::new() };
     let path = path.trim_start_matches('^');
     let end = path.find(|c| !is_literal(c)).unwrap_or(path.len());
     let is_last_optional = path[end..].starts_with(['?', '*', '{']);

@@ -49,7 +49,7 @@ pub(super) fn open(builder: &mut Builder) -> Vec<Gateway> {
     let mut gateways = Vec::new();
     for object in builder.reader.by_age(gateway::kind("Gateway")) {
         if let Some(class) = classes.iter().find(|class| object.spec()["gatewayClassName"] == class.entry.key.name) {
-            let understood = without_parameters(class.spec()).and(understood(object.spec()));
+            let understood = without_parameters(class.spec()).and(check_supported(object.spec()));
             gateways.push(Gateway::open(builder, object, understood));
         }
     }
@@ -67,7 +67,7 @@ fn without_parameters(holder: &Value) -> Result<(), Rejection> {
     })
 }
 
-fn understood(spec: &Value) -> Result<(), Rejection> {
+fn check_supported(spec: &Value) -> Result<(), Rejection> {
     if items(&spec["addresses"]).any(|address| address["type"].as_str().is_some_and(|kind| kind != "IPAddress")) {
         return Err(("UnsupportedAddress", "spec.addresses: only the type IPAddress is supported".into()));
     }

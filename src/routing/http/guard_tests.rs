@@ -8,7 +8,7 @@ use skein_base::time::Wall;
 use skein_base::transport::Protocol;
 
 use crate::duties;
-use crate::fixtures::{node, settle, thing, view, web};
+use crate::fixtures::{node, settle, yaml_object, view, web};
 use crate::reader::Reader;
 use crate::routes::Listen;
 
@@ -47,8 +47,8 @@ impl Compiled {
 
     /// Returns the status for a client outside every range, or the path that reaches the backend.
     fn get(&self, path: &str) -> String {
-        let entrance = self.0.entrance(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap();
-        let Ok(choice) = entrance.choose(None, "a.test", &plain(path).unwrap(), &Get) else { return "404".into() };
+        let entrance = self.0.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap();
+        let Ok(choice) = entrance.choose(None, "a.test", &normalize(path).unwrap(), &Get) else { return "404".into() };
         let (rule, mut sent) = (&self.0.rules[choice.rule], path.to_owned());
         let share = rule.shares.iter().rfind(|share| share.weight > 0);
         for filter in rule.filters.iter().chain(share.iter().flat_map(|share| &share.filters)) {
@@ -70,7 +70,7 @@ impl Compiled {
 /// An Ingress for `a.test`. Annotation names without a slash get the ingress-nginx prefix. Name order stands in for
 /// age.
 fn ingress(name: &str, path: &str, annotations: &[(&str, &str)]) -> Value {
-    let mut ingress = thing("Ingress", name, "");
+    let mut ingress = yaml_object("Ingress", name, "");
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     let path = json!({"path": path, "pathType": "ImplementationSpecific", "backend": backend});
     ingress["spec"]["rules"] = json!([{"host": "a.test", "http": {"paths": [path]}}]);
@@ -258,7 +258,7 @@ fn a_guard_on_the_service_counts() {
 #[test]
 fn routes_with_guards_that_are_not_understood_answer_503() {
     let route =
-        |name, rules: &str| thing("HTTPRoute", name, &format!("parentRefs: [{{name: door}}], rules: [{rules}]"));
+        |name, rules: &str| yaml_object("HTTPRoute", name, &format!("parentRefs: [{{name: door}}], rules: [{rules}]"));
     let (to, login) =
         ("backendRefs: [{name: web, port: 80}]", "filters: [{type: ExtensionRef, extensionRef: {name: login}}]");
     let admin = "matches: [{path: {value: /admin}}]";
@@ -274,7 +274,7 @@ fn routes_with_guards_that_are_not_understood_answer_503() {
         annotated,
     ] {
         let door =
-            thing("Gateway", "door", "gatewayClassName: skein, listeners: [{name: l, port: 80, protocol: HTTP}]");
+            yaml_object("Gateway", "door", "gatewayClassName: skein, listeners: [{name: l, port: 80, protocol: HTTP}]");
         let site = Compiled::of([door, route("a", &format!("{{{to}}}")), guarded.clone()]);
         assert_eq!([site.get("/admin/users"), site.get("/about")], ["503", "/about"], "{guarded}");
         assert!(site.has("b Unguarded"), "{guarded}");
@@ -319,17 +319,17 @@ fn tls_without_a_secret_is_reported() {
 }
 
 fn alias(name: &str, target: &str) -> Value {
-    thing("Service", name, &format!("type: ExternalName, externalName: '{target}'"))
+    yaml_object("Service", name, &format!("type: ExternalName, externalName: '{target}'"))
 }
 
 /// The Service `vault` of the namespace `bank`.
 fn vault() -> Value {
-    within("bank", thing("Service", "vault", "clusterIP: 10.96.9.9, selector: {app: vault}, ports: [{port: 80}]"))
+    within("bank", yaml_object("Service", "vault", "clusterIP: 10.96.9.9, selector: {app: vault}, ports: [{port: 80}]"))
 }
 
 fn grant(from: &str) -> Value {
     let from = format!("{{group: networking.k8s.io, kind: Ingress, namespace: {from}}}");
-    within("bank", thing("ReferenceGrant", "g", &format!("from: [{from}], to: [{{kind: Service, name: vault}}]")))
+    within("bank", yaml_object("ReferenceGrant", "g", &format!("from: [{from}], to: [{{kind: Service, name: vault}}]")))
 }
 
 fn through_alias(target: &str, more: impl IntoIterator<Item = Value>) -> Compiled {
@@ -379,7 +379,7 @@ fn a_lan_name_that_looks_like_a_service_stays_outside() {
 fn an_auth_url_reaches_another_namespace_unless_a_network_policy_protects_it() {
     let policy = |app: &str| {
         let spec = format!("podSelector: {{matchLabels: {{{app}}}}}, policyTypes: [Ingress]");
-        within("bank", thing("NetworkPolicy", "p", &spec))
+        within("bank", yaml_object("NetworkPolicy", "p", &spec))
     };
     for (host, more, expected) in [
         ("vault.bank.svc.cluster.local", vec![], "/"),

@@ -45,7 +45,7 @@ fn class_of(ingress: &Value) -> Option<&str> {
 }
 
 pub(super) fn add(builder: &mut Builder) {
-    let (ours, classless) = ours(builder);
+    let (ours, classless) = partition_by_class(builder);
     let address = ours
         .iter()
         .find_map(|ingress| builder.lan_address(&ingress.value["status"]["loadBalancer"]["ingress"][0]["ip"]));
@@ -69,8 +69,8 @@ pub(super) fn add(builder: &mut Builder) {
     all.sort_by_key(|(_, annotations)| annotations.canary.is_some());
     for (ingress, annotations) in &all {
         annotations.complaints.iter().for_each(|(reason, why)| adding.builder.warn(ingress, reason, why.clone()));
-        for way in ways(ingress) {
-            if let Err(why) = adding.way(ingress, annotations, &way, true) {
+        for way in ingress_paths(ingress) {
+            if let Err(why) = adding.add_path(ingress, annotations, &way, true) {
                 adding.builder.warn(ingress, "InvalidRule", why);
             }
         }
@@ -80,7 +80,7 @@ pub(super) fn add(builder: &mut Builder) {
     for (ingress, annotations) in all.iter().filter(|(_, annotations)| annotations.canary.is_none()) {
         if let Some(backend) = ingress.spec().get("defaultBackend").filter(|_| !ingress.spec()["rules"][0].is_null()) {
             // A conflict with another default backend is not this Ingress's error.
-            adding.way(ingress, annotations, &IngressPath { host: "", path: None, backend }, false).ok();
+            adding.add_path(ingress, annotations, &IngressPath { host: "", path: None, backend }, false).ok();
         }
     }
     for ingress in classless.iter().filter(|ingress| Annotations::of(ingress).is_guarded()) {
@@ -90,7 +90,7 @@ pub(super) fn add(builder: &mut Builder) {
 }
 
 /// Returns the Ingresses to serve, and those whose class does not exist.
-fn ours(builder: &mut Builder) -> (Vec<Object>, Vec<Object>) {
+fn partition_by_class(builder: &mut Builder) -> (Vec<Object>, Vec<Object>) {
     let (classes, default) = (builder.reader.by_age(&kinds::INGRESS_CLASS), default_class(builder.reader));
     let (mut ours, mut classless) = (Vec::new(), Vec::new());
     for ingress in builder.reader.by_age(&kinds::INGRESS) {
@@ -124,7 +124,7 @@ pub(super) fn fits(ingress: &Object, annotations: &Annotations) -> bool {
         };
         MATCH_OVERHEAD_BYTES * (1 + for_all) + annotations.size + patterns * MAX_PATTERN_BYTES
     };
-    ways(ingress).iter().map(size).fold(0, usize::saturating_add) <= MAX_OBJECT_BYTES
+    ingress_paths(ingress).iter().map(size).fold(0, usize::saturating_add) <= MAX_OBJECT_BYTES
 }
 
 /// One path of one host in an Ingress. Without a path, it stands for the default backend.
@@ -169,7 +169,7 @@ impl IngressPath<'_> {
     }
 }
 
-pub(super) fn ways(ingress: &Object) -> Vec<IngressPath<'_>> {
+pub(super) fn ingress_paths(ingress: &Object) -> Vec<IngressPath<'_>> {
     let (rules, mut ways) = (items(&ingress.spec()["rules"]), Vec::new());
     let any = (rules.len() == 0).then_some(&Value::Null);
     for rule in rules.chain(any) {
@@ -212,11 +212,11 @@ impl IngressCompiler<'_, '_> {
         }
         if let Some(why) = refusal {
             annotations
-                .close(format!("all requests are answered with 503, since its auth-url is not permitted: {why}"));
+                .fail_closed(format!("all requests are answered with 503, since its auth-url is not permitted: {why}"));
         }
         if let Some(key) = &annotations.host_guard {
             let hosts =
-                ways(ingress).into_iter().map(|way| (way.host.to_owned(), format!("{key} of {}", ingress.title())));
+                ingress_paths(ingress).into_iter().map(|way| (way.host.to_owned(), format!("{key} of {}", ingress.title())));
             self.closed_hosts.entry(ingress.namespace().to_owned()).or_default().extend(hosts);
         }
         annotations
@@ -226,7 +226,7 @@ impl IngressCompiler<'_, '_> {
         for tls in items(&ingress.spec()["tls"]) {
             let (secret, mut hosts) = (text(&tls["secretName"]), texts(&tls["hosts"]));
             if hosts.is_empty() {
-                hosts = ways(ingress).iter().map(|way| way.host.to_owned()).collect();
+                hosts = ingress_paths(ingress).iter().map(|way| way.host.to_owned()).collect();
             }
             self.builder.report.needs.extend(CertRequest::of(ingress, secret, hosts.iter().cloned()));
             // Without a certificate, that of a less specific host is presented.
@@ -249,7 +249,7 @@ impl IngressCompiler<'_, '_> {
         for tls in items(&ingress.spec()["tls"]).filter(|tls| text(&tls["secretName"]).is_empty()) {
             let mut hosts = texts(&tls["hosts"]);
             if hosts.is_empty() {
-                hosts = ways(ingress).iter().map(|way| way.host.to_owned()).collect();
+                hosts = ingress_paths(ingress).iter().map(|way| way.host.to_owned()).collect();
             }
             let has_certificate = |host: &str| self.secured.get(host) == Some(&true);
             if let Some(host) =
@@ -264,12 +264,12 @@ impl IngressCompiler<'_, '_> {
     }
 
     /// Adds one path. If `claims` is set, its guards are also enforced on an older rule with the same match.
-    fn way(&mut self, ingress: &Object, annotations: &Annotations, way: &IngressPath, claims: bool) -> Result<(), String> {
+    fn add_path(&mut self, ingress: &Object, annotations: &Annotations, way: &IngressPath, claims: bool) -> Result<(), String> {
         let share = self.share(ingress, annotations, &way.backend["service"]);
         let name = [ingress.namespace(), way.host, way.written().unwrap_or_default()].map(str::to_owned);
         let dropped = |adding: &mut Self, why: String| {
             if annotations.is_guarded() {
-                adding.close_way(ingress, annotations, way, &why);
+                adding.close_path(ingress, annotations, way, &why);
             }
             why
         };
@@ -309,9 +309,9 @@ impl IngressCompiler<'_, '_> {
         self.mains.entry(name).or_insert_with(|| choice.clone());
         if let Some(wider) = way.text_prefix(&choice.path).filter(|_| annotations.is_guarded()) {
             // A conflict is reported once, for the path itself.
-            self.everywhere(way.host, &RouteMatch::of(choice.rule, wider), None).ok();
+            self.add_on_all_ports(way.host, &RouteMatch::of(choice.rule, wider), None).ok();
         }
-        self.everywhere(way.host, &choice, Some(ingress).filter(|_| claims))
+        self.add_on_all_ports(way.host, &choice, Some(ingress).filter(|_| claims))
     }
 
     /// Finds an unapplied guard of the whole host among the Ingresses of the same namespace.
@@ -326,7 +326,7 @@ impl IngressCompiler<'_, '_> {
             None => Err(("BackendNotFound", "the backend must be a Service".into())),
         };
         let found = found.and_then(|(upstream, _)| {
-            let mut upstream = annotations.spoken(upstream);
+            let mut upstream = annotations.with_protocol(upstream);
             if let BackendAddress::Named(host, port) = &upstream.place {
                 let place = self.builder.resolve(ingress.namespace(), host, *port, Purpose::Backend);
                 let refused =
@@ -348,7 +348,7 @@ impl IngressCompiler<'_, '_> {
         shares[0].weight = canary.total.saturating_sub(canary.weight);
         shares.push(WeightedBackend { weight: canary.weight, ..share });
         canary.headers.iter().try_for_each(|(header, wanted)| {
-            self.everywhere(
+            self.add_on_all_ports(
                 host,
                 &RouteMatch { rule: if *wanted { always } else { never }, headers: vec![header.clone()], ..main.clone() },
                 None,
@@ -358,7 +358,7 @@ impl IngressCompiler<'_, '_> {
 
     /// Adds a match on all ports. With a `claimant`, an older rule with the same match fails closed unless it has the
     /// same guards.
-    pub fn everywhere(&mut self, host: &str, choice: &RouteMatch, claimant: Option<&Object>) -> Result<(), String> {
+    pub fn add_on_all_ports(&mut self, host: &str, choice: &RouteMatch, claimant: Option<&Object>) -> Result<(), String> {
         let (mut conflict, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
         for (listen, tls) in &self.places {
             match self.builder.site(*listen, *tls, Mode::Http, host) {
@@ -369,8 +369,8 @@ impl IngressCompiler<'_, '_> {
                     continue;
                 }
             }
-            if let Some(rival) = self.builder.choice(*listen, host, host, choice.clone()) {
-                conflict = Some(self.builder.rivalry(rival, host));
+            if let Some(rival) = self.builder.add_match(*listen, host, host, choice.clone()) {
+                conflict = Some(self.builder.conflict_message(rival, host));
                 if let Some(ingress) = claimant {
                     self.builder.enforce_guards(ingress, choice.rule, rival);
                 }

@@ -121,7 +121,7 @@ pub(super) enum Matcher {
 
 impl Matcher {
     /// Returns whether `value` matches. Expressions are also tried on `alternatives`, the other encodings of `value`.
-    fn passes(&self, value: &str, alternatives: &[Vec<u8>]) -> bool {
+    fn matches(&self, value: &str, alternatives: &[Vec<u8>]) -> bool {
         let matches = |pattern: &Pattern| {
             pattern.0.is_match(value.as_bytes()) || alternatives.iter().any(|other| pattern.0.is_match(other))
         };
@@ -170,20 +170,20 @@ impl RouteMatch {
         MATCH_OVERHEAD_BYTES + size(&self.path) + others.sum::<usize>()
     }
 
-    fn takes(&self, path: &str, alternatives: &[Vec<u8>], asked: &impl RequestInfo) -> bool {
+    fn matches(&self, path: &str, alternatives: &[Vec<u8>], asked: &impl RequestInfo) -> bool {
         let parameter =
             |name: &str| url::form_urlencoded::parse(asked.query().as_bytes()).find(|(found, _)| found == name);
-        self.path.passes(path, alternatives)
+        self.path.matches(path, alternatives)
             && self.method.as_ref().is_none_or(|method| method == asked.method())
-            && self.headers.iter().all(|(name, test)| asked.header(name).is_some_and(|value| test.passes(&value, &[])))
-            && self.query.iter().all(|(name, test)| parameter(name).is_some_and(|(_, value)| test.passes(&value, &[])))
+            && self.headers.iter().all(|(name, test)| asked.header(name).is_some_and(|value| test.matches(&value, &[])))
+            && self.query.iter().all(|(name, test)| parameter(name).is_some_and(|(_, value)| test.matches(&value, &[])))
     }
 
     fn rank(&self) -> impl Ord + use<> {
         Reverse((self.path.length(), self.method.is_some(), self.headers.len(), self.query.len()))
     }
 
-    fn is_like(&self, other: &Self) -> bool {
+    fn has_same_conditions(&self, other: &Self) -> bool {
         (&self.path, &self.method, &self.headers, &self.query)
             == (&other.path, &other.method, &other.headers, &other.query)
     }
@@ -216,7 +216,7 @@ impl Paths {
             Matcher::Pattern(..) | Matcher::Except(..) | Matcher::Begins(..) => &mut self.patterns,
             Matcher::Rest => &mut self.rest,
         };
-        let rival = list.iter().find(|other| other.is_like(&choice)).map(|other| other.rule);
+        let rival = list.iter().find(|other| other.has_same_conditions(&choice)).map(|other| other.rule);
         if rival.is_none() {
             list.insert(list.partition_point(|other| other.rank() <= choice.rank()), choice);
         }
@@ -230,7 +230,7 @@ impl Paths {
     pub(super) fn find<'a>(&'a self, path: &str, asked: &impl RequestInfo) -> Option<&'a RouteMatch> {
         let (canonical, alternatives) = (spelling::canonical(path), spelling::alternatives(path));
         let path = &*canonical;
-        let first = |list: &'a Vec<RouteMatch>| list.iter().find(|choice| choice.takes(path, &alternatives, asked));
+        let first = |list: &'a Vec<RouteMatch>| list.iter().find(|choice| choice.matches(path, &alternatives, asked));
         self.exact.get(path).and_then(first).or_else(|| {
             let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
             let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));

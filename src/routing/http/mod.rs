@@ -38,9 +38,9 @@ mod tests;
 pub use ingresses::admit;
 pub use matching::{RequestInfo, RouteMatch, Hosts, Paths, Pattern};
 pub use pairs::{TlsPair, data};
-pub use path::plain;
+pub use path::normalize;
 pub use rule::{
-    Auth, Cors, HeaderEdit, Filter, PathRewrite, BackendAddress, Redirect, Roots, Rule, WeightedBackend, BackendTls, Upstream, VARIABLES, draw,
+    Auth, Cors, HeaderEdit, Filter, PathRewrite, BackendAddress, Redirect, Roots, Rule, WeightedBackend, BackendTls, Upstream, VARIABLES, pick_weighted,
 };
 pub use web::{GatewayPort, Mode, Site, GatewayConfig};
 

@@ -126,7 +126,7 @@ impl Builder<'_> {
             let contradicts =
                 |(label, value): (&str, &str)| service["selector"][label].as_str().is_some_and(|own| own != value);
             let selects_others =
-                Selector::of_object(&policy.spec()["podSelector"]).is_ok_and(|pods| pods.needs().any(contradicts));
+                Selector::of_object(&policy.spec()["podSelector"]).is_ok_and(|pods| pods.required_labels().any(contradicts));
             !selects_others && items(&policy.spec()["policyTypes"]).any(|direction| direction == "Ingress")
         })
     }

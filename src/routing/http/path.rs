@@ -8,7 +8,7 @@ use super::spelling::{canonical, decode, encode, is_unescaped};
 
 /// Normalizes a path the way a backend might: decodes unnecessary escapes and collapses repeated slashes, which could
 /// otherwise bypass a guard on `/admin`. Returns `None` for `.` or `..` segments, on which servers disagree.
-pub fn plain(path: &str) -> Option<Cow<'_, str>> {
+pub fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if !path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
         return Some(Cow::Borrowed(path));
     }
@@ -35,7 +35,7 @@ fn normalized_chars(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
 
 /// Builds the matcher for a path from a manifest.
 pub(super) fn test(path: &str, exact: bool) -> Result<Matcher, String> {
-    let plain = plain(path).filter(|path| path.starts_with('/'));
+    let plain = normalize(path).filter(|path| path.starts_with('/'));
     let plain = plain.ok_or_else(|| format!("the path {path:?} must start with / and contain no . or .. segments"))?;
     let path = canonical(&plain);
     Ok(if exact { Matcher::Exact(path.into()) } else { Matcher::Prefix(path.trim_end_matches('/').into()) })
@@ -54,9 +54,9 @@ impl RouteMatch {
                 }
             }
             (PathRewrite::Groups(template), Matcher::Pattern(pattern, _) | Matcher::Except(pattern, ..)) => {
-                filled(template, &groups(pattern, &plain(path).unwrap_or_default()))
+                expand_groups(template, &groups(pattern, &normalize(path).unwrap_or_default()))
             }
-            (PathRewrite::Groups(template), _) => filled(template, &[]),
+            (PathRewrite::Groups(template), _) => expand_groups(template, &[]),
             (PathRewrite::Whole(new) | PathRewrite::Prefix(new), _) => new.clone(),
         };
         if new.starts_with('/') || is_url { new } else { format!("/{new}") }
@@ -89,7 +89,7 @@ fn groups(pattern: &Pattern, path: &str) -> Vec<String> {
 }
 
 /// Replaces `$1` to `$9` in `template` with the capture groups.
-fn filled(template: &str, groups: &[String]) -> String {
+fn expand_groups(template: &str, groups: &[String]) -> String {
     let mut pieces = template.strip_suffix('?').unwrap_or(template).split('$');
     let group = |n: usize| groups.get(n).map_or("", String::as_str);
     let mut new = pieces.next().unwrap_or_default().to_owned();

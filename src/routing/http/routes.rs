@@ -64,10 +64,10 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
             let (hosts, Some(listen)) = (hosts(listener, route), listener.open) else { continue };
             let added = choices.as_ref().unwrap_or(&closed);
             for (host, choice) in hosts.iter().flat_map(|host| added.iter().map(move |choice| (host, choice))) {
-                if let Some(rival) = builder.choice(listen, listener.host(), host, choice.clone()) {
+                if let Some(rival) = builder.add_match(listen, listener.host(), host, choice.clone()) {
                     builder.enforce_guards(route, choice.rule, rival);
                     if accepted.holds {
-                        accepted.message = builder.rivalry(rival, host);
+                        accepted.message = builder.conflict_message(rival, host);
                     }
                 }
             }

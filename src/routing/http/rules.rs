@@ -87,19 +87,19 @@ fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<RouteMatch, String>
     let path = match (kind, text(&wanted["path"]["type"])) {
         ("HTTPRoute", "RegularExpression") => Matcher::Pattern(Pattern::whole(&canonical_expression(value))?, value.len()),
         ("HTTPRoute", how) => path::test(value, how == "Exact")?,
-        ("GRPCRoute", _) => procedure(&wanted["method"])?,
+        ("GRPCRoute", _) => grpc_matcher(&wanted["method"])?,
         _ => Matcher::Rest,
     };
     Ok(RouteMatch {
         method: wanted["method"].as_str().map(str::to_owned),
-        headers: tests(&wanted["headers"], str::to_ascii_lowercase)?,
-        query: tests(&wanted["queryParams"], str::to_owned)?,
+        headers: matchers(&wanted["headers"], str::to_ascii_lowercase)?,
+        query: matchers(&wanted["queryParams"], str::to_owned)?,
         ..RouteMatch::of(rule, path)
     })
 }
 
 /// Builds the path matcher for a gRPC method. gRPC calls use the path `/service/method`.
-fn procedure(wanted: &Value) -> Result<Matcher, String> {
+fn grpc_matcher(wanted: &Value) -> Result<Matcher, String> {
     let pattern = |service: Option<&str>, method: Option<&str>| {
         let whole = format!("/(?:{})/(?:{})", service.unwrap_or("[^/]+"), method.unwrap_or("[^/]+"));
         Ok(Matcher::Pattern(Pattern::whole(&whole)?, service.map_or(0, str::len)))
@@ -113,7 +113,7 @@ fn procedure(wanted: &Value) -> Result<Matcher, String> {
 }
 
 /// Builds header or query matchers. If a name occurs twice, the first entry wins.
-fn tests(list: &Value, spelt: fn(&str) -> String) -> Result<Vec<(String, Matcher)>, String> {
+fn matchers(list: &Value, spelt: fn(&str) -> String) -> Result<Vec<(String, Matcher)>, String> {
     let mut tests: Vec<(String, Matcher)> = Vec::new();
     for item in items(list) {
         let (name, value) = (spelt(text(&item["name"])), text(&item["value"]));

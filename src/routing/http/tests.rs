@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_base::transport::Protocol;
 use skein_state::store::Snapshot;
 
-use crate::fixtures::{named, node, settle, show, thing, view, web};
+use crate::fixtures::{named, node, settle, show, yaml_object, view, web};
 use crate::members::LAN_ADDRESSES;
 use crate::reader::{Reader, items, text};
 use crate::routes::Listen;
@@ -39,18 +39,18 @@ fn cluster(objects: impl IntoIterator<Item = Value>) -> Snapshot {
 const HTTP: &str = "{name: http, port: 80, protocol: HTTP}";
 
 fn gateway(listeners: &str) -> Value {
-    thing("Gateway", "door", &format!("gatewayClassName: skein, listeners: [{listeners}]"))
+    yaml_object("Gateway", "door", &format!("gatewayClassName: skein, listeners: [{listeners}]"))
 }
 
 fn route(name: &str, spec: &str) -> Value {
-    thing("HTTPRoute", name, &format!("parentRefs: [{{name: door}}], {spec}"))
+    yaml_object("HTTPRoute", name, &format!("parentRefs: [{{name: door}}], {spec}"))
 }
 
 /// Returns the name of the object that serves a request on port 80, or the error status.
-fn taker(view: &Snapshot, greeted: Option<&str>, host: &str, target: &str) -> String {
+fn served_by(view: &Snapshot, greeted: Option<&str>, host: &str, target: &str) -> String {
     let web: GatewayConfig = serde_json::from_value(json!(Reader::track(view, GatewayConfig::of).0)).unwrap();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let found = web.entrance(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap().choose(
+    let found = web.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap().choose(
         greeted,
         host,
         path,
@@ -86,18 +86,18 @@ fn each_kind_of_match_goes_before_the_last() {
     ];
     for (n, (host, wanted)) in ladder.iter().enumerate() {
         show(&mut view, route(&n.to_string(), &format!("hostnames: [{host}], rules: [{{matches: [{{{wanted}}}]}}]")));
-        assert_eq!(taker(&view, None, "a.b.example", "/x/yz?q=1"), n.to_string());
+        assert_eq!(served_by(&view, None, "a.b.example", "/x/yz?q=1"), n.to_string());
     }
-    assert_eq!(["/x", "/xy", "/x/yz/", "/X"].map(|path| taker(&view, None, "example", path)), ["4", "3", "5", "3"]);
+    assert_eq!(["/x", "/xy", "/x/yz/", "/X"].map(|path| served_by(&view, None, "example", path)), ["4", "3", "5", "3"]);
 }
 
 #[test]
 fn a_listener_keeps_its_requests_to_itself() {
-    let any = thing("HTTPRoute", "any", "parentRefs: [{name: door, sectionName: http}], rules: [{}]");
+    let any = yaml_object("HTTPRoute", "any", "parentRefs: [{name: door, sectionName: http}], rules: [{}]");
     let view =
         cluster([gateway(&format!("{HTTP}, {{name: own, port: 80, protocol: HTTP, hostname: '*.example'}}")), any]);
-    assert_eq!(["a.test", "a.b.example"].map(|host| taker(&view, None, host, "/")), ["any", "404"]);
-    assert_eq!(["b.test", "a.example"].map(|name| taker(&view, Some(name), "a.test", "/")), ["any", "421"]);
+    assert_eq!(["a.test", "a.b.example"].map(|host| served_by(&view, None, host, "/")), ["any", "404"]);
+    assert_eq!(["b.test", "a.example"].map(|name| served_by(&view, Some(name), "a.test", "/")), ["any", "421"]);
 }
 
 #[test]
@@ -115,8 +115,8 @@ fn a_route_is_told_what_is_wrong_with_it() {
             "UnsupportedValue",
         ),
         (route("r", "rules: [{filters: [{type: CORS}]}]"), "UnsupportedValue"),
-        (thing("HTTPRoute", "r", "parentRefs: [{name: door, port: 81}]"), "NoMatchingParent"),
-        (thing("TCPRoute", "r", "parentRefs: [{name: door}]"), "NotAllowedByListeners"),
+        (yaml_object("HTTPRoute", "r", "parentRefs: [{name: door, port: 81}]"), "NoMatchingParent"),
+        (yaml_object("TCPRoute", "r", "parentRefs: [{name: door}]"), "NotAllowedByListeners"),
     ] {
         assert_eq!(faults(&named(&cluster([door(), route]), "r")["status"]["parents"][0]), expected);
     }
@@ -124,7 +124,7 @@ fn a_route_is_told_what_is_wrong_with_it() {
 
 #[test]
 fn other_namespaces_need_leave_and_other_controllers_keep_their_say() {
-    let mut guest = thing(
+    let mut guest = yaml_object(
         "HTTPRoute",
         "r",
         "parentRefs: [{name: door, namespace: shop}], rules: [{backendRefs: [{name: web, namespace: shop, port: 80}]}]",
@@ -132,7 +132,7 @@ fn other_namespaces_need_leave_and_other_controllers_keep_their_say() {
     guest["metadata"]["namespace"] = "bank".into();
     guest["status"] = json!({"parents": [{"controllerName": "another"}]});
     let grant = |name| {
-        thing(
+        yaml_object(
             "ReferenceGrant",
             "g",
             &format!(
@@ -166,7 +166,7 @@ fn a_listener_is_told_too() {
         ("port: 81, protocol: HTTPS, tls: {certificateRefs: [{name: s}]}", "Invalid InvalidCertificateRef"),
         ("port: 81, protocol: HTTPS, tls: {certificateRefs: [{name: s, namespace: bank}]}", "Invalid RefNotPermitted"),
     ] {
-        let rival = thing("Service", "dns", "type: LoadBalancer, ports: [{port: 53}]");
+        let rival = yaml_object("Service", "dns", "type: LoadBalancer, ports: [{port: 53}]");
         let view = cluster([rival, gateway(&format!("{{name: l, {listener}}}, {HTTP}"))]);
         assert_eq!(faults(&named(&view, "door")["status"]["listeners"][0]), expected);
     }
@@ -184,29 +184,29 @@ fn with_a_range_a_gateway_is_at_its_own_address_only() {
 fn ingresses_share_hosts_and_the_first_has_a_path() {
     let backend = "{service: {name: web, port: {name: http}}}";
     let ingress = |name, host, path| {
-        thing(
+        yaml_object(
             "Ingress",
             name,
             &format!("rules: [{{host: '{host}', http: {{paths: [{{path: {path}, backend: {backend}}}]}}}}]"),
         )
     };
-    let rest = thing("Ingress", "rest", &format!("defaultBackend: {backend}"));
+    let rest = yaml_object("Ingress", "rest", &format!("defaultBackend: {backend}"));
     let mut view =
         cluster([ingress("a", "a.test", "/x"), ingress("b", "a.test", "/x/"), ingress("wild", "*.example", "/"), rest]);
     assert_eq!(settle(&mut view, 0), ["b: Ingress shop/a has the same match for host a.test and takes precedence"]);
     let asked = [("a.test", "/x/y"), ("a.test", "/xy"), ("a.example", "/"), ("a.b.example", "/")];
-    assert_eq!(asked.map(|(host, path)| taker(&view, None, host, path)), ["a", "rest", "wild", "rest"]);
+    assert_eq!(asked.map(|(host, path)| served_by(&view, None, host, path)), ["a", "rest", "wild", "rest"]);
 }
 
 #[test]
 fn a_default_backend_takes_other_hosts_unless_an_ingress_without_rules_does() {
     let backend = "defaultBackend: {service: {name: web, port: {number: 80}}}";
-    let ingress = |name| thing("Ingress", name, &format!("rules: [{{host: {name}.test}}], {backend}"));
+    let ingress = |name| yaml_object("Ingress", name, &format!("rules: [{{host: {name}.test}}], {backend}"));
     let mut view = cluster([ingress("a"), ingress("b")]);
     assert_eq!(settle(&mut view, 0), Vec::<String>::new());
-    assert_eq!(["b.test", "c.test"].map(|host| taker(&view, None, host, "/")), ["b", "a"]);
-    show(&mut view, thing("Ingress", "rest", backend));
-    assert_eq!(["b.test", "c.test"].map(|host| taker(&view, None, host, "/")), ["b", "rest"]);
+    assert_eq!(["b.test", "c.test"].map(|host| served_by(&view, None, host, "/")), ["b", "a"]);
+    show(&mut view, yaml_object("Ingress", "rest", backend));
+    assert_eq!(["b.test", "c.test"].map(|host| served_by(&view, None, host, "/")), ["b", "rest"]);
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn no_object_takes_all_memory() {
     for (name, value, warnings) in
         [("use-regex", "false".into(), 0), ("use-regex", "true".into(), 1), ("upstream-vhost", "x".repeat(65_000), 1)]
     {
-        let mut ingress = thing("Ingress", "i", &format!("rules: [{{http: {{paths: [{paths}]}}}}]"));
+        let mut ingress = yaml_object("Ingress", "i", &format!("rules: [{{http: {{paths: [{paths}]}}}}]"));
         ingress["metadata"]["annotations"] = json!({format!("nginx.ingress.kubernetes.io/{name}"): value});
         assert_eq!(
             settle(&mut cluster([ingress]), 0),
@@ -243,7 +243,7 @@ fn a_gateway_is_told_which_addresses_it_can_have() {
         ("{value: 192.0.2.10}, {type: Hostname, value: a.test}", "UnsupportedAddress Invalid", "Invalid", ""),
     ] {
         let mut door =
-            thing("Gateway", "door", &format!("gatewayClassName: skein, addresses: [{asked}], listeners: [{HTTP}]"));
+            yaml_object("Gateway", "door", &format!("gatewayClassName: skein, addresses: [{asked}], listeners: [{HTTP}]"));
         door["metadata"]["generation"] = 7.into();
         let status =
             &named(&cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9-192.0.2.10"})), door]), "door")["status"];
@@ -272,7 +272,7 @@ fn of_two_policies_for_a_backend_the_older_counts_and_a_bundle_is_kept_once() {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "shop", "name": "ca"}, "data": {"ca.crt": pem}});
     let policy = |name, to: &str| {
         let validation = format!("{{hostname: {name}.test, caCertificateRefs: [{{{to}}}]}}");
-        thing(
+        yaml_object(
             "BackendTLSPolicy",
             name,
             &format!("targetRefs: [{{kind: Service, name: web}}], validation: {validation}"),
@@ -311,7 +311,7 @@ fn paths_have_one_spelling() {
         ("/a%2f.%2E", None),
         ("/..;x/", None),
     ] {
-        assert_eq!(plain(path).as_deref(), expected);
+        assert_eq!(normalize(path).as_deref(), expected);
     }
 }
 
@@ -333,6 +333,6 @@ fn a_prefix_is_replaced_by_whole_segments() {
 #[test]
 fn shares_are_drawn_by_weight() {
     let shares = [0, 3, 0, 1].map(|weight| WeightedBackend { weight, to: Err(500), filters: Vec::new() });
-    assert_eq!([0, 1, 2, 3, 4].map(|lot| draw(&shares, lot).unwrap().weight), [3, 3, 3, 1, 3]);
-    assert_eq!(draw(&shares[..1], 0), None);
+    assert_eq!([0, 1, 2, 3, 4].map(|lot| pick_weighted(&shares, lot).unwrap().weight), [3, 3, 3, 1, 3]);
+    assert_eq!(pick_weighted(&shares[..1], 0), None);
 }

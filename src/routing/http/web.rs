@@ -71,7 +71,7 @@ impl GatewayConfig {
     }
 
     /// Returns the configuration of the port at `listen`.
-    pub fn entrance(&self, listen: Listen) -> Option<&GatewayPort> {
+    pub fn port(&self, listen: Listen) -> Option<&GatewayPort> {
         self.entrances.binary_search_by_key(&listen, |(at, _)| *at).ok().map(|found| &self.entrances[found].1)
     }
 
@@ -85,7 +85,7 @@ impl GatewayConfig {
 
     /// Finds the rule for a stream to `listen`. `name` is the SNI name, or empty if there is none.
     pub fn stream(&self, listen: Listen, name: &str) -> Option<&Rule> {
-        let site = self.entrance(listen)?.sites(name).next().filter(|site| site.mode != Mode::Http)?;
+        let site = self.port(listen)?.sites(name).next().filter(|site| site.mode != Mode::Http)?;
         site.hosts.find(name).find_map(|(_, paths)| paths.root()).map(|choice| &self.rules[choice.rule])
     }
 }

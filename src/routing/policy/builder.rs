@@ -41,14 +41,14 @@ impl Policy {
             let meant: Vec<_> = here.iter().filter(|pod| pod.entry.is_some_and(is_meant)).collect();
             for way in items(&policy.spec()["policyTypes"]).filter(|_| !meant.is_empty()) {
                 let out = way == "Egress";
-                for (pod, gaps) in meant.iter().zip(builder.gaps(policy, out, &meant)) {
+                for (pod, gaps) in meant.iter().zip(builder.allow_rules(policy, out, &meant)) {
                     let walls = pods.entry(pod.address).or_default();
                     if out { &mut walls.egress } else { &mut walls.ingress }.get_or_insert_default().extend(gaps);
                 }
             }
         }
         let peers = std::mem::take(&mut builder.peers);
-        let far = if here.is_empty() { RemoteIngress::default() } else { builder.far(&policies, own) };
+        let far = if here.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
         Self { guarded: Some(own), pods, peers, far }
     }
 }
@@ -112,7 +112,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Computes which pods in `own` the pods of other nodes admit.
-    fn far(mut self, policies: &[Object], own: Ipv4Net) -> RemoteIngress {
+    fn remote_ingress(mut self, policies: &[Object], own: Ipv4Net) -> RemoteIngress {
         (self.within, self.known) = (own, BTreeMap::new());
         let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for policy in policies.iter().filter(|policy| items(&policy.spec()["policyTypes"]).any(|way| way == "Ingress"))
@@ -121,7 +121,7 @@ impl<'a> Builder<'a> {
             let all = self.pods(Some(policy.namespace()), &selector);
             let meant: Vec<_> = all.iter().filter(|pod| pod.entry.is_some() && !own.contains(&pod.address)).collect();
             if !meant.is_empty() {
-                for (pod, gaps) in meant.iter().zip(self.gaps(policy, false, &meant)) {
+                for (pod, gaps) in meant.iter().zip(self.allow_rules(policy, false, &meant)) {
                     pods.entry(pod.address).or_default().extend(gaps);
                 }
             }
@@ -130,7 +130,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Returns a policy's rules for each selected pod: egress rules if `out` is set, otherwise ingress rules.
-    fn gaps(&mut self, policy: &Object, out: bool, meant: &[&Peer]) -> Vec<Vec<AllowRule>> {
+    fn allow_rules(&mut self, policy: &Object, out: bool, meant: &[&Peer]) -> Vec<Vec<AllowRule>> {
         let (rules, ends) = if out { ("egress", "to") } else { ("ingress", "from") };
         let (mut each, mut all) = (vec![Vec::new(); meant.len()], Vec::new());
         for rule in items(&policy.spec()[rules]) {
@@ -148,7 +148,7 @@ impl<'a> Builder<'a> {
                     }
                     (_, Some(name)) if out => {
                         for (port, spans) in self.with_port(peers, name, protocol) {
-                            all.push(gap(self.keep(spans), port, port));
+                            all.push(gap(self.intern(spans), port, port));
                         }
                     }
                     (_, Some(name)) => {
@@ -180,7 +180,7 @@ impl<'a> Builder<'a> {
     fn peers_of(&mut self, policy_namespace: &str, ends: &Value) -> usize {
         let is_namespaced = items(ends).any(|end| !end["ipBlock"].is_object() && !end["namespaceSelector"].is_object());
         let key = (if is_namespaced { policy_namespace } else { "" }.to_owned(), ends.to_string());
-        let peers = self.known.get(&key).copied().unwrap_or_else(|| self.keep(self.spans(policy_namespace, ends)));
+        let peers = self.known.get(&key).copied().unwrap_or_else(|| self.intern(self.spans(policy_namespace, ends)));
         self.known.insert(key, peers);
         peers
     }
@@ -254,7 +254,7 @@ impl<'a> Builder<'a> {
         spans
     }
 
-    fn keep(&mut self, mut spans: Vec<Span>) -> usize {
+    fn intern(&mut self, mut spans: Vec<Span>) -> usize {
         let (lowest, highest) = (self.within.network().to_bits(), self.within.broadcast().to_bits());
         spans.retain(|(first, last)| *last >= lowest && *first <= highest);
         spans.sort_unstable();

@@ -25,7 +25,7 @@ pub struct ServiceBlocker {
 
 impl ServiceBlocker {
     /// Returns the blocked Services for `routes`.
-    pub fn follow(&mut self, routes: &Routes) -> BlockedServices {
+    pub fn update(&mut self, routes: &Routes) -> BlockedServices {
         let (mut before, mut shut) = (std::mem::take(&mut self.known), BlockedServices::new());
         if self.policy != routes.policy {
             before.clear();
@@ -35,7 +35,7 @@ impl ServiceBlocker {
             let Listen::Virtual { protocol: Protocol::Tcp, address } = *listen else { continue };
             let pods = match before.remove(&address) {
                 Some((same, pods)) if same == *backends => pods,
-                _ => kept_out(&self.policy, backends),
+                _ => blocked_pods(&self.policy, backends),
             };
             if !pods.is_empty() {
                 shut.entry(Arc::clone(&pods)).or_default().push(address);
@@ -48,9 +48,9 @@ impl ServiceBlocker {
 
 /// Returns the pods that may reach no endpoint. A Service without endpoints blocks nobody: it refuses at once or scales
 /// up.
-fn kept_out(policy: &Policy, Backends { endpoints, .. }: &Backends) -> Arc<[Ipv4Addr]> {
+fn blocked_pods(policy: &Policy, Backends { endpoints, .. }: &Backends) -> Arc<[Ipv4Addr]> {
     let reaches = |pod: Ipv4Addr, to: SocketAddrV4| {
-        let fits = |gap: &AllowRule| gap.fits(&policy.far.peers, Protocol::Tcp, pod, to.port());
+        let fits = |gap: &AllowRule| gap.matches(&policy.far.peers, Protocol::Tcp, pod, to.port());
         policy.far.pods.get(to.ip()).is_none_or(|gaps| gaps.iter().any(fits)) && policy.allows(Protocol::Tcp, pod, to)
     };
     let is_out = |pod: &Ipv4Addr| !endpoints.is_empty() && endpoints.iter().all(|to| !reaches(*pod, to.address));

@@ -69,7 +69,7 @@ pub struct AllowRule {
 
 impl AllowRule {
     /// Returns whether the rule allows a connection to `port` whose peer is `other`.
-    fn fits(&self, peers: &[Vec<Span>], protocol: Protocol, other: Ipv4Addr, port: u16) -> bool {
+    fn matches(&self, peers: &[Vec<Span>], protocol: Protocol, other: Ipv4Addr, port: u16) -> bool {
         self.ports.is_none_or(|(number, first, last)| number == protocol.number() && (first..=last).contains(&port))
             && contains(&peers[self.peers], other)
     }
@@ -77,7 +77,7 @@ impl AllowRule {
 
 impl Policy {
     /// Returns a copy without the rules of remote pods.
-    pub fn near(&self) -> Self {
+    pub fn local_only(&self) -> Self {
         Self { guarded: self.guarded, pods: self.pods.clone(), peers: self.peers.clone(), far: RemoteIngress::default() }
     }
 
@@ -85,7 +85,7 @@ impl Policy {
     pub fn allows(&self, protocol: Protocol, from: Ipv4Addr, to: SocketAddrV4) -> bool {
         let Some(own) = self.guarded.filter(|_| from != *to.ip()) else { return true };
         let passes = |pod: Ipv4Addr, other: Ipv4Addr, wall: fn(&PodRules) -> &Option<Vec<AllowRule>>| {
-            let fits = |gap: &AllowRule| gap.fits(&self.peers, protocol, other, to.port());
+            let fits = |gap: &AllowRule| gap.matches(&self.peers, protocol, other, to.port());
             let is_open = |walls| wall(walls).as_ref().is_none_or(|gaps| gaps.iter().any(fits));
             !own.contains(&pod) || self.pods.get(&pod).is_some_and(is_open)
         };

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::fixtures::{namespace, node, pod, show, thing, view};
+use crate::fixtures::{namespace, node, pod, show, yaml_object, view};
 use crate::reader::Reader;
 use crate::routes::{Backends, Endpoint, Listen, Routes};
 
@@ -32,7 +32,7 @@ fn policy_of(number: u8, specs: &[&str]) -> Policy {
     for (n, spec) in specs.iter().enumerate() {
         show(
             &mut view,
-            thing("NetworkPolicy", &n.to_string(), &format!("podSelector: {{matchLabels: {{app: db}}}}, {spec}")),
+            yaml_object("NetworkPolicy", &n.to_string(), &format!("podSelector: {{matchLabels: {{app: db}}}}, {spec}")),
         );
     }
     let (node, own) = (format!("n{number}"), format!("10.240.{number}.0/24").parse().unwrap());
@@ -40,12 +40,12 @@ fn policy_of(number: u8, specs: &[&str]) -> Policy {
 }
 
 /// Returns the pods for which a Service with these endpoints is blocked.
-fn kept_out(blocker: &mut ServiceBlocker, policy: Policy, endpoints: &[&str]) -> Vec<String> {
+fn blocked_pods(blocker: &mut ServiceBlocker, policy: Policy, endpoints: &[&str]) -> Vec<String> {
     let endpoints = endpoints.iter().map(|to| Endpoint { address: to.parse().unwrap(), node: None }).collect();
     let mut routes = Routes { policy: Arc::new(policy), ..Routes::default() };
     let listen = Listen::Virtual { protocol: Protocol::Tcp, address: "10.96.7.7:80".parse().unwrap() };
     routes.listeners.insert(listen, Arc::new(Backends { endpoints, ..Backends::default() }));
-    blocker.follow(&routes).keys().flat_map(|pods| pods.iter()).map(ToString::to_string).collect()
+    blocker.update(&routes).keys().flat_map(|pods| pods.iter()).map(ToString::to_string).collect()
 }
 
 fn allows(policy: &Policy, from: &str, to: &str) -> bool {
@@ -85,7 +85,7 @@ fn who_is_let_in() {
         let specs = [spec.as_str(), "policyTypes: [Ingress]"];
         // The node of `far` and `other` must predict the verdict of `db`'s node.
         let refused: Vec<_> = clients[1..3].iter().filter(|(name, _)| !expected.contains(name)).map(|c| c.1).collect();
-        assert_eq!(kept_out(&mut blocker, policy_of(2, &specs), &["10.240.1.3:8080"]), refused, "{rules}");
+        assert_eq!(blocked_pods(&mut blocker, policy_of(2, &specs), &["10.240.1.3:8080"]), refused, "{rules}");
         let policy = policy(&specs);
         let found: Vec<_> =
             clients.iter().filter(|(_, from)| allows(&policy, from, "10.240.1.3:8080")).map(|c| c.0).collect();
@@ -111,7 +111,7 @@ fn a_service_is_shut_only_to_those_who_may_reach_none_of_its_endpoints() {
         (&["10.240.1.3:1"], &["10.240.1.2"]),
         (&[], &[]),
     ] {
-        assert_eq!(kept_out(&mut blocker, policy.clone(), endpoints), expected, "{endpoints:?}");
+        assert_eq!(blocked_pods(&mut blocker, policy.clone(), endpoints), expected, "{endpoints:?}");
     }
 }
 

@@ -180,7 +180,7 @@ fn cpu_quota(nano_cpus: i64) -> i64 {
 }
 
 /// Places a container of an at-most-once pod under the pod's own cgroup, where the pod fencer finds it.
-pub fn held(body: ContainerCreateBody, pod: &PodRef, systemd: bool) -> ContainerCreateBody {
+pub fn with_cgroup_parent(body: ContainerCreateBody, pod: &PodRef, systemd: bool) -> ContainerCreateBody {
     let [plain, slice] = cgroup_parents(pod.uid);
     let parent = match slice.rsplit_once('/') {
         Some((_, slice)) if systemd => slice.to_owned(),

@@ -16,16 +16,16 @@ pub struct FreezerFile(pub PathBuf);
 impl FreezerFile {
     /// Finds the file from /proc/PID/cgroup of the container's main process, which may have moved to a child cgroup.
     pub fn of(table: &str, container: &str) -> Option<Self> {
-        let place = |controller| super::counts::place(table, controller, container);
+        let place = |controller| super::counts::cgroup_path(table, controller, container);
         let first = place("freezer").map(|path| Path::new(ROOT).join("freezer").join(path).join(V1_STATE_FILE));
         first.or_else(|| Some(Path::new(ROOT).join(place("")?).join("cgroup.freeze"))).map(Self)
     }
 
     pub fn set(&self, frozen: bool) -> io::Result<()> {
-        fs::write(&self.0, self.word(frozen))
+        fs::write(&self.0, self.state_value(frozen))
     }
 
-    fn word(&self, frozen: bool) -> &'static str {
+    fn state_value(&self, frozen: bool) -> &'static str {
         let words = if self.0.ends_with(V1_STATE_FILE) { ["THAWED", "FROZEN"] } else { ["0", "1"] };
         words[usize::from(frozen)]
     }
@@ -48,7 +48,7 @@ impl ThawGuard {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SCRIPT, "skein-thaw"]).process_group(0);
         for switch in switches {
-            shell.arg(switch.word(false)).arg(&switch.0);
+            shell.arg(switch.state_value(false)).arg(&switch.0);
         }
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
     }
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
 
-    fn soon(holds: impl Fn() -> bool) -> bool {
+    fn eventually(holds: impl Fn() -> bool) -> bool {
         (0..2_000).any(|_| {
             sleep(Duration::from_millis(5));
             holds()
@@ -93,15 +93,15 @@ mod tests {
             let (switches, size) = ([FreezerFile(group.join(file))], || log.as_file().metadata().unwrap().len());
             let (mut safeguard, switch) = (ThawGuard::start(&switches).unwrap(), &switches[0]);
             let freezes =
-                soon(|| size() > 0) && soon(|| switch.set(true).and_then(|()| switch.is_frozen()).unwrap_or(false));
+                eventually(|| size() > 0) && eventually(|| switch.set(true).and_then(|()| switch.is_frozen()).unwrap_or(false));
             let then = size();
             sleep(Duration::from_millis(50));
             let stands = size() == then;
             drop(safeguard.0.stdin.take());
-            let goes_on = soon(|| size() > then) && !switch.is_frozen().unwrap();
+            let goes_on = eventually(|| size() > then) && !switch.is_frozen().unwrap();
             switch.set(false).and_then(|()| writer.kill()).unwrap();
             writer.wait().unwrap();
-            soon(|| fs::remove_dir(group.join("below")).and_then(|()| fs::remove_dir(&group)).is_ok());
+            eventually(|| fs::remove_dir(group.join("below")).and_then(|()| fs::remove_dir(&group)).is_ok());
             assert_eq!([moved, freezes, stands, goes_on], [true; 4], "{}", root.display());
         }
     }

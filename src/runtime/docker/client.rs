@@ -20,7 +20,7 @@ use futures_util::{FutureExt as _, Stream, StreamExt};
 use skein_io::Streams;
 use skein_kubelet::action::RegistryAuth;
 
-use super::dialect::{DETACH_KEYS, mended, url_safe_login, versioned};
+use super::dialect::{DETACH_KEYS, fix_podman_states, url_safe_login, versioned};
 use super::error::Error;
 use super::hijack::{self, Hijacked};
 
@@ -47,9 +47,9 @@ impl Client {
         // Timeouts are set per call. The library's own timeout would abort long stops.
         let day = 24 * 60 * 60;
         let docker = bollard::Docker::connect_with_unix(&name, day, bollard::API_DEFAULT_VERSION)
-            .map_err(|e| Error::sort(&name, e))?;
+            .map_err(|e| Error::classify(&name, e))?;
         let docker = match tokio::time::timeout(READ_TIMEOUT, docker.negotiate_version()).await {
-            Ok(docker) => docker.map_err(|e| Error::sort(&name, e))?,
+            Ok(docker) => docker.map_err(|e| Error::classify(&name, e))?,
             Err(_) => {
                 let reason = format!("no answer within {} s", READ_TIMEOUT.as_secs());
                 return Err(Error::Unreachable { socket: name, reason });
@@ -82,25 +82,25 @@ impl Client {
         let filters = HashMap::from([("type", vec!["container"]), ("label", vec![label]), ("event", actions.to_vec())]);
         let options = EventsOptionsBuilder::default().since(since).filters(&filters).build();
         let socket = self.socket.clone();
-        self.docker.events(Some(options)).map(move |event| event.map_err(|e| Error::sort(&socket, e))).boxed()
+        self.docker.events(Some(options)).map(move |event| event.map_err(|e| Error::classify(&socket, e))).boxed()
     }
 
     /// Lists containers, running or not, that carry all of `labels` (`key=value`).
     pub async fn list(&self, labels: &[String]) -> Result<Vec<ContainerSummary>, Error> {
         let filters = HashMap::from([("label", labels.to_vec())]);
         let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        self.call("list containers", READ_TIMEOUT, self.docker.list_containers(Some(options)).map(mended)).await
+        self.call("list containers", READ_TIMEOUT, self.docker.list_containers(Some(options)).map(fix_podman_states)).await
     }
 
     /// Inspects a container by ID or name.
     pub async fn inspect(&self, container: &str) -> Result<ContainerInspectResponse, Error> {
-        self.call("inspect a container", READ_TIMEOUT, self.docker.inspect_container(container, None).map(mended)).await
+        self.call("inspect a container", READ_TIMEOUT, self.docker.inspect_container(container, None).map(fix_podman_states)).await
     }
 
     /// Inspects a container including its writable layer's size, for which the daemon walks the whole layer.
     pub async fn inspect_with_size(&self, id: &str) -> Result<ContainerInspectResponse, Error> {
         let options = Some(InspectContainerOptions { size: true });
-        self.call("measure a container's size", WRITE_TIMEOUT, self.docker.inspect_container(id, options).map(mended)).await
+        self.call("measure a container's size", WRITE_TIMEOUT, self.docker.inspect_container(id, options).map(fix_podman_states)).await
     }
 
     /// Creates a container and returns its ID.
@@ -191,7 +191,7 @@ impl Client {
             match tokio::time::timeout(PULL_IDLE_TIMEOUT, stream.next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(Ok(_))) => {}
-                Ok(Some(Err(error))) => return Err(Error::sort(&self.socket, error)),
+                Ok(Some(Err(error))) => return Err(Error::classify(&self.socket, error)),
                 Err(_) => return Err(Error::Timeout { what: "make progress on an image", limit: PULL_IDLE_TIMEOUT }),
             }
         }
@@ -205,7 +205,7 @@ impl Client {
     ) -> BoxStream<'static, Result<bollard::container::LogOutput, Error>> {
         let socket = self.socket.clone();
         let pieces = self.docker.logs(id, Some(options));
-        pieces.map(move |piece| piece.map_err(|e| Error::sort(&socket, e))).boxed()
+        pieces.map(move |piece| piece.map_err(|e| Error::classify(&socket, e))).boxed()
     }
 
     /// Runs a command in a container. Returns its exit code and at most `max_bytes` of its output.
@@ -222,7 +222,7 @@ impl Client {
         let mut written = Vec::new();
         if let StartExecResults::Attached { mut output, .. } = started {
             while let Some(piece) = output.next().await {
-                let piece = piece.map_err(|e| Error::sort(&self.socket, e))?.into_bytes();
+                let piece = piece.map_err(|e| Error::classify(&self.socket, e))?.into_bytes();
                 let remaining = most.saturating_sub(written.len());
                 written.extend_from_slice(&piece[..piece.len().min(remaining)]);
             }
@@ -233,7 +233,7 @@ impl Client {
     }
 
     /// Creates an exec instance with the given streams and returns its ID.
-    pub async fn prepare(&self, container: &str, command: Vec<String>, streams: Streams) -> Result<String, Error> {
+    pub async fn create_exec(&self, container: &str, command: Vec<String>, streams: Streams) -> Result<String, Error> {
         let options = bollard::exec::CreateExecOptions {
             cmd: Some(command),
             attach_stdin: Some(streams.stdin),
@@ -247,7 +247,7 @@ impl Client {
     }
 
     /// Starts an exec instance and returns its stdio stream.
-    pub async fn run_prepared(&self, id: &str, tty: bool) -> Result<Hijacked, Error> {
+    pub async fn start_exec(&self, id: &str, tty: bool) -> Result<Hijacked, Error> {
         let body = serde_json::json!({"Detach": false, "Tty": tty}).to_string();
         self.hijack("run a command", &format!("/exec/{id}/start"), body).await
     }
@@ -294,7 +294,7 @@ impl Client {
         call: impl Future<Output = Result<T, bollard::errors::Error>>,
     ) -> Result<T, Error> {
         match tokio::time::timeout(limit, call).await {
-            Ok(result) => result.map_err(|e| Error::sort(&self.socket, e)),
+            Ok(result) => result.map_err(|e| Error::classify(&self.socket, e)),
             Err(_) => Err(Error::Timeout { what, limit }),
         }
     }

@@ -39,7 +39,7 @@ impl Engine {
 
     /// Under SELinux, moves the pod's own files out of `mounts` and returns them as binds, because Docker relabels only
     /// binds. Host files are never relabelled, since that could make the host unbootable.
-    pub(super) fn labelled(
+    pub(super) fn relabel(
         &self,
         pod: &PodRef,
         spec: &ContainerSpec,
@@ -49,7 +49,7 @@ impl Engine {
         if self.selinux.load(Ordering::Relaxed) {
             mounts.retain(|mount| {
                 let volume = spec.mounts.iter().find(|given| Some(&given.path) == mount.target.as_ref());
-                let bind = shared_bind(mount).filter(|_| volume.is_none_or(|given| dir.is_own(&given.volume)));
+                let bind = shared_bind(mount).filter(|_| volume.is_none_or(|given| dir.is_managed(&given.volume)));
                 bind.map(|bind| binds.push(bind)).is_none()
             });
         }

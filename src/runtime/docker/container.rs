@@ -33,12 +33,12 @@ impl Engine {
     pub(super) async fn start_container(&self, pod: &PodRef, spec: ContainerSpec) {
         let (name, attempt) = (spec.name.clone(), spec.attempt);
         let started = self.launch(pod, spec).await;
-        self.let_go_of_parts(pod, &name).await;
+        self.unmount_sub_paths(pod, &name).await;
         let (id, found) = match started {
             Ok(started) => started,
             Err(StartFailure { created, error }) => {
-                self.settle(pod);
-                self.doubt(&error);
+                self.finish_start(pod);
+                self.relist_if_unknown(&error);
                 let message = error.to_string();
                 return self.report(pod, PodEvent::ContainerFailed { name, attempt, created, message }).await;
             }
@@ -46,14 +46,14 @@ impl Engine {
         let started = wall(state_of(&found).started_at.as_deref());
         let image_id = found.image.clone().unwrap_or_default();
         self.report(pod, PodEvent::ContainerStarted { name, attempt, id: id.clone(), image_id, started }).await;
-        let died_early = self.settle(pod);
+        let died_early = self.finish_start(pod);
         if died_early || !is_running(&found) {
             self.report_exit(pod, &id).await;
         }
     }
 
     /// Stops deferring the exit event of the starting container. Returns whether it has already exited.
-    fn settle(&self, pod: &PodRef) -> bool {
+    fn finish_start(&self, pod: &PodRef) -> bool {
         self.with_pod(pod.uid, |known| {
             known.starting = None;
             std::mem::take(&mut known.died_early)
@@ -65,14 +65,14 @@ impl Engine {
         let sandbox = self.with_pod(pod.uid, |known| known.sandbox.clone());
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
         let mounts = self.mounts(pod, &spec).await?;
-        let (mounts, binds) = self.labelled(pod, &spec, mounts);
+        let (mounts, binds) = self.relabel(pod, &spec, mounts);
         let name = body::container_name(pod, &spec.name, spec.attempt);
-        let mut body = self.found(pod, spec.held, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
+        let mut body = self.with_cgroup_parent(pod, spec.held, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
         body.host_config.get_or_insert_default().binds = Some(binds).filter(|binds| !binds.is_empty());
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
-        let _thawed = if self.dir(pod.uid).lasting().exists() { Some(self.thawed.read().await) } else { None };
+        let _thawed = if self.dir(pod.uid).persistent().exists() { Some(self.thawed.read().await) } else { None };
         let mut tries = NAME_CONFLICT_RETRIES;
         let made = loop {
             match self.create(&client, pod, &name, body.clone()).await {
@@ -121,8 +121,8 @@ impl Engine {
 
     /// Unmounts the temporary bind mounts made for a container, which now has its own mount namespace. Host paths must
     /// not stay mounted under the data directory, where deleting that directory would delete them too.
-    async fn let_go_of_parts(&self, pod: &PodRef, container: &str) {
-        let parts = self.dir(pod.uid).parts(container);
+    async fn unmount_sub_paths(&self, pod: &PodRef, container: &str) {
+        let parts = self.dir(pod.uid).sub_paths(container);
         let done = blocking(move || if parts.exists() { mounts::unmount_below(&parts) } else { Ok(()) }).await;
         if let Err(error) = done {
             tracing::warn!(pod = %pod.name, namespace = %pod.namespace, container, %error, "failed to unmount temporary mounts; they remain until the pod is removed");
@@ -136,8 +136,8 @@ impl Engine {
             for (index, mount) in spec.mounts.iter().enumerate() {
                 let mut source = dir.volume(&mount.volume)?;
                 let both_ways = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, both)| *both);
-                if !spec.sees_data && dir.is_of_host(&mount.volume) {
-                    let place = dir.parts(&spec.name).join(format!("{index}.host"));
+                if !spec.sees_data && dir.is_host_path(&mount.volume) {
+                    let place = dir.sub_paths(&spec.name).join(format!("{index}.host"));
                     host_paths::pin(&source, &place, &own)?;
                     // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full
                     // control of the host anyway.
@@ -146,8 +146,8 @@ impl Engine {
                     }
                 }
                 if !mount.sub_path.is_empty() {
-                    let place = dir.parts(&spec.name).join(index.to_string());
-                    mounts::mount_part(&source, &mount.sub_path, &place)?;
+                    let place = dir.sub_paths(&spec.name).join(index.to_string());
+                    mounts::mount_sub_path(&source, &mount.sub_path, &place)?;
                     source = place;
                 }
                 let propagation = both_ways.map(|both| host_paths::propagation(&source, both)).transpose()?;
@@ -162,7 +162,7 @@ impl Engine {
             if is_free("/etc/resolv.conf") && dir.resolver().exists() {
                 binds.push(body::bind(&dir.resolver(), "/etc/resolv.conf", spec.security.read_only_root));
             }
-            let message = dir.make_message(&spec.name, spec.attempt)?;
+            let message = dir.create_message(&spec.name, spec.attempt)?;
             if is_free(&spec.termination_message_path) {
                 binds.push(body::bind(&message, &spec.termination_message_path, false));
             }
@@ -233,7 +233,7 @@ impl Engine {
 
     /// Stops a container and returns its exit event. Retries until it has exited.
     pub(super) async fn stop_container(&self, pod: &PodRef, id: String, name: String, grace: Duration) -> PodEvent {
-        worker::persist("stop a container", pod, || async {
+        worker::retry_forever("stop a container", pod, || async {
             let client = self.client()?;
             let gone = || PodEvent::ContainerExited { name: name.clone(), id: id.clone(), exit: lost() };
             match client.stop(&id, grace).await {
@@ -252,13 +252,13 @@ impl Engine {
 
     /// Removes a container and its termination message. Retries until it succeeds.
     pub(super) async fn remove_container(&self, pod: &PodRef, id: String) -> PodEvent {
-        worker::persist("remove a container", pod, || async {
+        worker::retry_forever("remove a container", pod, || async {
             let client = self.client()?;
             if let Ok(found) = client.inspect(&id).await {
                 let (dir, attempt) = (self.dir(pod.uid), attempt_of(&found));
                 let name = label_of(&found, labels::CONTAINER_NAME).unwrap_or_default().to_owned();
                 blocking(move || {
-                    dir.forget_message(&name, attempt);
+                    dir.remove_message(&name, attempt);
                     Ok(())
                 })
                 .await?;
@@ -308,7 +308,7 @@ impl Engine {
         let mut message = blocking(move || Ok(dir.read_message(&name, attempt))).await.unwrap_or_default();
         let state = state_of(found);
         if message.is_empty() && state.exit_code != Some(0) && label_of(found, labels::MESSAGE_FROM_LOG).is_some() {
-            message = logs::last_words(self, found.id.as_deref().unwrap_or_default()).await.unwrap_or_default();
+            message = logs::tail(self, found.id.as_deref().unwrap_or_default()).await.unwrap_or_default();
         }
         let started = wall(state.started_at.as_deref());
         Exit {

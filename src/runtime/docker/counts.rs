@@ -22,7 +22,7 @@ pub fn of(container: &str, pid: i64) -> Option<Counters> {
 /// Reads the counters given `table`, the contents of /proc/PID/cgroup. A controller without a v1 hierarchy belongs to
 /// v2.
 fn read(root: &Path, table: &str, container: &str) -> Option<Counters> {
-    let dir = |controller: &str| Some(root.join(controller).join(place(table, controller, container)?));
+    let dir = |controller: &str| Some(root.join(controller).join(cgroup_path(table, controller, container)?));
     let cpu = match dir("cpuacct") {
         Some(first) => number(&first.join("cpuacct.usage"))?,
         None => field(&dir("")?.join("cpu.stat"), "usage_usec")?.saturating_mul(1_000),
@@ -38,7 +38,7 @@ fn read(root: &Path, table: &str, container: &str) -> Option<Counters> {
 
 /// Returns a container's own cgroup in the hierarchy of `controller`, or in the v2 hierarchy for `""`. The main process
 /// may have moved to a child cgroup.
-pub fn place(table: &str, controller: &str, container: &str) -> Option<PathBuf> {
+pub fn cgroup_path(table: &str, controller: &str, container: &str) -> Option<PathBuf> {
     let path = table.lines().find_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
         controllers.split(',').any(|name| name == controller).then_some(path)

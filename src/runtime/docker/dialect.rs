@@ -35,7 +35,7 @@ pub fn versioned<B>(version: &str, mut request: hyper::Request<B>) -> hyper::Req
 }
 
 /// Reparses a container response that failed to deserialize because of a Podman-only state.
-pub fn mended<T: DeserializeOwned>(answer: Result<T, Error>) -> Result<T, Error> {
+pub fn fix_podman_states<T: DeserializeOwned>(answer: Result<T, Error>) -> Result<T, Error> {
     let Err(Error::JsonDataError { contents, .. }) = &answer else { return answer };
     let Ok(mut found) = serde_json::from_str::<Value>(contents) else { return answer };
     let states: Vec<_> = match &mut found {
@@ -56,13 +56,13 @@ pub fn mended<T: DeserializeOwned>(answer: Result<T, Error>) -> Result<T, Error>
 }
 
 /// Returns whether the daemon lists a security option, such as `apparmor`.
-pub fn has(info: &SystemInfo, option: &str) -> bool {
+pub fn has_security_option(info: &SystemInfo, option: &str) -> bool {
     info.security_options.iter().flatten().any(|found| found.split(',').next() == Some(&format!("name={option}")))
 }
 
 /// Returns the reason, if any, that the daemon cannot run pods whose files are in the given directory.
-pub fn unfit(info: &SystemInfo, dir: &Path) -> Option<String> {
-    if has(info, "rootless") {
+pub fn incompatibility(info: &SystemInfo, dir: &Path) -> Option<String> {
+    if has_security_option(info, "rootless") {
         return Some(
             "rootless Docker cannot access pod files or networks; pass the socket of a rootful Docker with \
              --docker".into(),
@@ -94,7 +94,7 @@ mod tests {
     fn states_of_podman_spoil_no_list() {
         let contents = r#"[{"State":"stopped"},{"State":"initialized"},{"State":"running"}]"#.into();
         let listed: Vec<ContainerSummary> =
-            mended(Err(Error::JsonDataError { message: String::new(), contents, column: 0 })).unwrap();
+            fix_podman_states(Err(Error::JsonDataError { message: String::new(), contents, column: 0 })).unwrap();
         let states: Vec<_> = listed.into_iter().filter_map(|one| one.state).collect();
         assert_eq!(states, [State::EXITED, State::CREATED, State::RUNNING]);
     }
@@ -103,9 +103,9 @@ mod tests {
     fn daemons_that_cannot_see_pods_files_are_named() {
         let snap =
             SystemInfo { docker_root_dir: Some("/var/snap/docker/common/var-lib-docker".into()), ..Default::default() };
-        assert!(unfit(&snap, "/var/lib/skein".as_ref()).unwrap().contains("--data"));
-        assert_eq!(unfit(&snap, "/var/snap/docker/common/skein".as_ref()), None);
+        assert!(incompatibility(&snap, "/var/lib/skein".as_ref()).unwrap().contains("--data"));
+        assert_eq!(incompatibility(&snap, "/var/snap/docker/common/skein".as_ref()), None);
         let rootless = SystemInfo { security_options: Some(vec!["name=rootless".into()]), ..Default::default() };
-        assert!(unfit(&rootless, "/var/lib/skein".as_ref()).unwrap().contains("rootless"));
+        assert!(incompatibility(&rootless, "/var/lib/skein".as_ref()).unwrap().contains("rootless"));
     }
 }

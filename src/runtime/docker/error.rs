@@ -47,7 +47,7 @@ pub enum Error {
 
 impl Error {
     /// Classifies a bollard error.
-    pub fn sort(socket: &str, error: bollard::errors::Error) -> Self {
+    pub fn classify(socket: &str, error: bollard::errors::Error) -> Self {
         use bollard::errors::Error as E;
         let unreachable = |reason: String| Self::Unreachable { socket: socket.to_owned(), reason };
         match error {
@@ -75,7 +75,7 @@ impl Error {
     }
 
     /// Returns whether the call's outcome is unknown.
-    pub fn is_doubtful(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::Timeout { .. } | Self::Unreachable { .. })
     }
 }
@@ -122,16 +122,16 @@ mod tests {
 
     #[test]
     fn a_missing_socket_is_one_sentence() {
-        let error = Error::sort("/run/d.sock", bollard::errors::Error::SocketNotFoundError("/run/d.sock".into()));
+        let error = Error::classify("/run/d.sock", bollard::errors::Error::SocketNotFoundError("/run/d.sock".into()));
         assert_eq!(error.to_string(), "cannot reach Docker at /run/d.sock: no such file or directory");
     }
 
     #[test]
     fn the_innermost_cause_is_told_without_its_number() {
         let io = io::Error::from_raw_os_error(13);
-        let error = Error::sort("/run/d.sock", bollard::errors::Error::IOError { err: io });
+        let error = Error::classify("/run/d.sock", bollard::errors::Error::IOError { err: io });
         assert_eq!(error.to_string(), "cannot reach Docker at /run/d.sock: permission denied");
-        assert!(error.is_doubtful());
+        assert!(error.is_outcome_unknown());
     }
 
     #[test]
@@ -140,9 +140,9 @@ mod tests {
             status_code,
             message: "no such\n image: x".into(),
         };
-        let error = Error::sort("s", refused(404));
+        let error = Error::classify("s", refused(404));
         assert_eq!(error.to_string(), "no such image: x");
         assert!(error.is_missing() && !error.is_conflict());
-        assert!(Error::sort("s", refused(409)).is_conflict());
+        assert!(Error::classify("s", refused(409)).is_conflict());
     }
 }

@@ -29,7 +29,7 @@ type Files<'a> = BTreeMap<PathBuf, &'a FileSpec>;
 /// Updates the existing volume directory `path` to hold exactly `files`, owned by `group` if set.
 pub fn write(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {
     let files = by_path(files)?;
-    let dir = safe_fs::enter(path).map_err(failed("open", path))?;
+    let dir = safe_fs::open_root(path).map_err(failed("open", path))?;
     let volume = Volume { path, dir, group };
     if !volume.holds(&files) {
         volume.replace(&files).map_err(failed("write the files of", path))?;
@@ -44,7 +44,7 @@ fn by_path(files: &[FileSpec]) -> Result<Files<'_>, Error> {
     for file in files {
         let is_name = |part: &Component| matches!(part, Component::Normal(_));
         let path: PathBuf = Path::new(&file.path).components().filter(is_name).collect();
-        if !is_plain(Path::new(&file.path)) || is_ours(path.as_os_str()) || path.as_os_str().is_empty() {
+        if !is_plain(Path::new(&file.path)) || is_reserved(path.as_os_str()) || path.as_os_str().is_empty() {
             return Err(Error::Files(format!("{:?} is not a valid path in a volume", file.path)));
         }
         out.insert(path, file);
@@ -53,12 +53,12 @@ fn by_path(files: &[FileSpec]) -> Result<Files<'_>, Error> {
 }
 
 /// Returns whether a top-level name is reserved for the writer.
-fn is_ours(name: &OsStr) -> bool {
+fn is_reserved(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(b"..")
 }
 
 /// Returns the top-level names of `files`.
-fn tops<'a>(files: &'a Files<'_>) -> BTreeSet<&'a OsStr> {
+fn top_level_names<'a>(files: &'a Files<'_>) -> BTreeSet<&'a OsStr> {
     files.keys().filter_map(|path| path.iter().next()).collect()
 }
 
@@ -88,7 +88,7 @@ impl Volume<'_> {
     }
 
     fn is_same(&self, path: &Path, file: &FileSpec) -> io::Result<bool> {
-        let found = safe_fs::find(&self.dir, &Path::new(DATA).join(path))?;
+        let found = safe_fs::open_path(&self.dir, &Path::new(DATA).join(path))?;
         let about = found.metadata()?;
         let size = file.bytes.len() as u64;
         if !about.is_file()
@@ -99,7 +99,7 @@ impl Volume<'_> {
             return Ok(false);
         }
         let mut bytes = Vec::with_capacity(file.bytes.len());
-        fs::File::open(safe_fs::itself(&found))?.take(size).read_to_end(&mut bytes)?;
+        fs::File::open(safe_fs::fd_path(&found))?.take(size).read_to_end(&mut bytes)?;
         Ok(bytes == file.bytes)
     }
 
@@ -114,13 +114,13 @@ impl Volume<'_> {
             }
         };
         let fresh = self.dir.open_dir(&name)?;
-        let finish = |dir: &Path| self.own(dir, 0o755);
-        finish(&safe_fs::itself(&fresh))?;
+        let finish = |dir: &Path| self.set_owner_and_mode(dir, 0o755);
+        finish(&safe_fs::fd_path(&fresh))?;
         for (path, file) in files {
             safe_fs::create_dirs(&fresh, path.parent().unwrap_or(Path::new("")), finish)?;
             let mut written = fresh.open_with(path, OpenOptions::new().write(true).create_new(true).mode(0o600))?;
             written.write_all(&file.bytes)?;
-            self.own(&safe_fs::itself(&written), file.mode & 0o7777)?;
+            self.set_owner_and_mode(&safe_fs::fd_path(&written), file.mode & 0o7777)?;
         }
         let _ = self.dir.remove_file(NEXT);
         self.dir.symlink(&name, NEXT)?;
@@ -128,7 +128,7 @@ impl Volume<'_> {
     }
 
     /// Sets the group and mode. Directories with a group get the setgid bit.
-    fn own(&self, what: &Path, mode: u32) -> io::Result<()> {
+    fn set_owner_and_mode(&self, what: &Path, mode: u32) -> io::Result<()> {
         let is_dir = fs::metadata(what)?.is_dir();
         chown(what, None, self.group)?;
         let inherit = if self.group.is_some() && is_dir { 0o2000 } else { 0 };
@@ -138,7 +138,7 @@ impl Volume<'_> {
     /// Creates a symlink for each top-level name. An existing non-link entry was created for a `subPath` mount and is
     /// kept.
     fn link_names(&self, files: &Files<'_>) -> io::Result<()> {
-        for name in tops(files) {
+        for name in top_level_names(files) {
             match self.dir.symlink(Path::new(DATA).join(name), name) {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
@@ -150,10 +150,10 @@ impl Volume<'_> {
     /// Deletes the links of removed files, and all reserved entries that `..data` does not point to.
     fn sweep(&self, files: &Files<'_>) -> io::Result<()> {
         let leads = |name: &OsStr| self.dir.read_link_contents(name).unwrap_or_default();
-        let (wanted, current) = (tops(files), leads(OsStr::new(DATA)));
+        let (wanted, current) = (top_level_names(files), leads(OsStr::new(DATA)));
         for entry in self.dir.entries()? {
             let name = entry?.file_name();
-            let old = if is_ours(&name) {
+            let old = if is_reserved(&name) {
                 name != DATA && current != *name
             } else {
                 !wanted.contains(name.as_os_str()) && leads(&name) == Path::new(DATA).join(&name)
@@ -180,7 +180,7 @@ mod tests {
     /// A volume in a temporary directory.
     struct TestVolume(tempfile::TempDir, PathBuf);
 
-    fn place() -> TestVolume {
+    fn test_volume() -> TestVolume {
         let keep = tempfile::tempdir().unwrap();
         let volume = keep.path().join("volume");
         fs::create_dir(&volume).unwrap();
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn files_are_replaced_as_one() {
-        let place = place();
+        let place = test_volume();
         place.write(&[file("a", "1", 0o644), file("sub/b", "2", 0o400)]);
         assert_eq!((place.read("a").as_deref(), place.read("sub/b").as_deref()), (Some("1"), Some("2")));
         let mode = |path: &str| fs::metadata(place.1.join(path)).unwrap().mode() & 0o7777;
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn an_equal_rewrite_changes_nothing() {
-        let place = place();
+        let place = test_volume();
         let files = [file("a", "1", 0o644), file("sub/b", "2", 0o644)];
         place.write(&files);
         let before = place.data();
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn what_a_crash_left_is_swept() {
-        let place = place();
+        let place = test_volume();
         fs::create_dir(place.1.join("..0")).unwrap();
         symlink("..0", place.1.join(NEXT)).unwrap();
         place.write(&[file("a", "1", 0o644)]);
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_volume_may_have_no_files_and_two_of_one_path() {
-        let place = place();
+        let place = test_volume();
         place.write(&[file("a", "1", 0o644), file("./a", "2", 0o644)]);
         assert_eq!(place.read("a").as_deref(), Some("2"));
         place.write(&[]);
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn a_groups_files_are_the_groups() {
-        let place = place();
+        let place = test_volume();
         let files = [file("sub/key", "k", 0o440)];
         write(&place.1, &files, None).unwrap();
         write(&place.1, &files, Some(2000)).unwrap();
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn folders_made_for_a_sub_path_are_not_in_the_way() {
-        let place = place();
+        let place = test_volume();
         place.write(&[file("a", "1", 0o644)]);
         fs::create_dir(place.1.join("later")).unwrap();
         place.write(&[file("a", "2", 0o644)]);
@@ -311,7 +311,7 @@ mod tests {
             }),
         ];
         for (what, prepare) in hostile {
-            let place = place();
+            let place = test_volume();
             let host = place.0.path().join("host");
             fs::create_dir(&host).unwrap();
             fs::write(host.join("a"), "the host's").unwrap();

@@ -29,10 +29,10 @@ const RESYNC_INTERVAL_SECS: u64 = 30;
 /// Watches the daemon until the shutdown token is cancelled.
 pub async fn run(engine: &Arc<Engine>) {
     let shutdown = engine.shutdown.clone();
-    shutdown.run_until_cancelled(follow_for_ever(engine)).await;
+    shutdown.run_until_cancelled(watch_forever(engine)).await;
 }
 
-async fn follow_for_ever(engine: &Engine) {
+async fn watch_forever(engine: &Engine) {
     let mut wait = MIN_BACKOFF;
     let mut outage = Outage::default();
     loop {
@@ -40,7 +40,7 @@ async fn follow_for_ever(engine: &Engine) {
         let mut session =
             Session { engine, outage: &mut outage, seen: Phases::new(), info: RuntimeInfo::default(), listed: false };
         let error = match session.run().await {
-            Ok(()) => unreachable_ending(engine),
+            Ok(()) => stream_closed(engine),
             Err(error) => error,
         };
         let message = error.to_string();
@@ -51,7 +51,7 @@ async fn follow_for_ever(engine: &Engine) {
         }
         // Reconnect once after a broken connection before reporting `Down`.
         let broke = session.listed && !matches!(error, Error::Timeout { .. });
-        if !broke && outage.goes_on(&message) {
+        if !broke && outage.mark_down(&message) {
             engine.reporter.send(Observation::Down { message }).await;
         }
         tokio::time::sleep(wait).await;
@@ -68,7 +68,7 @@ struct Outage {
 
 impl Outage {
     /// Records that the daemon is down, and logs it once. Returns whether the outage or its cause is new.
-    fn goes_on(&mut self, why: &str) -> bool {
+    fn mark_down(&mut self, why: &str) -> bool {
         let before = self.reported.replace(why.to_owned());
         if before.is_none() {
             tracing::warn!("container runtime is down: {why}");
@@ -77,7 +77,7 @@ impl Outage {
     }
 
     /// Records that the daemon is up.
-    fn ends(&mut self, version: &str) {
+    fn mark_up(&mut self, version: &str) {
         if self.reported.take().is_some() {
             tracing::info!("container runtime is up again: {version}");
         }
@@ -85,7 +85,7 @@ impl Outage {
 }
 
 /// Returns the error for an event stream that ended cleanly, which happens when the daemon stops.
-fn unreachable_ending(engine: &Engine) -> Error {
+fn stream_closed(engine: &Engine) -> Error {
     let socket = engine.config.socket.display().to_string();
     Error::Unreachable { socket, reason: "the connection was closed".into() }
 }
@@ -109,11 +109,11 @@ impl Session<'_> {
         let client = Client::connect(&engine.config.socket).await?;
         let info = client.info().await?;
         engine.systemd.store(info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD), Ordering::Relaxed);
-        if let Some(why) = dialect::unfit(&info, &engine.config.dir) {
+        if let Some(why) = dialect::incompatibility(&info, &engine.config.dir) {
             return Err(Error::Disconnected(why));
         }
-        engine.apparmor.store(dialect::has(&info, "apparmor"), Ordering::Relaxed);
-        engine.selinux.store(dialect::has(&info, "selinux"), Ordering::Relaxed);
+        engine.apparmor.store(dialect::has_security_option(&info, "apparmor"), Ordering::Relaxed);
+        engine.selinux.store(dialect::has_security_option(&info, "selinux"), Ordering::Relaxed);
         *lock(&engine.root) = info.docker_root_dir.clone().unwrap_or_default().into();
         self.info = describe(info);
         *lock(&engine.client) = Ok(client.clone());
@@ -129,7 +129,7 @@ impl Session<'_> {
         loop {
             tokio::select! {
                 event = events.next() => match event {
-                    Some(event) => self.happened(event?).await,
+                    Some(event) => self.on_event(event?).await,
                     None => return Ok(()),
                 },
                 _ = ticks.tick() => {
@@ -163,12 +163,12 @@ impl Session<'_> {
         remember(engine, &pods);
         self.seen = phases;
         self.listed = true;
-        self.outage.ends(&self.info.version);
+        self.outage.mark_up(&self.info.version);
         engine.reporter.send(Observation::Listed { pods, info: self.info.clone() }).await;
         Ok(())
     }
 
-    async fn happened(&mut self, event: EventMessage) {
+    async fn on_event(&mut self, event: EventMessage) {
         let Some((id, attributes)) = event.actor.and_then(|a| Some((a.id?, a.attributes?))) else { return };
         let Some(pod) = pod_from(|name| attributes.get(name).map(String::as_str)) else { return };
         let is_sandbox = attributes.get(labels::TYPE).is_some_and(|t| t == body::SANDBOX);
@@ -290,11 +290,11 @@ mod tests {
             .finish();
         let news = tracing::subscriber::with_default(subscriber, || {
             let mut outage = Outage::default();
-            outage.ends("docker://27.1.0");
+            outage.mark_up("docker://27.1.0");
             let whys = ["cannot reach Docker at /run/d.sock: no answer", "the same", "the same"];
-            let news = whys.map(|why| outage.goes_on(why));
-            outage.ends("docker://27.1.0");
-            outage.ends("docker://27.1.0");
+            let news = whys.map(|why| outage.mark_down(why));
+            outage.mark_up("docker://27.1.0");
+            outage.mark_up("docker://27.1.0");
             news
         });
         assert_eq!(news, [true, true, false], "a new cause is reported but not logged");

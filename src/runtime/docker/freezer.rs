@@ -32,7 +32,7 @@ const MAX_FREEZE: Duration = Duration::from_secs(5);
 const EXEC_START_DELAY: Duration = Duration::from_millis(300);
 
 impl Writers for Docker {
-    fn run_on(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>> {
+    fn is_in_use(&self, dir: PathBuf) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(async { Ok(!self.engine.running_on(dir).await.map_err(|error| error.to_string())?.is_empty()) })
     }
 
@@ -55,7 +55,7 @@ async fn hold(
     released: oneshot::Receiver<()>,
 ) -> Result<Duration, Error> {
     let _gate = engine.thawed.write().await;
-    let switches = engine.switches(dir).await?;
+    let switches = engine.freezer_files(dir).await?;
     let (list, lines) =
         (engine.frozen_list(), String::from_iter(switches.iter().map(|one| format!("{}\n", one.0.display()))));
     fs::write(&list, lines).map_err(failed("write", &list))?;
@@ -105,7 +105,7 @@ impl Engine {
         format!("/run/skein-frozen-{}", self.config.node).into()
     }
 
-    async fn switches(&self, dir: PathBuf) -> Result<Vec<FreezerFile>, Error> {
+    async fn freezer_files(&self, dir: PathBuf) -> Result<Vec<FreezerFile>, Error> {
         let mut switches = Vec::new();
         for id in self.running_on(dir).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
             let state = state_of(&self.client()?.inspect(&id).await?);
@@ -123,7 +123,7 @@ impl Engine {
         let inside = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
         let pods = inside(self.config.dir.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
         let has = |pod: &Uid| {
-            inside(self.dir(*pod).lasting()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == dir))
+            inside(self.dir(*pod).persistent()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == dir))
         };
         let mut running = Vec::new();
         // Killed pods need no Docker call, so their volumes can move while it is down.
@@ -143,7 +143,7 @@ impl Engine {
     }
 
     /// Waits until nothing is frozen and briefly blocks new freezes. Docker cannot start an exec in a frozen container.
-    pub(super) async fn make_way_for_command(self: &Arc<Self>) {
+    pub(super) async fn wait_for_thaw(self: &Arc<Self>) {
         let gate = Arc::clone(&self.thawed).read_owned().await;
         worker::spawn(self, async move {
             sleep(EXEC_START_DELAY).await;

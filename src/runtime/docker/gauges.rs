@@ -53,7 +53,7 @@ async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
     let client = engine.client()?;
     let used: BTreeSet<String> = client.list(&[]).await?.into_iter().filter_map(|c| c.image_id).collect();
     let images = client.images().await?.into_iter().map(|image| Image {
-        unused_since: engine.pulled().last_wanted(&image.id).filter(|_| !used.contains(&image.id)),
+        unused_since: engine.pulled().last_used(&image.id).filter(|_| !used.contains(&image.id)),
         names: image
             .repo_tags
             .into_iter()
@@ -67,10 +67,10 @@ async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
 }
 
 /// Executes a host action.
-pub async fn see_to(engine: Arc<Engine>, action: HostAction) {
+pub async fn execute(engine: Arc<Engine>, action: HostAction) {
     let weights = match action {
         HostAction::MeasureMemory(pods) => weigh::memory(&engine, pods).await,
-        HostAction::MeasureDisk(pods) => weigh::files(&engine, pods).await,
+        HostAction::MeasureDisk(pods) => weigh::disk(&engine, pods).await,
         HostAction::Kill(pod, containers) => return engine.kill(&pod, containers).await,
         HostAction::RemoveImages(ids) => return remove_images(&engine, ids).await,
     };

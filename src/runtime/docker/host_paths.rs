@@ -13,10 +13,10 @@ use bollard::models::MountBindOptionsPropagationEnum as Propagation;
 use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 
-use skein_object::pod_security::{meet, shows_data};
+use skein_object::pod_security::{paths_overlap, data_dir_error};
 
 use super::error::Error;
-use super::mounts::{make_place, unescape};
+use super::mounts::{create_mount_point, unescape};
 use super::volumes::failed;
 
 /// One line of /proc/self/mountinfo.
@@ -44,12 +44,12 @@ struct Location {
 /// `data_dir`.
 pub fn pin(path: &Path, place: &Path, own: &Path) -> Result<(), Error> {
     let opened = open(path)?;
-    if shows(&opened, own)? {
-        return Err(Error::Files(shows_data(&path.display().to_string())));
+    if exposes(&opened, own)? {
+        return Err(Error::Files(data_dir_error(&path.display().to_string())));
     }
-    let source = itself(&opened);
+    let source = fd_path(&opened);
     let is_dir = fs::metadata(&source).map_err(failed("read", path))?.is_dir();
-    make_place(place, is_dir)?;
+    create_mount_point(place, is_dir)?;
     let at = |source: Option<&Path>, flags| mount(source, place, None::<&str>, flags, None::<&str>);
     at(Some(&source), MsFlags::MS_BIND | MsFlags::MS_REC)
         // Otherwise an unmount here would propagate to the host.
@@ -61,7 +61,7 @@ pub fn pin(path: &Path, place: &Path, own: &Path) -> Result<(), Error> {
 /// host mount, as is usual without systemd. In that case a host-to-container mount falls back to no propagation, and
 /// for `both_ways` the path is made shared.
 pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
-    let id = spot(&open(path)?)?.mount;
+    let id = locate(&open(path)?)?.mount;
     let found = table()?.into_iter().find(|mount| mount.id == id);
     if !both_ways {
         let follows = found.is_some_and(|mount| mount.is_shared || mount.is_slave);
@@ -78,7 +78,7 @@ pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
 
 /// Fails if `path` is missing and would be created inside `data_dir`, where the agent would mistake it for its own
 /// file.
-pub fn spare(path: &Path, own: &Path) -> Result<(), Error> {
+pub fn check_creatable(path: &Path, own: &Path) -> Result<(), Error> {
     let there = path.ancestors().find(|above| fs::symlink_metadata(above).is_ok());
     match there {
         Some(above) if above != path && is_within(&open(above)?, own)? => {
@@ -96,25 +96,25 @@ fn open(path: &Path) -> Result<File, Error> {
     opened.map_err(failed("open", path))
 }
 
-fn itself(opened: &File) -> PathBuf {
+fn fd_path(opened: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()))
 }
 
 /// Returns whether the opened path is the data directory, is inside it, or contains it.
-fn shows(opened: &File, own: &Path) -> Result<bool, Error> {
-    let (table, spot) = (table()?, spot(opened)?);
+fn exposes(opened: &File, own: &Path) -> Result<bool, Error> {
+    let (table, spot) = (table()?, locate(opened)?);
     // A mount in another namespace, such as a container's, cannot be checked from here and is refused.
     let is_known = table.iter().any(|mount| mount.id == spot.mount);
-    Ok(!is_known || places(&table, &self::spot(&open(own)?)?).iter().any(|place| meet(&spot.path, place)))
+    Ok(!is_known || aliases(&table, &self::locate(&open(own)?)?).iter().any(|place| paths_overlap(&spot.path, place)))
 }
 
 fn is_within(opened: &File, own: &Path) -> Result<bool, Error> {
-    let (table, spot) = (table()?, spot(opened)?);
-    Ok(places(&table, &self::spot(&open(own)?)?).iter().any(|place| spot.path.starts_with(place)))
+    let (table, spot) = (table()?, locate(opened)?);
+    Ok(aliases(&table, &self::locate(&open(own)?)?).iter().any(|place| spot.path.starts_with(place)))
 }
 
-fn spot(opened: &File) -> Result<Location, Error> {
-    let (link, about) = (itself(opened), PathBuf::from(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())));
+fn locate(opened: &File) -> Result<Location, Error> {
+    let (link, about) = (fd_path(opened), PathBuf::from(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())));
     let text = fs::read_to_string(&about).map_err(failed("read", &about))?;
     let mount = text.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     let mount = mount.ok_or_else(|| Error::Files("the kernel does not report the mount ID of an open file".into()))?;
@@ -140,7 +140,7 @@ fn read(text: &str) -> Vec<Mount> {
 }
 
 /// Lists all paths at which a directory, or a part of it, is visible.
-fn places(table: &[Mount], dir: &Location) -> Vec<PathBuf> {
+fn aliases(table: &[Mount], dir: &Location) -> Vec<PathBuf> {
     let mut places = vec![dir.path.clone()];
     let Some(of) = table.iter().find(|mount| mount.id == dir.mount) else { return places };
     let Ok(rest) = dir.path.strip_prefix(&of.point) else { return places };
@@ -172,7 +172,7 @@ mod tests {
         );
         let dir = Location { mount: 22, path: "/data/skein".into() };
         let expected = ["/data/skein", "/data/skein", "/srv/part two", "/mnt/all/skein"];
-        assert_eq!(places(&table, &dir), expected.map(PathBuf::from));
+        assert_eq!(aliases(&table, &dir), expected.map(PathBuf::from));
     }
 
     #[test]
@@ -199,10 +199,10 @@ mod tests {
             "srv/../var",
             "srv/in/../folder/pods",
         ] {
-            assert!(shows(&open(&at(path)).unwrap(), &own).unwrap(), "{path}");
+            assert!(exposes(&open(&at(path)).unwrap(), &own).unwrap(), "{path}");
         }
         for path in [at("srv"), at("srv/in"), "/dev/null".into(), process] {
-            assert!(!shows(&open(&path).unwrap(), &own).unwrap(), "{}", path.display());
+            assert!(!exposes(&open(&path).unwrap(), &own).unwrap(), "{}", path.display());
         }
         let refused = pin(&at("srv/file"), &at("place"), &own).unwrap_err().to_string();
         assert!(refused.contains("srv/file\" exposes the agent's data directory"), "{refused}");
@@ -218,10 +218,10 @@ mod tests {
         symlink(&own, at("link")).unwrap();
         symlink(own.join("joining"), at("nowhere")).unwrap();
         for path in ["skein/new", "skein/new/deep", "link/new", "nowhere"] {
-            assert!(spare(&at(path), &own).is_err(), "{path}");
+            assert!(check_creatable(&at(path), &own).is_err(), "{path}");
         }
         for path in ["skein", "new", "new/deep"] {
-            spare(&at(path), &own).unwrap();
+            check_creatable(&at(path), &own).unwrap();
         }
     }
 }

@@ -38,7 +38,7 @@ fn pause_archive() -> Result<Vec<u8>, Error> {
 /// Ensures that `image` is present. Returns `ImageReady` or `ImageFailed`.
 pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, logins: &[RegistryAuth]) -> PodEvent {
     let failed = |kind, message| PodEvent::ImageFailed { image: image.into(), kind, message };
-    let Some(reference) = normal(image) else {
+    let Some(reference) = normalize(image) else {
         let message = format!(
             "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
         );
@@ -46,7 +46,7 @@ pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, log
     };
     match find_or_pull(engine, &reference, always, never, logins).await {
         Ok(Some((ImageInfo { id, size, user }, pulled_in))) => {
-            engine.pulled().wanted(&id);
+            engine.pulled().touch(&id);
             PodEvent::ImageReady { image: image.into(), id, pulled_in, size, user }
         }
         Ok(None) => {
@@ -105,10 +105,10 @@ async fn pull(client: &Client, reference: &str, logins: &[RegistryAuth]) -> Resu
 }
 
 async fn inspect(client: &Client, reference: &str) -> Result<ImageInfo, Error> {
-    found(client.image(reference).await?)
+    image_info(client.image(reference).await?)
 }
 
-fn found(image: ImageInspect) -> Result<ImageInfo, Error> {
+fn image_info(image: ImageInspect) -> Result<ImageInfo, Error> {
     let id = image.id.ok_or_else(|| Error::InvalidResponse("an image without an id".into()))?;
     let size = image.size.and_then(|s| u64::try_from(s).ok()).unwrap_or_default();
     let user = image.config.and_then(|c| c.user).filter(|u| !u.is_empty());
@@ -117,7 +117,7 @@ fn found(image: ImageInspect) -> Result<ImageInfo, Error> {
 
 /// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull
 /// all tags.
-fn normal(image: &str) -> Option<String> {
+fn normalize(image: &str) -> Option<String> {
     let (named, digest) = match image.split_once('@') {
         Some((named, digest)) => (named, Some(digest)),
         None => (image, None),
@@ -201,10 +201,10 @@ mod tests {
             ("x@sha256:12", None),
             ("No Such/IMAGE::", None),
         ] {
-            assert_eq!(normal(image).as_deref(), expected, "{image:?}");
+            assert_eq!(normalize(image).as_deref(), expected, "{image:?}");
         }
-        assert_eq!(normal(&format!("a/b@{digest}")), Some(format!("a/b@{digest}")));
-        assert_eq!(normal(&format!("a/b:1@{digest}")), Some(format!("a/b:1@{digest}")));
+        assert_eq!(normalize(&format!("a/b@{digest}")), Some(format!("a/b@{digest}")));
+        assert_eq!(normalize(&format!("a/b:1@{digest}")), Some(format!("a/b:1@{digest}")));
     }
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
         ] {
             let inspected = serde_json::from_str(&format!(r#"{{"Id": "sha256:a", "Size": 7{config}}}"#)).unwrap();
             let expected = ImageInfo { id: "sha256:a".into(), size: 7, user: expected.map(str::to_owned) };
-            assert_eq!(found(inspected).unwrap(), expected, "{config}");
+            assert_eq!(image_info(inspected).unwrap(), expected, "{config}");
         }
     }
 

@@ -10,7 +10,7 @@ use super::{Engine, blocking};
 
 impl Engine {
     /// Mounts the persistent volumes among `volumes`. Errors are `FailedMount` messages.
-    pub(super) async fn mount_lasting(&self, pod: &PodRef, volumes: &[VolumeSpec]) -> Result<(), String> {
+    pub(super) async fn mount_persistent(&self, pod: &PodRef, volumes: &[VolumeSpec]) -> Result<(), String> {
         for volume in volumes {
             let mounted = self.mount_one(pod, volume).await;
             mounted.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))?;
@@ -22,17 +22,17 @@ impl Engine {
         let VolumeSource::Persistent { place: data, trusts_root } = volume.source.clone() else { return Ok(()) };
         let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
         let dir = self.dir(pod.uid);
-        mounts.mount(pod.uid, &data, &dir.lasting_place(&volume.name)?).await.map_err(Error::Files)?;
+        mounts.mount(pod.uid, &data, &dir.persistent_path(&volume.name)?).await.map_err(Error::Files)?;
         if matches!(data, PersistentSource::Local { .. }) {
-            dir.note_own(&volume.name)?;
+            dir.mark_managed(&volume.name)?;
         }
         let Some(group) = volume.group else { return Ok(()) };
         let path = dir.volume(&volume.name)?;
-        blocking(move || safe_fs::give_to_group(&path, group, trusts_root).map_err(failed("set the group of", &path))).await
+        blocking(move || safe_fs::apply_fs_group(&path, group, trusts_root).map_err(failed("set the group of", &path))).await
     }
 
-    pub(super) async fn unmount_lasting(&self, pod: &PodRef) -> Result<(), Error> {
+    pub(super) async fn unmount_persistent(&self, pod: &PodRef) -> Result<(), Error> {
         let Some(mounts) = self.lasting.get() else { return Ok(()) };
-        mounts.unmount(&self.dir(pod.uid).lasting()).await.map_err(Error::Files)
+        mounts.unmount(&self.dir(pod.uid).persistent()).await.map_err(Error::Files)
     }
 }

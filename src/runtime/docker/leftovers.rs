@@ -10,7 +10,7 @@ use super::{Engine, blocking, volumes};
 
 impl Engine {
     /// Deletes a pod's on-disk Secret volumes once no running container mounts them.
-    pub(super) async fn forget_secrets_on_disk(&self, pod: &PodRef) {
+    pub(super) async fn remove_secrets_on_disk(&self, pod: &PodRef) {
         let found = self.dir(pod.uid).secrets_on_disk();
         if found.is_empty() {
             return;

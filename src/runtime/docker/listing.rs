@@ -105,7 +105,7 @@ impl Engine {
         if uids.is_empty() {
             return;
         }
-        let mended = self.network.mend(&uids).await;
+        let mended = self.network.repair(&uids).await;
         let ports = match (mended, self.network.ports().await) {
             (Ok(()), Ok(ports)) => ports,
             // If the network cannot be inspected, leave the sandboxes as they are.

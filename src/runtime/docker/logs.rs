@@ -36,7 +36,7 @@ pub fn open(
 }
 
 /// Returns the log tail for a termination message, with Kubernetes' limits: 80 lines and 2,048 bytes.
-pub async fn last_words(engine: &Engine, container: &str) -> Option<String> {
+pub async fn tail(engine: &Engine, container: &str) -> Option<String> {
     let options = LogOptions { tail_lines: Some(80), ..LogOptions::default() };
     let pieces = engine.client().ok()?.logs(container, query(options));
     let end = pieces.try_fold(Vec::new(), |mut end, piece| {

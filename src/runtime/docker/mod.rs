@@ -44,7 +44,7 @@ mod weigh;
 mod worker;
 
 pub use network::remove_bridge;
-pub use vacate::{clear_up, remove_all};
+pub use vacate::{remove_leftovers, remove_all};
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -142,7 +142,7 @@ impl Docker {
     }
 
     /// Sets the mounter for persistent volumes. Only the first call has an effect.
-    pub fn mount_by(&self, mounts: Arc<dyn Mounts>) {
+    pub fn set_mounter(&self, mounts: Arc<dyn Mounts>) {
         self.engine.lasting.get_or_init(|| mounts);
     }
 
@@ -152,7 +152,7 @@ impl Docker {
     }
 
     /// Reports the host's available resources every few seconds until the shutdown token is cancelled.
-    pub async fn gauge(self: Arc<Self>) {
+    pub async fn report_gauges(self: Arc<Self>) {
         self.engine.shutdown.run_until_cancelled(gauges::run(&self.engine)).await;
     }
 
@@ -172,8 +172,8 @@ impl Runtime for Docker {
         worker::act(&self.engine, action);
     }
 
-    fn see_to(&self, action: HostAction) {
-        worker::spawn(&self.engine, gauges::see_to(self.engine.clone(), action));
+    fn act_on_host(&self, action: HostAction) {
+        worker::spawn(&self.engine, gauges::execute(self.engine.clone(), action));
     }
 }
 
@@ -184,7 +184,7 @@ impl Logs for Docker {
 }
 
 impl Sessions for Docker {
-    fn begin(&self, _node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+    fn start_session(&self, _node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         sessions::begin(self.engine.clone(), session)
     }
 }
@@ -244,8 +244,8 @@ impl Engine {
     }
 
     /// Places an at-most-once pod's container in a cgroup where it can be found without Docker.
-    fn found(&self, pod: &PodRef, held: bool, body: ContainerCreateBody) -> ContainerCreateBody {
-        if held { body::held(body, pod, self.systemd.load(Ordering::Relaxed)) } else { body }
+    fn with_cgroup_parent(&self, pod: &PodRef, held: bool, body: ContainerCreateBody) -> ContainerCreateBody {
+        if held { body::with_cgroup_parent(body, pod, self.systemd.load(Ordering::Relaxed)) } else { body }
     }
 
     /// Runs a closure on a pod's state, creating the state if needed.
@@ -254,8 +254,8 @@ impl Engine {
     }
 
     /// Requests a new listing if `error` leaves the call's outcome unknown.
-    fn doubt(&self, error: &Error) {
-        if error.is_doubtful() {
+    fn relist_if_unknown(&self, error: &Error) {
+        if error.is_outcome_unknown() {
             self.doubtful.store(true, Ordering::Relaxed);
         }
     }

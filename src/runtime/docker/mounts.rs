@@ -15,7 +15,7 @@ use super::volumes::{failed, is_plain};
 
 /// Mounts a tmpfs of at most `limit` bytes at `path`, unless something is already mounted there. Uses `noswap` if the
 /// kernel supports it.
-pub fn mount_memory(path: &Path, limit: Option<u64>) -> Result<(), Error> {
+pub fn mount_tmpfs(path: &Path, limit: Option<u64>) -> Result<(), Error> {
     if mount_points()?.iter().any(|p| p == path) {
         return Ok(());
     }
@@ -35,15 +35,15 @@ pub fn mount_memory(path: &Path, limit: Option<u64>) -> Result<(), Error> {
 ///
 /// Symlinks in the volume, even ones swapped concurrently, cannot escape it: the path is resolved beneath the volume,
 /// and the opened file descriptor is what gets mounted.
-pub fn mount_part(volume: &Path, sub_path: &str, place: &Path) -> Result<(), Error> {
+pub fn mount_sub_path(volume: &Path, sub_path: &str, place: &Path) -> Result<(), Error> {
     if !is_plain(Path::new(sub_path)) {
         return Err(Error::Files(format!("subPath {sub_path:?} must be a path below its volume")));
     }
-    let root = safe_fs::enter(volume).map_err(failed("open", volume))?;
-    let part = find_or_make(&root, Path::new(sub_path))?;
-    let source = safe_fs::itself(&part);
+    let root = safe_fs::open_root(volume).map_err(failed("open", volume))?;
+    let part = open_or_create(&root, Path::new(sub_path))?;
+    let source = safe_fs::fd_path(&part);
     let is_dir = fs::metadata(&source).map_err(failed("read", volume))?.is_dir();
-    make_place(place, is_dir)?;
+    create_mount_point(place, is_dir)?;
     mount(Some(&source), place, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
         // Otherwise unmounting here would propagate to host mounts below the path.
         .and_then(|()| mount(None::<&str>, place, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>))
@@ -52,7 +52,7 @@ pub fn mount_part(volume: &Path, sub_path: &str, place: &Path) -> Result<(), Err
 
 /// Opens a path beneath `root`, creating missing directories. As upstream, they get the permissions of `root`, so that
 /// a non-root container can write below an `emptyDir`.
-fn find_or_make(root: &Dir, path: &Path) -> Result<File, Error> {
+fn open_or_create(root: &Dir, path: &Path) -> Result<File, Error> {
     let fails = |error: io::Error| match (error.kind(), error.raw_os_error()) {
         // cap-std reports an escaping symlink as `PermissionDenied` without an errno. The kernel's error has one.
         (ErrorKind::PermissionDenied, None) => {
@@ -60,17 +60,17 @@ fn find_or_make(root: &Dir, path: &Path) -> Result<File, Error> {
         }
         _ => failed("open subPath", path)(error),
     };
-    match safe_fs::find(root, path) {
+    match safe_fs::open_path(root, path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         result => return result.map_err(fails),
     }
-    let open_to = fs::metadata(safe_fs::itself(root)).map_err(failed("read volume of subPath", path))?.permissions();
+    let open_to = fs::metadata(safe_fs::fd_path(root)).map_err(failed("read volume of subPath", path))?.permissions();
     safe_fs::create_dirs(root, path, |made| fs::set_permissions(made, open_to.clone())).map_err(fails)?;
-    safe_fs::find(root, path).map_err(fails)
+    safe_fs::open_path(root, path).map_err(fails)
 }
 
 /// Creates an empty directory or file as a mount point, after unmounting any earlier attempt.
-pub fn make_place(place: &Path, is_dir: bool) -> Result<(), Error> {
+pub fn create_mount_point(place: &Path, is_dir: bool) -> Result<(), Error> {
     unmount_below(place)?;
     let _ = fs::remove_file(place);
     let _ = fs::remove_dir(place);
@@ -140,9 +140,9 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     fn resolve(root: &Path, path: &str) -> Result<PathBuf, String> {
-        let root = safe_fs::enter(root).unwrap();
-        let found = find_or_make(&root, Path::new(path)).map_err(|e| e.to_string())?;
-        Ok(fs::read_link(safe_fs::itself(&found)).unwrap())
+        let root = safe_fs::open_root(root).unwrap();
+        let found = open_or_create(&root, Path::new(path)).map_err(|e| e.to_string())?;
+        Ok(fs::read_link(safe_fs::fd_path(&found)).unwrap())
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
     fn a_path_up_is_refused_before_anything_is_opened() {
         let keep = tempfile::tempdir().unwrap();
         for path in ["..", "/etc", "a/../../b", ""] {
-            assert!(mount_part(keep.path(), path, &keep.path().join("place")).is_err(), "{path:?}");
+            assert!(mount_sub_path(keep.path(), path, &keep.path().join("place")).is_err(), "{path:?}");
         }
     }
 

@@ -88,13 +88,13 @@ impl Netlink {
     }
 
     /// Renames an interface that is down and brings it up.
-    pub async fn rename_and_raise(&self, index: u32, name: &str) -> Result<(), NetworkError> {
+    pub async fn rename_and_set_up(&self, index: u32, name: &str) -> Result<(), NetworkError> {
         let rename = LinkUnspec::new_with_index(index).name(name).up().build();
         self.handle.link().change(rename).execute().await.map_err(failed(format!("bring up interface {name}")))
     }
 
     /// Brings an interface up.
-    pub async fn raise(&self, index: u32) -> Result<(), NetworkError> {
+    pub async fn set_up(&self, index: u32) -> Result<(), NetworkError> {
         let up = LinkUnspec::new_with_index(index).up().build();
         self.handle.link().change(up).execute().await.map_err(failed("bring up an interface"))
     }
@@ -123,7 +123,7 @@ impl Netlink {
     }
 
     /// Adds a default route via `gateway`.
-    pub async fn route_all(&self, gateway: Ipv4Addr) -> Result<(), NetworkError> {
+    pub async fn add_default_route(&self, gateway: Ipv4Addr) -> Result<(), NetworkError> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
         self.handle.route().add(route).execute().await.map_err(failed(format!("add a default route via {gateway}")))
     }

@@ -15,7 +15,7 @@ use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 
 use skein_base::ids::Uid;
-use skein_io::iptables::{FirewallError, let_through};
+use skein_io::iptables::{FirewallError, allow_forwarding};
 
 use super::netlink::{Netlink, controller_of, name_of};
 
@@ -61,18 +61,18 @@ impl Network {
     pub async fn ensure(&self) -> Result<(), NetworkError> {
         forward_packets()?;
         self.ensure_bridge(&Netlink::open()?).await?;
-        Ok(let_through(&self.bridge).await?)
+        Ok(allow_forwarding(&self.bridge).await?)
     }
 
     /// Reattaches the ports of `pods` whose bridge was deleted externally.
-    pub async fn mend(&self, pods: &[Uid]) -> Result<(), NetworkError> {
+    pub async fn repair(&self, pods: &[Uid]) -> Result<(), NetworkError> {
         let netlink = Netlink::open()?;
         let ours: BTreeSet<String> = pods.iter().map(|uid| port_name(*uid)).collect();
         for link in netlink.links().await? {
             if name_of(&link).is_some_and(|name| ours.contains(name)) && controller_of(&link).is_none() {
                 let bridge = self.ensure_bridge(&netlink).await?;
                 netlink.attach(link.header.index, bridge).await?;
-                netlink.raise(link.header.index).await?;
+                netlink.set_up(link.header.index).await?;
             }
         }
         Ok(())
@@ -97,7 +97,7 @@ impl Network {
         configure_inside(namespace, address, length, gateway).await?;
         let index = netlink.index(&unfinished).await?.ok_or(NetworkError::NoNamespace(pid))?;
         netlink.attach(index, bridge).await?;
-        netlink.rename_and_raise(index, &port).await
+        netlink.rename_and_set_up(index, &port).await
     }
 
     /// Removes the pod's veth, if it exists.
@@ -120,7 +120,7 @@ impl Network {
         };
         netlink.set_only_address(index, self.gateway(), self.pods.prefix_len()).await?;
         netlink.filter(&self.bridge).await?;
-        netlink.raise(index).await?;
+        netlink.set_up(index).await?;
         Ok(index)
     }
 }
@@ -138,7 +138,7 @@ impl Ports {
 
 /// Removes a node's bridge and its firewall rules. The pod CIDR may soon be reassigned to another node.
 pub async fn remove_bridge(name: &str) {
-    skein_io::iptables::shut_out(name).await.ok();
+    skein_io::iptables::revoke_forwarding(name).await.ok();
     if let Err(error) = async { Netlink::open()?.delete(name).await }.await {
         tracing::warn!(%error, "failed to remove the pod bridge; it remains until the next boot");
     }
@@ -229,11 +229,11 @@ async fn configure_inside(
             let netlink = Netlink::open()?;
             let missing = |what: &str| refused(what, "no such device");
             let lo = netlink.index("lo").await?.ok_or_else(|| missing("bring up lo"))?;
-            netlink.raise(lo).await?;
+            netlink.set_up(lo).await?;
             let eth0 = netlink.index("eth0").await?.ok_or_else(|| missing("bring up eth0"))?;
             netlink.set_only_address(eth0, address, length).await?;
-            netlink.raise(eth0).await?;
-            netlink.route_all(gateway).await
+            netlink.set_up(eth0).await?;
+            netlink.add_default_route(gateway).await
         })
     };
     let thread = std::thread::Builder::new().name("pod-network".into()).spawn(move || {

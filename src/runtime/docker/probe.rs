@@ -20,22 +20,22 @@ const OUTPUT_LIMIT: usize = 10 * 1024;
 /// Tries a probe once and reports.
 pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
     let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
-    let may_freeze = || engine.dir(pod.uid).lasting().exists();
+    let may_freeze = || engine.dir(pod.uid).persistent().exists();
     if (hook || engine.thawed.try_read().is_err()) && may_freeze() {
-        engine.make_way_for_command().await;
+        engine.wait_for_thaw().await;
     }
     let freezes = engine.freezes.load(Ordering::Relaxed);
     let mut tried = try_once(&engine, &spec).await;
     // Retry a failure that a concurrent freeze may have caused.
     if tried.is_err() && !hook && engine.freezes.load(Ordering::Relaxed) != freezes && may_freeze() {
-        engine.make_way_for_command().await;
+        engine.wait_for_thaw().await;
         tried = try_once(&engine, &spec).await;
     }
     let (ok, message) = match tried {
         Ok(message) => (true, message),
         // A daemon failure says nothing about the container. A `Down` or `Listed` observation follows and resolves the
         // probe.
-        Err(Failure::Daemon(error)) if !hook => return engine.doubt(&error),
+        Err(Failure::Daemon(error)) if !hook => return engine.relist_if_unknown(&error),
         Err(failure) => (false, failure.to_string()),
     };
     // Bypass the report ordering: a listing cannot contradict a probe result.
@@ -86,7 +86,7 @@ async fn exec(engine: &Engine, container: &str, command: &[String], limit: Durat
             let output = String::from_utf8_lossy(&output).into_owned();
             if code == 0 { Ok(output) } else { Err(Failure::Container(output)) }
         }
-        Ok(Err(error)) if error.is_doubtful() => Err(Failure::Daemon(error)),
+        Ok(Err(error)) if error.is_outcome_unknown() => Err(Failure::Daemon(error)),
         Ok(Err(error)) => Err(Failure::Container(error.to_string())),
         Err(_) => {
             let message = format!("command timed out: {:?} timed out after {limit:?}", command.join(" "));

@@ -85,15 +85,15 @@ fn target_of(url: &url::Url) -> String {
 /// Gets `url`; succeeds with a status from 200 to 399. Redirects are followed on the same host; one to another host is
 /// a success, as in Kubernetes.
 pub async fn get(url: Url, headers: &[(String, String)], limit: Duration) -> Result<String, String> {
-    judge(&ask(url, headers, limit).await?)
+    evaluate(&get_with_timeout(url, headers, limit).await?)
 }
 
 /// Gets `url` for a lifecycle hook, which succeeds on any response.
 pub async fn call_hook(url: Url, headers: &[(String, String)], limit: Duration) -> Result<String, String> {
-    ask(url, headers, limit).await.map(|_| String::new())
+    get_with_timeout(url, headers, limit).await.map(|_| String::new())
 }
 
-async fn ask(url: Url, headers: &[(String, String)], limit: Duration) -> Result<ProbeResponse, String> {
+async fn get_with_timeout(url: Url, headers: &[(String, String)], limit: Duration) -> Result<ProbeResponse, String> {
     let asked = url.clone();
     match tokio::time::timeout(limit, get_following(url, headers)).await {
         Ok(result) => result,
@@ -120,7 +120,7 @@ async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Pro
 }
 
 /// Evaluates a response. A success carries a warning message, which is usually empty.
-fn judge(answer: &ProbeResponse) -> Result<String, String> {
+fn evaluate(answer: &ProbeResponse) -> Result<String, String> {
     match answer.status.as_u16() {
         200..300 => Ok(String::new()),
         300..400 => Ok(format!("Probe terminated redirects, Response body: {}", answer.body)),

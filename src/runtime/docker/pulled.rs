@@ -28,12 +28,12 @@ impl PulledImages {
     }
 
     /// Records that a pod needs an image.
-    pub fn wanted(&self, id: &str) {
+    pub fn touch(&self, id: &str) {
         let _ = File::open(self.file(id)).and_then(|file| file.set_modified(SystemTime::now()));
     }
 
     /// Returns the last time a pod needed an image; `None` if it was not pulled for pods.
-    pub fn last_wanted(&self, id: &str) -> Option<Wall> {
+    pub fn last_used(&self, id: &str) -> Option<Wall> {
         let time = fs::metadata(self.file(id)).ok()?.modified().ok()?;
         Some(Wall::default() + time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
     }

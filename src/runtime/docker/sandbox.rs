@@ -15,19 +15,19 @@ use super::{Engine, blocking, body, images, wall, worker};
 impl Engine {
     /// Creates a pod's sandbox, or returns the existing one.
     pub(super) async fn create_sandbox(&self, pod: &PodRef, spec: SandboxSpec) -> PodEvent {
-        if let Err(message) = self.mount_lasting(pod, &spec.volumes).await {
+        if let Err(message) = self.mount_persistent(pod, &spec.volumes).await {
             return PodEvent::MountFailed(message);
         }
-        match self.make_sandbox(pod, spec).await {
+        match self.try_create_sandbox(pod, spec).await {
             Ok(sandbox) => PodEvent::SandboxReady(sandbox),
             Err(error) => {
-                self.doubt(&error);
+                self.relist_if_unknown(&error);
                 PodEvent::SandboxFailed { message: error.to_string() }
             }
         }
     }
 
-    async fn make_sandbox(&self, pod: &PodRef, spec: SandboxSpec) -> Result<ListedSandbox, Error> {
+    async fn try_create_sandbox(&self, pod: &PodRef, spec: SandboxSpec) -> Result<ListedSandbox, Error> {
         let client = self.client()?;
         let (dir, files) = (self.dir(pod.uid), spec.clone());
         let labels = self.labels_of(pod);
@@ -104,7 +104,7 @@ impl Engine {
 
     async fn launch_sandbox(&self, client: &Client, pod: &PodRef, spec: &SandboxSpec) -> Result<String, Error> {
         let name = body::sandbox_name(pod);
-        let body = self.found(pod, spec.held, body::sandbox(&self.config.node, pod, spec, &images::pause()));
+        let body = self.with_cgroup_parent(pod, spec.held, body::sandbox(&self.config.node, pod, spec, &images::pause()));
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let mut tries = NAME_CONFLICT_RETRIES;
         let made = loop {
@@ -142,12 +142,12 @@ impl Engine {
     }
 
     /// Removes everything but the containers of a finished pod. Retries until it succeeds.
-    pub(super) async fn end_sandbox(&self, pod: &PodRef) {
-        worker::persist("remove the sandbox of a pod", pod, || self.try_end_sandbox(pod)).await;
+    pub(super) async fn remove_sandbox(&self, pod: &PodRef) {
+        worker::retry_forever("remove the sandbox of a pod", pod, || self.try_remove_sandbox(pod)).await;
     }
 
-    async fn try_end_sandbox(&self, pod: &PodRef) -> Result<(), Error> {
-        self.unmount_lasting(pod).await?;
+    async fn try_remove_sandbox(&self, pod: &PodRef) -> Result<(), Error> {
+        self.unmount_persistent(pod).await?;
         let client = self.client()?;
         let _permit = self.removals.acquire().await.expect("the semaphore is never closed");
         // Remove the sandbox last: while it is listed, a restarted agent knows that cleanup is incomplete.
@@ -166,7 +166,7 @@ impl Engine {
     /// Stops and removes everything that belongs to a pod. Retries until it succeeds.
     pub(super) async fn remove_pod(&self, pod: &PodRef, grace: Duration) {
         self.with_pod(pod.uid, |known| known.removing = true);
-        worker::persist("remove a pod", pod, || self.try_remove_pod(pod, grace)).await;
+        worker::retry_forever("remove a pod", pod, || self.try_remove_pod(pod, grace)).await;
     }
 
     async fn try_remove_pod(&self, pod: &PodRef, grace: Duration) -> Result<(), Error> {
@@ -175,7 +175,7 @@ impl Engine {
             client.list(&self.labels_of(pod)).await?.into_iter().partition(is_sandbox);
         let running = containers.iter().filter(|c| seems_to_run(c));
         join_all(running.map(|container| self.stop_and_report(&client, pod, container, grace))).await;
-        self.unmount_lasting(pod).await?;
+        self.unmount_persistent(pod).await?;
         let _permit = self.removals.acquire().await.expect("the semaphore is never closed");
         for group in [containers, sandboxes] {
             let ids = group.iter().filter_map(|c| c.id.as_deref());

@@ -14,7 +14,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 use tokio_util::codec::FramedRead;
 
-use skein_io::{SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Streams, SessionChannel, talk};
+use skein_io::{SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Streams, SessionChannel, session_pair};
 use skein_kubelet::action::labels;
 
 use super::client::Client;
@@ -65,11 +65,11 @@ impl Engine {
 
 async fn exec(engine: &Arc<Engine>, container: &str, command: Vec<String>, streams: Streams) -> Result<SessionChannel, Error> {
     let (client, _) = running(engine, container).await?;
-    engine.make_way_for_command().await;
-    let id = client.prepare(container, command, streams).await?;
-    let stream = client.run_prepared(&id, streams.tty).await?;
-    let (here, there) = talk();
-    engine.spawn(converse(stream, streams, there, Process::Command(client, id)));
+    engine.wait_for_thaw().await;
+    let id = client.create_exec(container, command, streams).await?;
+    let stream = client.start_exec(&id, streams.tty).await?;
+    let (here, there) = session_pair();
+    engine.spawn(relay_process(stream, streams, there, Process::Command(client, id)));
     Ok(here)
 }
 
@@ -118,13 +118,13 @@ async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -
     streams.stdin &= made.open_stdin.unwrap_or_default();
     let once = made.stdin_once.unwrap_or_default();
     let stream = client.attach(&container, streams).await?;
-    let (here, there) = talk();
-    engine.spawn(converse(stream, streams, there, Process::Main { client, container, once }));
+    let (here, there) = session_pair();
+    engine.spawn(relay_process(stream, streams, there, Process::Main { client, container, once }));
     Ok(here)
 }
 
 /// Relays data between a process and the client until the process's output ends or the client disconnects.
-async fn converse(stream: Hijacked, streams: Streams, talk: SessionChannel, process: Process) {
+async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel, process: Process) {
     let SessionChannel { say, hear } = talk;
     let (reader, writer) = stream.into_split();
     let telling = async {
@@ -188,7 +188,7 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Ses
     let dialled = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
     let failed = |why: String| Error::Refused { status: 502, message: format!("dial tcp {at}: {why}") };
     let stream = dialled.map_err(|_| failed("i/o timeout".into()))?.map_err(|e| failed(reason(&e)))?;
-    let (here, there) = talk();
+    let (here, there) = session_pair();
     engine.spawn(async move {
         let say = there.say.clone();
         let done = relay(stream, there).await;

@@ -15,14 +15,14 @@ pub async fn remove_all(config: &Config, anyway: bool) -> Result<(), String> {
     let removed = remove_containers(config).await;
     removed.or_else(|error| if anyway { Ok(()) } else { Err(format!("failed to remove pods: {error}")) })?;
     remove_bridge(&config.bridge).await;
-    clear_up(&config.socket, &config.dir).await
+    remove_leftovers(&config.socket, &config.dir).await
 }
 
 /// Removes what outlives a node's pods: their mounts and, if Docker responds, the images pulled for them.
 ///
 /// # Errors
 /// Returns a one-line message if something is still mounted.
-pub async fn clear_up(socket: &Path, dir: &Path) -> Result<(), String> {
+pub async fn remove_leftovers(socket: &Path, dir: &Path) -> Result<(), String> {
     if let Ok(client) = Client::connect(socket).await {
         let pulled = std::fs::read_dir(dir.join("pulled")).into_iter().flatten().flatten();
         for image in pulled.filter_map(|file| file.file_name().into_string().ok()).chain([images::pause()]) {

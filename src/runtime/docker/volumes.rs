@@ -53,18 +53,18 @@ impl PodDir {
     }
 
     /// The directory of the persistent volumes.
-    pub fn lasting(&self) -> PathBuf {
+    pub fn persistent(&self) -> PathBuf {
         self.0.join("lasting")
     }
 
     /// Creates the directory of the persistent volumes and returns the path for volume `name`.
-    pub fn lasting_place(&self, name: &str) -> Result<PathBuf, Error> {
-        create_dir(&self.lasting(), 0o700, None)?;
-        self.place("lasting", name)
+    pub fn persistent_path(&self, name: &str) -> Result<PathBuf, Error> {
+        create_dir(&self.persistent(), 0o700, None)?;
+        self.volume_path("lasting", name)
     }
 
     /// The directory for a container's `subPath` mounts.
-    pub fn parts(&self, container: &str) -> PathBuf {
+    pub fn sub_paths(&self, container: &str) -> PathBuf {
         self.0.join("parts").join(file_name(container))
     }
 
@@ -85,15 +85,15 @@ impl PodDir {
     /// Creates volumes or rewrites their files.
     pub fn write_volumes(&self, volumes: &[VolumeSpec]) -> Result<(), Error> {
         for volume in volumes {
-            let path = self.place("volumes", &volume.name)?;
+            let path = self.volume_path("volumes", &volume.name)?;
             match &volume.source {
                 VolumeSource::Empty { memory, limit } => empty(&path, *memory, *limit, volume.group)?,
                 VolumeSource::Files { files, secret: false } => write_files(&path, files, volume.group)?,
                 VolumeSource::Files { files, secret: true } => {
                     let memory = self.0.join("secrets");
                     create_dir(&memory, 0o755, None)?;
-                    mounts::mount_memory(&memory, None)?;
-                    write_files(&self.place("secrets", &volume.name)?, files, volume.group)?;
+                    mounts::mount_tmpfs(&memory, None)?;
+                    write_files(&self.volume_path("secrets", &volume.name)?, files, volume.group)?;
                     // A container started by an older agent still mounts the on-disk files.
                     if path.exists() {
                         write_files(&path, files, volume.group)?;
@@ -101,7 +101,7 @@ impl PodDir {
                 }
                 VolumeSource::Persistent { .. } => {}
                 VolumeSource::Host { path: target, kind } => {
-                    host_paths::spare(Path::new(target), self.agents())?;
+                    host_paths::check_creatable(Path::new(target), self.data_dir())?;
                     host_path(Path::new(target), kind)?;
                     link(&path, Path::new(target))?;
                 }
@@ -111,35 +111,35 @@ impl PodDir {
     }
 
     /// Returns the agent's data directory.
-    fn agents(&self) -> &Path {
+    fn data_dir(&self) -> &Path {
         self.0.parent().and_then(Path::parent).expect("a pod's directory is two levels below the data directory")
     }
 
     /// Returns whether a volume is a `hostPath`.
-    pub fn is_of_host(&self, name: &str) -> bool {
-        self.place("volumes", name).is_ok_and(|path| path.is_symlink())
+    pub fn is_host_path(&self, name: &str) -> bool {
+        self.volume_path("volumes", name).is_ok_and(|path| path.is_symlink())
     }
 
     /// Marks a persistent volume as created by the agent.
-    pub fn note_own(&self, name: &str) -> Result<(), Error> {
-        let mark = self.place("own", name)?;
+    pub fn mark_managed(&self, name: &str) -> Result<(), Error> {
+        let mark = self.volume_path("own", name)?;
         fs::create_dir_all(&mark).map_err(failed("create", &mark))
     }
 
     /// Returns whether a volume's files are known to be created by the agent.
-    pub fn is_own(&self, name: &str) -> bool {
-        let is_in = |part| self.place(part, name).is_ok_and(|path| fs::symlink_metadata(path).is_ok());
-        !self.is_of_host(name) && (!is_in("lasting") || is_in("own"))
+    pub fn is_managed(&self, name: &str) -> bool {
+        let is_in = |part| self.volume_path(part, name).is_ok_and(|path| fs::symlink_metadata(path).is_ok());
+        !self.is_host_path(name) && (!is_in("lasting") || is_in("own"))
     }
 
     /// Returns the host path of a volume.
     pub fn volume(&self, name: &str) -> Result<PathBuf, Error> {
-        let secret = self.place("secrets", name)?;
+        let secret = self.volume_path("secrets", name)?;
         if secret.exists() {
             return Ok(secret);
         }
-        let lasting = self.place("lasting", name)?;
-        let path = if fs::symlink_metadata(&lasting).is_ok() { lasting } else { self.place("volumes", name)? };
+        let lasting = self.volume_path("lasting", name)?;
+        let path = if fs::symlink_metadata(&lasting).is_ok() { lasting } else { self.volume_path("volumes", name)? };
         match fs::symlink_metadata(&path) {
             Ok(found) if found.is_symlink() => fs::read_link(&path).map_err(failed("read", &path)),
             Ok(_) => Ok(path),
@@ -154,7 +154,7 @@ impl PodDir {
         on_disk.filter(|path| path.exists()).collect()
     }
 
-    fn place(&self, kind: &str, volume: &str) -> Result<PathBuf, Error> {
+    fn volume_path(&self, kind: &str, volume: &str) -> Result<PathBuf, Error> {
         if Path::new(volume).file_name() != Some(volume.as_ref()) {
             return Err(Error::Files(format!("volume name {volume:?} is not a valid file name")));
         }
@@ -162,7 +162,7 @@ impl PodDir {
     }
 
     /// Creates the empty file for a container's termination message.
-    pub fn make_message(&self, container: &str, attempt: u32) -> Result<PathBuf, Error> {
+    pub fn create_message(&self, container: &str, attempt: u32) -> Result<PathBuf, Error> {
         let path = self.message(container, attempt);
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent).map_err(failed("create", parent))?;
@@ -191,7 +191,7 @@ impl PodDir {
     }
 
     /// Deletes a container's termination message.
-    pub fn forget_message(&self, container: &str, attempt: u32) {
+    pub fn remove_message(&self, container: &str, attempt: u32) {
         let _ = fs::remove_file(self.message(container, attempt));
     }
 
@@ -257,7 +257,7 @@ fn mode(path: &Path, bits: u32) -> Result<(), Error> {
 fn empty(path: &Path, memory: bool, limit: Option<u64>, group: Option<u32>) -> Result<(), Error> {
     if memory {
         fs::create_dir_all(path).map_err(failed("create", path))?;
-        mounts::mount_memory(path, limit)?;
+        mounts::mount_tmpfs(path, limit)?;
     }
     create_dir(path, 0o777, group)
 }
@@ -474,7 +474,7 @@ mod tests {
     fn the_end_of_a_termination_message_is_kept() {
         let (_keep, pod) = pod();
         assert_eq!(pod.read_message("web", 0), "");
-        let path = pod.make_message("web", 0).unwrap();
+        let path = pod.create_message("web", 0).unwrap();
         fs::write(&path, "x".repeat(5_000) + "the end").unwrap();
         let message = pod.read_message("web", 0);
         assert_eq!(message.len(), 4_096);

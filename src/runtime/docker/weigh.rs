@@ -24,7 +24,7 @@ pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
 }
 
 /// Measures the disk usage of pods, one at a time.
-pub async fn files(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
+pub async fn disk(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
     let mut all = BTreeMap::new();
     for pod in pods {
         let dir = engine.dir(pod.uid).volumes();

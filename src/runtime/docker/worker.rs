@@ -82,7 +82,7 @@ async fn work(engine: Arc<Engine>, uid: Uid) {
     while let Some(Action { pod, step }) = next(&engine, uid) {
         tracing::debug!(pod = %format_args!("{}/{}", pod.namespace, pod.name), ?step, "running step");
         perform(&engine, &pod, step).await;
-        engine.forget_secrets_on_disk(&pod).await;
+        engine.remove_secrets_on_disk(&pod).await;
     }
 }
 
@@ -127,7 +127,7 @@ async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
             }
         }
         PodStep::RemoveSandbox => {
-            engine.end_sandbox(pod).await;
+            engine.remove_sandbox(pod).await;
             PodEvent::SandboxRemoved
         }
         PodStep::RemovePod { grace } => {
@@ -154,7 +154,7 @@ async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: boo
 
 /// Retries with backoff until `attempt` succeeds. For operations that must eventually complete, whatever the daemon
 /// does.
-pub async fn persist<T, F>(what: &str, pod: &PodRef, mut attempt: impl FnMut() -> F) -> T
+pub async fn retry_forever<T, F>(what: &str, pod: &PodRef, mut attempt: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, Error>>,
 {

@@ -48,27 +48,27 @@ impl RangeSearch {
         let mut watch = RemovalWatch::new(holdings);
         watch.add(found.iter().map(|found| found.range));
         let mut search = Self { listed: Vec::new(), asked: BTreeSet::new(), rest: false, watch };
-        search.sort_out(found);
+        search.classify(found);
         search
     }
 
     /// Continues the search with the peer's answer to the last probes.
-    pub fn go_on(&mut self, probes: &[Probe], rest: bool, holdings: &dyn RecordSet) {
+    pub fn advance(&mut self, probes: &[Probe], rest: bool, holdings: &dyn RecordSet) {
         let mut asked = std::mem::take(&mut self.asked);
         self.rest |= rest;
         let mut found = Vec::new();
         for probe in probes {
             // Accept one answer per subrange of a probed range, and ignore anything else.
-            let within = probe.range.whole().is_some_and(|whole| asked.contains(&whole));
+            let within = probe.range.parent().is_some_and(|whole| asked.contains(&whole));
             if within && !asked.contains(&probe.range) {
                 asked.insert(probe.range);
                 found.extend(probe.differing(holdings));
             }
         }
-        self.sort_out(&found);
+        self.classify(&found);
     }
 
-    fn sort_out(&mut self, found: &[Difference]) {
+    fn classify(&mut self, found: &[Difference]) {
         let few = found.iter().map(|found| found.count).sum::<u64>() <= TOTAL_LIST_THRESHOLD;
         for Difference { range, count, lacking } in found {
             let deep = range.depth() + 2 > Range::MAX_DEPTH;
@@ -113,7 +113,7 @@ impl RangeSearch {
             frame.ids.extend(ids);
         }
         frames.push(frame);
-        let rest = self.rest || self.watch.has_seen(holdings);
+        let rest = self.rest || self.watch.saw_removal(holdings);
         (frames, rest)
     }
 }
@@ -139,7 +139,7 @@ impl RemovalWatch {
     }
 
     /// Returns whether a record was removed from a watched bucket since the start.
-    pub fn has_seen(&self, holdings: &dyn RecordSet) -> bool {
+    pub fn saw_removal(&self, holdings: &dyn RecordSet) -> bool {
         self.parts.iter().any(|part| self.removed.get(*part) != holdings.removed().get(*part))
     }
 }

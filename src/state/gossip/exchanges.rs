@@ -93,7 +93,7 @@ impl Peer {
     }
 
     /// Requests another session, not before `from`.
-    fn again(&mut self, asked: Mono, from: Mono) {
+    fn retry(&mut self, asked: Mono, from: Mono) {
         self.request = Some(SessionRequest { asked: self.request.map_or(asked, |request| request.asked.max(asked)), from });
     }
 }
@@ -107,15 +107,15 @@ impl AntiEntropy {
 
     /// Handles a new connection. The node with the smaller id initiates a session.
     pub fn connected(&mut self, peer: NodeId, cx: &mut Context<'_>) {
-        self.forget_some();
+        self.prune_peers();
         let state = self.peers.entry(peer).or_default();
         state.connected = true;
         state.session = None;
         state.failures.succeed();
         if self.me.node < peer {
-            state.again(cx.now, cx.now);
+            state.retry(cx.now, cx.now);
         }
-        self.begin_wished(cx);
+        self.start_due(cx);
     }
 
     /// Handles a disconnect. A pending request stays pending.
@@ -130,17 +130,17 @@ impl AntiEntropy {
     pub fn interrupt(&mut self) {
         for state in self.peers.values_mut() {
             if let Some(session) = state.session.take_if(|session| session.mine) {
-                state.again(session.began, session.began);
+                state.retry(session.began, session.began);
             }
             state.session = None;
         }
     }
 
     /// Requests a session now, or as soon as the peer connects.
-    pub fn ask(&mut self, peer: NodeId, cx: &mut Context<'_>) {
-        self.forget_some();
+    pub fn request(&mut self, peer: NodeId, cx: &mut Context<'_>) {
+        self.prune_peers();
         self.peers.entry(peer).or_default().request_session(cx.now, cx.now);
-        self.begin_wished(cx);
+        self.start_due(cx);
     }
 
     /// Requests a session for a gap that no pull can fill, backing off if the gap persists.
@@ -162,20 +162,20 @@ impl AntiEntropy {
     pub fn tick(&mut self, cx: &mut Context<'_>) {
         for state in self.peers.values_mut() {
             if state.session.take_if(|session| session.is_stuck(cx.now)).is_some_and(|s| s.outcome().is_none()) {
-                let wait = state.failures.fail(cx.now) + spread(&mut self.random, BUSY_RETRY_DELAY);
-                state.again(cx.now, cx.now + wait);
+                let wait = state.failures.fail(cx.now) + jitter(&mut self.random, BUSY_RETRY_DELAY);
+                state.retry(cx.now, cx.now + wait);
             }
         }
         self.periodic(cx.now);
-        self.begin_wished(cx);
+        self.start_due(cx);
     }
 
     fn periodic(&mut self, now: Mono) {
-        let next = *self.next.get_or_insert_with(|| now + SYNC_INTERVAL + spread(&mut self.random, SYNC_JITTER));
+        let next = *self.next.get_or_insert_with(|| now + SYNC_INTERVAL + jitter(&mut self.random, SYNC_JITTER));
         if now < next {
             return;
         }
-        self.next = Some(now + SYNC_INTERVAL + spread(&mut self.random, SYNC_JITTER));
+        self.next = Some(now + SYNC_INTERVAL + jitter(&mut self.random, SYNC_JITTER));
         let connected = || self.peers.iter().filter(|(_, state)| state.connected).map(|(peer, _)| *peer);
         let after = connected().find(|peer| self.last.is_none_or(|last| *peer > last));
         self.last = after.or_else(|| connected().next());
@@ -184,7 +184,7 @@ impl AntiEntropy {
         }
     }
 
-    fn begin_wished(&mut self, cx: &mut Context<'_>) {
+    fn start_due(&mut self, cx: &mut Context<'_>) {
         let mut running = self.running();
         for (peer, state) in &mut self.peers {
             let due = state.request.is_some_and(|request| request.from <= cx.now);
@@ -230,8 +230,8 @@ impl AntiEntropy {
                 state.session = None;
             } else if session.is_fresh() {
                 state.session = None;
-                let wait = BUSY_RETRY_DELAY + spread(&mut self.random, BUSY_RETRY_DELAY);
-                state.again(cx.now, cx.now + wait);
+                let wait = BUSY_RETRY_DELAY + jitter(&mut self.random, BUSY_RETRY_DELAY);
+                state.retry(cx.now, cx.now + wait);
             }
             return;
         }
@@ -246,7 +246,7 @@ impl AntiEntropy {
                     cx.learnt.push(peer_numbers);
                     cx.out.push(Output::Exchanged { peer: from, began });
                 }
-                Outcome::Partial => state.again(cx.now, cx.now),
+                Outcome::Partial => state.retry(cx.now, cx.now),
             }
         }
         state.session.take_if(|session| session.is_over());
@@ -264,7 +264,7 @@ impl AntiEntropy {
         let busy = match &state.session {
             // Both sides initiated. The smaller node's session wins, and its `Begin` is resent in case it was lost.
             Some(session) if session.mine && session.is_fresh() && self.me.node < from => {
-                session.say_again(from, cx);
+                session.send_begin(from, cx);
                 return false;
             }
             Some(session) => session.mine && !session.is_fresh() && session.outcome().is_none(),
@@ -278,7 +278,7 @@ impl AntiEntropy {
     }
 
     /// Drops disconnected peers if too many are tracked.
-    fn forget_some(&mut self) {
+    fn prune_peers(&mut self) {
         if self.peers.len() >= MAX_PEERS {
             self.peers.retain(|_, state| state.connected);
         }
@@ -286,6 +286,6 @@ impl AntiEntropy {
 }
 
 /// Returns a random duration below `max`.
-fn spread(random: &mut StdRng, most: Duration) -> Duration {
+fn jitter(random: &mut StdRng, most: Duration) -> Duration {
     most.mul_f64(random.random_range(0.0..1.0))
 }

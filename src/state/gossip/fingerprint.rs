@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(Buckets::of(&fewer).differing(&one), differing(1, true));
         assert_eq!(Mask::of(&[part]).unwrap().ranges(), [part]);
         let found: Vec<Range> = Probe::of(part, &one).differing(&fewer).map(|found| found.range).collect();
-        assert_eq!(found.iter().map(|found| found.whole()).collect::<Vec<_>>(), [Some(part)]);
+        assert_eq!(found.iter().map(|found| found.parent()).collect::<Vec<_>>(), [Some(part)]);
         assert_eq!(Mask::of(&[part, found[0]]), None);
     }
 

@@ -163,7 +163,7 @@ impl BatchLog {
 
     /// Returns the action for the missing batches, if one is due. `first` is the peer to ask first. `busy` returns
     /// whether a session with a peer is running.
-    pub fn remedy(&mut self, now: Mono, first: Option<NodeId>, busy: impl Fn(NodeId) -> bool) -> Option<GapRepair> {
+    pub fn repair(&mut self, now: Mono, first: Option<NodeId>, busy: impl Fn(NodeId) -> bool) -> Option<GapRepair> {
         let ahead = self.held.last().copied().unwrap_or(0);
         let mut holders: BTreeMap<NodeId, u64> = self.peer_upto.clone();
         // The origin has its own batches, whatever it has reported.
@@ -239,14 +239,14 @@ mod tests {
         log.take(3);
         log.peer_has(B, 4);
         let idle = |_| false;
-        assert_eq!(log.remedy(at(0), Some(A), idle), None);
-        assert_eq!(log.remedy(at(100), Some(A), idle), None);
-        assert_eq!(log.remedy(at(200), Some(A), idle), Some(GapRepair::Pull(A, vec![2])));
-        assert_eq!(log.remedy(at(300), Some(A), idle), None, "the answer may be on its way");
-        assert_eq!(log.remedy(at(500), Some(A), idle), Some(GapRepair::Pull(B, vec![2, 4])));
+        assert_eq!(log.repair(at(0), Some(A), idle), None);
+        assert_eq!(log.repair(at(100), Some(A), idle), None);
+        assert_eq!(log.repair(at(200), Some(A), idle), Some(GapRepair::Pull(A, vec![2])));
+        assert_eq!(log.repair(at(300), Some(A), idle), None, "the answer may be on its way");
+        assert_eq!(log.repair(at(500), Some(A), idle), Some(GapRepair::Pull(B, vec![2, 4])));
         log.take(2);
         log.take(4);
-        assert_eq!(log.remedy(at(900), Some(A), idle), None);
+        assert_eq!(log.repair(at(900), Some(A), idle), None);
         assert_eq!(log.missing_since, None);
     }
 
@@ -254,9 +254,9 @@ mod tests {
     fn what_is_too_much_to_pull_is_exchanged() {
         let mut log = BatchLog::new(1, at(0));
         log.peer_has(B, u64::MAX);
-        assert_eq!(log.remedy(at(0), None, |_| false), None);
-        assert_eq!(log.remedy(at(300), None, |_| true), None, "an exchange is going on");
-        assert_eq!(log.remedy(at(300), None, |_| false), Some(GapRepair::Exchange(B)));
+        assert_eq!(log.repair(at(0), None, |_| false), None);
+        assert_eq!(log.repair(at(300), None, |_| true), None, "an exchange is going on");
+        assert_eq!(log.repair(at(300), None, |_| false), Some(GapRepair::Exchange(B)));
     }
 
     #[test]

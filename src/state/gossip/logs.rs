@@ -80,7 +80,7 @@ impl BatchLogs {
         let number = own.upto() + 1;
         own.take(number);
         self.keep(self.me.node, number, raws);
-        self.note(self.me.node);
+        self.advertise(self.me.node);
         (self.me, number)
     }
 
@@ -122,7 +122,7 @@ impl BatchLogs {
         if from == origin.node && connected.contains(&from) {
             log.peer_has(from, number.max(log.upto()));
         }
-        self.note(origin.node);
+        self.advertise(origin.node);
         ReceivedBatch { records, whole }
     }
 
@@ -151,7 +151,7 @@ impl BatchLogs {
             let origin = Origin { node: *node, incarnation: *incarnation };
             if let Some(log) = self.log(now, origin, connected) {
                 log.cover(*number);
-                self.note(*node);
+                self.advertise(*node);
             }
         }
     }
@@ -191,12 +191,12 @@ impl BatchLogs {
     }
 
     /// Returns the actions that are due for all gaps. `busy` returns whether a session with a peer is running.
-    pub fn wishes(&mut self, now: Mono, connected: &BTreeSet<NodeId>, busy: impl Fn(NodeId) -> bool) -> Vec<RepairRequest> {
+    pub fn repairs(&mut self, now: Mono, connected: &BTreeSet<NodeId>, busy: impl Fn(NodeId) -> bool) -> Vec<RepairRequest> {
         let me = self.me.node;
         let others = self.logs.iter_mut().filter(|(node, _)| **node != me);
         let wishes = others.filter_map(|(node, log)| {
             let origin = Origin { node: *node, incarnation: log.incarnation };
-            Some(match log.remedy(now, connected.get(node).copied(), &busy)? {
+            Some(match log.repair(now, connected.get(node).copied(), &busy)? {
                 GapRepair::Pull(from, numbers) => RepairRequest::Pull { from, origin, numbers },
                 GapRepair::Exchange(peer) => RepairRequest::Exchange(peer),
             })
@@ -220,7 +220,7 @@ impl BatchLogs {
         if known != Some(origin.incarnation) {
             let former = self.logs.insert(origin.node, BatchLog::new(origin.incarnation, now));
             self.kept_bytes -= former.map_or(0, |log| log.kept_bytes());
-            self.untell(origin.node);
+            self.stop_advertising(origin.node);
         }
         let log = self.logs.get_mut(&origin.node)?;
         log.heard = now;
@@ -233,17 +233,17 @@ impl BatchLogs {
         let oldest = *others.min_by_key(|(_, log)| log.heard)?.0;
         let former = self.logs.remove(&oldest);
         self.kept_bytes -= former.map_or(0, |log| log.kept_bytes());
-        self.untell(oldest);
+        self.stop_advertising(oldest);
         Some(())
     }
 
-    fn untell(&mut self, node: NodeId) {
+    fn stop_advertising(&mut self, node: NodeId) {
         self.numbers.remove(&node);
         self.recent.retain(|recent| *recent != node);
     }
 
     /// Updates the version vector from a node's log.
-    fn note(&mut self, node: NodeId) {
+    fn advertise(&mut self, node: NodeId) {
         let Some(log) = self.logs.get(&node).filter(|log| log.upto() > 0) else { return };
         let newest = (log.incarnation, log.upto());
         if self.numbers.insert(node, newest) == Some(newest) {

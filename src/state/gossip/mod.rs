@@ -254,7 +254,7 @@ impl Gossip {
             Input::Accepted(relay) => self.relay(&relay, &mut out),
             Input::Refused(id) => self.refused.add(id),
             Input::Exchange(peer) => {
-                self.exchange(now, holdings, &mut out, |exchanges, cx| exchanges.ask(peer, cx));
+                self.exchange(now, holdings, &mut out, |exchanges, cx| exchanges.request(peer, cx));
             }
             Input::Tick => self.tick(now, holdings, &mut out),
         }
@@ -278,20 +278,20 @@ impl Gossip {
         for records in batches(&raws) {
             let (origin, number) = self.logs.publish(&records);
             let everybody = self.connected.len() <= MAX_DIRECT_PEERS;
-            let to = if everybody { self.connected.iter().copied().collect() } else { self.some(&[]) };
-            pass(origin, number, &records, &to, out);
+            let to = if everybody { self.connected.iter().copied().collect() } else { self.random_peers(&[]) };
+            send_batch(origin, number, &records, &to, out);
         }
     }
 
     fn relay(&mut self, relay: &Relay, out: &mut Vec<Output>) {
         let Relay { from, origin, number, records } = relay;
         if self.logs.accept(*origin, *number, records) && self.connected.len() > MAX_DIRECT_PEERS {
-            pass(*origin, *number, records, &self.some(&[*from, origin.node]), out);
+            send_batch(*origin, *number, records, &self.random_peers(&[*from, origin.node]), out);
         }
     }
 
     /// Picks random peers to forward a batch to, excluding those in `but`.
-    fn some(&mut self, but: &[NodeId]) -> Vec<NodeId> {
+    fn random_peers(&mut self, but: &[NodeId]) -> Vec<NodeId> {
         let others = self.connected.iter().filter(|peer| !but.contains(peer)).copied();
         others.sample(&mut self.random, FANOUT)
     }
@@ -308,7 +308,7 @@ impl Gossip {
             }
             // The message overtook the connection event. Start a session from this side once that arrives.
             Message::Exchange { step: SessionStep::Begin { .. }, .. } if !self.connected.contains(&from) => {
-                self.exchange(now, holdings, out, |exchanges, cx| exchanges.ask(from, cx));
+                self.exchange(now, holdings, out, |exchanges, cx| exchanges.request(from, cx));
             }
             // A reply to a disconnected peer could not be delivered.
             _ if !self.connected.contains(&from) => {}
@@ -329,7 +329,7 @@ impl Gossip {
     fn tick(&mut self, now: Mono, holdings: &dyn RecordSet, out: &mut Vec<Output>) {
         self.settle(now);
         self.exchange(now, holdings, out, AntiEntropy::tick);
-        for repair in self.logs.wishes(now, &self.connected, |peer| self.exchanges.is_busy(peer)) {
+        for repair in self.logs.repairs(now, &self.connected, |peer| self.exchanges.is_busy(peer)) {
             match repair {
                 logs::RepairRequest::Pull { from, origin, numbers } => {
                     out.push(Output::Send { to: from, message: Message::Pull { origin, numbers } });
@@ -373,7 +373,7 @@ impl Gossip {
 }
 
 /// Sends a batch to the given members.
-fn pass(origin: Origin, number: u64, records: &Arc<[Arc<[u8]>]>, to: &[NodeId], out: &mut Vec<Output>) {
+fn send_batch(origin: Origin, number: u64, records: &Arc<[Arc<[u8]>]>, to: &[NodeId], out: &mut Vec<Output>) {
     for to in to {
         let batches = vec![Batch { number, records: Records::Raw(Arc::clone(records)) }];
         out.push(Output::Send { to: *to, message: Message::Batches { origin, batches } });

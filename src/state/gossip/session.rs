@@ -88,7 +88,7 @@ impl Session {
     pub fn begin(id: SessionId, peer: NodeId, cx: &mut Context<'_>) -> Self {
         let (fingerprint, buckets) = (Fingerprint::of(cx.holdings), Buckets::of(cx.holdings));
         let session = Self::new(id, true, Stage::Reply(fingerprint, buckets), VersionVector::new(), cx.now);
-        session.say_again(peer, cx);
+        session.send_begin(peer, cx);
         session
     }
 
@@ -97,7 +97,7 @@ impl Session {
         let mut session = Self::new(id, false, Stage::Ids, peer_numbers, cx.now);
         session.watch = Some(RemovalWatch::new(cx.holdings));
         let buckets = (Fingerprint::of(cx.holdings) != fingerprint).then(|| Buckets::of(cx.holdings));
-        session.say(peer, SessionStep::Reply { buckets, numbers: cx.numbers.clone() }, cx);
+        session.send(peer, SessionStep::Reply { buckets, numbers: cx.numbers.clone() }, cx);
         session
     }
 
@@ -119,9 +119,9 @@ impl Session {
     }
 
     /// Sends `Begin`, or resends it in case it was lost.
-    pub fn say_again(&self, peer: NodeId, cx: &mut Context<'_>) {
+    pub fn send_begin(&self, peer: NodeId, cx: &mut Context<'_>) {
         if let Stage::Reply(fingerprint, _) = &self.stage {
-            self.say(peer, SessionStep::Begin { fingerprint: *fingerprint, numbers: cx.numbers.clone() }, cx);
+            self.send(peer, SessionStep::Begin { fingerprint: *fingerprint, numbers: cx.numbers.clone() }, cx);
         }
     }
 
@@ -207,7 +207,7 @@ impl Session {
     /// Initiator: continues the search with the peer's probes.
     fn descend(&mut self, peer: NodeId, probes: &[Probe], rest: bool, cx: &mut Context<'_>) {
         if let Stage::Search(mut search) = std::mem::replace(&mut self.stage, Stage::Records) {
-            search.go_on(probes, rest, cx.holdings);
+            search.advance(probes, rest, cx.holdings);
             self.search(peer, *search, cx);
         }
     }
@@ -217,7 +217,7 @@ impl Session {
         let probes = search.probes(cx.holdings);
         if !probes.is_empty() {
             self.stage = Stage::Search(Box::new(search));
-            self.say(peer, SessionStep::Probes { rest: false, probes }, cx);
+            self.send(peer, SessionStep::Probes { rest: false, probes }, cx);
             return;
         }
         self.stage = Stage::Records;
@@ -228,11 +228,11 @@ impl Session {
         if let Some(mask) = Mask::of(&ranges) {
             let ids: Vec<RecordId> = frames.into_iter().flat_map(|frame| frame.ids).collect();
             for (part, ids) in parts(ids.chunks(MAX_FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
-                self.say(peer, SessionStep::Ids { part, mask, rest, ids }, cx);
+                self.send(peer, SessionStep::Ids { part, mask, rest, ids }, cx);
             }
         } else {
             for (part, frame) in parts(frames) {
-                self.say(peer, SessionStep::Listed { part, rest, ranges: frame.ranges, ids: frame.ids }, cx);
+                self.send(peer, SessionStep::Listed { part, rest, ranges: frame.ranges, ids: frame.ids }, cx);
             }
         }
     }
@@ -247,7 +247,7 @@ impl Session {
         let answer = |found: Difference| Probe::of(found.range, cx.holdings);
         let probes = differing.by_ref().take(MAX_PROBES).map(answer).collect();
         let rest = differing.next().is_some();
-        self.say(peer, SessionStep::Probes { rest, probes }, cx);
+        self.send(peer, SessionStep::Probes { rest, probes }, cx);
     }
 
     /// Responder: given the complete id list, requests the records that it lacks and sends those that the initiator
@@ -267,12 +267,12 @@ impl Session {
         cx.unheard.extend(refused.filter(|id| !theirs.contains(id)));
         let want: Vec<RecordId> = theirs.difference(&ours).copied().collect();
         for (part, ids) in parts(want.chunks(MAX_FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
-            self.say(peer, SessionStep::Want { part, ids }, cx);
+            self.send(peer, SessionStep::Want { part, ids }, cx);
         }
         let surplus = ours.difference(&theirs).copied().collect();
         let seen = self.watch.take().is_some_and(|mut watch| {
             watch.add(ranges.iter().copied());
-            watch.has_seen(cx.holdings)
+            watch.saw_removal(cx.holdings)
         });
         self.send_records(peer, &surplus, seen, cx);
         if want.is_empty() {
@@ -296,7 +296,7 @@ impl Session {
 
     fn pump(&mut self, peer: NodeId, mut outgoing: Outgoing, cx: &mut Context<'_>) {
         while let Some(step) = outgoing.next() {
-            self.say(peer, step, cx);
+            self.send(peer, step, cx);
         }
         self.outgoing = Some(outgoing);
     }
@@ -308,7 +308,7 @@ impl Session {
         if !records.is_empty() {
             cx.out.push(Output::Deliver { from: peer, records, source: Source::Exchange });
         }
-        self.say(peer, SessionStep::Ack { number: part.number }, cx);
+        self.send(peer, SessionStep::Ack { number: part.number }, cx);
         if complete {
             self.received(self.rest);
         }
@@ -319,7 +319,7 @@ impl Session {
         self.outcome.get_or_insert(if partial { Outcome::Partial } else { Outcome::Complete });
     }
 
-    fn say(&self, to: NodeId, step: SessionStep, cx: &mut Context<'_>) {
+    fn send(&self, to: NodeId, step: SessionStep, cx: &mut Context<'_>) {
         cx.out.push(Output::Send { to, message: Message::Exchange { session: self.id, step } });
     }
 }

@@ -85,12 +85,12 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
         let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::TakeOver(binding));
         return taken.or(is_asked.then_some(VolumeAction::Decline));
     }
-    let claim = binding.claim.and_then(|uid| Claim::with(view, uid));
+    let claim = binding.claim.and_then(|uid| Claim::by_uid(view, uid));
     let Some(volume) = Volume::named(view, name) else {
         let waits = |claim: &Claim| binding.generation == 0 && claim.volume_name().is_none() && !claim.entry.terminating;
         return claim.filter(waits).map(|claim| VolumeAction::Provision(binding, claim));
     };
-    if binding.claim.is_none() && volume.is_doomed(view) {
+    if binding.claim.is_none() && volume.should_delete(view) {
         return Some(VolumeAction::Erase(binding, volume));
     }
     if binding.sort != VolumeKind::Local {
@@ -122,14 +122,14 @@ fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Op
     }
     let binding = VolumeBinding::of(view, name).filter(|binding| binding.primary == me && binding.sort == VolumeKind::Local)?;
     let volume = Volume::named(view, name).filter(|volume| volume.entry.phase.as_deref() == Some("Released"))?;
-    volume.is_doomed(view).then_some(VolumeAction::Erase(binding, volume))
+    volume.should_delete(view).then_some(VolumeAction::Erase(binding, volume))
 }
 
 /// Returns the revisions of a volume's own objects. While they are unchanged, storage events concern other volumes.
-pub fn grounds(view: &Snapshot, name: &str) -> Vec<Revision> {
+pub fn input_revisions(view: &Snapshot, name: &str) -> Vec<Revision> {
     let binding = VolumeBinding::of(view, name);
-    let claim = binding.as_ref().and_then(|binding| Claim::with(view, binding.claim?));
-    let snapshots = claim.as_ref().map(|claim| snapshots::wanted(view, claim)).unwrap_or_default();
+    let claim = binding.as_ref().and_then(|binding| Claim::by_uid(view, binding.claim?));
+    let snapshots = claim.as_ref().map(|claim| snapshots::pending(view, claim)).unwrap_or_default();
     let own = [binding.and_then(|binding| binding.entry), claim.map(|c| c.entry), Volume::named(view, name).map(|v| v.entry)];
     own.into_iter().flatten().chain(snapshots).map(|entry| entry.revision).collect()
 }

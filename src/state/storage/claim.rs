@@ -47,7 +47,7 @@ impl Claim {
     }
 
     /// Looks up a claim by UID.
-    pub fn with(view: &Snapshot, uid: Uid) -> Option<Self> {
+    pub fn by_uid(view: &Snapshot, uid: Uid) -> Option<Self> {
         view.by_uid_of(&kinds::PERSISTENT_VOLUME_CLAIM, uid).map(Self::read)
     }
 
@@ -59,7 +59,7 @@ impl Claim {
     ///
     /// # Errors
     /// Returns upstream's message if the claim is missing or, for an ephemeral volume, not owned by the pod.
-    pub fn behind(
+    pub fn for_pod_volume(
         view: &Snapshot,
         pod: &k8s_openapi::api::core::v1::Pod,
         volume: &k8s_openapi::api::core::v1::Volume,

@@ -26,12 +26,12 @@ impl Class {
     }
 
     /// Returns the kind of volume that the class provisions; `None` for `kubernetes.io/no-provisioner`.
-    pub fn makes(&self) -> Option<VolumeKind> {
-        Some(text(&self.0["provisioner"])).filter(|name| *name != "kubernetes.io/no-provisioner").map(sort_of)
+    pub fn provisions(&self) -> Option<VolumeKind> {
+        Some(text(&self.0["provisioner"])).filter(|name| *name != "kubernetes.io/no-provisioner").map(kind_of)
     }
 
     /// Returns whether the binding mode is `WaitForFirstConsumer`.
-    pub fn waits(&self) -> bool {
+    pub fn waits_for_consumer(&self) -> bool {
         self.0["volumeBindingMode"] == "WaitForFirstConsumer"
     }
 
@@ -44,7 +44,7 @@ impl Class {
     }
 }
 
-pub(super) fn sort_of(provisioner: &str) -> VolumeKind {
+pub(super) fn kind_of(provisioner: &str) -> VolumeKind {
     match provisioner {
         LOCAL => VolumeKind::Local,
         NFS => VolumeKind::Nfs,

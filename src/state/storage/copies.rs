@@ -14,7 +14,7 @@ use skein_object::time::KubeTime;
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::disk::{self, StorageNode};
-use super::{Claim, VolumeBinding, items, report, text};
+use super::{Claim, VolumeBinding, items, update_status, text};
 
 /// The start of the message of a sync that failed because the pod could not be frozen, which is no fault of the replica.
 pub const FREEZE_FAILED: &str = "failed to freeze the pod";
@@ -70,10 +70,10 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
     let have = have.iter().filter_map(|node| StorageNode::of(view, node));
     let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
     let mut have: Vec<StorageNode> = have.collect();
-    have.sort_by_key(|disk| !disk.answers());
+    have.sort_by_key(|disk| !disk.is_reachable());
     if have.len() < policy.replicas {
         let is_new = |disk: &StorageNode| have.iter().all(|has| has.name() != disk.name());
-        let mut others: Vec<StorageNode> = StorageNode::open(view).filter(|disk| suits(disk) && is_new(disk)).collect();
+        let mut others: Vec<StorageNode> = StorageNode::eligible(view).filter(|disk| suits(disk) && is_new(disk)).collect();
         others.sort_by_cached_key(|disk| {
             Uid::derived(&[&claim.entry.key.namespace, primary, disk.name()].map(str::as_bytes))
         });
@@ -91,7 +91,7 @@ pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String])
 }
 
 /// Returns the change that reports a successful sync and the point in time that it reflects.
-pub fn copied(claim: &Claim, node: &str, of: Wall, message: &str) -> Option<Change> {
+pub fn synced(claim: &Claim, node: &str, of: Wall, message: &str) -> Option<Change> {
     set_replica_condition(claim, node, Some(of), "Copied", message, of)
 }
 
@@ -102,7 +102,7 @@ pub fn behind(claim: &Claim, node: &str, reason: &str, message: &str, now: Wall)
 }
 
 /// Returns the change that reports that a node's replica is in its first sync and not yet usable.
-pub fn begun(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
+pub fn syncing(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
     set_replica_condition(claim, node, None, "Copying", "the first sync is in progress", now)
 }
 
@@ -121,7 +121,7 @@ pub fn dropped(claim: &Claim, node: &str) -> Option<Change> {
 pub fn all_dropped(claim: &Claim) -> Option<Change> {
     let mut status = claim.object["status"].clone();
     status.get_mut("conditions")?.as_array_mut()?.retain(|condition| !text(&condition["type"]).starts_with(COPY_ON));
-    (status != claim.object["status"]).then(|| report(&claim.entry, status))
+    (status != claim.object["status"]).then(|| update_status(&claim.entry, status))
 }
 
 /// Returns whether a claim has the named condition.
@@ -170,5 +170,5 @@ pub(super) fn set(claim: &Claim, name: &str, mut new: Option<Value>, now: Wall) 
     if new.is_some() || !others.is_empty() {
         status["conditions"] = others.into_iter().chain(new).collect();
     }
-    Some(report(&claim.entry, status))
+    Some(update_status(&claim.entry, status))
 }

@@ -37,7 +37,7 @@ pub enum VolumeKind {
 }
 
 impl VolumeKind {
-    fn word(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Local => "local",
             Self::Nfs => "nfs",
@@ -99,7 +99,7 @@ impl VolumeBinding {
 
     /// Counts all bindings.
     pub fn count(view: &Snapshot) -> usize {
-        view.list(&kinds::LEASE, Some(NAMESPACE)).filter(|lease| Self::is_at(&lease.key)).count()
+        view.list(&kinds::LEASE, Some(NAMESPACE)).filter(|lease| Self::is_key(&lease.key)).count()
     }
 
     /// Returns the key of the claim that the binding in `lease` is for, or was for if the claim is deleted.
@@ -114,7 +114,7 @@ impl VolumeBinding {
     }
 
     /// Returns whether `key` is the key of a binding.
-    pub fn is_at(key: &Key) -> bool {
+    pub fn is_key(key: &Key) -> bool {
         *key.kind == kinds::LEASE && key.namespace == NAMESPACE && key.name.starts_with(PREFIX)
     }
 
@@ -127,11 +127,11 @@ impl VolumeBinding {
     /// Parses a Lease; `None` if it is not a binding.
     pub fn read(entry: &Arc<Entry>) -> Option<Self> {
         let label = |name: &str| entry.labels.get(name).cloned();
-        let word = label(SORT).filter(|_| Self::is_at(&entry.key))?;
+        let word = label(SORT).filter(|_| Self::is_key(&entry.key))?;
         let spec = entry.value()["spec"].take();
         Some(Self {
             volume: spec["holderIdentity"].as_str()?.to_owned(),
-            sort: [VolumeKind::Local, VolumeKind::Nfs, VolumeKind::Foreign].into_iter().find(|sort| sort.word() == word)?,
+            sort: [VolumeKind::Local, VolumeKind::Nfs, VolumeKind::Foreign].into_iter().find(|sort| sort.label() == word)?,
             claim: label(CLAIM).and_then(|uid| uid.parse().ok()),
             primary: label(PRIMARY).unwrap_or_default(),
             generation: spec["leaseTransitions"].as_u64().unwrap_or_default().try_into().ok()?,
@@ -145,7 +145,7 @@ impl VolumeBinding {
     /// Returns the change that stores the binding, on condition that it is unchanged since it was read.
     pub fn write(&self) -> Change {
         let labels = [
-            (SORT, Some(self.sort.word().to_owned())),
+            (SORT, Some(self.sort.label().to_owned())),
             (CLAIM, self.claim.map(|uid| uid.to_string())),
             (PRIMARY, Some(self.primary.clone()).filter(|primary| !primary.is_empty())),
             (TO, self.to.clone()),
@@ -167,12 +167,12 @@ impl VolumeBinding {
     }
 
     /// Returns the change with which the primary hands the volume to `to` after a final sync.
-    pub fn give(&self, to: &str) -> Change {
+    pub fn hand_over(&self, to: &str) -> Change {
         Self { given_by: Some(self.primary.clone()), ..self.moved(to) }.write()
     }
 
     /// Returns the change with which node `by` takes over the volume, using its replica.
-    pub fn take(&self, by: &str) -> Change {
+    pub fn take_over(&self, by: &str) -> Change {
         self.moved(by).write()
     }
 

@@ -46,7 +46,7 @@ impl StorageNode {
 
     /// Lists the nodes eligible for data that no pod places, such as replicas: reachable, writable, and neither
     /// cordoned nor tainted.
-    pub fn open(view: &Snapshot) -> impl Iterator<Item = Self> {
+    pub fn eligible(view: &Snapshot) -> impl Iterator<Item = Self> {
         let all = view.list(&kinds::NODE, None).filter_map(Self::read);
         all.filter(|disk| {
             let is_plain = !disk.is_cordoned() && disk.taints().all(|t| t.effect == "PreferNoSchedule");
@@ -64,7 +64,7 @@ impl StorageNode {
     }
 
     /// Returns whether the node is reachable.
-    pub fn answers(&self) -> bool {
+    pub fn is_reachable(&self) -> bool {
         self.taints().all(|taint| taint.key != UNREACHABLE)
     }
 
@@ -75,7 +75,7 @@ impl StorageNode {
 
     /// Returns whether the node can learn that it has become a volume's primary.
     pub fn can_take_volumes(&self) -> bool {
-        self.answers() && self.log_failure().is_none()
+        self.is_reachable() && self.log_failure().is_none()
     }
 
     /// Returns the error if the node cannot write its WAL. It then applies no cluster changes, and its own changes do
@@ -116,7 +116,7 @@ impl StorageNode {
 
     /// Returns the change that updates the capacity annotation, unless it is within 5%. ZFS reports a different size
     /// all the time.
-    pub fn measured(&self, bytes: i64) -> Option<Change> {
+    pub fn update_capacity(&self, bytes: i64) -> Option<Change> {
         let bytes = bytes >> 20 << 20;
         let mut object = ((capacity(&self.node) - bytes).abs() > bytes / 20).then(|| self.entry.value())?;
         object["metadata"]["annotations"][CAPACITY] = Quantity::binary(bytes).to_string().into();
@@ -125,8 +125,8 @@ impl StorageNode {
 }
 
 /// Returns whether the node exists and is reachable.
-pub fn answers(view: &Snapshot, node: &str) -> bool {
-    StorageNode::of(view, node).is_some_and(|disk| disk.answers())
+pub fn is_reachable(view: &Snapshot, node: &str) -> bool {
+    StorageNode::of(view, node).is_some_and(|disk| disk.is_reachable())
 }
 
 /// Returns when the heartbeat Lease of a node expires. A machine whose Node was deleted counts as alive until then.
@@ -153,7 +153,7 @@ pub fn free(view: &Snapshot, node: &Node) -> i64 {
     let sizes = bindings.filter(|binding| binding.sort == VolumeKind::Local).filter_map(|binding| {
         Volume::named(view, &binding.volume)
             .map(|volume| volume.size())
-            .or_else(|| Some(Claim::with(view, binding.claim?)?.size()))
+            .or_else(|| Some(Claim::by_uid(view, binding.claim?)?.size()))
     });
     sizes.fold(capacity(node), i64::saturating_sub)
 }

@@ -10,7 +10,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::{Change, Snapshot};
 
-use super::{Claim, VolumeKind, Volume, copies, create, items, report, text, update};
+use super::{Claim, VolumeKind, Volume, copies, create, items, update_status, text, update};
 
 /// The claim condition with which a driver's resizer leaves the file system expansion to the node.
 const RESIZE_PENDING: &str = "FileSystemResizePending";
@@ -35,7 +35,7 @@ pub fn spec(view: &Snapshot, name: &str) -> Value {
 
 /// Returns the key of the VolumeAttachment for a volume and node, named as upstream does; `None` if none is required.
 pub fn attachment(view: &Snapshot, volume: &Volume, node: &str) -> Option<Key> {
-    let csi = volume.object["spec"].get("csi").filter(|_| volume.sort() == VolumeKind::Foreign)?;
+    let csi = volume.object["spec"].get("csi").filter(|_| volume.kind() == VolumeKind::Foreign)?;
     let hash = hex::encode(Sha256::digest([text(&csi["volumeHandle"]), text(&csi["driver"]), node].concat()));
     let is_needed = spec(view, text(&csi["driver"]))["attachRequired"] != false;
     is_needed.then(|| Key::cluster(&kinds::VOLUME_ATTACHMENT, format!("csi-{hash}")))
@@ -78,7 +78,7 @@ fn listed(driver: &Driver) -> Value {
 }
 
 /// Lists the running pods of a node that have a volume awaiting file system expansion.
-pub fn growing(view: &Snapshot, node: &str) -> Vec<(Uid, Claim, Volume)> {
+pub fn pending_expansions(view: &Snapshot, node: &str) -> Vec<(Uid, Claim, Volume)> {
     let pods = view.on_node(node).filter(|pod| pod.phase.as_deref() == Some("Running"));
     let found = pods.flat_map(|pod| pod.ties.iter().map(move |name| (pod, name))).filter_map(|(pod, name)| {
         let claim = Claim::named(view, &pod.key.namespace, name).filter(|claim| copies::has(claim, RESIZE_PENDING))?;
@@ -88,7 +88,7 @@ pub fn growing(view: &Snapshot, node: &str) -> Vec<(Uid, Claim, Volume)> {
 }
 
 /// Returns the change that reports a completed expansion.
-pub fn grown(claim: &Claim, volume: &Volume) -> Change {
+pub fn expanded(claim: &Claim, volume: &Volume) -> Change {
     let mut status = claim.object["status"].clone();
     status["capacity"] = volume.object["spec"]["capacity"].clone();
     let others = items(&status["conditions"]).filter(|c| c["type"] != RESIZE_PENDING && c["type"] != "Resizing");
@@ -96,5 +96,5 @@ pub fn grown(claim: &Claim, volume: &Volume) -> Change {
     if let Some(fields) = status.as_object_mut() {
         fields.retain(|name, value| name != "allocatedResourceStatuses" && *value != json!([]));
     }
-    report(&claim.entry, status)
+    update_status(&claim.entry, status)
 }

@@ -69,7 +69,7 @@ pub fn concerns(event: &WatchEvent) -> bool {
     *kind == kinds::PERSISTENT_VOLUME
         || *kind == kinds::PERSISTENT_VOLUME_CLAIM && !copies::is_routine(event)
         || [kinds::STORAGE_CLASS.group, snapshots::GROUP].contains(&kind.group)
-        || VolumeBinding::is_at(event.key())
+        || VolumeBinding::is_key(event.key())
 }
 
 /// Returns a change that replaces `entry` with `object`, on condition that `entry` is unchanged.
@@ -79,7 +79,7 @@ pub fn update(entry: &Entry, object: Value) -> Change {
 
 /// Returns a change that replaces the status of `entry`, on condition that it is unchanged, since others write parts of
 /// it.
-pub fn report(entry: &Entry, status: Value) -> Change {
+pub fn update_status(entry: &Entry, status: Value) -> Change {
     Change::Status { key: entry.key.clone(), status, when: Precondition::unchanged(entry) }
 }
 

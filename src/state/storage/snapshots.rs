@@ -15,7 +15,7 @@ use skein_object::{Key, Kind, Quantity, kinds};
 
 use crate::store::{Change, Entry, Snapshot};
 
-use super::{Claim, PRIMARY, DataSource, Volume, is_deleted, labelled, report, text};
+use super::{Claim, PRIMARY, DataSource, Volume, is_deleted, labelled, update_status, text};
 
 /// The snapshot API group.
 pub const GROUP: &str = "snapshot.storage.k8s.io";
@@ -42,17 +42,17 @@ fn find<'a>(view: &'a Snapshot, of: &str, namespace: &str, name: &str) -> Option
 }
 
 /// Returns whether an object is a VolumeSnapshot that has not been taken yet.
-pub fn is_wanted(entry: &Entry) -> bool {
+pub fn is_pending(entry: &Entry) -> bool {
     (entry.key.kind.group, entry.key.kind.plural) == (GROUP, PLURALS[0])
         && !entry.terminating
         && entry.value()["status"]["readyToUse"] != true
 }
 
 /// Lists the pending snapshots of a claim.
-pub fn wanted(view: &Snapshot, claim: &Claim) -> Vec<Arc<Entry>> {
+pub fn pending(view: &Snapshot, claim: &Claim) -> Vec<Arc<Entry>> {
     let Key { namespace, name, .. } = &claim.entry.key;
     let all = kind(view, "VolumeSnapshot").into_iter().flat_map(|kind| view.tied(kind, Some(namespace), name));
-    all.filter(|snapshot| is_wanted(snapshot)).cloned().collect()
+    all.filter(|snapshot| is_pending(snapshot)).cloned().collect()
 }
 
 /// Returns the name of a snapshot's content, which is also its directory name.
@@ -70,7 +70,7 @@ pub fn content<'a>(view: &'a Snapshot, snapshot: &Entry) -> Option<&'a Arc<Entry
 ///
 /// # Errors
 /// Fails if the VolumeSnapshotClass is missing or belongs to another driver, or if the content's CRD is missing.
-pub fn begun(view: &Snapshot, snapshot: &Entry, volume: &Volume, primary: &str) -> Result<Change, String> {
+pub fn create_content(view: &Snapshot, snapshot: &Entry, volume: &Volume, primary: &str) -> Result<Change, String> {
     let Entry { key, uid, .. } = snapshot;
     let mut spec = json!({"driver": LOCAL, "deletionPolicy": "Delete", "source": {"volumeHandle": volume.name()},
         "volumeSnapshotRef": {"apiVersion": format!("{GROUP}/v1"), "kind": key.kind.kind, "namespace": key.namespace,
@@ -94,11 +94,11 @@ pub fn taken(snapshot: &Entry, content: &Entry, size: i64, at: Wall) -> [Change;
     let name = &content.key.name;
     let nanos = at.0.saturating_mul(1_000);
     [
-        report(
+        update_status(
             content,
             json!({"readyToUse": true, "snapshotHandle": name, "restoreSize": size, "creationTime": nanos}),
         ),
-        report(
+        update_status(
             snapshot,
             json!({"readyToUse": true, "boundVolumeSnapshotContentName": name,
             "restoreSize": Quantity::binary(size).to_string(), "creationTime": at.to_string()}),
@@ -108,7 +108,7 @@ pub fn taken(snapshot: &Entry, content: &Entry, size: i64, at: Wall) -> [Change;
 
 /// Returns the change that reports a failed snapshot.
 pub fn failed(snapshot: &Entry, why: &str) -> Change {
-    report(snapshot, json!({"readyToUse": false, "error": {"message": why}}))
+    update_status(snapshot, json!({"readyToUse": false, "error": {"message": why}}))
 }
 
 /// Looks up a ready snapshot as the data source for a new volume.
@@ -119,7 +119,7 @@ pub(super) fn source(view: &Snapshot, namespace: &str, name: &str) -> Option<Dat
 }
 
 /// Lists the contents of a node that are to be deleted.
-pub fn doomed<'a>(view: &'a Snapshot, primary: &str) -> Vec<&'a Arc<Entry>> {
+pub fn deletable<'a>(view: &'a Snapshot, primary: &str) -> Vec<&'a Arc<Entry>> {
     let mut all = kind(view, "VolumeSnapshotContent").map(|kind| labelled(view, kind, PRIMARY, primary)).unwrap_or_default();
     all.retain(|content| {
         let spec = &content.value()["spec"];

@@ -51,13 +51,13 @@ impl Volume {
     }
 
     /// Returns the kind of provisioner that created the volume; `None` if it was created manually.
-    pub fn made_as(&self) -> Option<VolumeKind> {
-        self.object["metadata"]["annotations"][PROVISIONED_BY].as_str().map(class::sort_of)
+    pub fn provisioned_as(&self) -> Option<VolumeKind> {
+        self.object["metadata"]["annotations"][PROVISIONED_BY].as_str().map(class::kind_of)
     }
 
     /// Returns the kind of volume.
-    pub fn sort(&self) -> VolumeKind {
-        self.made_as().unwrap_or(VolumeKind::Foreign)
+    pub fn kind(&self) -> VolumeKind {
+        self.provisioned_as().unwrap_or(VolumeKind::Foreign)
     }
 
     /// Returns the UID of the claim that the volume is or was bound to.
@@ -92,12 +92,12 @@ impl Volume {
     }
 
     /// Returns whether the primary should delete the volume's data.
-    pub fn is_doomed(&self, view: &Snapshot) -> bool {
-        self.sort() != VolumeKind::Foreign && self.policy() == "Delete" && self.is_released(view)
+    pub fn should_delete(&self, view: &Snapshot) -> bool {
+        self.kind() != VolumeKind::Foreign && self.policy() == "Delete" && self.is_released(view)
     }
 
     /// Returns whether the volume's node affinity allows a node.
-    pub fn reaches(&self, node: &Node) -> bool {
+    pub fn allows_node(&self, node: &Node) -> bool {
         let required = self.object["spec"]["nodeAffinity"].get("required");
         required.is_none_or(|terms| NodeSelector::deserialize(terms).is_ok_and(|terms| fit::selects(&terms, node)))
     }
@@ -109,7 +109,7 @@ impl Volume {
     }
 
     /// Records a binding's primary and generation in a local volume's metadata and node affinity.
-    pub fn show(object: &mut Value, binding: &VolumeBinding) {
+    pub fn record_binding(object: &mut Value, binding: &VolumeBinding) {
         object["metadata"]["labels"][PRIMARY] = binding.primary.clone().into();
         object["metadata"]["annotations"][GENERATION] = binding.generation.to_string().into();
         let node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [binding.primary]});
@@ -117,7 +117,7 @@ impl Volume {
     }
 
     /// Returns the change that creates the PersistentVolume, once a node has created the directory for a claim.
-    pub fn made(binding: &VolumeBinding, claim: &Claim, Class(class): &Class) -> Change {
+    pub fn provisioned(binding: &VolumeBinding, claim: &Claim, Class(class): &Class) -> Change {
         let asked = &claim.object["spec"];
         let mut object = json!({
             "metadata": {"annotations": {PROVISIONED_BY: class["provisioner"]}, "finalizers": [VOLUME_PROTECTION]},
@@ -132,7 +132,7 @@ impl Volume {
             if let Some(parameters) = class.get("parameters") {
                 object["spec"]["csi"]["volumeAttributes"] = parameters.clone();
             }
-            Self::show(&mut object, binding);
+            Self::record_binding(&mut object, binding);
         } else {
             let path = format!("{}/{}", text(&class["parameters"]["path"]).trim_end_matches('/'), binding.volume);
             object["spec"]["nfs"] = json!({"server": class["parameters"]["server"], "path": path});

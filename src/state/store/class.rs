@@ -103,7 +103,7 @@ pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
         // As upstream, a client's write is visible until the usage is recomputed.
         Author::Leader | Author::Caretaker if *kind == kinds::RESOURCE_QUOTA => Some(StatusClass::Client),
         // Nodes and storage drivers write their own fields next to the leader's.
-        Author::Leader | Author::Caretaker if is_kept_whole(kind) => Some(StatusClass::Client),
+        Author::Leader | Author::Caretaker if represents_data(kind) => Some(StatusClass::Client),
         Author::Leader | Author::Caretaker => Some(StatusClass::Decision),
         Author::Kubelet => has_kubelet_status(kind).then_some(StatusClass::Observation),
     }
@@ -111,7 +111,7 @@ pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
 
 /// Returns whether a controller recomputes this kind's status from scratch, which corrects any client write. This is
 /// not so for a Job, whose status is the only record of its finished pods.
-pub fn is_recounted(kind: &Kind) -> bool {
+pub fn is_recomputed(kind: &Kind) -> bool {
     const RECOMPUTED: [&Kind; 7] = [
         &kinds::DEPLOYMENT,
         &kinds::REPLICA_SET,
@@ -130,7 +130,7 @@ pub fn has_kubelet_status(kind: &Kind) -> bool {
 }
 
 /// Returns whether the status in a create request is kept.
-pub fn keeps_status_at_birth(kind: &Kind, author: Author) -> bool {
+pub fn keeps_status_on_create(kind: &Kind, author: Author) -> bool {
     author == Author::Kubelet && has_kubelet_status(kind)
 }
 
@@ -200,7 +200,7 @@ pub fn has_generation(kind: &Kind) -> bool {
 
 /// Returns whether objects of this kind represent external data. If such an object loses its name to an older one, it
 /// is kept intact but hidden. The cluster never deletes it, since that could delete the data.
-pub fn is_kept_whole(kind: &Kind) -> bool {
+pub fn represents_data(kind: &Kind) -> bool {
     kind.group.is_empty() && ["persistentvolumes", "persistentvolumeclaims"].contains(&kind.plural)
 }
 
@@ -211,7 +211,7 @@ pub fn has_decided_spec(kind: &Kind) -> bool {
 }
 
 /// Returns the status of an object before any status write, or `None` if the kind has no status.
-pub fn first_status(kind: &Kind) -> Option<Value> {
+pub fn initial_status(kind: &Kind) -> Option<Value> {
     if *kind == kinds::POD {
         Some(json!({"phase": "Pending"}))
     } else if *kind == kinds::SERVICE {
@@ -255,8 +255,8 @@ mod tests {
     #[test]
     fn what_stands_for_data_is_kept_whole() {
         let volume = |plural| Kind { plural, ..kinds::CONFIG_MAP };
-        assert!(is_kept_whole(&volume("persistentvolumes")) && is_kept_whole(&volume("persistentvolumeclaims")));
-        assert!(!is_kept_whole(&kinds::CONFIG_MAP));
+        assert!(represents_data(&volume("persistentvolumes")) && represents_data(&volume("persistentvolumeclaims")));
+        assert!(!represents_data(&kinds::CONFIG_MAP));
     }
 
     #[test]

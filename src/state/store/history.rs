@@ -81,7 +81,7 @@ impl Edit {
 impl FieldEdit {
     /// Returns the field path, such as `spec.template.spec.containers[web].image`.
     pub fn field(&self) -> String {
-        spoken(&self.path)
+        format_path(&self.path)
     }
 
     /// Returns the value before the change, or `None` if the field was absent.
@@ -110,11 +110,11 @@ impl Store {
             let record = Record::read(change.record.clone()).ok()?;
             let parents: Vec<Hash> = Chunk::read(change.in_document()).ok()?.parents().collect();
             let [before, after] =
-                [&parents[..], &[change.hash]].map(|at| self.open_leaves(&parts, document.leaves_at(at)));
+                [&parents[..], &[change.hash]].map(|at| self.decrypt_leaves(&parts, document.leaves_at(at)));
             Some(Edit {
-                hash: change.written(),
+                hash: change.original_hash(),
                 node: record.author,
-                credit: record.credit(),
+                credit: record.attribution(),
                 birth: parents.is_empty(),
                 fields: fields(&before, &after),
             })
@@ -125,12 +125,12 @@ impl Store {
     }
 
     /// Decrypts the leaves of a Secret. A value that was replaced before its key was rotated stays encrypted.
-    fn open_leaves(&self, parts: &crate::store::parts::Parts, leaves: Leaves) -> Leaves {
+    fn decrypt_leaves(&self, parts: &crate::store::parts::Parts, leaves: Leaves) -> Leaves {
         let shape = self.shape(&parts.birth.key);
         if *shape.kind != skein_object::kinds::SECRET || leaves.is_empty() {
             return leaves;
         }
-        flatten(shape, &self.opened(parts, inflate(shape, &leaves)))
+        flatten(shape, &self.decrypted(parts, inflate(shape, &leaves)))
     }
 }
 
@@ -138,7 +138,7 @@ fn fields(before: &Leaves, after: &Leaves) -> Vec<FieldEdit> {
     let paths: BTreeSet<String> = leaves::diff(before, after).into_iter().map(|(path, _)| path).collect();
     let field = |path: String| FieldEdit { before: before.get(&path).cloned(), after: after.get(&path).cloned(), path };
     // `managedFields` changes with every edit and is not an edit of its own.
-    paths.into_iter().filter(|path| spoken(path) != MANAGED_FIELDS).map(field).collect()
+    paths.into_iter().filter(|path| format_path(path) != MANAGED_FIELDS).map(field).collect()
 }
 
 /// Reverts the change called `name` in `shown`, the object as the API serves it. `edits` is the object's history. With
@@ -210,7 +210,7 @@ fn value(leaf: &Leaf) -> Value {
 }
 
 /// Formats a leaf path as a field path.
-fn spoken(path: &str) -> String {
+fn format_path(path: &str) -> String {
     let Some(segments) = path::parse(path) else { return path.to_owned() };
     let mut field = String::new();
     for segment in segments {

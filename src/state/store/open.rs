@@ -12,7 +12,7 @@ use skein_base::ids::Uid;
 use skein_base::time::Now;
 use skein_object::Key;
 
-use super::conflicts::settle;
+use super::conflicts::materialize;
 use super::document::{DocumentError, Shape, inflate};
 use super::epoch::{Epoch, ChangeRecord, ImageError, assemble};
 use super::intake::{merge_mark, merge_client_status};
@@ -117,7 +117,7 @@ impl Store {
                     Ok(())
                 }
                 Body::Sealed { number, uids } => {
-                    sealed.found(*number, uids.clone(), Arc::clone(&record.raw));
+                    sealed.insert(*number, uids.clone(), Arc::clone(&record.raw));
                     Ok(())
                 }
                 Body::Manifest { .. } => {
@@ -126,7 +126,7 @@ impl Store {
                 }
                 Body::Acked { number, watermark } => {
                     if record.author == config.node {
-                        sealed.found_ack(*number, watermark, &record.raw);
+                        sealed.restore_ack(*number, watermark, &record.raw);
                     }
                     Ok(())
                 }
@@ -135,12 +135,12 @@ impl Store {
                         piles.remove(uid);
                         tombstones.forget(*uid);
                     }
-                    sealed.unfound(batches);
+                    sealed.remove(batches);
                     Ok(())
                 }
                 // Events are not persisted, so this node never writes these.
                 Body::Event { .. } => Ok(()),
-                _ => sort(&mut piles, index, record),
+                _ => group_by_object(&mut piles, index, record),
             });
             if let Err(reason) = sorted {
                 report.refused.push(Refusal { index, reason });
@@ -163,20 +163,20 @@ impl Store {
         }
         report.objects = store.objects.len();
         report.refused.sort_by_key(|refusal| refusal.index);
-        store.show_found();
-        store.hold_all();
+        store.publish_loaded();
+        store.rebuild_index();
         // The WAL may still contain records that were collected after its last rewrite.
         store.collect();
         if !report.refused.is_empty() {
-            store.lost_records();
+            store.mark_records_lost();
         }
         (store, report)
     }
 
     /// Records that some records were lost on disk, so an object missing from the snapshot may still exist.
-    pub fn lost_records(&mut self) {
+    pub fn mark_records_lost(&mut self) {
         self.snapshot.set_lost(true);
-        self.doubt_ack();
+        self.retract_ack();
     }
 
     /// Sets whether the snapshot is complete. Pass `false` while other members may hold records that this node lacks.
@@ -185,7 +185,7 @@ impl Store {
     }
 
     /// Records that the lost records were recovered or are known to be unrecoverable.
-    pub fn is_complete_again(&mut self) {
+    pub fn clear_records_lost(&mut self) {
         self.snapshot.set_lost(false);
     }
 
@@ -220,7 +220,7 @@ impl Store {
         let shape = Shape { kind: birth.key.kind, list_keys: self.list_keys };
         let intent = match &made.sole {
             Some(leaves) => inflate(shape, leaves),
-            None => settle(shape, &birth.key, &made.document).intent,
+            None => materialize(shape, &birth.key, &made.document).intent,
         };
         let mut parts = Parts::new(birth, &Value::Object(Map::new()));
         parts.intent = to_json(&intent);
@@ -255,7 +255,7 @@ impl Store {
                 }
             }
             Body::Told { time, fields, .. } => {
-                self.clock.heard(*time, self.now.wall);
+                self.clock.observe(*time, self.now.wall);
                 merge_client_status(parts, record, *time, fields);
             }
             Body::Mark { mark, .. } => {
@@ -267,14 +267,14 @@ impl Store {
     }
 
     /// Publishes the loaded objects in key order, and completes deletions that a crash interrupted.
-    fn show_found(&mut self) {
+    fn publish_loaded(&mut self) {
         let keys: Vec<_> = self.names.all().cloned().collect();
         for key in keys {
             if let Some((uid, value)) = self.visible(&key) {
                 self.note_hidden(&key, uid);
-                let Some(value) = self.note_sealed(&key, uid, value) else { continue };
-                let revision = self.revisions.found();
-                self.snapshot.show(&key, Some(entry_of(&key, revision, value)), revision);
+                let Some(value) = self.decrypt_visible(&key, uid, value) else { continue };
+                let revision = self.revisions.next_loaded();
+                self.snapshot.publish(&key, Some(entry_of(&key, revision, value)), revision);
             }
         }
         let finished = self.objects.iter().filter(|(_, object)| self.is_finished(&object.working));
@@ -285,12 +285,12 @@ impl Store {
             })
             .collect();
         for (uid, held, key) in finished {
-            if held { self.unsettle(&key) } else { self.end(uid) }
+            if held { self.mark_unresolved(&key) } else { self.finish_deletion(uid) }
         }
     }
 }
 
-fn sort(piles: &mut BTreeMap<Uid, ObjectRecords>, index: usize, record: Record) -> Result<(), String> {
+fn group_by_object(piles: &mut BTreeMap<Uid, ObjectRecords>, index: usize, record: Record) -> Result<(), String> {
     let Some(uid) = record.body.uid() else { return Ok(()) };
     let named = |e: DocumentError| format!("object {uid}: {e}");
     let pile = piles.entry(uid).or_default();

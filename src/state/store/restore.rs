@@ -45,16 +45,16 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
         Restored { refused: report.refused.into_iter().map(|refusal| refusal.reason).collect(), ..Restored::default() };
     if let Some(ceiling) = store.revisions.record().and_then(|raw| Record::read(raw.clone()).ok()) {
         // Continue above the revisions that clients have already seen.
-        restored.records.push(record_writer.take_over(&ceiling, None).to_vec());
+        restored.records.push(record_writer.re_sign(&ceiling, None).to_vec());
     }
     for (uid, object) in store.objects.iter().filter(|(_, object)| !object.working.gone) {
         let key = object.working.birth.key.clone();
-        if let Some(why) = left_out(object) {
+        if let Some(why) = omit_reason(object) {
             restored.left.push((key, why));
             continue;
         }
         match &object.epoch {
-            Some(epoch) => restored.records.push(afresh(&mut record_writer, &store, *uid, object, epoch)),
+            Some(epoch) => restored.records.push(fresh_epoch(&mut record_writer, &store, *uid, object, epoch)),
             None => object.changes.iter().for_each(|kept| restored.take(&mut record_writer, &kept.record, names)),
         }
         let pod = *key.kind == kinds::POD;
@@ -78,19 +78,19 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
 impl Restored {
     fn take(&mut self, record_writer: &mut RecordWriter, raw: &std::sync::Arc<[u8]>, names: &BTreeMap<NodeId, String>) {
         let Ok(record) = Record::read(raw.clone()) else { return };
-        self.records.push(record_writer.take_over(&record, names.get(&record.author).map(String::as_str)).to_vec());
+        self.records.push(record_writer.re_sign(&record, names.get(&record.author).map(String::as_str)).to_vec());
     }
 }
 
 /// Starts a new epoch from an object's current intent. The old epoch can't be re-signed, because its clock refers to
 /// other nodes' records by serial.
-fn afresh(record_writer: &mut RecordWriter, store: &Store, uid: Uid, object: &Object, epoch: &Epoch) -> Vec<u8> {
+fn fresh_epoch(record_writer: &mut RecordWriter, store: &Store, uid: Uid, object: &Object, epoch: &Epoch) -> Vec<u8> {
     let parts = &object.working;
     let leaves = flatten(store.shape(&parts.birth.key), &Value::Object(parts.intent()));
     let number = epoch.name.number + 1;
     let this = Serial { author: record_writer.node, incarnation: record_writer.incarnation, seq: record_writer.peek_seq() };
     let delta = leaves.into_iter().map(|(path, leaf)| (path, Some(leaf))).collect();
-    let written = Document::default().write_once(&Actor::of_birth(uid, number, &[this]), delta);
+    let written = Document::default().write_once(&Actor::of_epoch(uid, number, &[this]), delta);
     let mut clock = VectorClock::default();
     clock.raise(this, 0);
     let decision =
@@ -99,7 +99,7 @@ fn afresh(record_writer: &mut RecordWriter, store: &Store, uid: Uid, object: &Ob
 }
 
 /// Returns the reason an object is not restored, or `None` if it is.
-fn left_out(object: &Object) -> Option<&'static str> {
+fn omit_reason(object: &Object) -> Option<&'static str> {
     let parts = &object.working;
     let (key, intent) = (&parts.birth.key, parts.intent());
     if *key.kind == kinds::NODE {

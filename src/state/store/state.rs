@@ -206,7 +206,7 @@ impl Store {
     }
 
     /// Returns whether an object is known to have been deleted.
-    pub fn has_ended(&self, uid: Uid) -> bool {
+    pub fn is_deleted(&self, uid: Uid) -> bool {
         self.tombstones.has(uid) || self.batches.is_collected(uid)
     }
 
@@ -326,7 +326,7 @@ impl Store {
             return Some(Committed { entry: Arc::clone(entry), removed: false });
         }
         let object = self.objects.get(&uid)?;
-        let value = self.opened(&object.working, render(uid, &object.working, observation(object)));
+        let value = self.decrypted(&object.working, render(uid, &object.working, observation(object)));
         let value = self.sights.project(key, value);
         let entry = entry_of(key, self.snapshot.revision(), value);
         Some(Committed { entry, removed: object.working.gone })

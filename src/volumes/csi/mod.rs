@@ -21,7 +21,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
 use skein_base::ids::Uid;
-use skein_io::safe_fs::unless_gone;
+use skein_io::safe_fs::ignore_not_found;
 use skein_kubelet::lasting::CsiVolume;
 
 use super::locks::Locks;
@@ -115,7 +115,7 @@ impl Drivers {
 
     /// Unpublishes all volumes recorded in a pod's directory.
     pub async fn unpublish(&self, dir: &Path) -> io::Result<()> {
-        let files = unless_gone(fs::read_dir(dir))?.into_iter().flatten().flatten().map(|entry| entry.path());
+        let files = ignore_not_found(fs::read_dir(dir))?.into_iter().flatten().flatten().map(|entry| entry.path());
         for file in files.filter(|path| path.extension() == Some("csi".as_ref())) {
             // A truncated record means that power failed while it was written, so the mounts are gone too.
             if let Ok(record) = serde_json::from_slice(&fs::read(&file)?) {
@@ -134,8 +134,8 @@ impl Drivers {
         call::<_, ()>(&socket, "/csi.v1.Node/NodeUnpublishVolume", undo(&record.target)).await?;
         tidy(&record.target, 5);
         let Some(((users, own), staging)) = record.user().zip(record.staging.as_ref()) else { return Ok(()) };
-        unless_gone(fs::remove_file(own))?;
-        if unless_gone(fs::remove_dir(users)).is_ok() {
+        ignore_not_found(fs::remove_file(own))?;
+        if ignore_not_found(fs::remove_dir(users)).is_ok() {
             call::<_, ()>(&socket, "/csi.v1.Node/NodeUnstageVolume", undo(staging)).await?;
             tidy(staging, 2);
         }

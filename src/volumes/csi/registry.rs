@@ -31,7 +31,7 @@ type Socket = (PathBuf, i64, i64);
 
 impl Drivers {
     /// Tracks drivers as they register and disappear. Never returns.
-    pub async fn follow(&self, volume_manager: &VolumeManager) {
+    pub async fn watch_registry(&self, volume_manager: &VolumeManager) {
         let (mut news, mut known) = (volume_manager.news.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
         let (registry, node) = (self.root.join("plugins_registry"), &volume_manager.config.node);
         loop {
@@ -65,7 +65,7 @@ impl Drivers {
 
     /// Expands the file systems of volumes that were resized.
     async fn expand(&self, volume_manager: &VolumeManager) {
-        let pending = drivers::growing(&volume_manager.handle.snapshot(), &volume_manager.config.node);
+        let pending = drivers::pending_expansions(&volume_manager.handle.snapshot(), &volume_manager.config.node);
         for (pod, claim, volume) in pending {
             let csi = &volume.object["spec"]["csi"];
             let (driver, handle) = (storage::text(&csi["driver"]), storage::text(&csi["volumeHandle"]));
@@ -79,7 +79,7 @@ impl Drivers {
                 let (_lock, expand) =
                     (self.locks.lock(handle).await, Expand { volume: handle.into(), path, size, staging });
                 call::<_, ()>(&self.socket(driver)?, "/csi.v1.Node/NodeExpandVolume", expand).await?;
-                volume_manager.write(|view| Some(drivers::grown(&Claim::with(view, claim.entry.uid)?, &volume))).await
+                volume_manager.write(|view| Some(drivers::expanded(&Claim::by_uid(view, claim.entry.uid)?, &volume))).await
             };
             if let Err(why) = grown.await {
                 volume_manager.emit_event(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
@@ -101,7 +101,7 @@ fn sockets(registry: &Path) -> io::Result<Vec<Socket>> {
 async fn register(registrar: &Path) -> io::Result<(Driver, PathBuf)> {
     let info: PluginInfo = call(registrar, "/pluginregistration.Registration/GetInfo", ()).await?;
     let socket = if info.endpoint.is_empty() { registrar.to_owned() } else { info.endpoint.clone().into() };
-    let found = ask(info, &socket).await;
+    let found = query_driver(info, &socket).await;
     let error = found.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let status = RegistrationStatus { registered: found.is_ok(), error };
     call::<_, ()>(registrar, "/pluginregistration.Registration/NotifyRegistrationStatus", status).await?;
@@ -109,7 +109,7 @@ async fn register(registrar: &Path) -> io::Result<(Driver, PathBuf)> {
     Ok((found?, socket))
 }
 
-pub(super) async fn ask(PluginInfo { kind, name, versions, .. }: PluginInfo, socket: &Path) -> io::Result<Driver> {
+pub(super) async fn query_driver(PluginInfo { kind, name, versions, .. }: PluginInfo, socket: &Path) -> io::Result<Driver> {
     if kind != "CSIPlugin" || !versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
         return Err(Error::other(format!("only CSIPlugin 1.x is supported, not {kind} {versions:?}")));
     }

@@ -103,7 +103,7 @@ async fn a_driver_with_invalid_names_is_not_registered() {
         serve(&socket, &NodeInfo { id: id.into(), most_volumes: 0, topology: Some(Topology { segments }) });
         let versions = vec!["1.0.0".into()];
         let info = PluginInfo { kind: "CSIPlugin".into(), name: name.into(), endpoint: String::new(), versions };
-        let found = registry::ask(info, &socket).await;
+        let found = registry::query_driver(info, &socket).await;
         assert_eq!(found.is_ok(), is_valid, "{name} {id} {label}={value}: {found:?}");
     }
 }

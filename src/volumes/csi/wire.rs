@@ -29,7 +29,7 @@ pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
             rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC,
             rustix::fs::Mode::empty(),
         )?;
-        let stream = TokioIo::new(UnixStream::connect(safe_fs::itself(&found)).await?);
+        let stream = TokioIo::new(UnixStream::connect(safe_fs::fd_path(&found)).await?);
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.map_err(Error::other)?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));

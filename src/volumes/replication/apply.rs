@@ -12,10 +12,10 @@ use cap_std::fs::Dir;
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode, fallocate, mknodat};
 use rustix::io::Errno;
 
-use skein_io::safe_fs::{self, unless_gone};
+use skein_io::safe_fs::{self, ignore_not_found};
 
 use super::item::EntryKind;
-use super::wire::{FileOp, at, nonsense};
+use super::wire::{FileOp, with_path, invalid_message};
 
 /// Maximum number of files and directories that are fsynced individually.
 const MAX_INDIVIDUAL_FSYNCS: usize = 64;
@@ -33,7 +33,7 @@ pub struct Tree {
 
 impl Tree {
     pub fn open(dir: &Path) -> io::Result<Self> {
-        let (root, heap) = (safe_fs::enter(dir)?, dir.with_extension("old"));
+        let (root, heap) = (safe_fs::open_root(dir)?, dir.with_extension("old"));
         Ok(Self { root, heap, open: None, touched: BTreeSet::new() })
     }
 
@@ -42,7 +42,7 @@ impl Tree {
             let dir = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or_default()];
             self.touched.extend([path.to_vec(), [dir, b"/."].concat()]);
         }
-        self.try_apply(path, step).map_err(at(path))
+        self.try_apply(path, step).map_err(with_path(path))
     }
 
     /// Flushes all applied operations to disk. `syncfs` also flushes the writes of the node's own pods and stalls them.
@@ -53,7 +53,7 @@ impl Tree {
         }
         for path in &self.touched {
             let Ok((_dir, place)) = self.find(path) else { return self.sync_all() };
-            match unless_gone(fs::symlink_metadata(&place))? {
+            match ignore_not_found(fs::symlink_metadata(&place))? {
                 Some(found) if found.is_file() || found.is_dir() => File::open(&place)?.sync_all()?,
                 Some(_) => return self.sync_all(),
                 None => {}
@@ -64,7 +64,7 @@ impl Tree {
 
     /// Flushes the whole file system, including the writes of an earlier, interrupted sync.
     pub fn sync_all(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(File::open(safe_fs::itself(&self.root))?)?)
+        Ok(rustix::fs::syncfs(File::open(safe_fs::fd_path(&self.root))?)?)
     }
 
     fn try_apply(&mut self, path: &[u8], step: &FileOp) -> io::Result<()> {
@@ -81,12 +81,12 @@ impl Tree {
     /// Opens the parent directory of `path`. Returns it with a path to the last component that is valid while it stays
     /// open.
     fn find(&self, path: &[u8]) -> io::Result<(Dir, PathBuf)> {
-        let (parent, name) = path.split_at(path.iter().rposition(|byte| *byte == b'/').ok_or_else(nonsense)? + 1);
+        let (parent, name) = path.split_at(path.iter().rposition(|byte| *byte == b'/').ok_or_else(invalid_message)? + 1);
         if name.is_empty() || name == b".." {
-            return Err(nonsense());
+            return Err(invalid_message());
         }
         let dir = self.root.open_dir(OsStr::from_bytes(parent))?;
-        let place = safe_fs::itself(&dir).join(OsStr::from_bytes(name));
+        let place = safe_fs::fd_path(&dir).join(OsStr::from_bytes(name));
         Ok((dir, place))
     }
 
@@ -106,7 +106,7 @@ impl Tree {
 
     fn remove(&mut self, place: &Path) -> io::Result<()> {
         self.open = None;
-        match unless_gone(fs::symlink_metadata(place))? {
+        match ignore_not_found(fs::symlink_metadata(place))? {
             Some(found) if found.is_dir() => safe_fs::delete(place, &self.heap),
             Some(_) => fs::remove_file(place),
             None => Ok(()),

@@ -102,7 +102,7 @@ fn next(rows: &Rows<'_>, path: &[u8], file: &File, size: u64, from: u64) -> io::
     if data == Some(from) {
         return Ok(data);
     }
-    let known = rows.within(path, &from.to_be_bytes())?.next().transpose()?;
+    let known = rows.children(path, &from.to_be_bytes())?.next().transpose()?;
     Ok(known.and_then(|number| number.try_into().ok()).map(u64::from_be_bytes).into_iter().chain(data).min())
 }
 

@@ -44,7 +44,7 @@ impl DirDigests {
     }
 
     /// Stores the digest of a directory.
-    pub fn keep(&mut self, path: &[u8], sum: u64) {
+    pub fn insert(&mut self, path: &[u8], sum: u64) {
         self.bytes += path.len() + ENTRY_OVERHEAD_BYTES;
         if self.bytes <= MAX_DIGEST_BYTES {
             self.sums.push((path.to_vec(), sum));
@@ -62,7 +62,7 @@ impl DirDigests {
 
     fn digest(&self, root: &Dir, path: &[u8]) -> io::Result<(u64, Vec<Vec<u8>>)> {
         let dir = root.open_dir(OsStr::from_bytes(path))?;
-        let place = safe_fs::itself(&dir);
+        let place = safe_fs::fd_path(&dir);
         let (mut sum, mut within) = (self.add(0, b".", &fs::metadata(&place)?), Vec::new());
         for entry in fs::read_dir(&place)? {
             let entry = entry?;

@@ -26,8 +26,8 @@ impl Index {
     }
 
     /// Creates a temporary index for a single sync.
-    pub fn passing(dir: &Path) -> io::Result<Self> {
-        Self::of(nameless(dir)?)
+    pub fn temporary(dir: &Path) -> io::Result<Self> {
+        Self::of(temp_file(dir)?)
     }
 
     fn of(file: File) -> io::Result<Self> {
@@ -52,7 +52,7 @@ impl Index {
 }
 
 /// Creates an unlinked temporary file.
-pub(super) fn nameless(dir: &Path) -> io::Result<File> {
+pub(super) fn temp_file(dir: &Path) -> io::Result<File> {
     let path = dir.join(format!("spool-{:x}", rand::random::<u64>()));
     let file = File::create_new(&path)?;
     fs::remove_file(path).map(|()| file)
@@ -91,7 +91,7 @@ impl Rows<'_> {
     }
 
     /// Lists the names in a directory or the segments of a file, starting at `from`.
-    pub fn within<'s>(
+    pub fn children<'s>(
         &'s self,
         path: &[u8],
         from: &[u8],
@@ -108,7 +108,7 @@ impl Rows<'_> {
     }
 
     /// Deletes the rows for a file's contents, or for everything below a directory.
-    pub fn empty(&mut self, path: &[u8]) -> io::Result<()> {
+    pub fn clear(&mut self, path: &[u8]) -> io::Result<()> {
         self.changed = true;
         [0, b'/'].into_iter().try_for_each(|step| {
             let [from, end] = [step, step + 1].map(|byte| [path, &[byte]].concat());

@@ -142,7 +142,7 @@ pub struct IndexEntry {
 impl IndexEntry {
     /// Returns whether the entry is unchanged. The stamp alone is not enough: a write sets the ctime when it starts,
     /// and a long one keeps growing the file for seconds.
-    pub fn is_as(&self, found: &Metadata) -> bool {
+    pub fn is_unchanged(&self, found: &Metadata) -> bool {
         self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.shape == EntryKind::File(found.len()))
     }
 }

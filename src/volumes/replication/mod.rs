@@ -40,5 +40,5 @@ mod tests;
 
 pub use index::Index;
 pub use replica::{Replica, ReplicaState};
-pub use round::{Freeze, SyncReport, SyncJob, Thaw, nobody_writes};
+pub use round::{Freeze, SyncReport, SyncJob, Thaw, no_freeze};
 pub use wire::{fuzz, refusal};

@@ -19,13 +19,13 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use skein_io::safe_fs::{self, unless_gone};
+use skein_io::safe_fs::{self, ignore_not_found};
 
 use super::apply::Tree;
-use super::index::{Index, nameless};
+use super::index::{Index, temp_file};
 use super::item::EntryKind;
 use super::scan::{ScanMode, Scan};
-use super::wire::{Message, FileOp, VERSION, at, check_version, nonsense, refusal};
+use super::wire::{Message, FileOp, VERSION, with_path, check_version, invalid_message, refusal};
 
 /// Number of bytes between free space checks.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
@@ -79,7 +79,7 @@ impl Replica {
         if self.data().is_dir() {
             return Ok(false);
         }
-        self.doubt()?;
+        self.mark_incomplete()?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(self.data()).map(|()| true)
     }
 
@@ -91,7 +91,7 @@ impl Replica {
     }
 
     /// Replays a committed journal and discards an uncommitted one.
-    pub fn settle(&self) -> io::Result<()> {
+    pub fn recover(&self) -> io::Result<()> {
         let committed = self.0.join("committed");
         // Check the version first, or a newer build's journal would be discarded as corrupt.
         [&self.0, &committed]
@@ -102,20 +102,20 @@ impl Replica {
         if self.0.join("journal").exists() {
             fs::remove_dir_all(self.0.join("journal"))?;
         }
-        let Some(passes) = unless_gone(fs::read_dir(&committed))? else { return Ok(()) };
+        let Some(passes) = ignore_not_found(fs::read_dir(&committed))? else { return Ok(()) };
         let mut passes: Vec<PathBuf> = passes.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
         passes.sort();
         for pass in passes.iter().filter(|path| !path.ends_with("state")) {
             if let Err(error) = self.replay(pass) {
-                if is_for_good(&error) {
-                    self.doubt()?;
+                if is_permanent(&error) {
+                    self.mark_incomplete()?;
                 }
                 return Err(error);
             }
             fs::remove_file(pass)?;
             File::open(&committed)?.sync_all()?;
         }
-        unless_gone(safe_fs::rename(&committed.join("state"), &self.0.join("state")))?;
+        ignore_not_found(safe_fs::rename(&committed.join("state"), &self.0.join("state")))?;
         fs::remove_dir(committed)
     }
 
@@ -124,19 +124,19 @@ impl Replica {
     pub fn invalidate(&self) -> io::Result<()> {
         ["committed/state", "state"]
             .iter()
-            .try_for_each(|file| unless_gone(fs::remove_file(self.0.join(file))).map(drop))
+            .try_for_each(|file| ignore_not_found(fs::remove_file(self.0.join(file))).map(drop))
     }
 
     /// Marks the replica incomplete after tampering or an unusable journal, until the next sync has reread all of it.
-    fn doubt(&self) -> io::Result<()> {
-        unless_gone(fs::remove_file(self.0.join("state")))?;
-        unless_gone(fs::remove_dir_all(self.0.join("committed"))).map(drop)
+    fn mark_incomplete(&self) -> io::Result<()> {
+        ignore_not_found(fs::remove_file(self.0.join("state")))?;
+        ignore_not_found(fs::remove_dir_all(self.0.join("committed"))).map(drop)
     }
 
     fn replay(&self, pass: &Path) -> io::Result<()> {
         let (mut tree, mut steps) = (Tree::open(&self.data())?, BufReader::new(File::open(pass)?));
         while !steps.fill_buf()?.is_empty() {
-            let (Message::Op(path, step), _) = Message::read(&mut steps)? else { return Err(nonsense()) };
+            let (Message::Op(path, step), _) = Message::read(&mut steps)? else { return Err(invalid_message()) };
             tree.apply(&path, &step)?;
         }
         tree.sync()
@@ -147,16 +147,16 @@ impl Replica {
     /// # Errors
     /// Fails if the sync does not complete. The sender is sent the reason too.
     pub fn receive(&self, mut stream: &UnixStream) -> io::Result<()> {
-        self.converse(&mut BufReader::with_capacity(64 << 10, stream), stream).inspect_err(|error| {
+        self.run_protocol(&mut BufReader::with_capacity(64 << 10, stream), stream).inspect_err(|error| {
             fs::remove_dir_all(self.0.join("journal")).ok();
             // Wait for the sender to close after reading the error. Closing first could lose it in transit.
             stream.write_all(&refusal(&error.to_string())).and_then(|()| io::copy(&mut stream, &mut io::sink())).ok();
         })
     }
 
-    fn converse(&self, input: &mut impl BufRead, mut out: &UnixStream) -> io::Result<()> {
+    fn run_protocol(&self, input: &mut impl BufRead, mut out: &UnixStream) -> io::Result<()> {
         self.prepare()?;
-        self.settle()?;
+        self.recover()?;
         let (state, mut coming, mut tree) = (self.state(), IncomingSync::default(), Tree::open(&self.data())?);
         let had = state.and_then(|state| state.sync_id);
         out.write_all(&Message::Hello(had, Some(VERSION)).frame())?;
@@ -166,7 +166,7 @@ impl Replica {
                 (Message::Op(path, step), frame) => {
                     self.check_space(&mut coming, &step, state.is_some())?;
                     if state.is_some() {
-                        self.rehearse(&step).map_err(at(&path))?;
+                        self.check_supported(&step).map_err(with_path(&path))?;
                         self.journal(&mut coming)?.write_all(&frame)?;
                     } else {
                         tree.apply(&path, &step)?;
@@ -174,7 +174,7 @@ impl Replica {
                 }
                 (Message::EndPass, _) => coming.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())?,
                 (Message::Commit(sync_id), _) if coming.pass.is_none() => break Some(sync_id),
-                _ => return Err(nonsense()),
+                _ => return Err(invalid_message()),
             }
         };
         if sync_id != had {
@@ -185,7 +185,7 @@ impl Replica {
             fs::create_dir_all(&journal)?;
             write_state(&journal, sync_id)?;
             safe_fs::rename(&journal, &self.0.join("committed"))?;
-            self.settle()?;
+            self.recover()?;
         }
         out.write_all(&Message::Done.frame())
     }
@@ -226,9 +226,9 @@ impl Replica {
 
     /// Rejects an operation that this disk does not support although the source's does, such as a large xattr, before
     /// any file is touched.
-    fn rehearse(&self, step: &FileOp) -> io::Result<()> {
+    fn check_supported(&self, step: &FileOp) -> io::Result<()> {
         let tried = match step {
-            FileOp::Resize(size) | FileOp::Create(EntryKind::File(size)) if *size >= HUGE_FILE_BYTES => nameless(&self.0)?.set_len(*size),
+            FileOp::Resize(size) | FileOp::Create(EntryKind::File(size)) if *size >= HUGE_FILE_BYTES => temp_file(&self.0)?.set_len(*size),
             FileOp::SetAttributes(attributes) if !attributes.extended.is_empty() => {
                 let stage = self.0.join("stage");
                 fs::create_dir_all(&stage)?;
@@ -242,8 +242,8 @@ impl Replica {
     }
 
     fn describe(&self, mut out: impl Write) -> io::Result<()> {
-        Index::passing(&self.0)?.with(|rows| {
-            Scan::new(rows, &mut io::sink(), ScanMode::Describe).run(&safe_fs::enter(&self.data())?)?;
+        Index::temporary(&self.0)?.with(|rows| {
+            Scan::new(rows, &mut io::sink(), ScanMode::Describe).run(&safe_fs::open_root(&self.data())?)?;
             rows.each(|key, value| out.write_all(&Message::Row(key.to_vec().into(), value.to_vec().into()).frame()))
         })?;
         out.write_all(&Message::Done.frame())?;
@@ -253,7 +253,7 @@ impl Replica {
 
 /// Returns whether a journal would fail the same way on every replay, and so block the syncs that could repair the
 /// replica. A full or temporarily unwritable disk does not count: there the journal is what completes the replica.
-fn is_for_good(error: &io::Error) -> bool {
+fn is_permanent(error: &io::Error) -> bool {
     use ErrorKind as Is;
     let is_tampered_with =
         matches!(error.kind(), Is::NotFound | Is::NotADirectory | Is::IsADirectory | Is::AlreadyExists);

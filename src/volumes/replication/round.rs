@@ -13,10 +13,10 @@ use nix::sys::socket::{MsgFlags, recv};
 use skein_io::safe_fs;
 
 use super::calm::DirDigests;
-use super::index::{Index, Rows, nameless};
+use super::index::{Index, Rows, temp_file};
 use super::replica::Replica;
 use super::scan::{ScanMode, Scan};
-use super::wire::{Message, check_version, nonsense, refusal};
+use super::wire::{Message, check_version, invalid_message, refusal};
 
 /// Maximum number of live passes before the writers are frozen.
 const MAX_LIVE_PASSES: usize = 3;
@@ -29,7 +29,7 @@ pub type Freeze<'a> = &'a dyn Fn() -> io::Result<Thaw>;
 pub type Thaw = Box<dyn FnOnce() -> io::Result<Duration>>;
 
 /// A no-op [`Freeze`] for a directory without writers.
-pub fn nobody_writes() -> io::Result<Thaw> {
+pub fn no_freeze() -> io::Result<Thaw> {
     Ok(Box::new(|| Ok(Duration::ZERO)))
 }
 
@@ -64,7 +64,7 @@ impl SyncJob<'_> {
     /// # Errors
     /// Fails if either end fails.
     pub fn send(&self, mut stream: &UnixStream) -> io::Result<SyncReport> {
-        let done = self.index.with(|rows| self.converse(rows, stream));
+        let done = self.index.with(|rows| self.run_protocol(rows, stream));
         if let Err(error) = &done {
             // Do not block: the receiver may itself be blocked in a write.
             stream.set_nonblocking(true).and_then(|()| stream.write_all(&refusal(&error.to_string()))).ok();
@@ -82,9 +82,9 @@ impl SyncJob<'_> {
         })
     }
 
-    fn converse(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<SyncReport> {
-        let root = safe_fs::enter(self.dir)?;
-        let had = learn(rows, stream)?;
+    fn run_protocol(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<SyncReport> {
+        let root = safe_fs::open_root(self.dir)?;
+        let had = refresh_index(rows, stream)?;
         let mut out = BufWriter::with_capacity(64 << 10, CountingWriter { stream, bytes: 0 });
         let mut report = SyncReport { of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
         for pass in 1.. {
@@ -96,7 +96,7 @@ impl SyncJob<'_> {
                 break;
             }
             if pass == MAX_LIVE_PASSES || report.of.elapsed() < SHORT_PASS {
-                self.last_pass(rows, (&root, &found.calm), &mut out, &mut report)?;
+                self.frozen_pass(rows, (&root, &found.calm), &mut out, &mut report)?;
                 break;
             }
         }
@@ -105,7 +105,7 @@ impl SyncJob<'_> {
         let sync_id = had.filter(|_| !report.changed).unwrap_or_else(rand::random);
         out.write_all(&Message::Commit(sync_id).frame())?;
         out.flush()?;
-        let (Message::Done, _) = Message::read(&mut BufReader::new(stream))? else { return Err(nonsense()) };
+        let (Message::Done, _) = Message::read(&mut BufReader::new(stream))? else { return Err(invalid_message()) };
         if rows.get(&[])? != sync_id.to_be_bytes() {
             rows.set(&[], &sync_id.to_be_bytes())?;
         }
@@ -113,17 +113,17 @@ impl SyncJob<'_> {
     }
 
     /// Runs the frozen pass. Its output is spooled to a file, so that the writers do not wait for the network.
-    fn last_pass(
+    fn frozen_pass(
         &self,
         rows: &mut Rows<'_>,
         (root, calm): (&Dir, &DirDigests),
         out: &mut impl Write,
         report: &mut SyncReport,
     ) -> io::Result<()> {
-        let mut spool = BufWriter::new(nameless(self.spool)?);
+        let mut spool = BufWriter::new(temp_file(self.spool)?);
         let thaw = (self.freeze)()?;
         report.of = Instant::now();
-        let found = Scan::new(rows, &mut spool, ScanMode::Frozen(self.spool)).run_past(root, calm.unchanged(root));
+        let found = Scan::new(rows, &mut spool, ScanMode::Frozen(self.spool)).run_skipping(root, calm.unchanged(root));
         report.frozen = thaw()?;
         let (found, mut spool) = (found?, spool.into_inner()?);
         spool.rewind()?;
@@ -134,20 +134,20 @@ impl SyncJob<'_> {
 }
 
 /// Ensures that the index matches the replica, rebuilding it if needed. Returns the replica's sync ID.
-fn learn(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>> {
+fn refresh_index(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>> {
     let mut input = BufReader::new(stream);
-    let (Message::Hello(had, version), _) = Message::read(&mut input)? else { return Err(nonsense()) };
+    let (Message::Hello(had, version), _) = Message::read(&mut input)? else { return Err(invalid_message()) };
     check_version(version)?;
     if had.map(|sync_id| sync_id.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
         return Ok(had);
     }
-    rows.empty(b".")?;
+    rows.clear(b".")?;
     stream.write_all(&Message::Describe.frame())?;
     loop {
         match Message::read(&mut input)?.0 {
             Message::Row(key, value) => rows.set(&key, &value)?,
             Message::Done => return Ok(had),
-            _ => return Err(nonsense()),
+            _ => return Err(invalid_message()),
         }
     }
 }
@@ -161,7 +161,7 @@ struct CountingWriter<'a> {
 impl Write for CountingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if recv(self.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT).is_ok() {
-            return Message::read(&mut BufReader::new(self.stream)).and(Err(nonsense()));
+            return Message::read(&mut BufReader::new(self.stream)).and(Err(invalid_message()));
         }
         self.stream.write(bytes).inspect(|written| self.bytes += *written as u64)
     }

@@ -10,12 +10,12 @@ use std::path::Path;
 
 use cap_std::fs::Dir;
 
-use skein_io::safe_fs::{self, unless_gone};
+use skein_io::safe_fs::{self, ignore_not_found};
 
 use super::calm::{DirDigests, Unchanged};
-use super::index::{Rows, key, nameless};
+use super::index::{Rows, key, temp_file};
 use super::item::{Attributes, IndexEntry, EntryKind, Stamp};
-use super::wire::{Message, FileOp, at};
+use super::wire::{Message, FileOp, with_path};
 use super::{blocks, cores};
 
 /// File size from which a reflink clone is faster than reading.
@@ -76,11 +76,11 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     /// Scans the whole tree, in an order that depends only on the names.
     pub fn run(self, root: &Dir) -> io::Result<ScanResult> {
-        self.run_past(root, Unchanged::new())
+        self.run_skipping(root, Unchanged::new())
     }
 
     /// Scans the tree, skipping the `unchanged` directories.
-    pub fn run_past(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<ScanResult> {
+    pub fn run_skipping(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<ScanResult> {
         while let Some(path) = self.dirs.pop() {
             match unchanged.remove(&path) {
                 Some(within) => self.dirs.extend(within),
@@ -103,18 +103,18 @@ impl<'a, 'r> Scan<'a, 'r> {
         let before = self.found.steps;
         let opened = match root.open_dir(OsStr::from_bytes(path)) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
-            other => Some(other.map_err(at(path))?),
+            other => Some(other.map_err(with_path(path))?),
         };
         let mut entries = BTreeMap::new();
         if let Some(dir) = &opened {
-            for entry in fs::read_dir(safe_fs::itself(dir)).map_err(at(path))? {
-                let entry = entry.map_err(at(path))?;
+            for entry in fs::read_dir(safe_fs::fd_path(dir)).map_err(with_path(path))? {
+                let entry = entry.map_err(with_path(path))?;
                 entries.insert(entry.file_name().into_vec(), entry);
             }
         }
         let is_gone =
             |name: &io::Result<Vec<u8>>| !name.as_ref().is_ok_and(|name| name == b"." || entries.contains_key(name));
-        let gone: Vec<_> = self.rows.within(path, &[])?.filter(is_gone).collect::<io::Result<_>>()?;
+        let gone: Vec<_> = self.rows.children(path, &[])?.filter(is_gone).collect::<io::Result<_>>()?;
         gone.iter().try_for_each(|name| self.remove(path, name))?;
         let Some(dir) = opened else {
             self.found.touched = true;
@@ -123,18 +123,18 @@ impl<'a, 'r> Scan<'a, 'r> {
         // Becomes `None` at the first entry that the next pass must recheck.
         let mut sum = Some(0);
         for (name, entry) in entries {
-            let looked = entry.metadata().and_then(|found| Ok((self.name(&dir, path, &name, &found)?, found)));
-            let looked = unless_gone(looked).map_err(at(&name))?;
+            let looked = entry.metadata().and_then(|found| Ok((self.scan_entry(&dir, path, &name, &found)?, found)));
+            let looked = ignore_not_found(looked).map_err(with_path(&name))?;
             if looked.is_none() {
                 self.remove(path, &name)?;
             }
             let calm = looked.filter(|(is_calm, _)| *is_calm);
             sum = sum.zip(calm).map(|(sum, (_, found))| self.found.calm.add(sum, &name, &found));
         }
-        let itself = self.scan_dir_attributes(&dir, path, self.found.steps > before).map_err(at(path))?;
+        let itself = self.scan_dir_attributes(&dir, path, self.found.steps > before).map_err(with_path(path))?;
         if let Some((sum, found)) = sum.zip(itself) {
             let sum = self.found.calm.add(sum, b".", &found);
-            self.found.calm.keep(path, sum);
+            self.found.calm.insert(path, sum);
         }
         Ok(())
     }
@@ -142,22 +142,22 @@ impl<'a, 'r> Scan<'a, 'r> {
     /// Syncs a directory's attributes. This follows its entries, because each of them changes the replica's mtime.
     /// Returns the metadata if a further change would be visible in it.
     fn scan_dir_attributes(&mut self, dir: &Dir, path: &[u8], is_changed: bool) -> io::Result<Option<Metadata>> {
-        let (place, key) = (safe_fs::itself(dir).join("."), key(path, b"."));
+        let (place, key) = (safe_fs::fd_path(dir).join("."), key(path, b"."));
         let (found, known) = (fs::metadata(&place)?, self.rows.item(&key)?);
-        if !is_changed && known.as_ref().is_some_and(|known| known.is_as(&found)) {
+        if !is_changed && known.as_ref().is_some_and(|known| known.is_unchanged(&found)) {
             return Ok(Some(found));
         }
         let (stamp, attributes) = (self.stamp(&found), Attributes::read(&place, &found)?);
         if is_changed || known.and_then(|known| known.attributes).as_ref() != Some(&attributes) {
             self.send(&[path, b"/."].concat(), FileOp::SetAttributes(attributes.clone()))?;
         }
-        self.note(&key, &IndexEntry { shape: EntryKind::Dir, attributes: Some(attributes), stamp })?;
+        self.record(&key, &IndexEntry { shape: EntryKind::Dir, attributes: Some(attributes), stamp })?;
         Ok(stamp.map(|_| found))
     }
 
     /// Syncs one entry. Returns whether the next pass can skip it while its metadata is unchanged. That never holds for
     /// a hard-linked file, whose first path depends on other directories.
-    fn name(&mut self, dir: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<bool> {
+    fn scan_entry(&mut self, dir: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<bool> {
         let (key, path) = (key(parent, name), [parent, b"/", name].concat());
         let known = self.rows.item(&key)?;
         let number = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
@@ -168,17 +168,17 @@ impl<'a, 'r> Scan<'a, 'r> {
             EntryKind::Link(first.clone().into())
         } else {
             let mut is_settled = true;
-            if known.as_ref().is_none_or(|known| !known.is_as(found)) {
+            if known.as_ref().is_none_or(|known| !known.is_unchanged(found)) {
                 let item = self.read(dir, Path::new(OsStr::from_bytes(name)), &path, found, known.as_ref())?;
-                self.note(&key, &item)?;
+                self.record(&key, &item)?;
                 is_settled = item.stamp.is_some();
             }
             self.linked.extend(number.map(|number| (number, path)));
             return Ok(is_settled && number.is_none());
         };
         if known.as_ref().is_none_or(|known| known.shape != shape) {
-            self.reshape(&path, known.as_ref(), &shape)?;
-            self.note(&key, &IndexEntry { shape, attributes: None, stamp: None })?;
+            self.sync_kind(&path, known.as_ref(), &shape)?;
+            self.record(&key, &IndexEntry { shape, attributes: None, stamp: None })?;
         }
         Ok(found.is_dir())
     }
@@ -192,13 +192,13 @@ impl<'a, 'r> Scan<'a, 'r> {
         found: &Metadata,
         known: Option<&IndexEntry>,
     ) -> io::Result<IndexEntry> {
-        let (place, before) = (safe_fs::itself(dir).join(name), self.found.steps);
+        let (place, before) = (safe_fs::fd_path(dir).join(name), self.found.steps);
         let (stamp, shape, attributes) =
             (self.stamp(found), EntryKind::read(&place, found)?, Attributes::read(&place, found)?);
         // Open the file before sending any operation. If it has vanished it gets removed, and a pass that modifies and
         // then removes a file cannot be replayed after a crash.
         let file = found.is_file().then(|| open(dir, name)).transpose()?;
-        self.reshape(path, known, &shape)?;
+        self.sync_kind(path, known, &shape)?;
         if let Some(file) = file {
             let size = found.len();
             if stamp.is_some() {
@@ -216,11 +216,11 @@ impl<'a, 'r> Scan<'a, 'r> {
         Ok(IndexEntry { shape, attributes: Some(attributes), stamp })
     }
 
-    fn reshape(&mut self, path: &[u8], known: Option<&IndexEntry>, shape: &EntryKind) -> io::Result<()> {
+    fn sync_kind(&mut self, path: &[u8], known: Option<&IndexEntry>, shape: &EntryKind) -> io::Result<()> {
         match (known.map(|known| &known.shape), shape) {
             (Some(was), _) if was == shape => return Ok(()),
             (Some(EntryKind::File(_)), EntryKind::File(size)) => return self.send(path, FileOp::Resize(*size)),
-            (Some(_), _) => self.rows.empty(path)?,
+            (Some(_), _) => self.rows.clear(path)?,
             (None, _) => {}
         }
         self.send(path, FileOp::Create(shape.clone()))
@@ -228,7 +228,7 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
         let ScanMode::Frozen(spool) = self.mode else { return None };
-        let clone = (size >= MIN_CLONE_BYTES && self.found.clones.len() < MAX_CLONES).then(|| nameless(spool).ok())??;
+        let clone = (size >= MIN_CLONE_BYTES && self.found.clones.len() < MAX_CLONES).then(|| temp_file(spool).ok())??;
         rustix::fs::ioctl_ficlone(&clone, file).ok().map(|()| clone)
     }
 
@@ -240,7 +240,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     fn remove(&mut self, parent: &[u8], name: &[u8]) -> io::Result<()> {
         let path = [parent, b"/", name].concat();
         self.rows.set(&key(parent, name), &[])?;
-        self.rows.empty(&path)?;
+        self.rows.clear(&path)?;
         self.send(&path, FileOp::Remove)
     }
 
@@ -248,7 +248,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         Some(Stamp::of(found)).filter(|stamp| self.mode == ScanMode::Live && stamp.is_settled())
     }
 
-    fn note(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
+    fn record(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
         self.found.touched = true;
         self.rows.set_item(key, item)
     }
@@ -265,8 +265,8 @@ fn send(out: &mut dyn Write, mode: ScanMode<'_>, found: &mut ScanResult, path: &
 
 /// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.
 fn open(dir: &Dir, name: &Path) -> io::Result<File> {
-    let found = safe_fs::find_itself(dir, name)?;
-    if found.metadata()?.is_file() { File::open(safe_fs::itself(&found)) } else { Err(ErrorKind::NotFound.into()) }
+    let found = safe_fs::open_path_nofollow(dir, name)?;
+    if found.metadata()?.is_file() { File::open(safe_fs::fd_path(&found)) } else { Err(ErrorKind::NotFound.into()) }
 }
 
 /// Starts writeback of a file's dirty pages. Unlike `fdatasync`, it waits neither for them nor for the disk cache,

@@ -74,13 +74,13 @@ impl Message {
         from.read_exact(head.as_flattened_mut())?;
         let [length, sum] = head.map(u32::from_be_bytes);
         let mut frame = head.concat();
-        frame.resize(8 + Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES).ok_or_else(nonsense)?, 0);
+        frame.resize(8 + Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES).ok_or_else(invalid_message)?, 0);
         from.read_exact(&mut frame[8..])?;
-        let (size, block) = lz4_flex::block::uncompressed_size(&frame[8..]).map_err(|_| nonsense())?;
+        let (size, block) = lz4_flex::block::uncompressed_size(&frame[8..]).map_err(|_| invalid_message())?;
         if size > MAX_MESSAGE_BYTES || crc32fast::hash(&frame[8..]) != sum {
-            return Err(nonsense());
+            return Err(invalid_message());
         }
-        match minicbor::decode(&lz4_flex::decompress(block, size).map_err(|_| nonsense())?).map_err(|_| nonsense())? {
+        match minicbor::decode(&lz4_flex::decompress(block, size).map_err(|_| invalid_message())?).map_err(|_| invalid_message())? {
             Self::Failed(why) => Err(io::Error::other(why)),
             message => Ok((message, frame)),
         }
@@ -121,12 +121,12 @@ pub fn refusal(why: &str) -> Vec<u8> {
     Message::Failed(why.to_owned()).frame()
 }
 
-pub fn nonsense() -> io::Error {
+pub fn invalid_message() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "a sync message is corrupt or unexpected")
 }
 
 /// Returns a closure that adds `path` to an error.
-pub fn at(path: &[u8]) -> impl Fn(io::Error) -> io::Error {
+pub fn with_path(path: &[u8]) -> impl Fn(io::Error) -> io::Error {
     move |error| {
         io::Error::new(error.kind(), format!("{:?}: {error}", String::from_utf8_lossy(&path[..path.len().min(200)])))
     }

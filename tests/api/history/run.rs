@@ -142,7 +142,7 @@ impl Run {
             }
             self.execute()?;
         }
-        self.hear()
+        self.check_responses()
     }
 
     fn execute(&mut self) -> Result<(), Violation> {
@@ -162,7 +162,7 @@ impl Run {
     }
 
     /// Checks the responses to writes.
-    fn hear(&mut self) -> Result<(), Violation> {
+    fn check_responses(&mut self) -> Result<(), Violation> {
         let outcomes = std::mem::take(&mut *self.outcomes.lock().expect("the lock is not poisoned"));
         for (method, foreign, code, answer) in outcomes {
             match code {
@@ -212,7 +212,7 @@ impl Run {
         let request = request.body(body).expect("a request");
         let (api, outcomes) = (Arc::clone(&self.api), Arc::clone(&self.outcomes));
         tokio::spawn(async move {
-            let response = api.answer(request, Some(&admin())).await;
+            let response = api.handle_as(request, Some(&admin())).await;
             let code = response.status().as_u16();
             let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
             let answer = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
@@ -322,7 +322,7 @@ impl Run {
         }
         self.waiting.clear();
         // Responses sent before the crash count even if they are not checked yet.
-        self.hear()?;
+        self.check_responses()?;
         for watcher in &mut self.watchers {
             watcher.hang_up();
         }

@@ -25,7 +25,7 @@ impl Logs for NoLogs {
 impl Meters for NoLogs {}
 
 impl Sessions for NoLogs {
-    fn begin(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+    fn start_session(&self, _: &str, _: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         Box::pin(async { Err("no sessions here".to_owned()) })
     }
 }

@@ -63,14 +63,14 @@ impl Oracle {
         let mut objects = Objects::new();
         for entry in entries {
             let object = entry.value();
-            self.is_version(&object)?;
+            self.check_version(&object)?;
             objects.insert(name(&object), object);
         }
         Ok(objects)
     }
 
     /// Checks that a resource version always denotes the same object in the same state.
-    pub fn is_version(&mut self, object: &Value) -> Result<(), Violation> {
+    pub fn check_version(&mut self, object: &Value) -> Result<(), Violation> {
         let known = self.versions.entry(version(object)).or_insert_with(|| object.clone());
         if known == object {
             return Ok(());
@@ -80,7 +80,7 @@ impl Oracle {
 
     /// Records that a client has seen `object` as current, and checks that its version has not gone back.
     pub fn observe(&mut self, object: &Value) -> Result<(), Violation> {
-        self.is_version(object)?;
+        self.check_version(object)?;
         let (uid, now) = (object["metadata"]["uid"].to_string(), version(object));
         let before = self.observed.entry(uid).or_default();
         if now < *before {

@@ -148,7 +148,7 @@ impl Watcher {
         self.held = held;
         self.seen.clear();
         self.unlisted = false;
-        self.must_be(truth, "a list")
+        self.check_cache(truth, "a list")
     }
 
     /// Starts a watch from version `from`.
@@ -232,7 +232,7 @@ impl Watcher {
         Ok(())
     }
 
-    fn must_be(&self, truth: &Oracle, what: &str) -> Result<(), Violation> {
+    fn check_cache(&self, truth: &Oracle, what: &str) -> Result<(), Violation> {
         match truth.at(self.at) {
             Some(shown) if self.scope.of(shown) == self.held => Ok(()),
             Some(shown) => {
@@ -260,7 +260,7 @@ impl Watcher {
                 (session.initial, self.base, self.unlisted) = (false, now, false);
             }
             self.at = now;
-            return self.must_be(truth, "a bookmark");
+            return self.check_cache(truth, "a bookmark");
         }
         if !session.initial {
             if now <= self.at {
@@ -279,7 +279,7 @@ impl Watcher {
             }
             _ => return Err(format!("something is missed or repeated before {line}, {held:?} was held")),
         }
-        truth.is_version(object)?;
+        truth.check_version(object)?;
         self.held.insert(key, object.clone());
         Ok(())
     }
@@ -288,7 +288,7 @@ impl Watcher {
 /// Sends a GET request and returns the JSON response.
 pub async fn get(api: &Api, path: &str) -> Result<Value, Violation> {
     let request = Request::get(path).body(Body::empty()).expect("a request");
-    let response = api.answer(request, Some(&admin())).await;
+    let response = api.handle_as(request, Some(&admin())).await;
     let code = response.status();
     let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
     let value = serde_json::from_slice(&bytes).map_err(|e| format!("{path} answers no JSON: {e}"))?;
@@ -297,7 +297,7 @@ pub async fn get(api: &Api, path: &str) -> Result<Value, Violation> {
 
 async fn open(api: &Api, path: &str) -> Result<BodyDataStream, Violation> {
     let request = Request::get(path).body(Body::empty()).expect("a request");
-    let response = api.answer(request, Some(&admin())).await;
+    let response = api.handle_as(request, Some(&admin())).await;
     if response.status() == 200 {
         Ok(response.into_body().into_data_stream())
     } else {

@@ -13,7 +13,7 @@ use skein_state::store::{Author, Change, DeleteOptions, Slot, Store, Verified};
 
 use crate::config::config_of;
 use crate::guard::*;
-use crate::stories::ask;
+use crate::stories::submit_change;
 
 /// A second worker, which relays records signed by a removed member.
 pub(super) const ACCOMPLICE: usize = 4;
@@ -33,15 +33,15 @@ pub(super) fn cluster(seed: u64, count: usize, workers: &[usize], level: u32) ->
     // A joining host contacts a random member, and workers admit nobody, so retry.
     while let Some(host) = world.hosts.iter().position(|host| host.member.is_none()) {
         assert!(world.now.as_secs() < 120, "n{} has not joined", host + 1);
-        world.ask_to_join(host).expect("invariants hold");
+        world.request_join(host).expect("invariants hold");
         world.run_until(world.now + std::time::Duration::from_millis(50)).expect("invariants hold");
     }
     pass(&mut world, 12);
     for (name, node) in [("mine", "n4"), ("other", "n1")] {
-        make(&mut world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
+        create_object(&mut world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
         let container = json!({"name": "main", "image": "app:1", "envFrom": [{"secretRef": {"name": name}}]});
         let spec = json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [container]});
-        make(&mut world, 0, &pod(name), json!({"spec": spec}));
+        create_object(&mut world, 0, &pod(name), json!({"spec": spec}));
     }
     pass(&mut world, 10);
     world
@@ -85,7 +85,7 @@ pub(super) fn admin_binding() -> (Author, Change) {
 fn backdated_binding(world: &World, index: usize) -> Vec<Verified> {
     let mut record_writer = record_writer_of(world, index, 0);
     let records = forge(world, index, vec![admin_binding()]);
-    records.iter().map(|record| verified(record_writer.take_over(record.record(), None))).collect()
+    records.iter().map(|record| verified(record_writer.re_sign(record.record(), None))).collect()
 }
 
 pub(super) fn record_writer_of(world: &World, index: usize, run: u64) -> RecordWriter {
@@ -103,7 +103,7 @@ pub(super) fn batch(origin: Origin, number: u64, records: Vec<Verified>) -> Mess
 
 pub(super) fn send(world: &mut World, from: usize, to: usize, messages: Vec<Message>) {
     let from = world.hosts[from].id();
-    world.give(to, Input::Received { from, messages }).expect("invariants hold");
+    world.deliver(to, Input::Received { from, messages }).expect("invariants hold");
 }
 
 /// Sends records as the first batch of a new incarnation of their author.
@@ -169,9 +169,9 @@ fn a_removed_voters_key_writes_no_object_through_a_worker() {
 fn lose_a_voter(level: u32) -> (World, Key) {
     let mut world = cluster(4, 6, &[WORKER], level);
     let honest = Key::new(&kinds::CONFIG_MAP, "default", "honest");
-    make(&mut world, 5, &honest, json!({}));
+    create_object(&mut world, 5, &honest, json!({}));
     pass(&mut world, 2);
-    world.network.cut((0..4).flat_map(|a| [4, 5].into_iter().flat_map(move |b| [(a, b), (b, a)])).collect());
+    world.network.partition((0..4).flat_map(|a| [4, 5].into_iter().flat_map(move |b| [(a, b), (b, a)])).collect());
     pass(&mut world, 10);
     remove(&mut world, 5, true);
     (world, honest)
@@ -203,7 +203,7 @@ fn a_member_that_missed_a_lost_voters_records_gets_them_after_the_removal() {
         let mut world = cluster(5, 5, &[WORKER, ACCOMPLICE], level);
         world.isolate(ACCOMPLICE);
         let honest = Key::new(&kinds::CONFIG_MAP, "default", "honest");
-        make(&mut world, 2, &honest, json!({}));
+        create_object(&mut world, 2, &honest, json!({}));
         pass(&mut world, 2);
         remove(&mut world, 2, true);
         world.heal();
@@ -236,14 +236,14 @@ pub(super) fn make_workload(world: &mut World) -> [Key; 2] {
     let spec =
         json!({"nodeSelector": {"kubernetes.io/hostname": "n1"}, "containers": [{"name": "c", "image": "app:1"}]});
     let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": spec});
-    make(world, 0, &web, json!({"spec": {"selector": {"matchLabels": {"app": "web"}}, "template": template}}));
+    create_object(world, 0, &web, json!({"spec": {"selector": {"matchLabels": {"app": "web"}}, "template": template}}));
     let claim = Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, "default", "data");
     let (size, modes) = (json!({"storage": "1Gi"}), json!(["ReadWriteOnce"]));
     let volume =
         json!({"capacity": size, "accessModes": modes, "storageClassName": "manual", "hostPath": {"path": "/srv"}});
-    make(world, 0, &Key::cluster(&kinds::PERSISTENT_VOLUME, "data"), json!({"spec": volume}));
+    create_object(world, 0, &Key::cluster(&kinds::PERSISTENT_VOLUME, "data"), json!({"spec": volume}));
     let spec = json!({"resources": {"requests": size}, "accessModes": modes, "storageClassName": "manual"});
-    make(world, 0, &claim, json!({"spec": spec}));
+    create_object(world, 0, &claim, json!({"spec": spec}));
     pass(world, 10);
     assert_eq!(world.hosts[0].view.get(&claim).expect("object exists").phase.as_deref(), Some("Bound"));
     [web, claim]
@@ -305,10 +305,10 @@ fn an_event_with_the_uid_of_a_secret_is_not_decrypted() {
 fn an_event_does_not_keep_a_namespace_from_being_deleted() {
     let mut world = five(7);
     let (namespace, event) = (Key::cluster(&kinds::NAMESPACE, "shop"), Key::new(&kinds::EVENT, "shop", "stays"));
-    make(&mut world, 0, &namespace, json!({}));
+    create_object(&mut world, 0, &namespace, json!({}));
     let object = json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}, "involvedObject": {}});
     send_event(&mut world, &event, Uid([7; 16]), Some(&object));
-    ask(&mut world, 0, Change::Delete { key: namespace.clone(), options: DeleteOptions::default() });
+    submit_change(&mut world, 0, Change::Delete { key: namespace.clone(), options: DeleteOptions::default() });
     pass(&mut world, 10);
     assert_eq!(showing(&world, &namespace, &[0, 1, 2]), [0; 0]);
     assert_eq!(showing(&world, &event, &[0, 1, 2]), [0; 0]);
@@ -340,7 +340,7 @@ fn a_workers_batch_numbers_do_not_hide_what_an_author_sends_itself() {
         send(&mut world, WORKER, 0, vec![batch(origin, number, Vec::new())]);
     }
     let key = Key::new(&kinds::CONFIG_MAP, "default", "prompt");
-    make(&mut world, 1, &key, json!({}));
+    create_object(&mut world, 1, &key, json!({}));
     pass(&mut world, 1);
     assert_eq!(showing(&world, &key, &[0, 1, 2]), [0, 1, 2]);
 }
@@ -367,12 +367,12 @@ fn a_worker_cannot_bring_back_a_binding_whose_tombstone_is_collected() {
     world.storm = false;
     world.hosts[WORKER].role = Role::Worker;
     pass(&mut world, 30);
-    ask(&mut world, 0, admin_binding().1);
+    submit_change(&mut world, 0, admin_binding().1);
     pass(&mut world, 2);
     let is_its_birth = |record: &Verified| matches!(&record.record().body, Body::Change { birth: Some(birth), .. } if birth.key == admin_key());
     let kept: Vec<_> = node(&world, WORKER).records().into_iter().map(verified).filter(is_its_birth).collect();
     let uid = world.hosts[0].view.get(&admin_key()).expect("it is created").uid;
-    ask(&mut world, 0, Change::Delete { key: admin_key(), options: DeleteOptions::default() });
+    submit_change(&mut world, 0, Change::Delete { key: admin_key(), options: DeleteOptions::default() });
     pass(&mut world, 125);
     assert!(!world.hosts[1].view.is_gone(uid), "its tombstone is collected");
     send_records(&mut world, WORKER, 1, kept);

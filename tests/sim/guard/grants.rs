@@ -12,7 +12,7 @@ use skein_state::store::{Change, Precondition};
 
 use crate::guard::removal::remove;
 use crate::guard::*;
-use crate::stories::ask;
+use crate::stories::submit_change;
 
 const NEW_SECRET_VALUE: &str = "bmV3";
 
@@ -30,12 +30,12 @@ fn empty_world(seed: u64, level: u32) -> World {
 fn run_on_worker(world: &mut World, name: &str, secrets: usize) {
     let names: Vec<String> = (0..secrets).map(|n| format!("{name}-{n}")).collect();
     for name in &names {
-        make(world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
+        create_object(world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
     }
     let sources: Vec<Value> = names.iter().map(|name| json!({"secretRef": {"name": name}})).collect();
     let container = json!({"name": "main", "image": "app:1", "envFrom": sources});
     let spec = json!({"nodeSelector": {"kubernetes.io/hostname": "n4"}, "containers": [container]});
-    make(world, 0, &pod(name), json!({"spec": spec}));
+    create_object(world, 0, &pod(name), json!({"spec": spec}));
     pass(world, 20);
 }
 
@@ -46,15 +46,15 @@ fn runs(world: &World, name: &str) -> bool {
 }
 
 fn delete_pod(world: &mut World, name: &str) {
-    ask(world, 0, Change::Delete { key: pod(name), options: Default::default() });
+    submit_change(world, 0, Change::Delete { key: pod(name), options: Default::default() });
     pass(world, 45);
     assert!(world.hosts[0].view.get(&pod(name)).is_none());
 }
 
-fn set_word(world: &mut World, host: usize, name: &str) {
+fn set_secret_value(world: &mut World, host: usize, name: &str) {
     let mut object = world.hosts[host].view.get(&secret(name)).expect("it exists").value();
     object["data"]["word"] = NEW_SECRET_VALUE.into();
-    ask(world, host, Change::Update { key: secret(name), object, when: Precondition::default() });
+    submit_change(world, host, Change::Update { key: secret(name), object, when: Precondition::default() });
     pass(world, 2);
 }
 
@@ -63,7 +63,7 @@ fn set_word(world: &mut World, host: usize, name: &str) {
 fn rotate(world: &mut World) -> Vec<Grant> {
     let key_ids = |world: &World| node(world, leader(world)).trust_state().summary.seals.clone();
     let (before, mut grants) = (key_ids(world), Vec::new());
-    world.give(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) }).expect("no violation");
+    world.deliver(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) }).expect("no violation");
     for _ in 0..1_200 {
         world.run_until(world.now + Duration::from_millis(50)).expect("no violation");
         grants.extend(grants_on_disk(world));
@@ -92,7 +92,7 @@ fn stop_for_good(world: &mut World, host: usize) {
     world.keep_down(host);
 }
 
-fn reboot_worker_cut_off(world: &mut World) {
+fn reboot_isolated_worker(world: &mut World) {
     world.isolate(WORKER);
     world.lose_power(WORKER).expect("no violation");
     let worker = &mut world.hosts[WORKER];
@@ -127,7 +127,7 @@ fn a_pod_with_300_secrets_runs_on_a_worker_and_blocks_nothing() {
     pass(&mut world, 10);
     order(&mut world, 0, &remove(2, true)).unwrap();
     rotate(&mut world);
-    reboot_worker_cut_off(&mut world);
+    reboot_isolated_worker(&mut world);
     assert!(runs(&world, "a-pod-with-very-many-secrets"));
 }
 
@@ -143,14 +143,14 @@ fn an_envelope_of_level_7_migrates_without_a_restart_of_pods() {
         for _ in 0..20 {
             pass(&mut world, 1);
             let is_up = world.hosts[WORKER].node.is_some();
-            assert!(!is_up || word(&world, WORKER, "shop-0").is_some());
+            assert!(!is_up || secret_value(&world, WORKER, "shop-0").is_some());
         }
     }
     order(&mut world, 0, &Order::RotateKey).unwrap();
     pass(&mut world, 20);
     assert_eq!((node(&world, 0).level(), has_register(&world)), (LEVEL, false));
     assert_eq!(world.hosts[WORKER].docker.starts().len(), starts);
-    reboot_worker_cut_off(&mut world);
+    reboot_isolated_worker(&mut world);
     assert!(runs(&world, "shop") && world.hosts[WORKER].docker.starts().len() > starts);
 }
 
@@ -166,8 +166,8 @@ fn a_rotation_shuts_a_worker_out_of_secrets_that_it_needs_no_more_and_its_remova
         let is_granted =
             |name| grants.iter().filter_map(|grant| grant.get(&current)).any(|keys| keys.contains_key(name));
         assert_eq!(["default/past-0", "default/present-0"].map(is_granted), [false, true], "level {level}");
-        set_word(&mut world, 0, "past-0");
-        assert_eq!(word(&world, WORKER, "past-0"), None, "a later pod must not start with the old value");
+        set_secret_value(&mut world, 0, "past-0");
+        assert_eq!(secret_value(&world, WORKER, "past-0"), None, "a later pod must not start with the old value");
 
         let first = leader(&world);
         stop_for_good(&mut world, first);
@@ -185,7 +185,7 @@ fn the_secrets_of_a_worker_that_left_by_itself_are_listed() {
     run_on_worker(&mut world, "past", 1);
     delete_pod(&mut world, "past");
     let leave = Input::Order { id: RequestId(1), order: Box::new(remove(WORKER, false)) };
-    world.give(WORKER, leave).expect("no violation");
+    world.deliver(WORKER, leave).expect("no violation");
     pass(&mut world, 10);
     assert!(node(&world, 0).trust_state().members.named("n4").is_none());
     for is_lost in [false, true] {
@@ -201,14 +201,14 @@ fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_vote
         world.storm = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
         pass(&mut world, 30);
-        make(&mut world, 0, &secret("changed"), json!({"data": {"word": SECRET_VALUE}}));
+        create_object(&mut world, 0, &secret("changed"), json!({"data": {"word": SECRET_VALUE}}));
         pass(&mut world, 2);
         let (off, lost) = (3, 4);
         [off, lost].into_iter().for_each(|host| stop_for_good(&mut world, host));
         pass(&mut world, 10);
         let report = order(&mut world, 0, &remove(lost, true)).unwrap();
-        make(&mut world, 1, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
-        set_word(&mut world, 2, "changed");
+        create_object(&mut world, 1, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
+        set_secret_value(&mut world, 2, "changed");
 
         let thief = &world.hosts[lost];
         let (_, stolen) = keys_in(&thief.disk.registers, &thief.key);
@@ -217,13 +217,13 @@ fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_vote
         let records = world.hosts[0].disk.durable.clone();
         let (store, _) = skein_state::store::Store::open_with(config, stolen, false, records, thief.clock(world.now));
         for name in ["new", "changed"] {
-            assert!(store.snapshot().is_sealed(&secret(name)), "level {level}: the old ring opens {name}");
+            assert!(store.snapshot().is_undecryptable(&secret(name)), "level {level}: the old ring opens {name}");
         }
         assert!(report.contains("do not answer") && report.contains("n4"), "{report}");
 
         world.bring_back(off).expect("no violation");
         pass(&mut world, 30);
-        assert_eq!(word(&world, off, "changed").as_deref(), Some(NEW_SECRET_VALUE));
+        assert_eq!(secret_value(&world, off, "changed").as_deref(), Some(NEW_SECRET_VALUE));
         assert_eq!(node(&world, 0).trust_state().summary.seals.len(), 1);
     }
 }
@@ -234,7 +234,7 @@ fn annotations_that_stood_in_clear_are_encrypted_at_level_8() {
     run_on_worker(&mut world, "shop", 1);
     let mut object = world.hosts[0].view.get(&secret("shop-0")).unwrap().value();
     object["metadata"]["annotations"] = json!({"kapp.k14s.io/original": SECRET_VALUE});
-    ask(&mut world, 0, Change::Update { key: secret("shop-0"), object, when: Precondition::default() });
+    submit_change(&mut world, 0, Change::Update { key: secret("shop-0"), object, when: Precondition::default() });
     pass(&mut world, 2);
     let is_in_clear = |world: &World, host| {
         node(world, host).records().iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))

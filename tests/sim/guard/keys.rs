@@ -17,7 +17,7 @@ fn key_ids(world: &World) -> Vec<String> {
 #[test]
 fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
     let mut world = world(1);
-    assert_eq!(["mine", "other"].map(|name| word(&world, WORKER, name)), [Some(SECRET_VALUE.into()), None]);
+    assert_eq!(["mine", "other"].map(|name| secret_value(&world, WORKER, name)), [Some(SECRET_VALUE.into()), None]);
     let worker = &world.hosts[WORKER];
     let (ring, keys) = keys_in(&worker.disk.registers, &worker.key);
     assert!(ring.is_none() && keys.whole.is_empty());
@@ -25,7 +25,7 @@ fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
         assert!(!host.disk.durable.iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes())));
         assert!(!host.disk.ballot.voters.members.contains(&worker.id()));
     }
-    crate::stories::ask(
+    crate::stories::submit_change(
         &mut world,
         0,
         skein_state::store::Change::Delete { key: pod("mine"), options: Default::default() },
@@ -42,18 +42,18 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
         for round in 0..8 {
             let [asked, hit, writer] = [3, 4, 3].map(|hosts| world.random.random_range(0..hosts));
             world
-                .give(asked, Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) })
+                .deliver(asked, Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) })
                 .expect("invariants hold");
-            let pause = world.pause(0, 1_500);
+            let pause = world.random_delay(0, 1_500);
             world.run_until(world.now + pause).expect("invariants hold");
             if round % 2 == 0 {
                 world.isolate(hit);
             } else {
                 world.lose_power(hit).expect("invariants hold");
             }
-            make(&mut world, writer, &secret(&format!("s{round}")), json!({"data": {"word": SECRET_VALUE}}));
+            create_object(&mut world, writer, &secret(&format!("s{round}")), json!({"data": {"word": SECRET_VALUE}}));
             pass(&mut world, 6);
-            made.extend(word(&world, writer, &format!("s{round}")).map(|_| format!("s{round}")));
+            made.extend(secret_value(&world, writer, &format!("s{round}")).map(|_| format!("s{round}")));
             world.heal();
             pass(&mut world, seed % 3 * 5 + 1);
         }
@@ -64,7 +64,7 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
         for (host, name) in
             (0..3).flat_map(|host| made.iter().map(move |name| (host, name.as_str()))).chain([(WORKER, "mine")])
         {
-            assert_eq!(word(&world, host, name).as_deref(), Some(SECRET_VALUE), "seed {seed}: {name} on host {host}");
+            assert_eq!(secret_value(&world, host, name).as_deref(), Some(SECRET_VALUE), "seed {seed}: {name} on host {host}");
         }
     }
 }
@@ -78,12 +78,12 @@ fn a_machine_that_was_off_for_sixty_days_reads_what_was_sealed_meanwhile() {
     world.hosts.iter_mut().for_each(|host| host.ahead += 60 * 86_400 * 1_000_000);
     pass(&mut world, 30);
     let writer = leader(&world);
-    make(&mut world, writer, &secret("late"), json!({"data": {"word": SECRET_VALUE}}));
+    create_object(&mut world, writer, &secret("late"), json!({"data": {"word": SECRET_VALUE}}));
     assert_eq!(key_ids(&world).len(), 2, "the old key is kept for the offline node");
     world.bring_back(away).expect("invariants hold");
     pass(&mut world, 60);
     assert!(key_ids(&world).len() == 1 && key_ids(&world) != first);
-    assert_eq!(["late", "other"].map(|name| word(&world, away, name)), [Some(SECRET_VALUE.into()), Some(SECRET_VALUE.into())]);
+    assert_eq!(["late", "other"].map(|name| secret_value(&world, away, name)), [Some(SECRET_VALUE.into()), Some(SECRET_VALUE.into())]);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
     world.hosts[2].level = 6;
     world.hosts[0].level = 6;
     pass(&mut world, 20);
-    make(&mut world, 0, &secret("old"), json!({"data": {"word": SECRET_VALUE}}));
+    create_object(&mut world, 0, &secret("old"), json!({"data": {"word": SECRET_VALUE}}));
     assert!(order(&mut world, 1, &Order::RotateKey).unwrap_err().contains("upgrade all members first"));
     let stands = |world: &World, host| {
         node(world, host).records().iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))
@@ -105,7 +105,7 @@ fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
         pass(&mut world, 60);
     }
     for host in 0..3 {
-        assert_eq!((stands(&world, host), word(&world, host, "old").as_deref()), (false, Some(SECRET_VALUE)));
+        assert_eq!((stands(&world, host), secret_value(&world, host, "old").as_deref()), (false, Some(SECRET_VALUE)));
     }
 }
 
@@ -119,9 +119,9 @@ fn at_the_slow_pace_writes_spread_at_once_and_a_dead_leader_is_replaced() {
     pass(&mut world, 600);
     assert_eq!(node(&world, first).leads(), term);
     assert!(world.hosts.iter().all(|host| host.longest_silence > Duration::from_secs(2)));
-    make(&mut world, 1, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
+    create_object(&mut world, 1, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
     pass(&mut world, 1);
-    assert!(word(&world, 2, "new").is_some());
+    assert!(secret_value(&world, 2, "new").is_some());
     world.lose_power(first).expect("invariants hold");
     world.keep_down(first);
     pass(&mut world, 150);

@@ -119,9 +119,9 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
     ]
 }
 
-fn say(world: &mut World, to: usize, message: Message) {
+fn send_from_worker(world: &mut World, to: usize, message: Message) {
     let from = world.hosts[WORKER].id();
-    world.give(to, Input::Received { from, messages: vec![message] }).expect("invariants hold");
+    world.deliver(to, Input::Received { from, messages: vec![message] }).expect("invariants hold");
 }
 
 /// Returns the trusted hosts' objects, terms and registers.
@@ -146,13 +146,13 @@ fn event_count(world: &World, text: &str) -> u64 {
 fn each_attempt_is_refused_and_named_in_an_event() {
     let mut world = world(1);
     let spec = json!({"nodeSelector": {"no": "where"}, "containers": [{"name": "c", "image": "app:1"}]});
-    make(&mut world, 0, &pod("waits"), json!({"spec": spec}));
+    create_object(&mut world, 0, &pod("waits"), json!({"spec": spec}));
     pass(&mut world, 60);
     let before = state(&world);
     for number in 0..attempts(&world).len() {
         let (message, text) = attempts(&world).swap_remove(number);
         let so_far = event_count(&world, text);
-        (0..WORKER).for_each(|host| say(&mut world, host, message.clone()));
+        (0..WORKER).for_each(|host| send_from_worker(&mut world, host, message.clone()));
         pass(&mut world, 30);
         assert!(event_count(&world, text) > so_far, "attempt {number} is not named");
         assert_eq!(state(&world), before, "attempt {number}");
@@ -169,7 +169,7 @@ fn it_makes_no_member_and_removes_none_by_records() {
     let record = &worker.disk.registers[&Member::register(&world.hosts[1].id())].value;
     let removal = Removal { at: voter.joined, by: worker.id(), lost: None, manifest: None }.sign(record, &worker.key);
     let records = vec![voter.sign(&worker.key), friend.sign(&worker.key), removal];
-    say(&mut world, 0, Message::Members(records));
+    send_from_worker(&mut world, 0, Message::Members(records));
     pass(&mut world, 10);
     assert_eq!(node(&world, 0).trust_state().members, before.members);
 }
@@ -178,10 +178,10 @@ fn it_makes_no_member_and_removes_none_by_records() {
 fn one_that_floods_is_cut_off_for_a_minute_and_others_go_on() {
     let mut world = world(3);
     let (leader, worker) = (leader(&world), world.hosts[WORKER].id());
-    (0..100).for_each(|_| say(&mut world, leader, ordered(Order::RotateKey)));
-    make(&mut world, leader, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
+    (0..100).for_each(|_| send_from_worker(&mut world, leader, ordered(Order::RotateKey)));
+    create_object(&mut world, leader, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
     pass(&mut world, 1);
-    assert!(!world.hosts[leader].peers.contains(&worker) && word(&world, (leader + 1) % 3, "new").is_some());
+    assert!(!world.hosts[leader].peers.contains(&worker) && secret_value(&world, (leader + 1) % 3, "new").is_some());
     assert!(has_event(&world, leader, "cuts it off for a minute"));
     pass(&mut world, 61);
     assert!(world.hosts[leader].peers.contains(&worker));
@@ -192,7 +192,7 @@ fn calls_that_it_may_not_make_are_told_of_a_few_times_and_do_not_cut_it_off() {
     let mut world = world(4);
     let (worker, what) = (world.hosts[WORKER].id(), "upgrade other nodes");
     for _ in 0..100 {
-        world.give(0, Input::CallDenied { worker, what }).expect("invariants hold");
+        world.deliver(0, Input::CallDenied { worker, what }).expect("invariants hold");
     }
     pass(&mut world, 30);
     assert!((1..=10).contains(&event_count(&world, "a worker may not upgrade other nodes")));
@@ -211,7 +211,7 @@ fn long_a_workers_record_costs_a_tenth_more_at_most() {
             let Message::Gossip(said) = signed_on(host, &world, Author::Kubelet, change) else { unreachable!() };
             let (bytes, from, began) = (said.to_bytes(), world.hosts[host].id(), std::time::Instant::now());
             let messages = vec![Message::Gossip(gossip::Message::of_bytes(&bytes).unwrap())];
-            world.give(1, Input::Received { from, messages }).expect("invariants hold");
+            world.deliver(1, Input::Received { from, messages }).expect("invariants hold");
             times.push(began.elapsed());
             assert_eq!(world.hosts[1].view.get(&pod(name)).unwrap().value()["status"]["message"], round.to_string());
         }

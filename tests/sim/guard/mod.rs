@@ -14,7 +14,7 @@ use skein_base::ids::RequestId;
 use skein_node::{Input, Node, Order};
 use skein_object::{Key, kinds};
 
-use crate::stories::{make, pass};
+use crate::stories::{create_object, pass};
 use crate::world::{SimConfig, World};
 
 const WORKER: usize = 3;
@@ -28,10 +28,10 @@ fn world(seed: u64) -> World {
     world.hosts[WORKER].role = Role::Worker;
     pass(&mut world, 30);
     for (name, node) in [("mine", "n4"), ("other", "n1")] {
-        make(&mut world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
+        create_object(&mut world, 0, &secret(name), json!({"data": {"word": SECRET_VALUE}}));
         let container = json!({"name": "main", "image": "app:1", "envFrom": [{"secretRef": {"name": name}}]});
         let spec = json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [container]});
-        make(&mut world, 0, &pod(name), json!({"spec": spec}));
+        create_object(&mut world, 0, &pod(name), json!({"spec": spec}));
     }
     pass(&mut world, 30);
     for name in ["mine", "other"] {
@@ -57,7 +57,7 @@ fn leader(world: &World) -> usize {
 }
 
 /// Returns a Secret's value as `host` sees it.
-fn word(world: &World, host: usize, name: &str) -> Option<String> {
+fn secret_value(world: &World, host: usize, name: &str) -> Option<String> {
     Some(world.hosts[host].view.get(&secret(name))?.value()["data"]["word"].as_str()?.to_owned())
 }
 
@@ -66,7 +66,7 @@ fn order(world: &mut World, host: usize, order: &Order) -> Result<String, String
     let mut last = None;
     for _ in 0..20 {
         world
-            .give(host, Input::Order { id: RequestId(1), order: Box::new(order.clone()) })
+            .deliver(host, Input::Order { id: RequestId(1), order: Box::new(order.clone()) })
             .expect("invariants hold");
         pass(world, 1);
         last = world.hosts[host].done.take();

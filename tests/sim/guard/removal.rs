@@ -34,7 +34,7 @@ fn a_voter_that_is_gone_gives_its_seat_back_and_hears_no_more() {
     let last = 3 - leader(&world);
     order(&mut world, last, &remove(3 - last, false)).unwrap();
     assert!(order(&mut world, last, &remove(last, false)).unwrap_err().contains("the last that can vote"));
-    assert_eq!(word(&world, last, "other").as_deref(), Some(SECRET_VALUE));
+    assert_eq!(secret_value(&world, last, "other").as_deref(), Some(SECRET_VALUE));
 }
 
 #[test]
@@ -42,20 +42,20 @@ fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
     let mut world = world(2);
     let (lost, planted) = (2, Key::new(&kinds::CONFIG_MAP, "default", "planted"));
     let honest = Key::new(&kinds::CONFIG_MAP, "default", "honest");
-    make(&mut world, lost, &honest, json!({}));
+    create_object(&mut world, lost, &honest, json!({}));
     pass(&mut world, 5);
     world
         .network
-        .cut([0, 1].into_iter().flat_map(|a| [2, 3].into_iter().flat_map(move |b| [(a, b), (b, a)])).collect());
+        .partition([0, 1].into_iter().flat_map(|a| [2, 3].into_iter().flat_map(move |b| [(a, b), (b, a)])).collect());
     pass(&mut world, 10);
     let report = order(&mut world, 0, &remove(lost, true)).unwrap();
     assert!(report.ends_with("  default/mine\n  default/other"), "{report}");
-    make(&mut world, lost, &planted, json!({}));
+    create_object(&mut world, lost, &planted, json!({}));
     pass(&mut world, 5);
     assert!(world.hosts[WORKER].view.get(&planted).is_some());
     world.heal();
     pass(&mut world, 60);
-    make(&mut world, 0, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
+    create_object(&mut world, 0, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
     pass(&mut world, 5);
     for host in [0, 1, WORKER] {
         let view = &world.hosts[host].view;
@@ -64,7 +64,7 @@ fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
     let (_, stolen) = skein_node::keys_in(&world.hosts[lost].disk.registers, &world.hosts[lost].key);
     let current = node(&world, 0).trust_state().summary.current.clone();
     assert!(!stolen.whole.is_empty() && stolen.whole.iter().all(|seal| Some(seal.id()) != current));
-    assert_eq!(word(&world, WORKER, "mine").as_deref(), Some(SECRET_VALUE));
+    assert_eq!(secret_value(&world, WORKER, "mine").as_deref(), Some(SECRET_VALUE));
 }
 
 #[test]

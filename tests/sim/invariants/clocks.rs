@@ -9,7 +9,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 
 use crate::host::{Host, WALL};
-use crate::rare::{WRONG_CLOCK_MICROS, goes_by_the_others};
+use crate::rare::{WRONG_CLOCK_MICROS, reports_clock_skew};
 
 /// Clock error below which no node may report skew, in microseconds.
 const TOLERATED_SKEW_MICROS: i64 = 4_000_000;
@@ -26,7 +26,7 @@ pub fn check(now: Duration, hosts: &[Host]) -> Result<(), String> {
     let median = errors[errors.len() / 2];
     for host in hosts {
         let off = (host.error(now) - median).abs();
-        let says = goes_by_the_others(host);
+        let says = reports_clock_skew(host);
         if (off > WRONG_CLOCK_MICROS && !says) || (off < TOLERATED_SKEW_MICROS && says) {
             return Err(format!("{NAME}: {} is {off} us off, and says so: {says}", host.name()));
         }

@@ -61,7 +61,7 @@ pub fn leads(ledger: &mut Ledger, index: usize, host: &Host, term: Term) -> Resu
 }
 
 /// Checks the invariants that are evaluated once per second.
-pub fn now_and_then(hosts: &[Host], ledger: &Ledger) -> Result<(), String> {
+pub fn periodic(hosts: &[Host], ledger: &Ledger) -> Result<(), String> {
     bound::check(ledger)?;
     // Skip stalled agents: their disk makes progress without them.
     let mut seeing = hosts.iter().enumerate().filter(|(_, host)| host.node.is_some() && host.stalled.is_none());
@@ -78,7 +78,7 @@ pub fn on_publish(now: Duration, host: &Host, ledger: &Ledger, view: &Snapshot, 
 }
 
 /// Checks that all hosts have converged on the same state.
-pub fn same(hosts: &[Host]) -> Result<(), String> {
+pub fn converged(hosts: &[Host]) -> Result<(), String> {
     equal::check(hosts)
 }
 

@@ -74,7 +74,7 @@ impl Texts {
         })
     }
 
-    fn made(&mut self, place: usize, object: Value) -> TextId {
+    fn create(&mut self, place: usize, object: Value) -> TextId {
         self.write(&[None; 8], storage::create(self.keys[place].clone(), object)).text.expect("create succeeds")
     }
 
@@ -83,7 +83,7 @@ impl Texts {
         // Mark the snapshot as incomplete, like that of a new leader.
         view.set_complete(false);
         for entry in sight.iter().flatten().map(|text| &self.entries[*text as usize]) {
-            view.show(&entry.key, Some(entry.clone()), view.revision().next());
+            view.publish(&entry.key, Some(entry.clone()), view.revision().next());
         }
         view
     }
@@ -139,7 +139,7 @@ impl Memo {
         let mut texts = Texts { keys, entries: Vec::new(), numbers: BTreeMap::new() };
         let nodes = [0, 1, 2].map(|place| {
             [json!([]), json!([{"key": UNREACHABLE, "effect": "NoSchedule"}])].map(|taints| {
-                texts.made(
+                texts.create(
                     place,
                     json!({"metadata": {"annotations": {disk::CAPACITY: "9Gi"}}, "spec": {"taints": taints}}),
                 )
@@ -147,13 +147,13 @@ impl Memo {
         });
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
         let pods = NODES.map(|node| {
-            texts.made(POD, json!({"spec": {"nodeName": node, "volumes": volumes}, "status": {"phase": "Pending"}}))
+            texts.create(POD, json!({"spec": {"nodeName": node, "volumes": volumes}, "status": {"phase": "Pending"}}))
         });
         let mut first: ViewKey = std::array::from_fn(|place| nodes.get(place).map(|node| node[0]));
-        first[CLASS] = Some(texts.made(CLASS, class::built_in(&Snapshot::default())));
+        first[CLASS] = Some(texts.create(CLASS, class::built_in(&Snapshot::default())));
         first[CLAIM] = Some(
             texts
-                .made(CLAIM, json!({"metadata": {"annotations": {"skein.dev/copies": "2"}}, "spec": {}, "status": {}})),
+                .create(CLAIM, json!({"metadata": {"annotations": {"skein.dev/copies": "2"}}, "spec": {}, "status": {}})),
         );
         let (plans, tasks, starts, syncs, words, bindings) = Default::default();
         Self { texts, is_narrow, first, nodes, pods, plans, tasks, starts, syncs, words, bindings }
@@ -195,14 +195,14 @@ impl Memo {
     pub fn task(&mut self, sight: ViewKey, host: usize, held: &LocalState, fault: Option<Cause>) -> Task<Write> {
         let (sight, texts) = (self.without(sight, &[0, 1, 2]), &mut self.texts);
         let task = || Task::of(&texts.view(&sight), host, held, (fault, Wall(0)), |change| texts.write(&sight, change));
-        *self.tasks.entry((sight, host, holding(held), fault.is_some())).or_insert_with(task)
+        *self.tasks.entry((sight, host, disk_key(held), fault.is_some())).or_insert_with(task)
     }
 
     /// Returns whether a host accepts a sync from the host `from` at the given generation.
     pub fn accepts(&mut self, sight: ViewKey, held: &LocalState, from: usize, generation: u32) -> bool {
         let sight = self.without(sight, &[0, 1, 2, CLASS, POD, VOLUME]);
         let accepts = || shelves::accepts(&self.texts.view(&sight), held, from, generation);
-        *self.syncs.entry((sight, holding(held), from, generation)).or_insert_with(accepts)
+        *self.syncs.entry((sight, disk_key(held), from, generation)).or_insert_with(accepts)
     }
 
     /// Returns the generation on which a host's kubelet would start the pod, if it would.
@@ -218,7 +218,7 @@ impl Memo {
     }
 
     /// Returns the claim with the promotion annotation added.
-    pub fn with_word(&mut self, claim: TextId) -> TextId {
+    pub fn with_promotion(&mut self, claim: TextId) -> TextId {
         *self.words.entry(claim).or_insert_with(|| {
             let mut object = self.texts.entries[claim as usize].value();
             object["metadata"]["annotations"][PROMOTE] = "true".into();
@@ -231,6 +231,6 @@ impl Memo {
     }
 }
 
-fn holding(held: &LocalState) -> DiskKey {
+fn disk_key(held: &LocalState) -> DiskKey {
     (held.generations.iter().map(|generation| 1 << generation).sum(), held.replica.is_some())
 }

@@ -9,7 +9,7 @@ use skein_state::storage::chores::{self, VolumeAction};
 use skein_state::storage::{Claim, VolumeBinding, PROMOTE, damage};
 use skein_state::store::{Change, DeleteOptions};
 
-use crate::stories::{ask, make, pass};
+use crate::stories::{submit_change, create_object, pass};
 use crate::volumes::Scenario;
 use crate::volumes::shelves::{DiskState, NODES};
 
@@ -30,7 +30,7 @@ impl Scenario {
     fn with_primary(primary: usize, partition: &str) -> (Self, usize) {
         let (mut scenario, user) = (Self::new(partition), (primary + 1) % 3);
         let spec = json!({"selector": {"app": "db"}, "ports": [{"port": 80}]});
-        make(&mut scenario.world, user, &Key::new(&kinds::SERVICE, "default", "db"), json!({"spec": spec}));
+        create_object(&mut scenario.world, user, &Key::new(&kinds::SERVICE, "default", "db"), json!({"spec": spec}));
         if scenario.writers() != [primary] {
             let others = [user, (primary + 2) % 3];
             others.iter().for_each(|host| scenario.cordon(user, *host, true));
@@ -48,7 +48,7 @@ impl Scenario {
     }
 
     fn delete(&mut self, user: usize, key: Key) {
-        ask(&mut self.world, user, Change::Delete { key, options: DeleteOptions::default() });
+        submit_change(&mut self.world, user, Change::Delete { key, options: DeleteOptions::default() });
     }
 
     fn drain(&mut self, user: usize, host: usize) {
@@ -130,7 +130,7 @@ fn long_a_node_that_has_dropped_records_still_stops_a_superseded_pod() {
     scenario.fail_disk(1);
     for number in 0..22 {
         let key = Key::new(&kinds::CONFIG_MAP, "default", format!("large-{number}"));
-        make(&mut scenario.world, user, &key, json!({"data": {"text": "x".repeat(900_000)}}));
+        create_object(&mut scenario.world, user, &key, json!({"data": {"text": "x".repeat(900_000)}}));
         scenario.pass(1, None);
     }
     assert!(scenario.world.hosts[1].node.as_ref().is_some_and(|node| node.unsaved_bytes() >= 16 << 20));

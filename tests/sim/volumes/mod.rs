@@ -21,7 +21,7 @@ use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{self, VolumeBinding, PROMOTE};
 
 use crate::seeds::number;
-use crate::stories::{ask, make, world};
+use crate::stories::{submit_change, create_object, world};
 use crate::world::World;
 
 use shelves::{NODES, FakeVolumes};
@@ -43,7 +43,7 @@ impl Scenario {
                 "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": "app:1"}]}},
             "volumeClaimTemplates": [{"metadata": {"name": "data", "annotations": {"skein.dev/copies": "2"}},
                 "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]});
-        make(&mut scenario.world, 0, &Key::new(&kinds::STATEFUL_SET, "default", "db"), json!({"spec": spec}));
+        create_object(&mut scenario.world, 0, &Key::new(&kinds::STATEFUL_SET, "default", "db"), json!({"spec": spec}));
         scenario.pass(20, None);
         scenario
     }
@@ -66,7 +66,7 @@ impl Scenario {
             for host in (0..3).filter(|host| is_up[*host]) {
                 let other = (host + 1 + self.world.now.as_secs() as usize % 2) % 3;
                 let other = Some(other).filter(|other| is_up[*other] && alone != Some(host) && alone != Some(*other));
-                let measured = StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
+                let measured = StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.update_capacity(10 << 30));
                 let (runs, fault) = (writers.contains(&host), self.report_fault(host));
                 // A pod cannot be frozen for a sync without Docker.
                 let other = other.filter(|_| !runs || self.world.hosts[host].docker_up);
@@ -76,7 +76,7 @@ impl Scenario {
                     Some(_) => self.volumes.step_with_fault(&views, host, other, runs, (fault, now)),
                 };
                 let done = done.expect("nothing is lost");
-                measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
+                measured.into_iter().chain(done).for_each(|change| submit_change(&mut self.world, host, change));
             }
         }
     }
@@ -89,7 +89,7 @@ impl Scenario {
         let own = VolumeBinding::of_node(view, me).filter(|binding| binding.primary == me && fault.is_some());
         let damaged: BTreeSet<String> = own.map(|binding| binding.volume).collect();
         if damaged.is_empty() == disk.damaged_volumes().is_some() {
-            self.world.give(host, Input::DamagedVolumes(damaged)).expect("invariants hold");
+            self.world.deliver(host, Input::DamagedVolumes(damaged)).expect("invariants hold");
         }
         fault
     }
@@ -98,7 +98,7 @@ impl Scenario {
         let entry = self.world.hosts[host].view.get(key).expect("object exists").clone();
         let mut object = entry.value();
         json_patch::merge(&mut object, patch);
-        ask(&mut self.world, host, storage::update(&entry, object));
+        submit_change(&mut self.world, host, storage::update(&entry, object));
     }
 }
 
@@ -124,7 +124,7 @@ fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
         let (mut random, primary) = (StdRng::seed_from_u64(seed), scenario.writers()[0]);
         let (node, pod) = (Key::cluster(&kinds::NODE, NODES[primary]), Key::new(&kinds::POD, "default", "db-0"));
         scenario.edit(0, &node, &json!({"spec": {"unschedulable": true}}));
-        ask(&mut scenario.world, 0, skein_state::store::Change::Delete { key: pod, options: Default::default() });
+        submit_change(&mut scenario.world, 0, skein_state::store::Change::Delete { key: pod, options: Default::default() });
         scenario.pass(random.random_range(0..4), None);
         let alone = random.random_range(0..3);
         scenario.world.isolate(alone);

@@ -31,7 +31,7 @@ struct Version {
 
 type View = [Option<Version>; 8];
 
-fn sight(view: &View) -> ViewKey {
+fn view_key(view: &View) -> ViewKey {
     view.map(|version| version.map(|version| version.text))
 }
 
@@ -81,7 +81,7 @@ impl<'a> Run<'a> {
     }
 
     fn lead(&mut self, host: usize) {
-        for write in self.answers.plan(sight(&self.views[host])) {
+        for write in self.answers.plan(view_key(&self.views[host])) {
             self.apply(write, self.views[host][write.place]);
         }
     }
@@ -92,19 +92,19 @@ impl<'a> Run<'a> {
             self.volumes.write(host);
             self.running[host].take_if(|_| is_quick && pod != Some(own));
         } else {
-            let generation = self.answers.start(sight(&self.views[host]), host);
+            let generation = self.answers.start(view_key(&self.views[host]), host);
             self.running[host] = pod.zip(generation.filter(|generation| self.volumes.held(host).generations.contains(generation)));
         }
     }
 
-    fn keep(&mut self, host: usize, other: usize) -> Result<(), String> {
+    fn run_volume_action(&mut self, host: usize, other: usize) -> Result<(), String> {
         let Self { answers, views, volumes, .. } = self;
         let hasty = views[host][BINDING].filter(|_| self.bug == Some(Bug::NoWaitForContainers));
         let hasty = hasty.map(|binding| answers.binding(binding.text).generation);
         let runs = self.running[host].is_some_and(|(_, generation)| hasty != Some(generation));
-        let task = answers.task(sight(&views[host]), host, &volumes.held(host), volumes.fault(host));
+        let task = answers.task(view_key(&views[host]), host, &volumes.held(host), volumes.fault(host));
         let asked = volumes.work(task, host, Some(other), runs, |to, held, generation| {
-            answers.accepts(sight(&views[to]), held, host, generation)
+            answers.accepts(view_key(&views[to]), held, host, generation)
         })?;
         self.asked[host] = asked.map(|write| (write, views[host][write.place]));
         Ok(())
@@ -113,7 +113,7 @@ impl<'a> Run<'a> {
     fn user(&mut self, host: usize, gives_up: bool) {
         if gives_up {
             (0..3).for_each(|node| self.put(node, Some(self.answers.nodes[node][usize::from(node == host)])));
-            let claim = self.truth[CLAIM].map(|claim| self.answers.with_word(claim.text));
+            let claim = self.truth[CLAIM].map(|claim| self.answers.with_promotion(claim.text));
             return self.put(CLAIM, claim);
         }
         self.put(POD, None);
@@ -139,7 +139,7 @@ fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: boo
             run.volumes.disks[host] = [DiskState::Healthy, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
         }
         if run.volumes.disks[host] == DiskState::Failed && random.random_bool(0.5) {
-            let claim = run.truth[CLAIM].map(|claim| run.answers.with_word(claim.text));
+            let claim = run.truth[CLAIM].map(|claim| run.answers.with_promotion(claim.text));
             run.put(CLAIM, claim);
         }
         for heard in [0..BINDING, BINDING..BINDING + 1].into_iter().filter(|_| random.random_bool(0.7)) {
@@ -150,7 +150,7 @@ fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: boo
         }
         run.run_pod(host, random.random_bool(0.3));
         if run.asked[host].is_none() {
-            run.keep(host, (host + random.random_range(1..3)) % 3)?;
+            run.run_volume_action(host, (host + random.random_range(1..3)) % 3)?;
         }
         if let Some((write, seen)) = run.asked[host].take_if(|_| random.random_bool(0.7)) {
             run.apply(write, seen);
@@ -163,7 +163,7 @@ fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: boo
     Ok(run.volumes)
 }
 
-fn all_keep_the_volume(answers: &mut Memo, seeds: u64) {
+fn check_schedules(answers: &mut Memo, seeds: u64) {
     let runs = (0..seeds).map(|seed| run(answers, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
         runs.fold((0, 0), |(moves, kept), volumes| (moves + volumes.moves(), kept + volumes.set_aside));
@@ -171,7 +171,7 @@ fn all_keep_the_volume(answers: &mut Memo, seeds: u64) {
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
 }
 
-fn nothing_that_is_left_out_is_read(narrow: &mut Memo, seeds: u64) {
+fn check_narrow_views_are_equivalent(narrow: &mut Memo, seeds: u64) {
     let mut wide = Memo::new(false);
     for seed in 0..seeds {
         assert_eq!(run(narrow, seed, None), run(&mut wide, seed, None), "seed {seed}");
@@ -181,13 +181,13 @@ fn nothing_that_is_left_out_is_read(narrow: &mut Memo, seeds: u64) {
 #[test]
 fn a_volume_never_has_two_writers() {
     let mut answers = Memo::new(true);
-    all_keep_the_volume(&mut answers, number("SKEIN_SEEDS").unwrap_or(100));
-    nothing_that_is_left_out_is_read(&mut answers, 20);
+    check_schedules(&mut answers, number("SKEIN_SEEDS").unwrap_or(100));
+    check_narrow_views_are_equivalent(&mut answers, 20);
     let planted = [(Bug::BindingsMerge, "two primaries"), (Bug::NoWaitForContainers, "writes of generation")];
     planted_bugs_are_caught(&planted, |seed, bug| run(&mut answers, seed, Some(bug)).map(drop));
 }
 
-fn all_survive_their_disks(answers: &mut Memo, seeds: u64) {
+fn check_schedules_with_disk_faults(answers: &mut Memo, seeds: u64) {
     let mut counts = [0; 3];
     for seed in 0..seeds {
         let volumes = run_on_disks(answers, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
@@ -199,14 +199,14 @@ fn all_survive_their_disks(answers: &mut Memo, seeds: u64) {
 
 #[test]
 fn a_volume_has_one_writer_and_moves_whole_while_disks_fill_up_and_fail() {
-    all_survive_their_disks(&mut Memo::new(true), number("SKEIN_SEEDS").unwrap_or(60));
+    check_schedules_with_disk_faults(&mut Memo::new(true), number("SKEIN_SEEDS").unwrap_or(60));
 }
 
 #[test]
 #[ignore = "long: a hundred thousand schedules"]
 fn long_a_volume_never_has_two_writers() {
     let mut answers = Memo::new(true);
-    all_keep_the_volume(&mut answers, 100_000);
-    all_survive_their_disks(&mut answers, 10_000);
-    nothing_that_is_left_out_is_read(&mut answers, 1_000);
+    check_schedules(&mut answers, 100_000);
+    check_schedules_with_disk_faults(&mut answers, 10_000);
+    check_narrow_views_are_equivalent(&mut answers, 1_000);
 }

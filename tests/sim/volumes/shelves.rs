@@ -67,21 +67,21 @@ impl<C> Task<C> {
         match volume_action {
             None => Self::Rest,
             Some(VolumeAction::Provision(binding, claim)) => {
-                Self::Make(claim.class(view).map(|class| keep(Volume::made(&binding, &claim, &class))))
+                Self::Make(claim.class(view).map(|class| keep(Volume::provisioned(&binding, &claim, &class))))
             }
             Some(VolumeAction::Maintain(binding, _)) => Self::Tend {
                 generation: binding.generation,
                 dropped: copies::dropped(&claim, me).map(&mut keep),
                 copied: NODES
-                    .map(|node| (node != me).then(|| copies::copied(&claim, node, Wall(0), ""))?.map(&mut keep)),
+                    .map(|node| (node != me).then(|| copies::synced(&claim, node, Wall(0), ""))?.map(&mut keep)),
                 behind: NODES.map(|node| (node != me).then(|| behind(node))?.map(&mut keep)),
             },
             Some(VolumeAction::HandOver(binding, to)) => {
                 let (given, to) =
-                    (keep(binding.give(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
+                    (keep(binding.hand_over(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
                 Self::Give { generation: binding.generation, to, given, behind: behind(NODES[to]).map(keep) }
             }
-            Some(VolumeAction::TakeOver(binding)) => Self::Ask(keep(binding.take(me))),
+            Some(VolumeAction::TakeOver(binding)) => Self::Ask(keep(binding.take_over(me))),
             Some(VolumeAction::Decline) => copies::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask),
             Some(VolumeAction::Promote(generation)) => Self::Promote(generation),
             Some(VolumeAction::Demote(generation)) => Self::Demote(generation),
@@ -92,7 +92,7 @@ impl<C> Task<C> {
 }
 
 fn claim(view: &Snapshot) -> Option<Claim> {
-    Claim::with(view, view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next()?.uid)
+    Claim::by_uid(view, view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next()?.uid)
 }
 
 /// Returns whether a host accepts a sync from the host `from` at the given generation.

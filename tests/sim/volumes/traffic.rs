@@ -19,7 +19,7 @@ use skein_state::storage::{self, PROMOTE, Volume};
 
 use crate::datapath::{Bug, DataPaths, LAN, has_agent, linked};
 use crate::seeds::{number, planted_bugs_are_caught};
-use crate::stories::{ask, make, world};
+use crate::stories::{submit_change, create_object, world};
 use crate::volumes::shelves::{NODES, FakeVolumes};
 use crate::world::World;
 
@@ -46,9 +46,9 @@ impl Run {
                 "spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": "app:1"}]}},
             "volumeClaimTemplates": [{"metadata": {"name": "data", "annotations": copies},
                 "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]});
-        make(&mut world, 0, &Key::new(&kinds::STATEFUL_SET, "default", "db"), json!({"spec": spec}));
+        create_object(&mut world, 0, &Key::new(&kinds::STATEFUL_SET, "default", "db"), json!({"spec": spec}));
         let spec = json!({"selector": labels, "ports": [{"port": LAN.port()}], "externalIPs": [LAN.ip()]});
-        make(&mut world, 0, &Key::new(&kinds::SERVICE, "default", "db"), json!({"spec": spec}));
+        create_object(&mut world, 0, &Key::new(&kinds::SERVICE, "default", "db"), json!({"spec": spec}));
         let paths = DataPaths::new(&world, bug);
         let mut run = Self { world, volumes: FakeVolumes::default(), paths, connections: BTreeMap::new(), fenced: 0 };
         run.pass(15)?;
@@ -62,7 +62,7 @@ impl Run {
         for step in 0..seconds * 10 {
             self.world.run_until(self.world.now + STEP_INTERVAL)?;
             if step % 5 == 0 {
-                self.keep_volumes()?;
+                self.step_volumes()?;
             }
             self.paths.step(&self.world);
             for host in 0..3 {
@@ -74,7 +74,7 @@ impl Run {
         Ok(answered)
     }
 
-    fn keep_volumes(&mut self) -> Result<(), String> {
+    fn step_volumes(&mut self) -> Result<(), String> {
         let views = [0, 1, 2].map(|host| self.world.hosts[host].view.clone());
         for host in 0..3 {
             if !has_agent(&self.world, host) {
@@ -82,9 +82,9 @@ impl Run {
             }
             let other = Some((host + 1 + self.world.now.as_secs() as usize % 2) % 3);
             let other = other.filter(|other| has_agent(&self.world, *other) && linked(&self.world, host, *other));
-            let measured = StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.measured(10 << 30));
+            let measured = StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.update_capacity(10 << 30));
             let done = self.volumes.step(&views, host, other, self.running(host).is_some())?;
-            measured.into_iter().chain(done).for_each(|change| ask(&mut self.world, host, change));
+            measured.into_iter().chain(done).for_each(|change| submit_change(&mut self.world, host, change));
         }
         Ok(())
     }
@@ -139,8 +139,8 @@ impl Run {
         self.world.crash(host)
     }
 
-    fn cut(&mut self, one: usize, other: usize) {
-        self.world.network.cut([(one, other), (other, one)].into());
+    fn break_link(&mut self, one: usize, other: usize) {
+        self.world.network.partition([(one, other), (other, one)].into());
     }
 
     fn annotate_claim(&mut self, host: usize, annotations: &Value) {
@@ -148,7 +148,7 @@ impl Run {
         let entry = self.world.hosts[host].view.get(&key).expect("object exists").clone();
         let mut object = entry.value();
         json_patch::merge(&mut object["metadata"]["annotations"], annotations);
-        ask(&mut self.world, host, storage::update(&entry, object));
+        submit_change(&mut self.world, host, storage::update(&entry, object));
     }
 }
 
@@ -168,7 +168,7 @@ fn schedule(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
     run.pass(random.random_range(0..3))?;
     match random.random_range(0..3) {
         0 => run.world.isolate(primary),
-        1 => run.cut(primary, other),
+        1 => run.break_link(primary, other),
         _ => {}
     }
     run.pass(random.random_range(4..8))?;
@@ -210,7 +210,7 @@ fn the_address_leaves_a_node_that_cannot_write_and_so_misses_the_new_pod() {
     run.pass(12).expect("invariants hold");
     assert_eq!(run.paths.holder, Some(holder), "it serves as well as any");
     let key = Key::new(&kinds::POD, "default", "db-0");
-    ask(&mut run.world, user, skein_state::store::Change::Delete { key, options: Default::default() });
+    submit_change(&mut run.world, user, skein_state::store::Change::Delete { key, options: Default::default() });
     run.pass(5).expect("invariants hold");
     if primary == holder {
         run.annotate_claim(user, &json!({PROMOTE: "true"}));
@@ -242,7 +242,7 @@ fn whichever_link_breaks_the_address_ends_on_a_node_that_reaches_the_pod() {
     let moves_and_answers = |one, other, bug| {
         let mut run = Run::new("run", "wait", bug).expect("start succeeds");
         let (primary, holder) = (run.primary(), run.paths.holder.expect("it is held"));
-        run.cut(one, other);
+        run.break_link(one, other);
         let mut has_moved = false;
         for _ in 0..7 {
             run.pass(1).expect("invariants hold");

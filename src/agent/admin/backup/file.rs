@@ -146,11 +146,11 @@ pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
     if *version != VERSION {
         return Err(BackupError::Version(char::from(*version)));
     }
-    let header = piece(&mut rest, || "its header".into())?;
+    let header = read_chunk(&mut rest, || "its header".into())?;
     let header: Header = serde_json::from_slice(header).map_err(|e| BackupError::Damaged(format!("its header: {e}")))?;
     let mut records = Vec::new();
     for number in 1..=header.records {
-        let raw = piece(&mut rest, || format!("record {number} of {}", header.records))?;
+        let raw = read_chunk(&mut rest, || format!("record {number} of {}", header.records))?;
         Verified::read(raw).map_err(|e| BackupError::Damaged(format!("record {number} of {}: {e}", header.records)))?;
         records.push(raw.to_vec());
     }
@@ -165,7 +165,7 @@ pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
     Ok((header, records))
 }
 
-fn piece<'a>(rest: &mut &'a [u8], what: impl Fn() -> String) -> Result<&'a [u8], BackupError> {
+fn read_chunk<'a>(rest: &mut &'a [u8], what: impl Fn() -> String) -> Result<&'a [u8], BackupError> {
     let (length, after) = rest.split_first_chunk().ok_or_else(|| BackupError::Truncated(what()))?;
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
     let (piece, after) = after.split_at_checked(length).ok_or_else(|| BackupError::Truncated(what()))?;

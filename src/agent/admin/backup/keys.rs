@@ -40,18 +40,18 @@ pub(crate) fn keys(dir: &Path) -> anyhow::Result<(Option<KeyRing>, SecretKeys)> 
 }
 
 /// Wraps `ring` for a backup. With a `key_file`, the wrapping key is read from that file, which is created if missing.
-pub(super) fn enclose(ring: KeyRing, apart: Option<&Path>) -> anyhow::Result<WrappedKeys> {
+pub(super) fn wrap_keys(ring: KeyRing, apart: Option<&Path>) -> anyhow::Result<WrappedKeys> {
     let mut key = EncryptionKey(rand::random());
     match apart {
         Some(file) if file.exists() => key = read(file)?,
         Some(file) => write(file, &key).with_context(|| format!("failed to write {}", file.display()))?,
         None => {}
     }
-    let sealed = hex::encode(key.close(LABEL, &json(&KeyRing { authority: None, ..ring })));
+    let sealed = hex::encode(key.encrypt(LABEL, &json(&KeyRing { authority: None, ..ring })));
     Ok(WrappedKeys { sealed, name: key.id(), key: apart.is_none().then_some(key) })
 }
 
-pub(super) fn disclose(enclosed: &WrappedKeys, apart: Option<&Path>) -> anyhow::Result<KeyRing> {
+pub(super) fn unwrap_keys(enclosed: &WrappedKeys, apart: Option<&Path>) -> anyhow::Result<KeyRing> {
     let key = match (enclosed.key, apart) {
         (Some(key), _) => key,
         (None, Some(file)) => read(file)?,
@@ -59,7 +59,7 @@ pub(super) fn disclose(enclosed: &WrappedKeys, apart: Option<&Path>) -> anyhow::
             bail!("its Secrets need the key file that was passed to `agent backup --key`: pass that file with --key")
         }
     };
-    let text = hex::decode(&enclosed.sealed).ok().and_then(|sealed| key.open(LABEL, &sealed));
+    let text = hex::decode(&enclosed.sealed).ok().and_then(|sealed| key.decrypt(LABEL, &sealed));
     let text = text.with_context(|| format!("its Secrets need the key {}, but the given key is {}", enclosed.name, key.id()))?;
     Ok(serde_json::from_slice(&text)?)
 }

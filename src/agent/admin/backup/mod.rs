@@ -62,7 +62,7 @@ pub struct BackupReport {
 /// Fails if no agent has ever run in the directory, the directory is unreadable, or the file cannot be written.
 pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<BackupReport> {
     let identity = invite::identity(dir)?;
-    invite::no_worker(&identity)?;
+    invite::ensure_not_worker(&identity)?;
     let former = keys(dir)?.0.unwrap_or_default().seals;
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     let log = DirFiles::open(dir.join("log")).and_then(|files| read_concurrently(&files));
@@ -78,7 +78,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Backu
     if key.is_some() && ring.as_ref().is_none_or(|ring| ring.current.is_none()) {
         bail!("--key would protect nothing: this cluster's Secrets are not encrypted yet (see `agent access ls`)");
     }
-    let (records, objects) = living(&log.records);
+    let (records, objects) = live_records(&log.records);
     let members = Members::of(genesis::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
     let header = Header {
         cluster: identity.cluster,
@@ -89,7 +89,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Backu
         pods: identity.pods,
         services: identity.service_range,
         term: vote.and_then(|vote| vote.ballot).map_or(Term(0), |ballot| ballot.term),
-        keys: ring.map(|ring| keys::enclose(ring, key)).transpose()?,
+        keys: ring.map(|ring| keys::wrap_keys(ring, key)).transpose()?,
         members: members
             .iter()
             .chain(members.removed().map(|(former, _)| former))
@@ -108,7 +108,7 @@ pub fn socket(dir: &Path) -> PathBuf {
 }
 
 /// Drops superseded records from `log` and counts live objects by kind. Records that cannot be parsed are kept.
-fn living(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
+fn live_records(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
     let (mut kinds, mut graves) = (BTreeMap::<Uid, String>::new(), BTreeSet::new());
     let (mut newest, mut ceiling) = (BTreeMap::new(), 0);
     for record in log.iter().filter_map(|raw| Record::read(raw.as_slice()).ok()) {
@@ -118,7 +118,7 @@ fn living(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
             }
             Body::Tombstone { uid, .. } => drop(graves.insert(*uid)),
             Body::Register { uid, slot, stamp, .. } => {
-                let known = newest.entry(place(*uid, *slot, record.author)).or_insert(*stamp);
+                let known = newest.entry(register_key(*uid, *slot, record.author)).or_insert(*stamp);
                 *known = (*known).max(*stamp);
             }
             Body::Ceiling { ceiling: found } => ceiling = ceiling.max(*found),
@@ -132,7 +132,7 @@ fn living(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
             Body::Ceiling { ceiling: found } => *found == ceiling,
             Body::Event { .. } => false,
             Body::Register { uid, slot, stamp, .. } => {
-                !graves.contains(uid) && newest.get(&place(*uid, *slot, record.author)) == Some(stamp)
+                !graves.contains(uid) && newest.get(&register_key(*uid, *slot, record.author)) == Some(stamp)
             }
             body => body.uid().is_none_or(|uid| !graves.contains(&uid)),
         }
@@ -145,7 +145,7 @@ fn living(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
 }
 
 /// Returns the key that identifies a register. Observations have one register per author.
-fn place(uid: Uid, slot: Slot, author: NodeId) -> (Uid, Slot, Option<NodeId>) {
+fn register_key(uid: Uid, slot: Slot, author: NodeId) -> (Uid, Slot, Option<NodeId>) {
     (uid, slot, (slot == Slot::Observation).then_some(author))
 }
 
@@ -174,31 +174,31 @@ pub struct RestoreReport {
 /// directory is not empty. Also fails if the directory cannot be written.
 pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<RestoreReport> {
     let named = || format!("failed to load the backup {}", from.display());
-    let vault = BackupDir::is_at(from).then(|| BackupDir::open(from)).transpose().with_context(named)?;
+    let vault = BackupDir::is_location(from).then(|| BackupDir::open(from)).transpose().with_context(named)?;
     let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.dir.join(STATE));
     let (header, records) = file::read(&state).with_context(named)?;
     if header.level > features::LEVEL {
         let message = features::too_old(features::LEVEL, header.level);
         bail!("{}: {message}", named());
     }
-    let ring = header.keys.as_ref().map(|enclosed| keys::disclose(enclosed, key)).transpose().with_context(named)?;
-    adopt(&mut config, &header)?;
-    empty(&config.data)?;
+    let ring = header.keys.as_ref().map(|enclosed| keys::unwrap_keys(enclosed, key)).transpose().with_context(named)?;
+    adopt_ranges(&mut config, &header)?;
+    check_empty(&config.data)?;
     let dir = DataDir::open(&config.data)?;
     let mut files = dir.files()?;
     files.append(RESTORING, b"")?;
     files.sync_dir()?;
 
     let now = clock::now();
-    let genesis = genesis::found_after(&mut files, &config, header.term, now.wall)?;
+    let genesis = genesis::create_cluster_after(&mut files, &config, header.term, now.wall)?;
     let address = std::net::Ipv4Addr::UNSPECIFIED;
     let node = settings::node_config(&config, &genesis, address, Vec::new());
     let restored = store::restore(node.store, records, &header.names(), now);
     if restored.term > header.term {
-        genesis::found_after(&mut files, &config, restored.term, now.wall)?;
+        genesis::create_cluster_after(&mut files, &config, restored.term, now.wall)?;
     }
-    if let Some(key_envelope) = ring.and_then(|ring| KeyEnvelope::close(&ring, digest(&ring), &genesis.key, &genesis.node_id())) {
-        genesis::endow(&mut files, &genesis, &key_envelope)?;
+    if let Some(key_envelope) = ring.and_then(|ring| KeyEnvelope::encrypt(&ring, digest(&ring), &genesis.key, &genesis.node_id())) {
+        genesis::install_keys(&mut files, &genesis, &key_envelope)?;
     }
     let (mut log, _) = Wal::open(dir.log_files()?)?;
     for records in restored.records.chunks(RESTORE_BATCH_RECORDS) {
@@ -226,7 +226,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
 ///
 /// # Errors
 /// Fails if a restore was interrupted.
-pub fn whole(dir: &DataDir) -> anyhow::Result<()> {
+pub fn check_not_interrupted(dir: &DataDir) -> anyhow::Result<()> {
     if dir.path().join(RESTORING).exists() {
         bail!("a restore into {} was interrupted: empty the directory and restore again", dir.path().display());
     }
@@ -234,7 +234,7 @@ pub fn whole(dir: &DataDir) -> anyhow::Result<()> {
 }
 
 /// Adopts the old cluster's address ranges, which its Services' addresses belong to.
-fn adopt(config: &mut Config, header: &Header) -> anyhow::Result<()> {
+fn adopt_ranges(config: &mut Config, header: &Header) -> anyhow::Result<()> {
     // Data directories from the first release do not record the cluster's pod range.
     let pods = header.pods.unwrap_or(config.pods);
     let ranges = [("pods", config.given.pods, pods), ("services", config.given.services, header.services)];
@@ -248,7 +248,7 @@ fn adopt(config: &mut Config, header: &Header) -> anyhow::Result<()> {
 }
 
 /// Fails unless the directory is empty or missing.
-fn empty(dir: &Path) -> anyhow::Result<()> {
+fn check_empty(dir: &Path) -> anyhow::Result<()> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         entries => entries.with_context(|| dir.display().to_string())?,

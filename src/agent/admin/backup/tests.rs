@@ -43,7 +43,7 @@ fn settings_map() -> Key {
     Key::new(&kinds::CONFIG_MAP, "shop", "settings")
 }
 
-fn make(store: &mut Store, key: &Key, mut object: serde_json::Value) {
+fn create_object(store: &mut Store, key: &Key, mut object: serde_json::Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"] = json!({"name": key.name});
@@ -59,9 +59,9 @@ fn cluster() -> TempDir {
     let genesis = founding::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
     let (mut log, _) = Wal::open(data.log_files().unwrap()).unwrap();
     let mut store = store_of(&config, &genesis, Vec::new());
-    make(&mut store, &Key::cluster(&kinds::NAMESPACE, "shop"), json!({}));
-    make(&mut store, &settings_map(), json!({"data": {"colour": "red"}}));
-    make(&mut store, &Key::new(&kinds::SECRET, "shop", "password"), json!({"data": {"word": "c2VzYW1l"}}));
+    create_object(&mut store, &Key::cluster(&kinds::NAMESPACE, "shop"), json!({}));
+    create_object(&mut store, &settings_map(), json!({"data": {"colour": "red"}}));
+    create_object(&mut store, &Key::new(&kinds::SECRET, "shop", "password"), json!({"data": {"word": "c2VzYW1l"}}));
     flush(&mut store, &mut log);
     let mut object = store.snapshot().get(&settings_map()).unwrap().value();
     object["data"]["colour"] = "blue".into();
@@ -99,7 +99,7 @@ fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
     assert_eq!((done.kept, done.left.len()), (3, 0));
     assert_ne!(done.cluster, made.header.cluster);
     let data = DataDir::open(&target).unwrap();
-    whole(&data).unwrap();
+    check_not_interrupted(&data).unwrap();
     founding::adopt(&data.files().unwrap(), &mut wanted).unwrap();
     assert_eq!(wanted.services, made.header.services);
     let genesis = founding::load(&mut data.files().unwrap(), &wanted, clock::now().wall).unwrap();
@@ -185,14 +185,14 @@ fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
     assert!(!target.exists());
     let data = DataDir::open(&target).unwrap();
     data.files().unwrap().append(RESTORING, b"").unwrap();
-    assert!(whole(&data).unwrap_err().to_string().contains("interrupted"));
+    assert!(check_not_interrupted(&data).unwrap_err().to_string().contains("interrupted"));
 }
 
 #[test]
 fn a_backup_leaves_out_what_was_replaced() {
     let old = cluster();
     let log = Wal::open(DirFiles::open(old.path().join("log")).unwrap()).unwrap().1.records;
-    let (living, _) = living(&[log.clone(), log.clone()].concat());
+    let (living, _) = live_records(&[log.clone(), log.clone()].concat());
     let ceilings = |records: &[Vec<u8>]| {
         let is = |raw: &&Vec<u8>| matches!(Record::read(raw.as_slice()).unwrap().body, Body::Ceiling { .. });
         records.iter().filter(is).count()

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_base::features;
 use skein_handle::Handle;
-use skein_io::safe_fs::unless_gone;
+use skein_io::safe_fs::ignore_not_found;
 
 use crate::agent::host::machine;
 use crate::agent::peer::wire;
@@ -159,7 +159,7 @@ impl Upgrader {
             UpgradeRequest::Take(offer) => self.take(offer, &mut stream).await.map(Some),
         };
         let answer = match &done {
-            Ok(_) => self.standing().await,
+            Ok(_) => self.status().await,
             Err(why) => Err(format!("{why:#}")),
         };
         wire::write(&mut stream, &answer).await?;
@@ -173,7 +173,7 @@ impl Upgrader {
         Ok(())
     }
 
-    async fn standing(&self) -> Result<UpgradeStatus, String> {
+    async fn status(&self) -> Result<UpgradeStatus, String> {
         let read = || async { tokio::task::spawn_blocking(|| Build::of("/proc/self/exe".as_ref())).await? };
         Ok(UpgradeStatus {
             build: self.own.get_or_try_init(read).await.map_err(|why: anyhow::Error| why.to_string())?.clone(),
@@ -196,10 +196,10 @@ impl Upgrader {
         ensure!(self.required_keys.is_none() || signature.is_some(), unsigned);
         let staged = trial::staged(&self.data)?;
         let taken = async {
-            unless_gone(std::fs::remove_file(&staged))?;
+            ignore_not_found(std::fs::remove_file(&staged))?;
             let file = tokio::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&staged).await;
             let file = file.with_context(|| format!("failed to write {}", staged.display()))?;
-            wire::write(stream, &self.standing().await).await?;
+            wire::write(stream, &self.status().await).await?;
             receive(stream, file, build).await?;
             // Verify the signature before running the build to query its level.
             self.check_signature(&staged, signature.clone().unwrap_or_default()).await?;
@@ -212,7 +212,7 @@ impl Upgrader {
 
     async fn check_signature(&self, staged: &Path, signature: String) -> anyhow::Result<()> {
         let Some(keys) = self.required_keys.clone() else { return Ok(()) };
-        let own = self.standing().await.map_err(anyhow::Error::msg)?;
+        let own = self.status().await.map_err(anyhow::Error::msg)?;
         let staged = staged.to_owned();
         let check =
             move || signature::refuse_downgrade(&keys.verify(&staged, &signature, &own.build.machine)?, &own.version);

@@ -69,7 +69,7 @@ impl ReleaseKeys {
 ///
 /// # Errors
 /// Fails if it exists but cannot be read.
-pub fn beside(file: &Path) -> anyhow::Result<Option<String>> {
+pub fn read_sidecar(file: &Path) -> anyhow::Result<Option<String>> {
     let mut path = PathBuf::from(file);
     path.as_mut_os_string().push(".minisig");
     match std::fs::File::open(&path).and_then(|file| std::io::read_to_string(file.take(MAX_SIGNATURE_BYTES))) {

@@ -30,24 +30,24 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for the trial build to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 
-fn said(role: &str) -> Option<String> {
+fn role_value(role: &str) -> Option<String> {
     Some(std::env::var(ROLE_VARIABLE).ok()?.strip_prefix(role)?.strip_prefix(':')?.to_owned())
 }
 
 /// Returns whether this process is a build on trial.
 pub fn is_on() -> bool {
-    said("run").is_some()
+    role_value("run").is_some()
 }
 
 /// Returns the feature level that this node advertises. During a trial it is the old build's, because a raised cluster
 /// level would prevent a rollback.
 pub fn level() -> u32 {
-    said("run").and_then(|level| level.parse().ok()).map_or(features::LEVEL, |old: u32| old.min(features::LEVEL))
+    role_value("run").and_then(|level| level.parse().ok()).map_or(features::LEVEL, |old: u32| old.min(features::LEVEL))
 }
 
 /// Returns the reason the last trial failed, if this process resulted from its rollback.
 pub fn failure() -> Option<String> {
-    said("failed")
+    role_value("failed")
 }
 
 /// Signals the parent to install this build.
@@ -74,7 +74,7 @@ pub fn staged(data: &Path) -> io::Result<PathBuf> {
 }
 
 /// Builds a command that runs `program` with this process's arguments and the given trial role.
-fn again(program: &Path, role: Option<String>) -> Command {
+fn command_for(program: &Path, role: Option<String>) -> Command {
     let (mut arguments, mut command) = (std::env::args_os(), Command::new(program));
     command.arg0(arguments.next().unwrap_or_else(|| "agent".into())).args(arguments).env_remove(ROLE_VARIABLE);
     command.envs(role.map(|role| (ROLE_VARIABLE, role)));
@@ -85,7 +85,7 @@ fn again(program: &Path, role: Option<String>) -> Command {
 pub fn begin(data: &Path) -> io::Error {
     let role = staged(data).map(|staged| format!("watch:{}", staged.display()));
     match role.and_then(|role| Ok((installed()?, role))) {
-        Ok((program, role)) => again(&program, Some(role)).exec(),
+        Ok((program, role)) => command_for(&program, Some(role)).exec(),
         Err(error) => error,
     }
 }
@@ -95,11 +95,11 @@ pub fn begin(data: &Path) -> io::Error {
 ///
 /// # Errors
 /// Fails if the parent cannot re-execute as an agent.
-pub fn attend() -> io::Result<bool> {
+pub fn run_role() -> io::Result<bool> {
     if is_on() {
         nix::sys::prctl::set_pdeathsig(Signal::SIGINT)?;
     }
-    let Some(staged) = said("watch").map(PathBuf::from) else { return Ok(false) };
+    let Some(staged) = role_value("watch").map(PathBuf::from) else { return Ok(false) };
     let (runtime, installed) = (tokio::runtime::Builder::new_current_thread().enable_all().build()?, installed()?);
     let outcome =
         runtime.block_on(watch(&staged)).and_then(|is_kept| is_kept.then(|| install(&staged, &installed)).transpose());
@@ -109,7 +109,7 @@ pub fn attend() -> io::Result<bool> {
         Ok(Some(())) => None,
         Err(why) => Some(format!("failed:{why}")),
     };
-    Err(again(&installed, role).exec())
+    Err(command_for(&installed, role).exec())
 }
 
 fn install(staged: &Path, installed: &Path) -> io::Result<()> {
@@ -126,7 +126,7 @@ async fn watch(staged: &Path) -> io::Result<bool> {
     let listen = |which: Signal| signal(SignalKind::from_raw(which as i32));
     let (mut keep, mut term, mut int, mut power) =
         (listen(Signal::SIGUSR1)?, listen(Signal::SIGTERM)?, listen(Signal::SIGINT)?, listen(Signal::SIGPWR)?);
-    let mut command = tokio::process::Command::from(again(staged, Some(format!("run:{}", features::LEVEL))));
+    let mut command = tokio::process::Command::from(command_for(staged, Some(format!("run:{}", features::LEVEL))));
     let mut child = command.env_remove("NOTIFY_SOCKET").spawn()?;
     let (end, mut ticks) = (Instant::now() + TIMEOUT, interval(Duration::from_secs(2)));
     let (outcome, passed_on) = loop {

@@ -68,12 +68,12 @@ pub fn kill(pod: Uid) -> usize {
 }
 
 /// Removes a pod's cgroups if they are empty.
-pub fn forget(pod: Uid) {
+pub fn remove(pod: Uid) {
     dirs(pod).iter().for_each(|dir| drop(std::fs::remove_dir(dir)));
 }
 
 /// Removes all empty cgroups under `skein`, in every hierarchy.
-pub fn tidy() {
+pub fn remove_empty() {
     let listed = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     for ours in listed(ROOT.as_ref()).chain([ROOT.into()]).map(|root| root.join("skein")) {
         listed(&ours).chain([ours.clone()]).for_each(|dir| drop(std::fs::remove_dir(dir)));

@@ -61,9 +61,9 @@ pub fn runtime_dir(data: &Path) -> PathBuf {
 }
 
 /// Removes a data directory's runtime directory and all of the agent's empty cgroups.
-pub(crate) fn forget(data: &Path) {
+pub(crate) fn clean_up(data: &Path) {
     std::fs::remove_dir_all(runtime_dir(data)).ok();
-    cgroup::tidy();
+    cgroup::remove_empty();
 }
 
 impl DeadlineFile {
@@ -137,7 +137,7 @@ pub fn run(dir: &Path) -> anyhow::Result<()> {
         // If the file is unreadable, keep the previous deadlines.
         let deadlines = read(dir, &boot).unwrap_or_else(|_| known.clone());
         for gone in known.keys().filter(|pod| !deadlines.contains_key(pod)) {
-            cgroup::forget(*gone);
+            cgroup::remove(*gone);
         }
         known = deadlines;
         for (pod, until) in &known {

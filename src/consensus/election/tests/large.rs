@@ -41,7 +41,7 @@ fn a_full_state_refuses_growth_but_takes_rewrites_and_deletions() {
     assert!(world.machine(leader).state_bytes() <= MAX_ALL);
     assert_eq!(world.count["undecided"], 2);
     world.propose_value(leader, "big/0", |_| vec![b'y'; MAX_VALUE]);
-    world.let_go(leader, "big/1");
+    world.delete(leader, "big/1");
     world.run(200);
     assert_eq!(world.count["undecided"], 2);
 }
@@ -81,7 +81,7 @@ fn members_that_do_not_vote_get_the_state_a_few_at_a_time() {
     assert_eq!(large_messages(&world) - sent, 4);
     world.run(3_000);
     assert_eq!(large_messages(&world) - sent, 10);
-    assert!((4..14).all(|n| world.machine(n).in_effect() == world.machine(leader).in_effect()));
+    assert!((4..14).all(|n| world.machine(n).commit_stamp() == world.machine(leader).commit_stamp()));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_new_term_of_the_same_leader_drops_tombstones() {
             world.propose(leader, key);
         }
         world.run(200);
-        world.let_go(leader, "gone");
+        world.delete(leader, "gone");
         world.run(200);
         world.input(node(leader), Input::NewTerm);
         world.run(500);

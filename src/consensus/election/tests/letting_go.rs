@@ -9,7 +9,7 @@ use super::world::{FINE, World, nodes};
 const KEY: &str = "lease/a";
 
 /// Returns three voters, all of which except `absent` have seen a register created and deleted.
-fn let_go(seed: u64, absent: Option<u8>) -> (World, u8) {
+fn with_deleted_register(seed: u64, absent: Option<u8>) -> (World, u8) {
     let mut world = World::settled(seed, FINE, 3);
     world.run(2000);
     let leader = world.leader().expect("there is a leader");
@@ -18,7 +18,7 @@ fn let_go(seed: u64, absent: Option<u8>) -> (World, u8) {
     if let Some(absent) = absent.filter(|absent| *absent != leader) {
         world.crash(absent);
     }
-    world.let_go(leader, KEY);
+    world.delete(leader, KEY);
     world.run(500);
     assert_eq!(world.machine(leader).committed()[KEY].value, b"");
     (world, leader)
@@ -28,7 +28,7 @@ fn let_go(seed: u64, absent: Option<u8>) -> (World, u8) {
 fn what_was_let_go_of_is_forgotten_by_the_next_leader_and_never_comes_back() {
     for seed in 0..30 {
         let absent = u8::try_from(seed % 4).expect("small");
-        let (mut world, leader) = let_go(seed, (1..=3).contains(&absent).then_some(absent));
+        let (mut world, leader) = with_deleted_register(seed, (1..=3).contains(&absent).then_some(absent));
         world.crash(leader);
         for n in (1..=3).filter(|n| *n != leader) {
             if !world.is_up(n) {

@@ -4,7 +4,7 @@ use super::world::{FINE, World, nodes};
 
 /// Builds five members with three voters, two of which are lost. Returns the world, the remaining voter and the lost
 /// ones.
-fn crippled(seed: u64) -> (World, u8, [u8; 2]) {
+fn without_quorum(seed: u64) -> (World, u8, [u8; 2]) {
     let mut world = World::settled(seed, FINE, 3);
     world.run(2000);
     for n in 4..=5 {
@@ -25,7 +25,7 @@ fn crippled(seed: u64) -> (World, u8, [u8; 2]) {
 #[test]
 fn one_that_is_left_leads_and_others_become_voters() {
     for seed in 0..30 {
-        let (mut world, left, gone) = crippled(seed);
+        let (mut world, left, gone) = without_quorum(seed);
         world.recover(left);
         assert!(world.run_until(world.now + 1000, |world| world.leader() == Some(left)), "seed {seed}");
         assert!(world.machine(left).committed().contains_key("key"), "the survivor keeps its registers");
@@ -81,7 +81,7 @@ fn a_majority_that_was_only_cut_off_gives_way() {
 #[test]
 fn of_two_recoveries_one_stands() {
     for seed in 0..30 {
-        let (mut world, left, gone) = crippled(seed);
+        let (mut world, left, gone) = without_quorum(seed);
         world.isolate(&nodes([4]));
         world.recover(left);
         world.run(1000);
@@ -99,7 +99,7 @@ fn of_two_recoveries_one_stands() {
 
 #[test]
 fn a_generation_outlives_a_crash_and_is_entered_once() {
-    let (mut world, left, _) = crippled(1);
+    let (mut world, left, _) = without_quorum(1);
     world.recover(left);
     world.run(1000);
     let generation = world.machine(left).generation();

@@ -271,7 +271,7 @@ fn a_leader_that_leaves_hands_over() {
 }
 
 /// Rolls back, or with `lose` wipes, the disk of the only follower that has a committed write. Then kills the leader.
-fn forget(lose: bool, broken: Option<Rule>) -> World {
+fn lose_follower_state(lose: bool, broken: Option<Rule>) -> World {
     let mut world = World::settled(5, FINE, 3);
     world.broken = broken;
     world.run(2000);
@@ -305,19 +305,19 @@ fn forget(lose: bool, broken: Option<Rule>) -> World {
 
 #[test]
 fn a_voter_that_has_lost_its_files_becomes_another_voter() {
-    forget(true, None);
+    lose_follower_state(true, None);
 }
 
 #[test]
 fn a_voter_with_an_older_disk_is_told_so_and_becomes_another_voter() {
-    let world = forget(false, None);
+    let world = lose_follower_state(false, None);
     assert_eq!(world.count["unseated"], 1);
 }
 
 #[test]
 fn a_voter_that_does_not_know_its_disk_to_be_old_loses_what_was_decided() {
     for (lose, broken) in [(true, Rule::OwnSeat), (false, Rule::RecallFirst)] {
-        let outcome = std::panic::catch_unwind(|| drop(forget(lose, Some(broken))));
+        let outcome = std::panic::catch_unwind(|| drop(lose_follower_state(lose, Some(broken))));
         assert!(outcome.is_err(), "{broken:?} is not caught");
     }
 }

@@ -363,7 +363,7 @@ impl World {
     }
 
     /// Proposes the deletion of a register.
-    pub fn let_go(&mut self, n: u8, key: &str) -> u64 {
+    pub fn delete(&mut self, n: u8, key: &str) -> u64 {
         self.propose_value(n, key, |_| Vec::new())
     }
 
@@ -429,7 +429,7 @@ impl World {
     /// Returns whether there is a leader that is connected to a majority of the voters.
     pub fn leads_majority(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        self.machine(leader).ballot().voters.most(|voter| *voter == node(leader) || self.reaches(&node(leader), voter))
+        self.machine(leader).ballot().voters.has_majority(|voter| *voter == node(leader) || self.reaches(&node(leader), voter))
     }
 
     pub fn leader(&self) -> Option<u8> {

@@ -80,7 +80,7 @@ fn stalls(count: usize, seeds: u64, time: Duration) -> [usize; 3] {
     deaths
 }
 
-fn doubt(few: (u64, Duration), many: (usize, u64, Duration)) {
+fn check_local_health(few: (u64, Duration), many: (usize, u64, Duration)) {
     let [short, with, without] = stalls(10, few.0, few.1);
     assert!(without >= 100, "too few false positives without local health: {without}");
     assert!(without >= 100 * short.max(with), "{short} and {with} against {without}");
@@ -91,13 +91,13 @@ fn doubt(few: (u64, Duration), many: (usize, u64, Duration)) {
 
 #[test]
 fn who_stalls_doubts_itself_first() {
-    doubt((6, ms(200_000)), (40, 1, ms(30_000)));
+    check_local_health((6, ms(200_000)), (40, 1, ms(30_000)));
 }
 
 #[test]
 #[ignore = "long: a thousand seeds"]
 fn long_who_stalls_doubts_itself_first() {
-    doubt((1_000, ms(200_000)), (100, 20, ms(300_000)));
+    check_local_health((1_000, ms(200_000)), (100, 20, ms(300_000)));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{self, Claim, VolumeBinding, VolumeKind, Volume, text};
 use skein_state::store::Snapshot;
 
-use super::super::volumes::{doing, telling};
+use super::super::volumes::{plan_changes, plan_event};
 use super::super::{Plan, edit};
 use super::{BOUND_BY_CONTROLLER, BIND_COMPLETED};
 
@@ -20,7 +20,7 @@ const PROVISIONERS: [&str; 2] =
 /// Takes the next step for a claim that has no volume.
 pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
     if let Some(name) = claim.volume_name() {
-        return named(view, claim, name);
+        return bind_by_name(view, claim, name);
     }
     if let Some(binding) = VolumeBinding::of_claim(view, claim.entry.uid) {
         let volume = Volume::named(view, &binding.volume).filter(|volume| volume.is_for(claim));
@@ -29,8 +29,8 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
     let class = claim.class(view);
     let node = claim.users(view).find(|(pod, _)| !pod.terminating).map(|(_, node)| node);
     let node = node.or(edit::annotation(&claim.object, SELECTED_NODE)).and_then(|node| StorageNode::of(view, node));
-    let waits = node.is_none() && class.as_ref().is_some_and(Class::waits);
-    let will_do = |v: &Volume| v.is_reserved() || !waits && node.as_ref().is_none_or(|disk| v.reaches(&disk.node));
+    let waits = node.is_none() && class.as_ref().is_some_and(Class::waits_for_consumer);
+    let will_do = |v: &Volume| v.is_reserved() || !waits && node.as_ref().is_none_or(|disk| v.allows_node(&disk.node));
     if let Some(volume) = claim.candidates(view).into_iter().find(will_do) {
         return bind(view, claim, &volume);
     }
@@ -38,36 +38,36 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
     let Some(class) = class else {
         if name.is_empty() {
             let message = "no persistent volumes available for this claim and no storage class is set";
-            return telling(&claim.entry, Normal, "FailedBinding", message);
+            return plan_event(&claim.entry, Normal, "FailedBinding", message);
         }
-        return telling(
+        return plan_event(
             &claim.entry,
             Warning,
             "ProvisioningFailed",
             format!("storageclass.storage.k8s.io {name:?} not found"),
         );
     };
-    let planned = match class.makes() {
+    let planned = match class.provisions() {
         None | Some(VolumeKind::Foreign) if waits => Ok(waiting(claim)),
         None => Err("the class has no provisioner, and none of its volumes matches".into()),
-        Some(VolumeKind::Foreign) => Ok(ask_driver(claim, &class, node.as_ref())),
+        Some(VolumeKind::Foreign) => Ok(request_provisioning(claim, &class, node.as_ref())),
         Some(sort) => choose_primary(view, claim, &class, sort, node).map(|primary| match primary.filter(|_| !waits) {
-            Some(primary) => decide(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &primary)),
+            Some(primary) => write_binding(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &primary)),
             None => waiting(claim),
         }),
     };
     planned.unwrap_or_else(|why| {
         let message = format!("failed to provision volume with StorageClass {name:?}: {why}");
-        telling(&claim.entry, Warning, "ProvisioningFailed", message)
+        plan_event(&claim.entry, Warning, "ProvisioningFailed", message)
     })
 }
 
 fn waiting(claim: &Claim) -> Plan {
-    telling(&claim.entry, Normal, "WaitForFirstConsumer", "waiting for first consumer to be created before binding")
+    plan_event(&claim.entry, Normal, "WaitForFirstConsumer", "waiting for first consumer to be created before binding")
 }
 
 /// Binds a claim to the volume in its `spec.volumeName`.
-fn named(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
+fn bind_by_name(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
     let is_taken = VolumeBinding::of(view, name).and_then(|binding| binding.claim).is_some_and(|uid| uid != claim.entry.uid);
     let (reason, message) = match Volume::named(view, name) {
         Some(volume) if volume.is_for(claim) && !is_taken => match claim.mismatch(&volume) {
@@ -78,16 +78,16 @@ fn named(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
         Some(_) => ("FailedBinding", format!("volume {name:?} already bound to a different claim.")),
         None => ("FailedBinding", format!("persistentvolume {name:?} not found")),
     };
-    telling(&claim.entry, Warning, reason, message)
+    plan_event(&claim.entry, Warning, reason, message)
 }
 
 fn lost(claim: &Claim) -> Plan {
     let mut status = claim.object["status"].clone();
     if std::mem::replace(&mut status["phase"], "Lost".into()) == "Lost" {
         let message = "Bound claim has lost its PersistentVolume. Data on the volume is lost!";
-        return telling(&claim.entry, Warning, "ClaimLost", message);
+        return plan_event(&claim.entry, Warning, "ClaimLost", message);
     }
-    doing([storage::report(&claim.entry, status)])
+    plan_changes([storage::update_status(&claim.entry, status)])
 }
 
 fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
@@ -98,18 +98,18 @@ fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
             if !volume.is_reserved() {
                 edit::annotate(&mut object, BOUND_BY_CONTROLLER, "yes");
             }
-            doing([edit::update(&volume.entry, object)])
+            plan_changes([edit::update(&volume.entry, object)])
         }
-        Some(binding) => decide(claim, &binding),
-        None if volume.sort() == VolumeKind::Foreign => decide(claim, &VolumeBinding::new(volume.name(), VolumeKind::Foreign, None, "")),
+        Some(binding) => write_binding(claim, &binding),
+        None if volume.kind() == VolumeKind::Foreign => write_binding(claim, &VolumeBinding::new(volume.name(), VolumeKind::Foreign, None, "")),
         // A volume binding that names the primary node is about to be written.
         None => Plan::default(),
     }
 }
 
 /// Writes the volume binding with `claim` as its claim.
-fn decide(claim: &Claim, binding: &VolumeBinding) -> Plan {
-    doing([VolumeBinding { claim: Some(claim.entry.uid), ..binding.clone() }.write()])
+fn write_binding(claim: &Claim, binding: &VolumeBinding) -> Plan {
+    plan_changes([VolumeBinding { claim: Some(claim.entry.uid), ..binding.clone() }.write()])
 }
 
 /// Chooses the primary node, which creates the directory: the node of the data source, else the pod's node, else the
@@ -124,7 +124,7 @@ fn choose_primary(
     let disks: Vec<StorageNode> = match (claim.source(view, sort)?, node) {
         (Some(source), _) => Vec::from_iter(StorageNode::of(view, &source.primary)),
         (None, Some(node)) => vec![node],
-        (None, None) => StorageNode::open(view).filter(|disk| class.allows(&disk.entry.labels)).collect(),
+        (None, None) => StorageNode::eligible(view).filter(|disk| class.allows(&disk.entry.labels)).collect(),
     };
     match disks.iter().map(|disk| (disk::free(view, &disk.node).max(0), disk.name())).max() {
         Some((free, node)) if sort == VolumeKind::Local && free < claim.size() => {
@@ -136,18 +136,18 @@ fn choose_primary(
 }
 
 /// Annotates the claim with its provisioner and selected node, which upstream's external-provisioner waits for.
-fn ask_driver(claim: &Claim, class: &Class, node: Option<&StorageNode>) -> Plan {
+fn request_provisioning(claim: &Claim, class: &Class, node: Option<&StorageNode>) -> Plan {
     let (mut object, driver) = (claim.object.clone(), text(&class.0["provisioner"]));
-    let selected = node.filter(|_| class.waits()).map(|node| (SELECTED_NODE, node.name()));
+    let selected = node.filter(|_| class.waits_for_consumer()).map(|node| (SELECTED_NODE, node.name()));
     for (name, value) in PROVISIONERS.map(|name| (name, driver)).into_iter().chain(selected) {
         edit::annotate(&mut object, name, value);
     }
     if object != claim.object {
-        return doing([edit::update(&claim.entry, object)]);
+        return plan_changes([edit::update(&claim.entry, object)]);
     }
     let message = format!(
         "Waiting for a volume to be created either by the external provisioner '{driver}' or manually by the system \
          administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
     );
-    telling(&claim.entry, Normal, "ExternalProvisioning", message)
+    plan_event(&claim.entry, Normal, "ExternalProvisioning", message)
 }

@@ -9,7 +9,7 @@ use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{self, CLAIM_PROTECTION, Claim, VolumeBinding, VolumeKind, Volume};
 use skein_state::store::{Entry, Snapshot};
 
-use super::volumes::{doing, telling};
+use super::volumes::{plan_changes, plan_event};
 use super::{Plan, edit};
 
 /// Annotation on a claim that is or was bound.
@@ -34,12 +34,12 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
             storage::admit(view, key.kind, &mut object);
         }
     } else if edit::has_finalizer(&object, CLAIM_PROTECTION)
-        && !view.tied(&kinds::POD, Some(&key.namespace), &key.name).any(|pod| keeps(pod))
+        && !view.tied(&kinds::POD, Some(&key.namespace), &key.name).any(|pod| blocks_deletion(pod))
     {
-        edit::unfinalize(&mut object, CLAIM_PROTECTION);
+        edit::remove_finalizer(&mut object, CLAIM_PROTECTION);
     }
     match volume {
-        _ if object != claim.object => doing([edit::update(&claim.entry, object)]),
+        _ if object != claim.object => plan_changes([edit::update(&claim.entry, object)]),
         Some(volume) => bound(view, &claim, &volume),
         None if claim.entry.terminating => Plan::default(),
         None => bind::next(view, &claim),
@@ -56,27 +56,27 @@ fn may_get_default_class(view: &Snapshot, claim: &Claim) -> bool {
 
 /// Returns whether `pod` blocks the deletion of its claims. A pod held only by finalizers does not, because it may be
 /// waiting for that deletion.
-fn keeps(pod: &Entry) -> bool {
+fn blocks_deletion(pod: &Entry) -> bool {
     pod.node.is_some() && !(pod.terminating && pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0)
 }
 
 fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     let (mut status, spec) = (claim.object["status"].clone(), &volume.object["spec"]);
-    let is_ours = volume.sort() != VolumeKind::Foreign;
+    let is_ours = volume.kind() != VolumeKind::Foreign;
     // A CSI volume grows before its file system does, so the driver reports the new capacity.
     if is_ours || status["phase"] != "Bound" {
         status["capacity"] = spec["capacity"].clone();
     }
     (status["phase"], status["accessModes"]) = ("Bound".into(), spec["accessModes"].clone());
     if status != claim.object["status"] {
-        return doing([storage::report(&claim.entry, status)]);
+        return plan_changes([storage::update_status(&claim.entry, status)]);
     }
     if is_ours && claim.size() > volume.size() { grow(view, claim, volume) } else { Plan::default() }
 }
 
 fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     let asked = &claim.object["spec"]["resources"]["requests"]["storage"];
-    if volume.sort() == VolumeKind::Local {
+    if volume.kind() == VolumeKind::Local {
         let Some(primary) = VolumeBinding::of(view, volume.name()).and_then(|binding| StorageNode::of(view, &binding.primary)) else {
             return Plan::default();
         };
@@ -88,11 +88,11 @@ fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
                 Quantity::binary(most),
                 storage::text(asked)
             );
-            return telling(&claim.entry, Warning, "VolumeResizeFailed", message);
+            return plan_event(&claim.entry, Warning, "VolumeResizeFailed", message);
         }
     }
     let mut object = volume.object.clone();
     object["spec"]["capacity"]["storage"] = asked.clone();
-    let event = telling(&claim.entry, Normal, "VolumeResizeSuccessful", "Resize volume succeeded");
+    let event = plan_event(&claim.entry, Normal, "VolumeResizeSuccessful", "Resize volume succeeded");
     Plan { changes: vec![edit::update(&volume.entry, object)], ..event }
 }

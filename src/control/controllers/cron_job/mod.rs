@@ -21,7 +21,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Note, NoteType};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 
-use super::{Plan, edit, note, open, owner};
+use super::{Plan, edit, note, is_namespace_active, owner};
 
 use runs::Run;
 
@@ -56,7 +56,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let created = cron.metadata.creation_timestamp.as_ref().map_or(now.wall, Wall::of);
     let runs = runs::of(view, entry);
     let mut sync = Sync { view, entry, spec, now, runs, status: known.clone(), plan: Plan::default() };
-    sync.follow_runs();
+    sync.sync_status();
     if sync.status.last_schedule_time == known.last_schedule_time {
         sync.clean_up();
         if !entry.terminating {
@@ -90,7 +90,7 @@ impl Sync<'_> {
     }
 
     /// Returns whether `since` is recent enough that no Event has reported it yet.
-    fn is_news(&self, since: Wall) -> bool {
+    fn is_recent(&self, since: Wall) -> bool {
         self.now.wall < since + RESYNC_INTERVAL
     }
 
@@ -130,13 +130,13 @@ impl Sync<'_> {
 
     fn run(&mut self, schedule: &Schedule, due: &due::DueRun, zone: &Zone) {
         let key = runs::key(self.entry, due.at);
-        if self.view.get(&key).is_some() || !open(self.view, &key.namespace) {
+        if self.view.get(&key).is_some() || !is_namespace_active(self.view, &key.namespace) {
             return;
         }
         let active: Vec<_> = self.runs.iter().filter(|run| run.is_active()).map(|run| run.entry.clone()).collect();
         match self.spec.concurrency_policy.as_deref() {
             Some("Forbid") if !active.is_empty() => {
-                if self.is_news(due.at) {
+                if self.is_recent(due.at) {
                     let why = "Not starting job because prior execution is running and concurrency policy is Forbid";
                     self.record_event(NoteType::Normal, "JobAlreadyActive", why.into());
                 }

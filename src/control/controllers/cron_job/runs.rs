@@ -72,7 +72,7 @@ pub fn owner_of_run(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 
 impl Sync<'_> {
     /// Updates the status from the Jobs and records Events for the changes.
-    pub(super) fn follow_runs(&mut self) {
+    pub(super) fn sync_status(&mut self) {
         let known = self.status.active.take().unwrap_or_default();
         let is_known = |run: &Run| known.iter().any(|job| job.uid.as_ref() == Some(&run.entry.uid.to_string()));
         let runs = std::mem::take(&mut self.runs);
@@ -83,7 +83,7 @@ impl Sync<'_> {
                     let message = format!("Saw completed job: {name}, condition: {outcome}");
                     self.record_event(NoteType::Normal, "SawCompletedJob", message);
                 }
-                None if run.scheduled.is_none() && self.is_news(created(run)) => {
+                None if run.scheduled.is_none() && self.is_recent(created(run)) => {
                     let message = format!("Saw a job that the controller did not create or forgot: {name}");
                     self.warn("UnexpectedJob", message);
                 }
@@ -91,9 +91,9 @@ impl Sync<'_> {
             }
             if run.outcome == Some("Complete") {
                 let end = run.job.status.as_ref().and_then(|status| status.completion_time.as_ref());
-                raise(&mut self.status.last_successful_time, end.map(Wall::of));
+                advance(&mut self.status.last_successful_time, end.map(Wall::of));
             }
-            raise(&mut self.status.last_schedule_time, run.scheduled);
+            advance(&mut self.status.last_schedule_time, run.scheduled);
         }
         for job in &known {
             if !runs.iter().any(|run| job.uid.as_ref() == Some(&run.entry.uid.to_string())) {
@@ -129,7 +129,7 @@ fn created(run: &Run) -> Wall {
 }
 
 /// Advances `time` to `to`, never moving it back.
-fn raise(time: &mut Option<Time>, to: Option<Wall>) {
+fn advance(time: &mut Option<Time>, to: Option<Wall>) {
     if to > time.as_ref().map(Wall::of) {
         *time = to.map(Wall::time);
     }

@@ -10,7 +10,7 @@ use skein_state::store::{Entry, Snapshot};
 use crate::controllers::revisions::POD_LABEL;
 use crate::controllers::{names, pod};
 
-use super::places::tolerated;
+use super::places::default_tolerations;
 
 /// Annotation with the number of consecutive pods that terminated on the node before this one.
 pub const FAILURES: &str = "skein.dev/daemon-failures";
@@ -38,7 +38,7 @@ pub fn pod(template: &Value, set: &Entry, key: &Key, hash: &str, node: &str, fai
 fn tolerate(spec: &mut Value) {
     let host_network = spec["hostNetwork"] == true;
     let mut all = spec["tolerations"].as_array().cloned().unwrap_or_default();
-    for toleration in tolerated(host_network) {
+    for toleration in default_tolerations(host_network) {
         let toleration = serde_json::to_value(toleration).expect("a toleration serialises");
         if !all.contains(&toleration) {
             all.push(toleration);

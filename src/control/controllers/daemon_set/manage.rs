@@ -22,38 +22,38 @@ pub fn manage(step: &mut DaemonSetSync<'_>, node: &str, site: &NodePods) {
     }
     let live = site.pods.iter().filter(|daemon| !daemon.entry.terminating);
     if !site.place.stays {
-        return end_all(step, live);
+        return delete_all(step, live);
     }
     let (over, running): (Vec<&DaemonPod>, Vec<&DaemonPod>) = live.partition(|daemon| pod::finished(&daemon.entry));
     let is_free = over.len() == site.pods.len() || step.surges && running.is_empty();
     let mut failures = 0;
     let mut is_ready = true;
     for daemon in over {
-        match clear(step, node, daemon) {
+        match delete_finished(step, node, daemon) {
             Some(count) => failures = count.max(failures),
             None => is_ready = false,
         }
     }
     if is_free && is_ready && site.place.runs {
-        step.make(node, failures);
+        step.create_pod(node, failures);
     }
     trim(step, &running);
 }
 
-fn end_all<'a>(step: &mut DaemonSetSync<'_>, doomed: impl Iterator<Item = &'a DaemonPod>) {
+fn delete_all<'a>(step: &mut DaemonSetSync<'_>, doomed: impl Iterator<Item = &'a DaemonPod>) {
     for daemon in doomed {
-        step.end(daemon);
+        step.delete_pod(daemon);
     }
 }
 
 /// Deletes a finished pod unless it is in backoff. Returns the number of consecutive failures, including this one.
-fn clear(step: &mut DaemonSetSync<'_>, node: &str, daemon: &DaemonPod) -> Option<u32> {
+fn delete_finished(step: &mut DaemonSetSync<'_>, node: &str, daemon: &DaemonPod) -> Option<u32> {
     let before = failures(daemon, step.now.wall);
-    if let Some(wait) = wait(daemon, before, step.now.wall) {
+    if let Some(wait) = remaining_backoff(daemon, before, step.now.wall) {
         step.plan.requeue_after(wait);
         return None;
     }
-    if !step.end(daemon) {
+    if !step.delete_pod(daemon) {
         return None;
     }
     let pod = format!("{}/{}", daemon.entry.key.namespace, daemon.entry.key.name);
@@ -79,7 +79,7 @@ fn failures(daemon: &DaemonPod, now: Wall) -> u32 {
 }
 
 /// Returns the remaining backoff, counted from the pod's creation, or `None` if the pod may be deleted.
-fn wait(daemon: &DaemonPod, before: u32, now: Wall) -> Option<Duration> {
+fn remaining_backoff(daemon: &DaemonPod, before: u32, now: Wall) -> Option<Duration> {
     let doublings = before.checked_sub(1)?.min(16);
     let backoff = INITIAL_BACKOFF.saturating_mul(1 << doublings).min(MAX_BACKOFF);
     let left = (created(daemon) + backoff).0.saturating_sub(now.0);
@@ -91,13 +91,13 @@ fn wait(daemon: &DaemonPod, before: u32, now: Wall) -> Option<Duration> {
 /// and the new one is not yet available.
 fn trim(step: &mut DaemonSetSync<'_>, running: &[&DaemonPod]) {
     if !step.surges {
-        return end_all(step, running.iter().copied().skip(1));
+        return delete_all(step, running.iter().copied().skip(1));
     }
     let (new, old): (Vec<&DaemonPod>, Vec<&DaemonPod>) = running.iter().partition(|daemon| step.is_current(daemon));
-    end_all(step, new.iter().copied().skip(1).chain(old.iter().copied().skip(1)));
+    delete_all(step, new.iter().copied().skip(1).chain(old.iter().copied().skip(1)));
     if let (Some(new), Some(old)) = (new.first(), old.first())
         && (pod::ready_since(&old.pod).is_none() || step.is_available(new))
     {
-        step.end(old);
+        step.delete_pod(old);
     }
 }

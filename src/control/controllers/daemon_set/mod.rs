@@ -34,7 +34,7 @@ use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
 use super::revisions::{POD_LABEL, Revisions};
-use super::{BURST, Plan, edit, note, open, owner, pod};
+use super::{BURST, Plan, edit, note, is_namespace_active, owner, pod};
 
 use places::{NodeRequirements, NodeEligibility};
 
@@ -70,7 +70,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 /// during a partition. Pods that must never run twice are not created.
 pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let holds = |change: &Change| matches!(change, Change::Create { object, .. } if hold::holds(object));
-    reconcile_with(view, key, now, true).only(|change| !holds(change))
+    reconcile_with(view, key, now, true).restrict(|change| !holds(change))
 }
 
 /// Returns the selector by which a DaemonSet adopts pods and revisions.
@@ -88,7 +88,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let Some(set) = entry.typed::<DaemonSet>() else { return Plan::default() };
     let Some(spec) = &set.spec else { return Plan::default() };
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
-    if !open(view, &key.namespace) {
+    if !is_namespace_active(view, &key.namespace) {
         // The namespace controller deletes everything.
         return Plan::default();
     }
@@ -113,7 +113,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         may_end: None,
     };
     let needs = NodeRequirements::of(view, &key.namespace, spec);
-    let (sites, strays) = survey(view, &needs, claimed.objects);
+    let (sites, strays) = group_by_node(view, &needs, claimed.objects);
     for (name, site) in &sites {
         manage::manage(&mut step, name, site);
     }
@@ -128,7 +128,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     }
     if !leaderless {
         for stray in &strays {
-            step.end(stray);
+            step.delete_pod(stray);
         }
     }
     if !leaderless || edit::annotation(&object, hold::PARTITION) == Some(hold::RUN) {
@@ -149,8 +149,8 @@ fn pods(sites: &BTreeMap<String, NodePods>) -> impl Iterator<Item = &DaemonPod> 
 
 /// Groups the pods by node, including eligible nodes without pods. Also returns the unscheduled pods whose target node
 /// no longer exists.
-fn survey(view: &Snapshot, needs: &NodeRequirements<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, NodePods>, Vec<DaemonPod>) {
-    let fitting = needs.nodes().into_iter().map(|node| (node.key.name.clone(), needs.place(node)));
+fn group_by_node(view: &Snapshot, needs: &NodeRequirements<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, NodePods>, Vec<DaemonPod>) {
+    let fitting = needs.nodes().into_iter().map(|node| (node.key.name.clone(), needs.eligibility(node)));
     let mut sites: BTreeMap<String, NodePods> = fitting
         .filter(|(_, place)| place.runs || place.stays)
         .map(|(name, place)| (name, NodePods { place, pods: Vec::new() }))
@@ -164,18 +164,18 @@ fn survey(view: &Snapshot, needs: &NodeRequirements<'_>, pods: Vec<Arc<Entry>>) 
         if let Some(site) = sites.get_mut(&name) {
             site.pods.push(daemon);
         } else if let Some(node) = view.get(&Key::cluster(&kinds::NODE, name.clone())) {
-            sites.insert(name, NodePods { place: needs.place(node), pods: vec![daemon] });
+            sites.insert(name, NodePods { place: needs.eligibility(node), pods: vec![daemon] });
         } else if daemon.entry.node.is_none() {
             strays.push(daemon);
         }
     }
-    sites.values_mut().for_each(|site| site.pods.sort_by_cached_key(DaemonPod::worth));
+    sites.values_mut().for_each(|site| site.pods.sort_by_cached_key(DaemonPod::rank));
     (sites, strays)
 }
 
 impl DaemonPod {
     /// Sort key among the pods of one node. The smallest is kept.
-    fn worth(&self) -> (bool, bool, bool, Wall, Uid) {
+    fn rank(&self) -> (bool, bool, bool, Wall, Uid) {
         let created = self.pod.metadata.creation_timestamp.as_ref().map_or(Wall(i64::MAX), Wall::of);
         let entry = &self.entry;
         (entry.terminating, entry.node.is_none(), pod::ready_since(&self.pod).is_none(), created, entry.uid)
@@ -220,7 +220,7 @@ impl DaemonSetSync<'_> {
     }
 
     /// Plans a pod for `node`. `failures` is the number of consecutive pods that terminated there before it.
-    fn make(&mut self, node: &str, failures: u32) {
+    fn create_pod(&mut self, node: &str, failures: u32) {
         if self.named.len() >= BURST {
             return;
         }
@@ -233,7 +233,7 @@ impl DaemonSetSync<'_> {
 
     /// Plans the deletion of a pod. Returns `false` if it must wait, because the burst limit is reached or a node is
     /// rejoining: that node may bring a newer spec, which may so far be only partly merged.
-    fn end(&mut self, daemon: &DaemonPod) -> bool {
+    fn delete_pod(&mut self, daemon: &DaemonPod) -> bool {
         let (view, wall) = (self.view, self.now.wall);
         if !*self.may_end.get_or_insert_with(|| !Nodes::new(view, wall).is_any_returning()) {
             self.plan.requeue_after(DELETE_RETRY_INTERVAL);

@@ -52,7 +52,7 @@ impl<'a> NodeRequirements<'a> {
     pub fn of(view: &'a Snapshot, namespace: &'a str, spec: &DaemonSetSpec) -> Self {
         let mut pod = spec.template.spec.clone().unwrap_or_default();
         let tolerations = pod.tolerations.get_or_insert_default();
-        tolerations.extend(tolerated(pod.host_network == Some(true)));
+        tolerations.extend(default_tolerations(pod.host_network == Some(true)));
         // The taint of a rejoining node is transient, so the node stays eligible.
         tolerations.push(exists(RETURNING, "NoSchedule"));
         Self { pod, view, namespace, is_privileged: OnceCell::new() }
@@ -64,11 +64,11 @@ impl<'a> NodeRequirements<'a> {
     }
 
     /// Returns the eligibility of `node`.
-    pub fn place(&self, node: &Entry) -> NodeEligibility {
-        self.place_of(&node.typed::<Node>().unwrap_or_default())
+    pub fn eligibility(&self, node: &Entry) -> NodeEligibility {
+        self.eligibility_of(&node.typed::<Node>().unwrap_or_default())
     }
 
-    fn place_of(&self, node: &Node) -> NodeEligibility {
+    fn eligibility_of(&self, node: &Node) -> NodeEligibility {
         let named = self.pod.node_name.as_ref().filter(|name| !name.is_empty());
         let fits =
             named.is_none_or(|name| Some(name) == node.metadata.name.as_ref()) && fit::matches_node(&self.pod, node);
@@ -99,7 +99,7 @@ impl<'a> NodeRequirements<'a> {
 }
 
 /// Returns the default daemon pod tolerations.
-pub fn tolerated(host_network: bool) -> impl Iterator<Item = Toleration> {
+pub fn default_tolerations(host_network: bool) -> impl Iterator<Item = Toleration> {
     let all = DEFAULT_TOLERATIONS.into_iter().chain(host_network.then_some(HOST_NETWORK_TOLERATION));
     all.map(|(key, effect)| exists(key, effect))
 }
@@ -118,13 +118,13 @@ fn taints(node: &Node) -> &[Taint] {
 pub fn sets_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let read = |side: &Option<Arc<Entry>>| side.as_ref().and_then(|node| node.typed::<Node>());
     let (old, new) = (read(&event.old), read(&event.new));
-    if old.as_ref().map(offer) == new.as_ref().map(offer) {
+    if old.as_ref().map(relevant_fields) == new.as_ref().map(relevant_fields) {
         return Vec::new();
     }
     let concerned = |set: &&Arc<Entry>| {
         let Some(spec) = set.typed::<DaemonSet>().and_then(|set| set.spec) else { return false };
         let needs = NodeRequirements::of(view, &set.key.namespace, &spec);
-        let place = |node: &Option<Node>| node.as_ref().map(|node| needs.place_of(node));
+        let place = |node: &Option<Node>| node.as_ref().map(|node| needs.eligibility_of(node));
         place(&old) != place(&new)
     };
     view.list(&kinds::DAEMON_SET, None).filter(concerned).map(|set| set.key.clone()).collect()
@@ -140,7 +140,7 @@ pub fn sets_of_binding(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 }
 
 /// Returns the node fields that can affect eligibility.
-fn offer(node: &Node) -> impl PartialEq + use<'_> {
+fn relevant_fields(node: &Node) -> impl PartialEq + use<'_> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let conditions: BTreeMap<&str, &str> = conditions.map(|c| (c.type_.as_str(), c.status.as_str())).collect();
     (node.metadata.labels.as_ref(), taints(node), conditions)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::DaemonSetSpec;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::controllers::deployment::share;
+use crate::controllers::deployment::int_or_percent;
 use crate::controllers::pod;
 
 use super::{DaemonPod, NodePods, DaemonSetSync};
@@ -14,7 +14,7 @@ use super::{DaemonPod, NodePods, DaemonSetSync};
 /// becomes 1 so that the rollout can progress.
 pub fn limits(spec: &DaemonSetSpec, nodes: i32) -> (usize, usize) {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-    let number = |value: Option<&IntOrString>| value.map(|v| usize::try_from(share(v, nodes, 99)).unwrap_or(0));
+    let number = |value: Option<&IntOrString>| value.map(|v| usize::try_from(int_or_percent(v, nodes, 99)).unwrap_or(0));
     let surge = number(rolling.and_then(|r| r.max_surge.as_ref())).unwrap_or(0);
     let unavailable = number(rolling.and_then(|r| r.max_unavailable.as_ref())).unwrap_or(1);
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
@@ -42,9 +42,9 @@ pub fn roll(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
     let remaining = most.saturating_sub(busy);
     for (name, site, old) in broken.into_iter().chain(sound.into_iter().take(remaining)) {
         if step.surges && site.place.runs {
-            step.make(name, 0);
+            step.create_pod(name, 0);
         } else {
-            step.end(old);
+            step.delete_pod(old);
         }
     }
 }

@@ -37,11 +37,11 @@ pub fn count(step: &mut DaemonSetSync<'_>, set: &DaemonSet, sites: &BTreeMap<Str
         current_number_scheduled: current,
         number_misscheduled: misplaced,
         number_ready: ready,
-        number_available: some(available),
-        number_unavailable: some(desired - available),
-        updated_number_scheduled: some(updated),
+        number_available: non_zero(available),
+        number_unavailable: non_zero(desired - available),
+        updated_number_scheduled: non_zero(updated),
         observed_generation: set.metadata.generation,
-        collision_count: some(collisions),
+        collision_count: non_zero(collisions),
         conditions: before.and_then(|status| status.conditions.clone()),
     };
     if before != Some(&status) {
@@ -52,6 +52,6 @@ pub fn count(step: &mut DaemonSetSync<'_>, set: &DaemonSet, sites: &BTreeMap<Str
 }
 
 /// Maps 0 to `None`, as Kubernetes omits zero counts.
-fn some(count: i32) -> Option<i32> {
+fn non_zero(count: i32) -> Option<i32> {
     Some(count).filter(|n| *n != 0)
 }

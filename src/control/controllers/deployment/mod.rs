@@ -33,13 +33,13 @@ use skein_object::{Key, Note, NoteType, Selector, hold, kinds};
 use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
-use super::{Plan, edit, note, open, owner};
+use super::{Plan, edit, note, is_namespace_active, owner};
 
 use conditions::{PROGRESSING, condition, set_condition};
 use set::ReplicaSetState;
 use wanted::DeploymentParams;
 
-pub use wanted::share;
+pub use wanted::int_or_percent;
 
 /// Source component of this controller's Events.
 const COMPONENT: &str = "deployment-controller";
@@ -71,10 +71,10 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let sets = claimed.objects.iter().filter_map(|e| ReplicaSetState::of(view, &mut nodes, e)).collect();
     let mut wanted = DeploymentParams::of(spec);
     if hold::is_hold(deployment.metadata.annotations.as_ref()) {
-        wanted.never_twice();
+        wanted.disable_surge();
     }
     let mut step = DeploymentSync::new(view, now, entry, wanted, sets, deployment.status.unwrap_or_default());
-    step.holds = leaderless && step.needs_a_rollout();
+    step.holds = leaderless && step.rollout_needs_leader();
     step.run()
 }
 
@@ -137,21 +137,21 @@ impl<'a> DeploymentSync<'a> {
     fn run(mut self) -> Plan {
         self.sync_newest();
         let status = if self.entry.terminating {
-            self.counted()
+            self.calculate_status()
         } else {
-            self.note_pause();
-            if self.wanted.paused || self.holds || self.resized() {
+            self.check_paused_conditions();
+            if self.wanted.paused || self.holds || self.is_scaling_event() {
                 self.scale();
                 if self.wanted.paused {
                     self.clean_up();
                 }
-                self.counted()
+                self.calculate_status()
             } else if self.wanted.rolling {
                 self.roll();
-                self.progressed()
+                self.rollout_status()
             } else {
                 self.recreate();
-                self.progressed()
+                self.rollout_status()
             }
         };
         self.finish(status)
@@ -159,7 +159,7 @@ impl<'a> DeploymentSync<'a> {
 
     /// Returns whether pods of an older template need replacing and the Deployment does not allow that without a
     /// leader.
-    fn needs_a_rollout(&self) -> bool {
+    fn rollout_needs_leader(&self) -> bool {
         let under_way = self.newest.is_none() && !self.sets.is_empty() || !self.active_older().is_empty();
         let may_run = edit::annotation(&self.object, hold::PARTITION) == Some(hold::RUN);
         under_way && !may_run
@@ -196,7 +196,7 @@ impl<'a> DeploymentSync<'a> {
         if self.newest.is_some() {
             return self.newest;
         }
-        if !open(self.view, &self.entry.key.namespace) {
+        if !is_namespace_active(self.view, &self.entry.key.namespace) {
             return None;
         }
         let key = Key::new(&kinds::REPLICA_SET, self.entry.key.namespace.clone(), self.name.clone());

@@ -20,7 +20,7 @@ const PAUSED: &str = "DeploymentPaused";
 impl DeploymentSync<'_> {
     /// Records a pause or resume in the conditions, so that paused time does not count against the progress deadline. A
     /// rollout that has already timed out stays timed out.
-    pub fn note_pause(&mut self) {
+    pub fn check_paused_conditions(&mut self) {
         if self.wanted.deadline.is_none() || has_reason(&self.status, PROGRESSING, TIMED_OUT) {
             return;
         }
@@ -34,18 +34,18 @@ impl DeploymentSync<'_> {
     }
 
     /// Returns the status with current replica counts and the `Available` condition.
-    pub fn counted(&self) -> DeploymentStatus {
+    pub fn calculate_status(&self) -> DeploymentStatus {
         let available = sum(&self.sets, |s| s.reported_available);
         let mut status = DeploymentStatus {
             observed_generation: self.object["metadata"]["generation"].as_i64(),
-            replicas: some(sum(&self.sets, |s| s.actual)),
-            updated_replicas: some(self.newest.map_or(0, |i| self.sets[i].actual)),
-            ready_replicas: some(sum(&self.sets, |s| s.ready)),
-            available_replicas: some(available),
-            unavailable_replicas: some((sum(&self.sets, |s| s.replicas) - available).max(0)),
+            replicas: non_zero(sum(&self.sets, |s| s.actual)),
+            updated_replicas: non_zero(self.newest.map_or(0, |i| self.sets[i].actual)),
+            ready_replicas: non_zero(sum(&self.sets, |s| s.ready)),
+            available_replicas: non_zero(available),
+            unavailable_replicas: non_zero((sum(&self.sets, |s| s.replicas) - available).max(0)),
             ..self.status.clone()
         };
-        let (value, reason, message) = if available >= self.wanted.fewest_available() {
+        let (value, reason, message) = if available >= self.wanted.min_available() {
             ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
         } else {
             ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
@@ -55,13 +55,13 @@ impl DeploymentSync<'_> {
     }
 
     /// Like `calculate_status`, but also updates the rollout conditions and requeues for the progress deadline.
-    pub fn progressed(&mut self) -> DeploymentStatus {
-        let mut status = self.counted();
+    pub fn rollout_status(&mut self) -> DeploymentStatus {
+        let mut status = self.calculate_status();
         match self.wanted.deadline {
             None => remove(&mut status, PROGRESSING),
             // A complete rollout stays complete, whatever happens to its pods later.
             Some(_) if status.replicas == status.updated_replicas && has_reason(&status, PROGRESSING, DONE) => {}
-            Some(deadline) => self.judge(&mut status, deadline),
+            Some(deadline) => self.update_progress(&mut status, deadline),
         }
         match self.failure() {
             Some(failure) if condition(&status, REPLICA_FAILURE) != Some(&failure) => put(&mut status, failure),
@@ -71,7 +71,7 @@ impl DeploymentSync<'_> {
         status
     }
 
-    fn judge(&mut self, status: &mut DeploymentStatus, deadline: Duration) {
+    fn update_progress(&mut self, status: &mut DeploymentStatus, deadline: Duration) {
         let what = match self.newest {
             Some(newest) => format!("ReplicaSet {:?}", self.sets[newest].name),
             None => format!("Deployment {:?}", self.entry.key.name),
@@ -99,7 +99,7 @@ impl DeploymentSync<'_> {
     }
 
     fn complete(&self, status: &DeploymentStatus) -> bool {
-        let all = some(self.wanted.replicas);
+        let all = non_zero(self.wanted.replicas);
         let counts = [status.updated_replicas, status.replicas, status.available_replicas];
         counts.iter().all(|n| n.filter(|n| *n != 0) == all)
             && status.observed_generation >= self.object["metadata"]["generation"].as_i64()
@@ -140,6 +140,6 @@ fn due(status: &DeploymentStatus, deadline: Duration) -> Option<Wall> {
 }
 
 /// Maps 0 to `None`, as Kubernetes omits zero counts.
-fn some(count: i32) -> Option<i32> {
+fn non_zero(count: i32) -> Option<i32> {
     Some(count).filter(|n| *n != 0)
 }

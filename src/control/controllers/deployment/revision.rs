@@ -31,11 +31,11 @@ const MAX_NAME_LEN: usize = 253;
 
 /// Hashes a pod template together with the Deployment's `collisionCount`.
 pub fn hash(template: &Value, collisions: i32) -> String {
-    names::of_template(&plain(template), collisions)
+    names::of_template(&normalized(template), collisions)
 }
 
 /// Returns the template without its hash label, nulls and empty lists.
-fn plain(template: &Value) -> Value {
+fn normalized(template: &Value) -> Value {
     let mut plain = template.clone();
     if let Some(labels) = plain["metadata"]["labels"].as_object_mut() {
         labels.remove(HASH);
@@ -47,8 +47,8 @@ fn plain(template: &Value) -> Value {
 /// Finds the ReplicaSet of the current template: the oldest with an equal template, else the one called `name`, which
 /// was created for it and has been edited by hand since.
 pub fn newest(sets: &[ReplicaSetState], template: &Value, name: &str) -> Option<usize> {
-    let template = plain(template);
-    let same = (0..sets.len()).filter(|i| plain(&sets[*i].object["spec"]["template"]) == template);
+    let template = normalized(template);
+    let same = (0..sets.len()).filter(|i| normalized(&sets[*i].object["spec"]["template"]) == template);
     same.min_by_key(|i| (sets[*i].created, &sets[*i].name)).or_else(|| sets.iter().position(|s| s.name == name))
 }
 

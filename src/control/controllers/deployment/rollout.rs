@@ -29,7 +29,7 @@ impl DeploymentSync<'_> {
         if !wanted.rolling || set.replicas >= wanted.replicas {
             return wanted.replicas;
         }
-        let room = wanted.most() - sum(&self.sets, |s| s.pods());
+        let room = wanted.max_pods() - sum(&self.sets, |s| s.pods());
         set.replicas + room.clamp(0, wanted.replicas - set.replicas)
     }
 
@@ -41,7 +41,7 @@ impl DeploymentSync<'_> {
         }
         // Unavailable pods of the newest set may never become available, so they must not replace old pods.
         let awaited = self.sets[newest].replicas - self.sets[newest].available();
-        let spare = sum(&self.sets, |s| s.replicas) - self.wanted.fewest_available() - awaited;
+        let spare = sum(&self.sets, |s| s.replicas) - self.wanted.min_available() - awaited;
         if spare <= 0 {
             return false;
         }
@@ -66,7 +66,7 @@ impl DeploymentSync<'_> {
 
     /// Scales down the older sets by the number of available pods above the minimum.
     fn drop_spare(&mut self, older: &[usize]) -> i32 {
-        let spare = sum(&self.sets, |s| s.available()) - self.wanted.fewest_available();
+        let spare = sum(&self.sets, |s| s.available()) - self.wanted.min_available();
         let mut dropped = 0;
         for index in older {
             let replicas = self.sets[*index].replicas;

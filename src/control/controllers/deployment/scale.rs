@@ -9,7 +9,7 @@ use super::wanted::DeploymentParams;
 impl DeploymentSync<'_> {
     /// Returns whether `spec.replicas` changed since an active set was last scaled. Under Recreate, multiple active
     /// sets are leftovers for the strategy to remove, so they are not scaled proportionally.
-    pub fn resized(&self) -> bool {
+    pub fn is_scaling_event(&self) -> bool {
         let active = || self.sets.iter().filter(|s| s.active());
         let differs = |s: &ReplicaSetState| s.count(DESIRED).is_some_and(|n| n != self.wanted.replicas);
         (self.wanted.rolling || active().count() <= 1) && active().any(differs)
@@ -48,7 +48,7 @@ impl DeploymentSync<'_> {
         if !self.wanted.rolling {
             return;
         }
-        let allowed = if self.wanted.replicas > 0 { self.wanted.most() } else { 0 };
+        let allowed = if self.wanted.replicas > 0 { self.wanted.max_pods() } else { 0 };
         let mut order: Vec<usize> = (0..self.sets.len()).filter(|i| self.sets[*i].active()).collect();
         let to_add = allowed - sum(&self.sets, |s| s.replicas);
         order.sort_by_key(|i| {
@@ -98,7 +98,7 @@ fn fraction(set: &ReplicaSetState, wanted: &DeploymentParams, actual: i32) -> i3
     if former <= 0 {
         return 0;
     }
-    let (part, former) = (i64::from(set.replicas) * i64::from(wanted.most()), i64::from(former));
+    let (part, former) = (i64::from(set.replicas) * i64::from(wanted.max_pods()), i64::from(former));
     let size = (2 * part + former) / (2 * former);
     i32::try_from(size).unwrap_or(i32::MAX) - set.replicas
 }

@@ -51,7 +51,7 @@ impl DeploymentParams {
 
     /// Disables surge and allows at least one unavailable pod. For pods that must never run twice, a new pod can start
     /// only after an old one has stopped.
-    pub fn never_twice(&mut self) {
+    pub fn disable_surge(&mut self) {
         if self.rolling {
             self.surge = 0;
             self.unavailable = self.unavailable.max(1).min(self.replicas);
@@ -59,12 +59,12 @@ impl DeploymentParams {
     }
 
     /// Returns the maximum number of pods at any time.
-    pub fn most(&self) -> i32 {
+    pub fn max_pods(&self) -> i32 {
         self.replicas.saturating_add(self.surge)
     }
 
     /// Returns the minimum number of available pods.
-    pub fn fewest_available(&self) -> i32 {
+    pub fn min_available(&self) -> i32 {
         self.replicas - self.unavailable
     }
 }
@@ -83,13 +83,13 @@ fn fenceposts(rolling: Option<&RollingUpdateDeployment>, replicas: i32) -> (i32,
     let quarter = IntOrString::String("25%".to_owned());
     let surge = rolling.and_then(|r| r.max_surge.as_ref()).unwrap_or(&quarter);
     let unavailable = rolling.and_then(|r| r.max_unavailable.as_ref()).unwrap_or(&quarter);
-    let (surge, unavailable) = (share(surge, replicas, 99), share(unavailable, replicas, 0));
+    let (surge, unavailable) = (int_or_percent(surge, replicas, 99), int_or_percent(unavailable, replicas, 0));
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
 }
 
 /// Resolves a number or a percentage of `replicas`. `round` is added in hundredths before truncating: 0 rounds down and
 /// 99 rounds up. Invalid values count as 0.
-pub fn share(value: &IntOrString, replicas: i32, round: i64) -> i32 {
+pub fn int_or_percent(value: &IntOrString, replicas: i32, round: i64) -> i32 {
     match value {
         IntOrString::Int(n) => (*n).max(0),
         IntOrString::String(text) => {
@@ -141,11 +141,11 @@ mod tests {
     fn what_must_never_run_twice_has_no_surge() {
         for (replicas, unavailable) in [(0, 0), (1, 1), (10, 2)] {
             let mut w = wanted(&json!({"replicas": replicas}));
-            w.never_twice();
+            w.disable_surge();
             assert_eq!((w.surge, w.unavailable), (0, unavailable), "{replicas}");
         }
         let mut w = wanted(&json!({"replicas": 4, "strategy": {"type": "Recreate"}}));
-        w.never_twice();
+        w.disable_surge();
         assert_eq!((w.surge, w.unavailable), (0, 0));
     }
 

@@ -11,7 +11,7 @@ use skein_object::{Quantity, Selector, kinds};
 use skein_state::store::Snapshot;
 
 use super::target::{ScaleTarget, kind_of};
-use super::usage::{Calculation, Pods, MetricError, Proposal, amount, is_near, shown, up};
+use super::usage::{Calculation, Pods, MetricError, Proposal, amount, is_within_tolerance, format_amount, round_up};
 
 /// Characters that are percent-encoded in a name.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -53,7 +53,7 @@ impl<'a> Metric<'a> {
     }
 
     /// Builds the same query as upstream's metrics clients.
-    pub fn question(&self, view: &Snapshot, target: &ScaleTarget) -> Result<MetricQuery, String> {
+    pub fn query(&self, view: &Snapshot, target: &ScaleTarget) -> Result<MetricQuery, String> {
         let series = self.id.selector.as_ref().map(Selector::of_typed).transpose().map_err(|e| e.to_string())?;
         let query = |selector: &Selector| utf8_percent_encode(&selector.to_string(), RESERVED).to_string();
         let (name, series) = (segment(&self.id.name)?, series.as_ref().map(query).unwrap_or_default());
@@ -75,7 +75,7 @@ impl<'a> Metric<'a> {
     }
 
     /// Computes the replica count that this metric proposes, from the response to its query.
-    pub fn wanted(
+    pub fn propose(
         &self,
         view: &Snapshot,
         target: &ScaleTarget,
@@ -83,19 +83,19 @@ impl<'a> Metric<'a> {
         answers: &BTreeMap<MetricQuery, MetricResult>,
     ) -> Result<Proposal, MetricError> {
         let name = format!("{} metric {}", self.part, self.id.name);
-        let found = self.question(view, target).and_then(|question| {
+        let found = self.query(view, target).and_then(|question| {
             let values = answers.get(&question).ok_or("not fetched yet")?.as_ref()?;
             if values.is_empty() {
                 return Err(format!("no metrics returned from {}", question.group));
             }
             if self.part == "pods" {
-                return pods.ask_by_name(
+                return pods.replicas_for_values(
                     &values.iter().map(|(pod, value)| (&**pod, value.as_f64())).collect(),
                     self.goal,
                     target.wanted,
                 );
             }
-            of_sum(
+            replicas_for_total(
                 values.iter().map(|(_, value)| value.as_f64()).sum(),
                 self.goal,
                 [target.wanted, target.there, pods.ready()],
@@ -120,17 +120,17 @@ fn segment(name: &str) -> Result<String, String> {
 }
 
 /// Computes replicas from one value for the whole workload, given its desired, existing and ready replica counts.
-fn of_sum(sum: f64, goal: &MetricTarget, [wanted, there, ready]: [i32; 3]) -> Result<Calculation, String> {
+fn replicas_for_total(sum: f64, goal: &MetricTarget, [wanted, there, ready]: [i32; 3]) -> Result<Calculation, String> {
     if let Some(each) = amount(goal.average_value.as_ref()) {
         let average = sum / f64::from(there.max(1));
-        let replicas = if there > 0 && is_near(average / each) { wanted } else { up(sum / each) };
-        return Ok(Calculation { replicas, current: json!({"averageValue": shown(average)}) });
+        let replicas = if there > 0 && is_within_tolerance(average / each) { wanted } else { round_up(sum / each) };
+        return Ok(Calculation { replicas, current: json!({"averageValue": format_amount(average)}) });
     }
     let ratio =
         sum / amount(goal.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
     // No pod is ready while the first one starts, which must not scale the workload to zero.
-    let replicas = if wanted > 0 && is_near(ratio) { wanted } else { up(ratio * f64::from(ready.max(1))) };
-    Ok(Calculation { replicas, current: json!({"value": shown(sum)}) })
+    let replicas = if wanted > 0 && is_within_tolerance(ratio) { wanted } else { round_up(ratio * f64::from(ready.max(1))) };
+    Ok(Calculation { replicas, current: json!({"value": format_amount(sum)}) })
 }
 
 #[cfg(test)]
@@ -150,7 +150,7 @@ mod tests {
             (5.0, "value", [1, 1, 0], 1),
         ] {
             let target = serde_json::from_value(json!({"type": "", goal: "10"})).unwrap();
-            assert_eq!(of_sum(sum, &target, counts).unwrap().replicas, expected, "{sum} {goal} {counts:?}");
+            assert_eq!(replicas_for_total(sum, &target, counts).unwrap().replicas, expected, "{sum} {goal} {counts:?}");
         }
     }
 

@@ -66,7 +66,7 @@ pub struct CollectedMetrics {
 }
 
 /// Returns the metrics that the autoscalers in `view` need.
-pub fn survey(view: &Snapshot) -> MetricsRequest {
+pub fn metrics_request(view: &Snapshot) -> MetricsRequest {
     let (mut survey, mut scalers) = (MetricsRequest::default(), BTreeMap::new());
     for entry in view.list(&HORIZONTAL_POD_AUTOSCALER, None).filter(|entry| !entry.terminating) {
         let Some(spec) = entry.typed::<HorizontalPodAutoscaler>().and_then(|scaler| scaler.spec) else { continue };
@@ -77,7 +77,7 @@ pub fn survey(view: &Snapshot) -> MetricsRequest {
         }
         for metric in spec.metrics.iter().flatten() {
             match Metric::of(metric) {
-                Some(metric) => survey.questions.extend(metric.question(view, &target)),
+                Some(metric) => survey.questions.extend(metric.query(view, &target)),
                 None => survey.nodes.extend(pods.iter().filter_map(|pod| pod.node.clone())),
             }
         }
@@ -108,7 +108,7 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mu
             status_builder.warn(&mut plan, "ScalingActive", "AmbiguousSelector", why);
         }
         Ok(target) => {
-            status_builder.say(
+            status_builder.set_condition(
                 "AbleToScale",
                 true,
                 "SucceededGetScale",
@@ -121,9 +121,9 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mu
                 let message = format!("New size: {desired}; reason: {reason}");
                 plan.notes.push(note(entry, NoteType::Normal, COMPONENT, "SuccessfulRescale", message));
                 let message = format!("the HPA controller was able to update the target scale to {desired}");
-                status_builder.say("AbleToScale", true, "SucceededRescale", message);
+                status_builder.set_condition("AbleToScale", true, "SucceededRescale", message);
                 status_builder.rescaled();
-                memory.note_change(now.mono, i64::from(desired) - i64::from(target.wanted));
+                memory.record_change(now.mono, i64::from(desired) - i64::from(target.wanted));
             }
         }
     }
@@ -144,7 +144,7 @@ fn decide(
     let (least, most) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
     let current = target.wanted;
     if current == 0 && least != 0 {
-        status_builder.say(
+        status_builder.set_condition(
             "ScalingActive",
             false,
             "ScalingDisabled",
@@ -160,8 +160,8 @@ fn decide(
     }
     let pods = usage::Pods::of(target.pods(view).into_iter(), measured, status_builder.now());
     let wanted = spec.metrics.iter().flatten().map(|metric| match Metric::of(metric) {
-        Some(metric) => metric.wanted(view, target, &pods, &measured.answers),
-        None => usage::wanted(metric, &pods, current),
+        Some(metric) => metric.propose(view, target, &pods, &measured.answers),
+        None => usage::propose(metric, &pods, current),
     });
     let wanted: Vec<_> = wanted.collect();
     status_builder.metrics(wanted.iter().filter_map(|wanted| Some(wanted.as_ref().ok()?.status.clone())).collect());
@@ -180,8 +180,8 @@ fn decide(
         return (current, String::new());
     };
     let message = format!("the HPA was able to successfully calculate a replica count from {}", known.name);
-    status_builder.say("ScalingActive", true, "ValidMetricFound", message);
-    let desired = memory.pace(status_builder.now().mono, spec.behavior.as_ref(), current, known.replicas, (least, most), status_builder);
+    status_builder.set_condition("ScalingActive", true, "ValidMetricFound", message);
+    let desired = memory.normalize(status_builder.now().mono, spec.behavior.as_ref(), current, known.replicas, (least, most), status_builder);
     let reason =
         if desired > current { format!("{} above target", known.name) } else { "All metrics below target".into() };
     (desired, reason)

@@ -30,12 +30,12 @@ enum Direction {
 
 impl ScaleHistory {
     /// Records a change of the replica count by `by`.
-    pub fn note_change(&mut self, now: Mono, by: i64) {
+    pub fn record_change(&mut self, now: Mono, by: i64) {
         self.changes.push_back((now, by));
     }
 
     /// Applies stabilization, policies and `bounds` to the recommendation `wanted`, and returns the new replica count.
-    pub(super) fn pace(
+    pub(super) fn normalize(
         &mut self,
         now: Mono,
         behavior: Option<&HorizontalPodAutoscalerBehavior>,
@@ -52,15 +52,15 @@ impl ScaleHistory {
             self.wanted.push_back((now, current));
         }
         let (up, down) = behavior.map_or((None, None), |b| (b.scale_up.as_ref(), b.scale_down.as_ref()));
-        let steady = self.steady(now, [up, down], current, wanted);
+        let steady = self.stabilize(now, [up, down], current, wanted);
         if steady < wanted {
             let why = "recent recommendations were lower than current one, applying the lowest recent recommendation";
-            status_builder.say("AbleToScale", true, "ScaleUpStabilized", why);
+            status_builder.set_condition("AbleToScale", true, "ScaleUpStabilized", why);
         } else if steady > wanted {
             let why = "recent recommendations were higher than current one, applying the highest recent recommendation";
-            status_builder.say("AbleToScale", true, "ScaleDownStabilized", why);
+            status_builder.set_condition("AbleToScale", true, "ScaleDownStabilized", why);
         } else {
-            status_builder.say("AbleToScale", true, "ReadyForNewScale", "recommended size matches current size");
+            status_builder.set_condition("AbleToScale", true, "ReadyForNewScale", "recommended size matches current size");
         }
         self.wanted.push_back((now, wanted));
         self.limited(now, [up, down], current, steady, bounds, status_builder)
@@ -68,7 +68,7 @@ impl ScaleHistory {
 
     /// Scales up only to the lowest recommendation in the scale-up window, and down only to the highest in the
     /// scale-down window.
-    fn steady(&self, now: Mono, [up, down]: [Option<&HPAScalingRules>; 2], current: i32, wanted: i32) -> i32 {
+    fn stabilize(&self, now: Mono, [up, down]: [Option<&HPAScalingRules>; 2], current: i32, wanted: i32) -> i32 {
         let window = |rules: Option<&HPAScalingRules>, default| {
             let seconds = rules.and_then(|rules| rules.stabilization_window_seconds);
             seconds.map_or(default, |seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
@@ -105,7 +105,7 @@ impl ScaleHistory {
                 } else {
                     ("TooManyReplicas", "the desired replica count is more than the maximum replica count")
                 };
-                status_builder.say("ScalingLimited", true, reason, why);
+                status_builder.set_condition("ScalingLimited", true, reason, why);
                 return most.min(limit);
             }
         } else if wanted < current {
@@ -116,11 +116,11 @@ impl ScaleHistory {
                 } else {
                     ("TooFewReplicas", "the desired replica count is less than the minimum replica count")
                 };
-                status_builder.say("ScalingLimited", true, reason, why);
+                status_builder.set_condition("ScalingLimited", true, reason, why);
                 return least.max(limit);
             }
         }
-        status_builder.say("ScalingLimited", false, "DesiredWithinRange", "the desired count is within the acceptable range");
+        status_builder.set_condition("ScalingLimited", false, "DesiredWithinRange", "the desired count is within the acceptable range");
         wanted
     }
 

@@ -29,7 +29,7 @@ impl<'a> StatusBuilder<'a> {
     }
 
     /// Sets a condition.
-    pub fn say(&mut self, what: &str, so: bool, reason: &str, message: impl Into<String>) {
+    pub fn set_condition(&mut self, what: &str, so: bool, reason: &str, message: impl Into<String>) {
         let status = if so { "True" } else { "False" };
         let mut all = self.new["conditions"].as_array().cloned().unwrap_or_default();
         let known = all.iter().position(|condition| condition["type"] == what);
@@ -54,7 +54,7 @@ impl<'a> StatusBuilder<'a> {
         if !known.clone().any(|condition| condition["type"] == what && condition["reason"] == reason) {
             plan.notes.push(note(self.entry, NoteType::Warning, COMPONENT, reason, message.clone()));
         }
-        self.say(what, false, reason, message);
+        self.set_condition(what, false, reason, message);
     }
 
     pub fn replicas(&mut self, current: i32, desired: i32) {
@@ -81,7 +81,7 @@ impl<'a> StatusBuilder<'a> {
         {
             status.remove("currentMetrics");
         }
-        if is_about(&self.old, &self.new) {
+        if is_approx_equal(&self.old, &self.new) {
             return None;
         }
         Some(Change::Status { key: entry.key.clone(), status: self.new, when: Precondition::same(entry) })
@@ -89,7 +89,7 @@ impl<'a> StatusBuilder<'a> {
 }
 
 /// Returns whether two statuses are equal, allowing metric values to differ by up to 10%.
-fn is_about(old: &Value, new: &Value) -> bool {
+fn is_approx_equal(old: &Value, new: &Value) -> bool {
     const TOLERANCE: f64 = 0.1;
     let near = |old: f64, new: f64| (old - new).abs() <= TOLERANCE * old.abs().max(new.abs());
     match (old, new) {
@@ -108,11 +108,11 @@ fn is_about(old: &Value, new: &Value) -> bool {
                             .zip(amount(new))
                             .is_some_and(|(old, new)| near(old, new) || (old - new).abs() <= 0.005)
                     }
-                    (_, Some(new)) => is_about(old, new),
+                    (_, Some(new)) => is_approx_equal(old, new),
                 })
         }
         (Value::Array(old), Value::Array(new)) => {
-            old.len() == new.len() && old.iter().zip(new).all(|(old, new)| is_about(old, new))
+            old.len() == new.len() && old.iter().zip(new).all(|(old, new)| is_approx_equal(old, new))
         }
         _ => old == new,
     }

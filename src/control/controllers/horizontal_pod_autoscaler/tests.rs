@@ -16,7 +16,7 @@ use skein_state::store::Entry;
 
 use super::pace::ScaleHistory;
 use super::status::StatusBuilder;
-use super::usage::{Pods, wanted};
+use super::usage::{Pods, propose};
 use super::{CollectedMetrics, PodUsage};
 
 fn at(seconds: u64) -> Now {
@@ -56,7 +56,7 @@ fn metric(name: &str, target: &Value) -> MetricSpec {
 }
 
 /// Computes replicas for `pods`, one letter each: `r`eady, `u`nready, `f`ailed, `p`ending, `h`ot (only just ready).
-fn ask(pods: &str, used: &[i64], metric: &MetricSpec, current: i32) -> Result<(i32, Value), String> {
+fn calculate(pods: &str, used: &[i64], metric: &MetricSpec, current: i32) -> Result<(i32, Value), String> {
     let pods = pods.chars().enumerate().map(|(n, letter)| match letter {
         'r' => pod(n, "Running", true, 3_600),
         'u' => pod(n, "Running", false, 3_600),
@@ -65,7 +65,7 @@ fn ask(pods: &str, used: &[i64], metric: &MetricSpec, current: i32) -> Result<(i
         _ => pod(n, "Running", true, 8),
     });
     let (pods, measured): (Vec<_>, _) = (pods.collect(), measured(used));
-    let found = wanted(metric, &Pods::of(pods.iter(), &measured, at(10_000)), current).map_err(|(_, why)| why)?;
+    let found = propose(metric, &Pods::of(pods.iter(), &measured, at(10_000)), current).map_err(|(_, why)| why)?;
     Ok((found.replicas, found.status["resource"]["current"].clone()))
 }
 
@@ -88,7 +88,7 @@ fn as_many_are_wanted_as_upstream_wants() {
     ];
     for (pods, used, [target, current, replicas, share], why) in TABLE {
         let metric = metric("cpu", &json!({"type": "Utilization", "averageUtilization": target}));
-        let (found, shown) = ask(pods, used, &metric, *current).unwrap();
+        let (found, shown) = calculate(pods, used, &metric, *current).unwrap();
         assert_eq!((found, &shown["averageUtilization"]), (*replicas, &json!(share)), "{why}");
     }
 }
@@ -96,9 +96,9 @@ fn as_many_are_wanted_as_upstream_wants() {
 #[test]
 fn an_amount_a_pod_may_be_wanted() {
     let amount = metric("memory", &json!({"type": "AverageValue", "averageValue": "100Mi"}));
-    let (replicas, shown) = ask("rr", &[200, 300], &amount, 2).unwrap();
+    let (replicas, shown) = calculate("rr", &[200, 300], &amount, 2).unwrap();
     assert_eq!((replicas, &shown), (5, &json!({"averageValue": "262144k"})));
-    assert_eq!(ask("hh", &[200, 300], &amount, 2).unwrap().0, 5, "memory used during startup counts");
+    assert_eq!(calculate("hh", &[200, 300], &amount, 2).unwrap().0, 5, "memory used during startup counts");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn what_is_not_known_is_said() {
         ),
     ];
     for (pods, metric, why) in table {
-        assert_eq!(ask(pods, &[1], &metric, 1).unwrap_err(), why);
+        assert_eq!(calculate(pods, &[1], &metric, 1).unwrap_err(), why);
     }
 }
 
@@ -137,9 +137,9 @@ fn paced(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64,
     let (mut memory, entry, mut all) = (ScaleHistory::default(), scaler(), Vec::new());
     for (second, wanted) in wanted {
         let now = at(*second);
-        let next = memory.pace(now.mono, behavior.as_ref(), current, *wanted, bounds, &mut StatusBuilder::of(&entry, now));
+        let next = memory.normalize(now.mono, behavior.as_ref(), current, *wanted, bounds, &mut StatusBuilder::of(&entry, now));
         if next != current {
-            memory.note_change(now.mono, i64::from(next - current));
+            memory.record_change(now.mono, i64::from(next - current));
         }
         current = next;
         all.push(next);

@@ -75,7 +75,7 @@ impl<'a> Pods<'a> {
     }
 
     /// Computes replicas from per-pod values, keyed by pod name.
-    pub fn ask_by_name(
+    pub fn replicas_for_values(
         &self,
         values: &BTreeMap<&str, f64>,
         target: &MetricTarget,
@@ -91,12 +91,12 @@ impl<'a> Pods<'a> {
             };
             Sample { standing, used: used.unwrap_or_default(), fair: Ok(fair) }
         });
-        of_rows(&rows.collect::<Vec<_>>(), None, current)
+        replicas_for_samples(&rows.collect::<Vec<_>>(), None, current)
     }
 }
 
 /// Computes the replica count that a resource metric proposes, given `current` replicas.
-pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Result<Proposal, MetricError> {
+pub(super) fn propose(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Result<Proposal, MetricError> {
     let (source, target, reason, part) = match (metric.resource.as_ref(), metric.container_resource.as_ref()) {
         (Some(of), _) => {
             (Source { resource: &of.name, container: None }, &of.target, "FailedGetResourceMetric", "resource")
@@ -107,7 +107,7 @@ pub(super) fn wanted(metric: &MetricSpec, pods: &Pods<'_>, current: i32) -> Resu
         }
         _ => return Err(("InvalidMetricSourceType", format!("unknown metric source type {:?}", metric.type_))),
     };
-    let found = source.ask(target, pods, current).map_err(|why| {
+    let found = source.calculate(target, pods, current).map_err(|why| {
         let what = if target.average_value.is_some() { "usage" } else { "utilization" };
         (reason, format!("failed to get {} {what}: {why}", source.resource))
     })?;
@@ -137,7 +137,7 @@ struct Sample {
 
 /// Computes replicas from the samples of all pods. `share` is the target utilization in percent of requests, if the
 /// target is a utilization.
-fn of_rows(rows: &[Sample], share: Option<f64>, current: i32) -> Result<Calculation, String> {
+fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Result<Calculation, String> {
     if rows.is_empty() {
         return Err("no pods returned by selector while calculating replica count".into());
     }
@@ -152,9 +152,9 @@ fn of_rows(rows: &[Sample], share: Option<f64>, current: i32) -> Result<Calculat
     let sums = |counted: &[(f64, f64)]| counted.iter().fold((0.0, 0.0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     let ratio = |(used, fair): (f64, f64)| if fair > 0.0 { used / fair } else { 1.0 };
     let first = ratio(sums(&counted));
-    let mut value = json!({"averageValue": shown(sums(&counted).0 / count(measured))});
+    let mut value = json!({"averageValue": format_amount(sums(&counted).0 / count(measured))});
     if let Some(share) = share {
-        value["averageUtilization"] = whole(first * share + 1e-9).into();
+        value["averageUtilization"] = truncate(first * share + 1e-9).into();
     }
     counted.extend(rows.filter_map(|(row, fair)| match row.standing {
         // Assume at least 100% of the request.
@@ -163,15 +163,15 @@ fn of_rows(rows: &[Sample], share: Option<f64>, current: i32) -> Result<Calculat
         _ => None,
     }));
     let second = ratio(sums(&counted));
-    let replicas = up(second * count(counted.len()));
+    let replicas = round_up(second * count(counted.len()));
     let turned = first < 1.0 && second > 1.0 || first > 1.0 && second < 1.0;
     let contradicts = second < 1.0 && replicas > current || second > 1.0 && replicas < current;
-    let stays = is_near(second) || turned || contradicts && counted.len() > measured;
+    let stays = is_within_tolerance(second) || turned || contradicts && counted.len() > measured;
     Ok(Calculation { replicas: if stays { current } else { replicas }, current: value })
 }
 
 impl Source<'_> {
-    fn ask(&self, target: &MetricTarget, pods: &Pods<'_>, current: i32) -> Result<Calculation, String> {
+    fn calculate(&self, target: &MetricTarget, pods: &Pods<'_>, current: i32) -> Result<Calculation, String> {
         let share = target.average_utilization.map(f64::from);
         let rows = pods.all.iter().map(|(pod, measured)| {
             let used = measured.and_then(|measured| self.used(measured));
@@ -179,9 +179,9 @@ impl Source<'_> {
                 Some(share) => self.requested(pod).map(|asked| asked * share / 100.0),
                 None => Ok(amount(target.average_value.as_ref()).unwrap_or_default()),
             };
-            Sample { standing: self.standing(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
+            Sample { standing: self.pod_state(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
         });
-        of_rows(&rows.collect::<Vec<_>>(), share, current)
+        replicas_for_samples(&rows.collect::<Vec<_>>(), share, current)
     }
 
     /// Returns the usage in base units (cores or bytes).
@@ -212,7 +212,7 @@ impl Source<'_> {
         Ok(sum)
     }
 
-    fn standing(&self, pod: &Pod, measured: Option<&PodUsage>, used: Option<f64>, now: Wall) -> PodState {
+    fn pod_state(&self, pod: &Pod, measured: Option<&PodUsage>, used: Option<f64>, now: Wall) -> PodState {
         let status = pod.status.clone().unwrap_or_default();
         if status.phase.as_deref() == Some("Pending") {
             return PodState::Unready;
@@ -238,7 +238,7 @@ impl Source<'_> {
 }
 
 /// Returns whether the usage `ratio` is within the tolerance of its target.
-pub(super) fn is_near(ratio: f64) -> bool {
+pub(super) fn is_within_tolerance(ratio: f64) -> bool {
     (ratio - 1.0).abs() <= TOLERANCE
 }
 
@@ -248,8 +248,8 @@ pub(super) fn amount(target: Option<&resource::Quantity>) -> Option<f64> {
 }
 
 /// Formats an amount as a quantity for the status.
-pub(super) fn shown(amount: f64) -> String {
-    Quantity::millis(whole(amount * 1_000.0)).to_string()
+pub(super) fn format_amount(amount: f64) -> String {
+    Quantity::millis(truncate(amount * 1_000.0)).to_string()
 }
 
 fn count(of: usize) -> f64 {
@@ -257,11 +257,11 @@ fn count(of: usize) -> f64 {
 }
 
 /// Rounds up, ignoring floating-point error.
-pub(super) fn up(replicas: f64) -> i32 {
-    i32::try_from(whole((replicas - 1e-9).ceil())).unwrap_or(i32::MAX)
+pub(super) fn round_up(replicas: f64) -> i32 {
+    i32::try_from(truncate((replicas - 1e-9).ceil())).unwrap_or(i32::MAX)
 }
 
 #[allow(clippy::cast_possible_truncation, reason = "saturation is intended")]
-fn whole(number: f64) -> i64 {
+fn truncate(number: f64) -> i64 {
     number as i64
 }

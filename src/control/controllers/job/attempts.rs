@@ -81,7 +81,7 @@ impl Attempt {
     }
 
     /// Returns whether the pod is terminating on a node that can still report the outcome.
-    pub fn is_ending(&self) -> bool {
+    pub fn is_terminating(&self) -> bool {
         self.entry.terminating && !pod::finished(&self.entry) && !self.lost
     }
 
@@ -99,7 +99,7 @@ impl Attempt {
     }
 
     /// Returns the best estimate of when the pod finished.
-    pub fn ended(&self) -> Wall {
+    pub fn finish_time(&self) -> Wall {
         let terminated = self.containers().filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
         let metadata = &self.pod.metadata;
         // `deletionTimestamp` is the end of the grace period.

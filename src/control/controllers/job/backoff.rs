@@ -12,7 +12,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(6 * 60);
 
 /// Returns the remaining backoff, or `None` if a new pod may be created. Only failures since the last success count.
 pub fn remaining(attempts: &[Attempt], now: Wall) -> Option<Duration> {
-    let of = |state: State| attempts.iter().filter(move |a| a.state == state).map(Attempt::ended);
+    let of = |state: State| attempts.iter().filter(move |a| a.state == state).map(Attempt::finish_time);
     let success = of(State::Succeeded).max();
     let failures: Vec<Wall> = of(State::Failed).filter(|at| success.is_none_or(|success| *at > success)).collect();
     left_after(u32::try_from(failures.len()).unwrap_or(u32::MAX), *failures.iter().max()?, now)

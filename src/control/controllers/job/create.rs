@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use skein_object::{Key, NoteType, kinds};
 use skein_state::store::{Change, Entry};
 
-use crate::controllers::{BURST, names, open, pod as pods};
+use crate::controllers::{BURST, names, is_namespace_active, pod as pods};
 
 use super::attempts::{Attempt, INDEX, State};
 use super::limits::{self, Failures};
@@ -32,12 +32,12 @@ pub fn manage(sync: &mut Sync<'_>) {
     let active = sync.attempts.iter().filter(|a| a.state == State::Active).count();
     // With `podReplacementPolicy: Failed`, a terminating pod is replaced only once it has stopped.
     let ending = sync.attempts.iter().filter(|a| a.state == State::Terminating).count();
-    let missing = wanted(sync, active).saturating_sub(active + ending).min(BURST);
-    if missing == 0 || !open(sync.view, &sync.entry.key.namespace) {
+    let missing = desired_active(sync, active).saturating_sub(active + ending).min(BURST);
+    if missing == 0 || !is_namespace_active(sync.view, &sync.entry.key.namespace) {
         return;
     }
     let free: Vec<(Option<i32>, Option<Failures>)> = if limits::are_set(sync) {
-        limits::ripe(sync).into_iter().take(missing).map(|(index, failures)| (Some(index), Some(failures))).collect()
+        limits::due_indexes(sync).into_iter().take(missing).map(|(index, failures)| (Some(index), Some(failures))).collect()
     } else if let Some(wait) = backoff::remaining(&sync.attempts, sync.now.wall) {
         return sync.plan.requeue_after(wait);
     } else if sync.is_indexed() {
@@ -60,7 +60,7 @@ pub fn manage(sync: &mut Sync<'_>) {
 }
 
 /// Returns the desired number of active pods.
-fn wanted(sync: &Sync<'_>, active: usize) -> usize {
+fn desired_active(sync: &Sync<'_>, active: usize) -> usize {
     let parallelism = usize::try_from(sync.spec.parallelism.unwrap_or(1)).unwrap_or(0);
     let succeeded = sync.succeeded();
     match sync.spec.completions {
@@ -80,7 +80,7 @@ fn surplus(sync: &Sync<'_>) -> Vec<Arc<Entry>> {
     let age = |a: &Attempt| (a.pod.metadata.creation_timestamp.clone().map(|t| t.0), a.entry.uid);
     order.sort_by_key(|a| (!a.is_ready(), a.entry.node.is_none(), age(a)));
     let (mut kept, mut surplus, mut held) = (0, Vec::new(), BTreeSet::new());
-    let wanted = wanted(sync, order.len());
+    let wanted = desired_active(sync, order.len());
     for attempt in order {
         let index = attempt.index_of(sync.spec);
         let fits = !sync.is_indexed() || index.is_some_and(|index| !sync.is_done(index) && held.insert(index));

@@ -51,7 +51,7 @@ pub fn are_set(sync: &Sync<'_>) -> bool {
 }
 
 /// Marks indexes as failed if they exceeded the limit or matched a `FailIndex` rule.
-pub fn give_up(sync: &mut Sync<'_>) {
+pub fn mark_failed_indexes(sync: &mut Sync<'_>) {
     let Some(limit) = sync.spec.backoff_limit_per_index.filter(|_| sync.is_indexed()) else { return };
     let limit = u32::try_from(limit).unwrap_or(0);
     let too_often = |attempt: &&Attempt| {
@@ -65,7 +65,7 @@ pub fn give_up(sync: &mut Sync<'_>) {
 }
 
 /// Returns the failed pods whose counts have not yet been carried over to a replacement.
-pub fn kept(sync: &Sync<'_>) -> BTreeSet<Uid> {
+pub fn awaiting_replacement(sync: &Sync<'_>) -> BTreeSet<Uid> {
     if !are_set(sync) || verdict::is_decided(&sync.status) {
         return BTreeSet::new();
     }
@@ -74,7 +74,7 @@ pub fn kept(sync: &Sync<'_>) -> BTreeSet<Uid> {
 }
 
 /// Returns the indexes whose backoff has elapsed, with their failure counts. Requeues for the next backoff to elapse.
-pub fn ripe(sync: &mut Sync<'_>) -> Vec<(i32, Failures)> {
+pub fn due_indexes(sync: &mut Sync<'_>) -> Vec<(i32, Failures)> {
     let newest = newest(sync);
     let next = |index| newest.get(&index).map_or_else(Default::default, |last| after(sync, last));
     let free: Vec<_> = create::free_indexes(sync).map(|index| (index, next(index))).collect();
@@ -92,12 +92,12 @@ fn after(sync: &Sync<'_>, last: &Attempt) -> (Failures, Option<Duration>) {
     }
     let kind = if policy::is_ignored(sync.spec, last) { &mut failures.ignored } else { &mut failures.counted };
     *kind = kind.saturating_add(1);
-    (failures, backoff::left_after(failures.all(), last.ended(), sync.now.wall))
+    (failures, backoff::left_after(failures.all(), last.finish_time(), sync.now.wall))
 }
 
 /// Returns the newest attempt of each index.
 fn newest<'a>(sync: &'a Sync<'_>) -> BTreeMap<i32, &'a Attempt> {
-    let rank = |a: &Attempt| (Failures::before(a).all(), a.state != State::Failed, a.ended(), a.entry.uid);
+    let rank = |a: &Attempt| (Failures::before(a).all(), a.state != State::Failed, a.finish_time(), a.entry.uid);
     let mut newest: BTreeMap<i32, &Attempt> = BTreeMap::new();
     for attempt in &sync.attempts {
         let Some(index) = attempt.index_of(sync.spec) else { continue };

@@ -77,7 +77,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let completed = indexes::read(status.completed_indexes.as_deref().unwrap_or_default());
     let given_up = indexes::read(status.failed_indexes.as_deref().unwrap_or_default());
     let mut sync = Sync { view, entry, spec, now, attempts, status, completed, given_up, plan };
-    if verdict::is_over(&sync.status) {
+    if verdict::is_finished(&sync.status) {
         sync.clean_up();
     } else if entry.terminating {
         sync.release_all();
@@ -113,12 +113,12 @@ impl Sync<'_> {
     }
 
     fn advance(&mut self) {
-        limits::give_up(self);
+        limits::mark_failed_indexes(self);
         let failed_before = self.count();
         let verdict = verdict::of(self, failed_before);
         match &verdict {
             Verdict::Undecided => {
-                self.follow_suspension();
+                self.sync_suspension();
                 if self.is_suspended() {
                     self.stop_all();
                 } else {
@@ -136,13 +136,13 @@ impl Sync<'_> {
         let known = self.status.uncounted_terminated_pods.take().unwrap_or_default();
         let tracked: BTreeSet<String> =
             self.attempts.iter().filter(|a| a.tracked).map(|a| a.entry.uid.to_string()).collect();
-        let (succeeded, done) = apart(known.succeeded, &tracked);
+        let (succeeded, done) = split_tracked(known.succeeded, &tracked);
         *self.status.succeeded.get_or_insert_default() += number(done);
-        let (failed, done) = apart(known.failed, &tracked);
+        let (failed, done) = split_tracked(known.failed, &tracked);
         *self.status.failed.get_or_insert_default() += number(done);
         let (mut succeeded, mut failed) = (succeeded, failed);
         let (indexed, before) = (self.is_indexed(), self.completed.clone());
-        let (kept, mut carried) = (limits::kept(self), 0);
+        let (kept, mut carried) = (limits::awaiting_replacement(self), 0);
         let mut free = Vec::new();
         for attempt in self.attempts.iter().filter(|a| a.tracked) {
             if kept.contains(&attempt.entry.uid) {
@@ -193,7 +193,7 @@ impl Sync<'_> {
     /// Removes the finalizer from a pod that is counted or need not be counted.
     fn release(&mut self, pod: &Entry) {
         if self.plan.changes.len() < BURST {
-            self.plan.changes.push(released(pod));
+            self.plan.changes.push(remove_tracking(pod));
         }
     }
 
@@ -217,7 +217,7 @@ impl Sync<'_> {
     /// Deletes a pod without counting it, because the controller stopped it and it did not fail.
     fn stop(&mut self, pod: &Entry) {
         if edit::has_finalizer(&pod.value(), TRACKING) {
-            self.plan.changes.push(released(pod));
+            self.plan.changes.push(remove_tracking(pod));
         }
         self.delete(pod);
     }
@@ -233,7 +233,7 @@ impl Sync<'_> {
     }
 
     /// Handles suspend and resume. `startTime` is cleared on suspend and reset on resume.
-    fn follow_suspension(&mut self) {
+    fn sync_suspension(&mut self) {
         let was = verdict::is_true(&self.status, verdict::SUSPENDED);
         match (self.is_suspended(), was) {
             (true, false) => {
@@ -261,7 +261,7 @@ impl Sync<'_> {
         let going = *verdict == Verdict::Undecided;
         let active = if going { count(&|a| a.state == State::Active) } else { 0 };
         let ready = if going { count(&|a| a.state == State::Active && a.is_ready()) } else { 0 };
-        let terminating = count(&|a| a.is_ending());
+        let terminating = count(&|a| a.is_terminating());
         self.status.active = Some(active).filter(|n| *n > 0);
         (self.status.ready, self.status.terminating) = (Some(ready), Some(terminating));
         if self.is_indexed() {
@@ -289,7 +289,7 @@ impl Sync<'_> {
         if self.entry.terminating {
             return;
         }
-        let Some(end) = verdict::ended(&self.status) else { return };
+        let Some(end) = verdict::finish_time(&self.status) else { return };
         match left(end + Duration::from_secs(ttl), self.now.wall) {
             Some(left) => self.plan.requeue_after(left),
             None => {
@@ -303,14 +303,14 @@ impl Sync<'_> {
 }
 
 /// Returns the change that removes the tracking finalizer from `pod`.
-pub fn released(pod: &Entry) -> Change {
+pub fn remove_tracking(pod: &Entry) -> Change {
     let mut object = pod.value();
-    edit::unfinalize(&mut object, TRACKING);
+    edit::remove_finalizer(&mut object, TRACKING);
     edit::update(pod, object)
 }
 
 /// Returns whether `pod` still has the tracking finalizer although its Job is permanently gone.
-pub fn is_forgotten(view: &Snapshot, pod: &Entry) -> bool {
+pub fn is_orphaned(view: &Snapshot, pod: &Entry) -> bool {
     // Every Job pod has this label. Checking it first avoids parsing most pods.
     pod.labels.contains_key(skein_object::defaults::JOB_NAME)
         && pod.controller.is_none_or(|uid| view.by_uid(uid).is_none() && (view.is_gone(uid) || view.is_complete()))
@@ -323,7 +323,7 @@ fn left(then: Wall, now: Wall) -> Option<Duration> {
 }
 
 /// Splits `uids` into those whose pods still have the finalizer and the number of the others.
-fn apart(uids: Option<Vec<String>>, tracked: &BTreeSet<String>) -> (Vec<String>, usize) {
+fn split_tracked(uids: Option<Vec<String>>, tracked: &BTreeSet<String>) -> (Vec<String>, usize) {
     let uids = uids.unwrap_or_default();
     let all = uids.len();
     let kept: Vec<String> = uids.into_iter().filter(|uid| tracked.contains(uid)).collect();

@@ -58,7 +58,7 @@ pub fn of(sync: &mut Sync<'_>, failures: i32) -> Verdict {
     if failures > limit || too_many_restarts(sync, limit) {
         return failed("BackoffLimitExceeded", "Job has reached the specified backoff limit");
     }
-    if is_late(sync) {
+    if past_active_deadline(sync) {
         return failed("DeadlineExceeded", "Job was active longer than specified deadline");
     }
     if let Some(why) = too_many_indexes(sync) {
@@ -113,7 +113,7 @@ fn too_many_restarts(sync: &Sync<'_>, limit: i32) -> bool {
     if limit == 0 { restarts > 0 } else { restarts >= limit }
 }
 
-fn is_late(sync: &mut Sync<'_>) -> bool {
+fn past_active_deadline(sync: &mut Sync<'_>) -> bool {
     let seconds = sync.spec.active_deadline_seconds.and_then(|s| u64::try_from(s).ok());
     let start = sync.status.start_time.as_ref().map(Wall::of);
     let (Some(seconds), Some(start), false) = (seconds, start, sync.is_suspended()) else { return false };
@@ -135,7 +135,7 @@ pub fn conclude(sync: &mut Sync<'_>, verdict: &Verdict) {
         Verdict::Failed { reason, message } => (FAILURE, FAILED, reason, message),
     };
     set(&mut sync.status, target, "True", reason, message, now);
-    if sync.attempts.iter().any(|a| a.is_running() || a.is_ending()) || !sync.is_all_counted() {
+    if sync.attempts.iter().any(|a| a.is_running() || a.is_terminating()) || !sync.is_all_counted() {
         return;
     }
     set(&mut sync.status, end, "True", reason, message, now);
@@ -150,12 +150,12 @@ pub fn conclude(sync: &mut Sync<'_>, verdict: &Verdict) {
 }
 
 /// Returns whether the Job is `Complete` or `Failed`.
-pub fn is_over(status: &JobStatus) -> bool {
+pub fn is_finished(status: &JobStatus) -> bool {
     is_true(status, COMPLETE) || is_true(status, FAILED)
 }
 
 /// Returns the time at which the Job finished.
-pub fn ended(status: &JobStatus) -> Option<Wall> {
+pub fn finish_time(status: &JobStatus) -> Option<Wall> {
     let end = [COMPLETE, FAILED].into_iter().find_map(|name| find(status, name).filter(|c| c.status == "True"))?;
     end.last_transition_time.as_ref().map(Wall::of)
 }

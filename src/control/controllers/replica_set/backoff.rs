@@ -24,9 +24,9 @@ const RESET_AFTER: Duration = Duration::from_secs(900);
 const BATCH_WINDOW: Duration = Duration::from_secs(5);
 
 /// Returns the time until `set` may create pods again.
-pub fn left(view: &Snapshot, set: &Entry, spec: &ReplicaSetSpec, now: Now) -> Duration {
+pub fn remaining(view: &Snapshot, set: &Entry, spec: &ReplicaSetSpec, now: Now) -> Duration {
     let ended = view.controlled_by(set.uid, &kinds::POD).filter(|pod| pod::finished(pod));
-    let mut refused: Vec<Wall> = ended.filter_map(|pod| pod::refused_at(&pod.typed::<Pod>()?)).collect();
+    let mut refused: Vec<Wall> = ended.filter_map(|pod| pod::rejected_at(&pod.typed::<Pod>()?)).collect();
     refused.retain(|at| *at + RESET_AFTER > now.wall);
     refused.sort_unstable();
     let template = spec.template.as_ref().and_then(|template| template.spec.as_ref());

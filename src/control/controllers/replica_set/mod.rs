@@ -26,7 +26,7 @@ use skein_object::{Key, Note, Selector, hold, kinds};
 use skein_state::store::{Change, Entry, Snapshot};
 
 use super::node::{Nodes, NodeCertainty};
-use super::{BURST, Plan, open, owner, pod};
+use super::{BURST, Plan, is_namespace_active, owner, pod};
 
 /// Retry interval while the deletion of surplus pods is on hold.
 const DELETE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,19 +48,19 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
 pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let mut nodes = Nodes::new(view, now.wall);
     let plan = reconcile_with(view, key, now, true);
-    plan.only(|change| may_delete(view, &mut nodes, change) && !makes_what_holds(change))
+    plan.restrict(|change| may_delete(view, &mut nodes, change) && !creates_exclusive_pod(change))
 }
 
 /// Returns `false` if `change` deletes a pod that may be running on the other side of a partition.
 fn may_delete(view: &Snapshot, nodes: &mut Nodes<'_>, change: &Change) -> bool {
     let Change::Delete { key, .. } = change else { return true };
     let Some(pod) = view.get(key).filter(|_| *key.kind == kinds::POD) else { return true };
-    !nodes.is_lost(pod) && nodes.standing(pod) == NodeCertainty::Settled
+    !nodes.is_lost(pod) && nodes.certainty(pod) == NodeCertainty::Settled
 }
 
 /// Returns whether `change` creates a pod that must never run twice, which the other side of a partition may be
 /// running.
-fn makes_what_holds(change: &Change) -> bool {
+fn creates_exclusive_pod(change: &Change) -> bool {
     matches!(change, Change::Create { object, .. } if hold::holds(object))
 }
 
@@ -80,8 +80,8 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let counted = if holder.is_some() { create::slots(&replicas) } else { replicas.len() };
     if entry.terminating {
         // The garbage collector handles the dependents.
-    } else if counted < wanted && open(view, &key.namespace) {
-        match backoff::left(view, entry, spec, now) {
+    } else if counted < wanted && is_namespace_active(view, &key.namespace) {
+        match backoff::remaining(view, entry, spec, now) {
             Duration::ZERO => {
                 create::missing(&mut plan, view, entry, holder, &replicas, &lost, (wanted - counted).min(BURST));
             }
@@ -89,7 +89,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         }
     } else if replicas.len() + lost.len() <= wanted {
         // No surplus.
-    } else if !surplus::may_go(&mut nodes, &replicas, wanted) {
+    } else if !surplus::may_delete(&mut nodes, &replicas, wanted) {
         plan.requeue_after(DELETE_RETRY_INTERVAL);
     } else {
         let doomed = surplus::choose(view, entry, &replicas, &lost, wanted, leaderless);

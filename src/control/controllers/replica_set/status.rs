@@ -41,9 +41,9 @@ pub fn count(
     let labelled = |r: &&Replica| labels.into_iter().flatten().all(|(k, v)| r.entry.labels.get(k) == Some(v));
     let status = ReplicaSetStatus {
         replicas: number(replicas.len()),
-        fully_labeled_replicas: some(replicas.iter().filter(labelled).count()),
-        ready_replicas: some(waits.len()),
-        available_replicas: some(waits.iter().filter(|w| w.is_zero()).count()),
+        fully_labeled_replicas: non_zero(replicas.iter().filter(labelled).count()),
+        ready_replicas: non_zero(waits.len()),
+        available_replicas: non_zero(waits.iter().filter(|w| w.is_zero()).count()),
         observed_generation: set.metadata.generation,
         conditions: conditions(view, entry, set, short, now),
         terminating_replicas: None,
@@ -67,7 +67,7 @@ fn conditions(
     if !short {
         conditions.retain(|condition| condition.type_ != FAILURE);
     } else if conditions.iter().all(|condition| condition.type_ != FAILURE)
-        && let Some(why) = refusal(view, entry, now)
+        && let Some(why) = recent_failure(view, entry, now)
     {
         conditions.push(ReplicaSetCondition {
             type_: FAILURE.to_owned(),
@@ -82,7 +82,7 @@ fn conditions(
 
 /// Returns the error of a recently rejected pod create. It is read from the set's Events, because a reconcile does not
 /// learn the outcome of its plan.
-fn refusal(view: &Snapshot, set: &Entry, now: Now) -> Option<String> {
+fn recent_failure(view: &Snapshot, set: &Entry, now: Now) -> Option<String> {
     let events = view.events_about(set.uid).filter_map(|event| event.typed::<Event>());
     let recent = events.filter(|event| event.reason.as_deref() == Some(pod::FAILED_CREATE)).filter_map(|event| {
         let at = Wall::of(event.last_timestamp.as_ref()?);
@@ -97,6 +97,6 @@ fn number(count: usize) -> i32 {
 }
 
 /// Maps 0 to `None`, as Kubernetes omits zero counts.
-fn some(count: usize) -> Option<i32> {
+fn non_zero(count: usize) -> Option<i32> {
     Some(number(count)).filter(|n| *n != 0)
 }

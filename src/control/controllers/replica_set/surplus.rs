@@ -29,8 +29,8 @@ const COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// snapshot does not show yet, or shows only in an intermediate state. It is also false while a replica's node is
 /// unreachable but not yet lost, because its pods look less healthy than they may be. The latter does not matter when
 /// scaling to zero.
-pub fn may_go(nodes: &mut Nodes<'_>, replicas: &[Replica], wanted: usize) -> bool {
-    let doubtful = replicas.iter().any(|r| nodes.standing(&r.entry) == NodeCertainty::Doubtful);
+pub fn may_delete(nodes: &mut Nodes<'_>, replicas: &[Replica], wanted: usize) -> bool {
+    let doubtful = replicas.iter().any(|r| nodes.certainty(&r.entry) == NodeCertainty::Doubtful);
     (wanted == 0 || !doubtful) && !nodes.is_any_returning()
 }
 
@@ -51,16 +51,16 @@ pub fn choose<'a>(
     if count == 0 {
         return Vec::new();
     }
-    let (crowd, doubles) = (crowd(view, set), doubles(replicas));
+    let (crowd, doubles) = (pods_per_node(view, set), duplicates(replicas));
     let first = |r: &Replica| leaderless && is_made_by_caretaker(&r.entry);
     let mut order: Vec<&Replica> = replicas.iter().collect();
-    order.sort_by_cached_key(|r| (!first(r), !doubles.contains(&r.entry.uid), worth(r, &crowd)));
+    order.sort_by_cached_key(|r| (!first(r), !doubles.contains(&r.entry.uid), deletion_rank(r, &crowd)));
     order.truncate(count);
     order
 }
 
 /// Returns the pods whose slot is kept by another pod.
-fn doubles(replicas: &[Replica]) -> BTreeSet<Uid> {
+fn duplicates(replicas: &[Replica]) -> BTreeSet<Uid> {
     let mut slots: BTreeMap<usize, Vec<&Replica>> = BTreeMap::new();
     for replica in replicas {
         if let Some(slot) = create::slot(replica) {
@@ -106,7 +106,7 @@ struct DeletionRank {
     uid: Uid,
 }
 
-fn worth(replica: &Replica, crowd: &BTreeMap<String, usize>) -> DeletionRank {
+fn deletion_rank(replica: &Replica, crowd: &BTreeMap<String, usize>) -> DeletionRank {
     let Replica { entry, pod } = replica;
     let ready = pod::ready_since(pod);
     let (restarts, sidecar_restarts) = restarts(pod);
@@ -141,7 +141,7 @@ fn cost(pod: &Pod) -> i32 {
 
 /// Counts active pods per node across all ReplicaSets with the same controller, so that a rollout deletes first where
 /// old and new pods are concentrated.
-fn crowd(view: &Snapshot, set: &Entry) -> BTreeMap<String, usize> {
+fn pods_per_node(view: &Snapshot, set: &Entry) -> BTreeMap<String, usize> {
     let siblings: Vec<Uid> = match set.controller {
         Some(owner) => view.controlled_by(owner, set.key.kind).map(|e| e.uid).collect(),
         None => vec![set.uid],

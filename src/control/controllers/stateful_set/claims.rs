@@ -58,7 +58,7 @@ impl<'a> Claims<'a> {
 
     /// Returns the changes that set the owner of a pod's claims according to the retention policy. Claims with another
     /// controller are skipped.
-    pub fn owned(&self, wanted: &Range<u64>, ordinal: u64, pod: &Entry) -> Vec<Change> {
+    pub fn update_owners(&self, wanted: &Range<u64>, ordinal: u64, pod: &Entry) -> Vec<Change> {
         let by_pod = (!wanted.contains(&ordinal) && self.deletes("whenScaled")).then_some(pod);
         let heir = by_pod.or(self.deletes("whenDeleted").then_some(self.set));
         let claims = self.each(ordinal).filter_map(|(_, key)| self.view.get(&key));

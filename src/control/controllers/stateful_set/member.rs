@@ -48,13 +48,13 @@ impl Member {
     }
 
     /// Returns whether the pod has been ready for `minReadySeconds`, even if it is terminating.
-    pub fn was_ready_for_long(&self) -> bool {
+    pub fn is_past_min_ready(&self) -> bool {
         self.until_available == Some(Duration::ZERO)
     }
 
     /// Returns whether the pod is available and not terminating.
     pub fn is_available(&self) -> bool {
-        self.was_ready_for_long() && !self.entry.terminating
+        self.is_past_min_ready() && !self.entry.terminating
     }
 
     /// Returns the name of the revision that the pod was created from.
@@ -85,7 +85,7 @@ impl Members {
             let until_available = pod::until_available(&pod, min_ready, now.wall).filter(|_| running);
             let holds = hold::is_hold(pod.metadata.annotations.as_ref());
             let until_lost = nodes.until_lost(&entry).filter(|_| holds);
-            let rest = pod::refused_at(&pod).map(|at| rest(at, now.wall));
+            let rest = pod::rejected_at(&pod).map(|at| remaining_backoff(at, now.wall));
             for wait in [until_available, until_lost, rest].into_iter().flatten().filter(|wait| !wait.is_zero()) {
                 plan.requeue_after(wait);
             }
@@ -116,7 +116,7 @@ impl Members {
 
 /// Returns the remaining backoff of a pod rejected at `refused`. A time in the future came from a wrong clock and is
 /// ignored.
-fn rest(refused: Wall, now: Wall) -> Duration {
+fn remaining_backoff(refused: Wall, now: Wall) -> Duration {
     let left = u64::try_from((refused + REJECTION_BACKOFF).0.saturating_sub(now.0)).unwrap_or(0);
     Some(Duration::from_micros(left)).filter(|left| *left <= REJECTION_BACKOFF).unwrap_or_default()
 }

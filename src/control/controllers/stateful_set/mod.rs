@@ -101,7 +101,7 @@ pub fn selector(set: &Entry) -> Option<Selector> {
 }
 
 /// Returns the StatefulSet that may have been waiting for the name of a deleted pod, whichever owner that pod had.
-pub fn heir_of_name(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+pub fn set_awaiting_name(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let pod = event.key();
     let Some((set, _)) = pod.name.rsplit_once('-').filter(|_| event.new.is_none()) else { return Vec::new() };
     let set = Key::new(&kinds::STATEFUL_SET, pod.namespace.clone(), set);

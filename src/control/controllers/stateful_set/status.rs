@@ -31,10 +31,10 @@ pub fn count(
     let current = if is_over { update } else { current };
     let status = StatefulSetStatus {
         replicas,
-        ready_replicas: some(ready),
-        available_replicas: Some(count(&Member::was_ready_for_long)),
-        current_replicas: some(made_from(current)),
-        updated_replicas: some(updated),
+        ready_replicas: non_zero(ready),
+        available_replicas: Some(count(&Member::is_past_min_ready)),
+        current_replicas: non_zero(made_from(current)),
+        updated_replicas: non_zero(updated),
         current_revision: Some(current.name.clone()),
         update_revision: Some(update.name.clone()),
         collision_count: Some(revisions.collisions),
@@ -48,6 +48,6 @@ pub fn count(
 }
 
 /// Maps 0 to `None`, as Kubernetes omits zero counts.
-fn some(count: i32) -> Option<i32> {
+fn non_zero(count: i32) -> Option<i32> {
     Some(count).filter(|n| *n != 0)
 }

@@ -8,7 +8,7 @@ use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::super::node::{Nodes, NodeCertainty};
 use super::super::revisions::Revision;
-use super::super::{BURST, Plan, edit, note, open};
+use super::super::{BURST, Plan, edit, note, is_namespace_active};
 use super::claims::Claims;
 use super::member::{Member, Members};
 use super::wanted::StatefulSetParams;
@@ -42,7 +42,7 @@ impl StatefulSetSync<'_, '_> {
         }
         // Set the owners of the claims before any pod is deleted.
         let pods = self.members.numbered();
-        let owned = pods.flat_map(|(ordinal, pod)| self.claims.owned(&self.wanted.ordinals, ordinal, &pod.entry));
+        let owned = pods.flat_map(|(ordinal, pod)| self.claims.update_owners(&self.wanted.ordinals, ordinal, &pod.entry));
         let owned: Vec<Change> = owned.take(BURST).collect();
         if !owned.is_empty() {
             self.plan.changes.extend(owned.into_iter().filter(|_| !self.leaderless));
@@ -60,7 +60,7 @@ impl StatefulSetSync<'_, '_> {
     /// Ensures that each ordinal has a pod. Returns whether the step may continue.
     fn fill(&mut self) -> bool {
         let (members, wanted) = (self.members, self.wanted);
-        let is_open = open(self.view, &self.entry.key.namespace);
+        let is_open = is_namespace_active(self.view, &self.entry.key.namespace);
         let mut missing = 0;
         for ordinal in wanted.ordinals.clone() {
             if is_open && members.get(ordinal).is_none_or(|pod| pod.entry.node.is_none()) {
@@ -71,7 +71,7 @@ impl StatefulSetSync<'_, '_> {
                 None => {
                     missing += 1;
                     if is_open {
-                        self.make(ordinal);
+                        self.create_pod(ordinal);
                     }
                     false
                 }
@@ -113,7 +113,7 @@ impl StatefulSetSync<'_, '_> {
             } else if !member.entry.terminating {
                 // Among unavailable pods, the lowest ordinal must recover or be deleted first.
                 let may_go = member.is_available() || first_unavailable == Some(ordinal) || !wanted.ordered;
-                if may_go && (!self.leaderless || self.is_here(member)) {
+                if may_go && (!self.leaderless || self.is_reachable(member)) {
                     self.delete(member, None);
                 }
             }
@@ -176,7 +176,7 @@ impl StatefulSetSync<'_, '_> {
     }
 
     /// Plans the pod for `ordinal`, unless its name is taken. Ordinals below the partition get the older template.
-    fn make(&mut self, ordinal: u64) {
+    fn create_pod(&mut self, ordinal: u64) {
         let key = create::key(self.entry, ordinal);
         if self.view.get(&key).is_some() || !self.claims.are_ready(ordinal) {
             return;
@@ -223,7 +223,7 @@ impl StatefulSetSync<'_, '_> {
     }
 
     /// Returns whether the pod's node is reachable from this side of a partition.
-    fn is_here(&mut self, member: &Member) -> bool {
-        !self.nodes.is_lost(&member.entry) && self.nodes.standing(&member.entry) == NodeCertainty::Settled
+    fn is_reachable(&mut self, member: &Member) -> bool {
+        !self.nodes.is_lost(&member.entry) && self.nodes.certainty(&member.entry) == NodeCertainty::Settled
     }
 }

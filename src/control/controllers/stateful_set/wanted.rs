@@ -46,7 +46,7 @@ impl StatefulSetParams {
             min_ready: Duration::from_secs(count(spec.min_ready_seconds).unwrap_or(0)),
             rolling,
             partition: start + count(fences.and_then(|f| f.partition)).unwrap_or(0),
-            unavailable: fences.and_then(|f| f.max_unavailable.as_ref()).map(|most| share(most, replicas)),
+            unavailable: fences.and_then(|f| f.max_unavailable.as_ref()).map(|most| int_or_percent(most, replicas)),
             history: usize::try_from(spec.revision_history_limit.unwrap_or(10)).ok(),
         }
     }
@@ -54,7 +54,7 @@ impl StatefulSetParams {
 
 /// Resolves a number or a percentage of `replicas`, rounded down. The result is at least 1 so that a rollout can
 /// progress.
-fn share(value: &IntOrString, replicas: u64) -> usize {
+fn int_or_percent(value: &IntOrString, replicas: u64) -> usize {
     let share = match value {
         IntOrString::Int(n) => u64::try_from(*n).unwrap_or(0),
         IntOrString::String(text) => {

@@ -172,7 +172,7 @@ impl Cluster {
         for _ in 0..MAX_STEPS {
             check(self);
             if !self.step() {
-                return self.assert_rest();
+                return self.assert_converged();
             }
         }
         panic!("not converged after {MAX_STEPS} moves: {:#?}", self.trace.iter().rev().take(6).collect::<Vec<_>>());
@@ -188,7 +188,7 @@ impl Cluster {
             Move::Reconcile(controller, key) => {
                 self.queue.remove(&(controller, key.clone()));
                 let plan = reconcile(controller, &self.view, &key, self.now);
-                self.carry_out(controller, &key, plan);
+                self.apply_plan(controller, &key, plan);
             }
             Move::Pod(key) => self.move_pod(&key),
             Move::Show => self.catch_up(),
@@ -215,7 +215,7 @@ impl Cluster {
         }
     }
 
-    pub fn assert_rest(&self) {
+    pub fn assert_converged(&self) {
         for (controller, key) in all(&self.view) {
             let plan = reconcile(controller, &self.view, &key, self.now);
             assert!(plan.changes.is_empty(), "{controller:?} {key} was not triggered for {:#?}", plan.changes);
@@ -226,7 +226,7 @@ impl Cluster {
         }
     }
 
-    pub fn carry_out(&mut self, controller: Controller, key: &Key, plan: Plan) {
+    pub fn apply_plan(&mut self, controller: Controller, key: &Key, plan: Plan) {
         self.notes.extend(plan.notes);
         if let Some(wait) = plan.again {
             self.later.insert((controller, key.clone()), self.now.mono + wait);
@@ -251,13 +251,13 @@ impl Cluster {
             self.queue.iter().filter(free).map(|(c, k)| Move::Reconcile(*c, k.clone())).collect();
         moves.extend(self.pending.front().map(|_| Move::Show));
         if self.kubelets {
-            let pods = self.truth.list(&kinds::POD, None).filter(|e| self.restless(e));
+            let pods = self.truth.list(&kinds::POD, None).filter(|e| self.has_kubelet_work(e));
             moves.extend(pods.map(|e| Move::Pod(e.key.clone())));
         }
         moves
     }
 
-    fn restless(&self, pod: &Entry) -> bool {
+    fn has_kubelet_work(&self, pod: &Entry) -> bool {
         let value = pod.value();
         let broken = value["spec"]["containers"][0]["image"] == BROKEN;
         let grace_over = value["metadata"]["deletionGracePeriodSeconds"] == 0;
@@ -301,7 +301,7 @@ impl Cluster {
         if let (None, Some(old)) = (&entry, self.view.get(&key).map(|old| old.uid)) {
             self.view.set_gone(old, false);
         }
-        if let Some(event) = self.view.show(&key, entry, revision) {
+        if let Some(event) = self.view.publish(&key, entry, revision) {
             self.queue.extend(affected(&event, &self.view));
         }
     }

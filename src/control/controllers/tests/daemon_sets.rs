@@ -62,12 +62,12 @@ fn by_node(c: &Cluster) -> BTreeMap<String, Vec<(String, bool)>> {
     for pod in c.active_pods() {
         let value = pod.value();
         let image = value["spec"]["containers"][0]["image"].as_str().unwrap().to_owned();
-        all.entry(tied(&value)).or_default().push((image, ready(&value)));
+        all.entry(pinned_node(&value)).or_default().push((image, ready(&value)));
     }
     all
 }
 
-fn tied(pod: &Value) -> String {
+fn pinned_node(pod: &Value) -> String {
     let affinity = &pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
     affinity["nodeSelectorTerms"][0]["matchFields"][0]["values"][0].as_str().unwrap_or_default().to_owned()
 }
@@ -101,7 +101,7 @@ fn each_node_gets_a_pod_that_is_tied_to_it() {
     assert_eq!(nodes(&c), ["n1", "n2"]);
     for pod in c.active_pods() {
         let pod = pod.value();
-        assert_eq!(pod["spec"]["nodeName"], tied(&pod));
+        assert_eq!(pod["spec"]["nodeName"], pinned_node(&pod));
         assert_eq!(pod["metadata"]["generateName"], "web-");
         let revision = &c.entries(&kinds::CONTROLLER_REVISION)[0];
         assert_eq!(

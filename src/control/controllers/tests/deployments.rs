@@ -93,7 +93,7 @@ fn the_first_look_says_that_a_set_was_made() {
     let mut c = Cluster::new(2);
     let key = c.create(deployment("web", 2, "nginx:1"));
     let plan = reconcile(Controller::Deployment, &c.view, &key, c.now);
-    c.carry_out(Controller::Deployment, &key, plan);
+    c.apply_plan(Controller::Deployment, &key, plan);
     let progressing = condition(&c.value(&key), "Progressing");
     assert_eq!(progressing["reason"], "NewReplicaSetCreated");
     assert_eq!(progressing["message"], format!("Created new replica set \"{}\"", only_set(&c).name));
@@ -220,7 +220,7 @@ fn of_two_sets_of_a_size_the_newer_grows_and_the_older_shrinks() {
         c.kubelets = false;
         c.edit(&key, |d| d["spec"]["replicas"] = replicas.into());
         let plan = reconcile(Controller::Deployment, &c.view, &key, c.now);
-        c.carry_out(Controller::Deployment, &key, plan);
+        c.apply_plan(Controller::Deployment, &key, plan);
         let mut shared = c.sizes();
         let older = shared.remove(&old).unwrap();
         assert_eq!((older, shared.into_values().sum::<i64>()), sizes);

@@ -51,7 +51,7 @@ fn a_pod_in_the_ledger_is_no_healthy_one_until_its_time_is_over() {
     c.settle();
     let pod = c.active_pods()[0].key.name.clone();
     let ledger = [(pod.clone(), c.now.wall.to_string())].into();
-    let lease = disruption::written(&c.value(&key), &disruption::key(&key), None, &ledger);
+    let lease = disruption::to_lease(&c.value(&key), &disruption::key(&key), None, &ledger);
     c.create(lease);
     c.settle();
     assert_eq!(numbers(&c, &key), [1, 1, 2, 0]);

@@ -32,13 +32,13 @@ fn names(c: &Cluster) -> Vec<String> {
 }
 
 /// Finishes the first active pod with `phase`.
-fn end(c: &mut Cluster, phase: &str) -> Key {
+fn finish(c: &mut Cluster, phase: &str) -> Key {
     let pod = c.active_pods().first().expect("one is active").key.clone();
-    end_at(c, &pod, phase, 1);
+    finish_pod(c, &pod, phase, 1);
     pod
 }
 
-fn end_at(c: &mut Cluster, pod: &Key, phase: &str, code: i32) {
+fn finish_pod(c: &mut Cluster, pod: &Key, phase: &str, code: i32) {
     let state = json!({"terminated": {"exitCode": code, "finishedAt": c.now.wall.to_string()}});
     let container =
         json!({"name": "c", "image": "pi", "imageID": "", "ready": false, "restartCount": 0, "state": state});
@@ -68,7 +68,7 @@ fn as_many_run_at_once_as_asked_until_enough_have_succeeded() {
         let key = start(&mut c, &json!({"completions": 3, "parallelism": 2}));
         assert_eq!((counts(&c, &key), c.value(&key)["status"]["ready"].as_i64()), ([2, 0, 0], Some(2)));
         for done in 1..=3_i64 {
-            end(&mut c, "Succeeded");
+            finish(&mut c, "Succeeded");
             assert_eq!(counts(&c, &key), [(3 - done).min(2), done, 0], "seed {seed}");
             assert_eq!(is(&c, &key, "Complete"), done == 3);
         }
@@ -102,14 +102,14 @@ fn failures_are_tried_again_later_and_later_and_then_given_up() {
     let mut c = Cluster::new(1);
     let key = start(&mut c, &json!({"backoffLimit": 2}));
     for (failures, wait) in [(1, 10), (2, 20)] {
-        end(&mut c, "Failed");
+        finish(&mut c, "Failed");
         assert_eq!(counts(&c, &key), [0, 0, failures]);
         c.wait(wait - 1);
         assert_eq!(counts(&c, &key)[0], 0, "not before {wait} s");
         c.wait(1);
         assert_eq!(counts(&c, &key)[0], 1);
     }
-    end(&mut c, "Failed");
+    finish(&mut c, "Failed");
     assert_eq!((counts(&c, &key), is(&c, &key, "Failed"), is(&c, &key, "Complete")), ([0, 0, 3], true, false));
     let failed = condition(&c.value(&key), "Failed");
     assert_eq!(
@@ -177,12 +177,12 @@ fn each_index_is_worked_on_until_it_is_done() {
             c.active_pods().iter().find(|e| index(&e.value()) == wanted).unwrap().key.clone()
         };
         let second = of(&c, "1");
-        end_at(&mut c, &second, "Failed", 1);
+        finish_pod(&mut c, &second, "Failed", 1);
         c.wait(10);
         assert_eq!(held(&c), ["0", "1", "2"].map(str::to_owned).into(), "tried again");
         for done in ["0", "2", "3", "1", "4"] {
             let pod = of(&c, done);
-            end_at(&mut c, &pod, "Succeeded", 0);
+            finish_pod(&mut c, &pod, "Succeeded", 0);
         }
         assert_eq!(c.value(&key)["status"]["completedIndexes"], "0-4");
         assert_eq!((counts(&c, &key), is(&c, &key, "Complete")), ([0, 5, 1], true), "seed {seed}");
@@ -193,7 +193,7 @@ fn each_index_is_worked_on_until_it_is_done() {
 fn the_time_after_the_end_is_over_and_the_job_goes_with_its_pods() {
     let mut c = Cluster::new(5);
     let key = start(&mut c, &json!({"ttlSecondsAfterFinished": 20}));
-    end(&mut c, "Succeeded");
+    finish(&mut c, "Succeeded");
     c.wait(19);
     assert!(c.exists(&key));
     c.wait(2);
@@ -214,9 +214,9 @@ fn a_pod_of_a_lost_node_is_replaced_and_counts_when_it_is_back() {
     assert_eq!((counts(&c, &key)[0], names(&c).len()), (1, 2), "the lost one is left alone");
     c.nodes = vec!["n1", "n2"];
     c.edit(&Key::cluster(&kinds::NODE, "n1"), |n| n["spec"]["taints"] = json!([]));
-    end_at(&mut c, &lost, "Succeeded", 0);
+    finish_pod(&mut c, &lost, "Succeeded", 0);
     assert_eq!(counts(&c, &key), [1, 1, 0]);
-    end(&mut c, "Succeeded");
+    finish(&mut c, "Succeeded");
     assert!(is(&c, &key, "Complete"));
 }
 
@@ -229,11 +229,11 @@ fn rules_say_which_failures_count_and_which_end_it_all() {
     let mut c = Cluster::new(7);
     let key = start(&mut c, &rules);
     let pod = c.active_pods()[0].key.clone();
-    end_at(&mut c, &pod, "Failed", 7);
+    finish_pod(&mut c, &pod, "Failed", 7);
     assert_eq!((counts(&c, &key)[2], is(&c, &key, "Failed")), (0, false));
     c.wait(10);
     let pod = c.active_pods()[0].key.clone();
-    end_at(&mut c, &pod, "Failed", 42);
+    finish_pod(&mut c, &pod, "Failed", 42);
     assert_eq!(condition(&c.value(&key), "Failed")["reason"], "PodFailurePolicy");
 }
 
@@ -243,9 +243,9 @@ fn of_index(c: &Cluster, index: &str) -> Option<Key> {
     c.active_pods().iter().find(|e| annotation(&e.value())).map(|e| e.key.clone())
 }
 
-fn end_index(c: &mut Cluster, index: &str, phase: &str, code: i32) {
+fn finish_index(c: &mut Cluster, index: &str, phase: &str, code: i32) {
     let pod = of_index(c, index).expect("the index has an active pod");
-    end_at(c, &pod, phase, code);
+    finish_pod(c, &pod, phase, code);
 }
 
 #[test]
@@ -256,19 +256,19 @@ fn an_index_that_fails_too_often_is_given_up_and_the_others_go_on() {
         let spec = json!({"completions": 3, "parallelism": 3, "completionMode": "Indexed", "backoffLimitPerIndex": 1,
             "backoffLimit": 1_000});
         let key = start(&mut c, &spec);
-        end_index(&mut c, "1", "Failed", 1);
+        finish_index(&mut c, "1", "Failed", 1);
         assert_eq!((of_index(&c, "1"), tracked(&c)), (None, 3), "the failed pod is kept until its count is carried over");
         // Other indexes are not delayed.
-        end_index(&mut c, "0", "Succeeded", 0);
+        finish_index(&mut c, "0", "Succeeded", 0);
         c.wait(10);
         let again = c.value(&of_index(&c, "1").expect("tried again"));
         assert_eq!(again["metadata"]["annotations"]["batch.kubernetes.io/job-index-failure-count"], "1");
         assert_eq!(counts(&c, &key), [2, 1, 1], "seed {seed}");
-        end_index(&mut c, "1", "Failed", 1);
+        finish_index(&mut c, "1", "Failed", 1);
         assert_eq!(c.value(&key)["status"]["failedIndexes"], "1");
         c.wait(60);
         assert_eq!((of_index(&c, "1"), is(&c, &key, "FailureTarget")), (None, false));
-        end_index(&mut c, "2", "Succeeded", 0);
+        finish_index(&mut c, "2", "Succeeded", 0);
         assert_eq!((counts(&c, &key), tracked(&c)), ([0, 2, 2], 0), "seed {seed}");
         let failed = condition(&c.value(&key), "Failed");
         assert_eq!((&failed["status"], &failed["reason"]), (&json!("True"), &json!("FailedIndexes")));
@@ -284,15 +284,15 @@ fn a_job_fails_when_more_indexes_are_given_up_than_may_be() {
         "backoffLimit": 1_000, "maxFailedIndexes": 1, "podFailurePolicy": {"rules": rules}});
     let mut c = Cluster::new(11);
     let key = start(&mut c, &spec);
-    end_index(&mut c, "3", "Failed", 7);
+    finish_index(&mut c, "3", "Failed", 7);
     c.wait(10);
     let again = c.value(&of_index(&c, "3").expect("an ignored failure is retried"));
     let annotations = &again["metadata"]["annotations"];
     assert_eq!(annotations["batch.kubernetes.io/job-index-failure-count"], "0");
     assert_eq!(annotations["batch.kubernetes.io/job-index-ignored-failure-count"], "1");
-    end_index(&mut c, "0", "Failed", 42);
+    finish_index(&mut c, "0", "Failed", 42);
     assert_eq!((&c.value(&key)["status"]["failedIndexes"], is(&c, &key, "Failed")), (&json!("0"), false));
-    end_index(&mut c, "1", "Failed", 42);
+    finish_index(&mut c, "1", "Failed", 42);
     assert_eq!(condition(&c.value(&key), "Failed")["reason"], "MaxFailedIndexesExceeded");
     assert_eq!((names(&c).len(), tracked(&c)), (0, 0));
 }
@@ -310,7 +310,7 @@ fn a_job_has_done_enough_when_its_policy_says_so() {
         let key = start(&mut c, &spec);
         for index in done {
             assert!(!is(&c, &key, "SuccessCriteriaMet"), "{rule} before {index}");
-            end_index(&mut c, index, "Succeeded", 0);
+            finish_index(&mut c, index, "Succeeded", 0);
         }
         let complete = condition(&c.value(&key), "Complete");
         assert_eq!(

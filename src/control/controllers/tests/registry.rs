@@ -34,13 +34,13 @@ fn controllers_are_woken_by_every_kind_that_they_name() {
         let words = code.split(|c: char| !c.is_alphanumeric() && c != '_');
         let words: BTreeSet<_> = words.map(|word| word.replace('_', "")).collect();
         for kind in kinds::SERVED.iter().filter(|kind| words.contains(&kind.kind.to_uppercase())) {
-            assert!(is_woken_by(row, kind), "{:?} reads {kind} but does not watch it", row.controller);
+            assert!(is_triggered_by(row, kind), "{:?} reads {kind} but does not watch it", row.controller);
         }
     }
 }
 
 /// Returns whether a change of an object of `kind` can trigger a key of `row`.
-fn is_woken_by(row: &Row, kind: &Kind) -> bool {
+fn is_triggered_by(row: &Row, kind: &Kind) -> bool {
     let watches = row.watches.iter().any(|watch| watch.kind.is_none_or(|watched| watched == kind));
     watches || row.keys.kinds().contains(&kind) || owns(row, kind)
 }

@@ -183,7 +183,7 @@ fn bursts_are_bounded() {
     assert_eq!(creates, BURST);
     let names: BTreeSet<&Key> = plan.changes.iter().map(Change::key).collect();
     assert_eq!(names.len(), plan.changes.len());
-    c.carry_out(Controller::ReplicaSet, &key, plan);
+    c.apply_plan(Controller::ReplicaSet, &key, plan);
     c.settle();
     assert_eq!(c.active_pods().len(), BURST + 20);
 

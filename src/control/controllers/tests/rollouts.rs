@@ -146,7 +146,7 @@ fn any_mess_comes_to_rest_as_asked() {
             for _ in 0..c.draw(12) {
                 c.step();
             }
-            meddle(&mut c, &key);
+            random_user_action(&mut c, &key);
         }
         c.edit(&key, |d| {
             d["spec"]["paused"] = false.into();
@@ -166,7 +166,7 @@ fn any_mess_comes_to_rest_as_asked() {
     assert!(refusals > 0, "lagging snapshots should cause rejected changes");
 }
 
-fn meddle(c: &mut Cluster, key: &Key) {
+fn random_user_action(c: &mut Cluster, key: &Key) {
     let n = c.draw(6);
     match c.draw(9) {
         0 => c.edit(key, |d| d["spec"]["replicas"] = n.into()),

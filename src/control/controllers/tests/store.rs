@@ -119,7 +119,7 @@ impl Cluster {
             object["metadata"]["resourceVersion"] = revision.to_string().into();
             Arc::new(Entry::of(key.clone(), revision, &object))
         });
-        if self.truth.show(key, entry.clone(), revision).is_some() {
+        if self.truth.publish(key, entry.clone(), revision).is_some() {
             self.pending.push_back((key.clone(), entry, revision));
         }
         while !self.lags && !self.pending.is_empty() {

@@ -17,19 +17,19 @@ use crate::controllers::{Controller, reconcile};
 use super::cluster::Cluster;
 use super::stateful_sets::stateful_set;
 
-fn over(mut object: Value, more: Value) -> Value {
+fn merged(mut object: Value, more: Value) -> Value {
     json_patch::merge(&mut object, &more);
     object
 }
 
-fn asking(size: &str) -> Value {
+fn claim_spec(size: &str) -> Value {
     json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}, "volumeMode": "Filesystem"})
 }
 
 /// Builds a claim as stored by builds without a claim controller: no protection finalizer and no default class.
 fn stored(name: &str, size: &str, more: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "shop"},
-        "spec": over(asking(size), more), "status": {"phase": "Pending"}})
+        "spec": merged(claim_spec(size), more), "status": {"phase": "Pending"}})
 }
 
 fn claim(c: &mut Cluster, name: &str, size: &str, more: Value) -> Key {
@@ -49,7 +49,7 @@ fn volume(c: &mut Cluster, name: &str, size: &str, more: Value) -> Key {
         "persistentVolumeReclaimPolicy": "Retain"});
     c.create(
         json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name, "labels": {"name": name}},
-        "spec": over(spec, more)}),
+        "spec": merged(spec, more)}),
     )
 }
 
@@ -77,17 +77,17 @@ fn with_disks() -> Cluster {
 
 /// Creates the claim `data`, with a local volume on n1 for the pod `db`.
 fn with_local() -> (Cluster, Key, String) {
-    with_made(with_disks(), "local")
+    with_provisioned(with_disks(), "local")
 }
 
-fn with_made(mut c: Cluster, class: &str) -> (Cluster, Key, String) {
+fn with_provisioned(mut c: Cluster, class: &str) -> (Cluster, Key, String) {
     let key = claim(&mut c, "data", "1Gi", json!({"storageClassName": class}));
     pod(&mut c, "db", "n1");
     let name = VolumeBinding::of_node(&c.view, "n1").next().unwrap().volume;
     let Some(VolumeAction::Provision(binding, claim)) = chores::next(&c.view, "n1", &name, &LocalState::default()) else {
         panic!("n1 should provision the volume")
     };
-    c.apply(Volume::made(&binding, &claim, &claim.class(&c.view).unwrap())).unwrap();
+    c.apply(Volume::provisioned(&binding, &claim, &claim.class(&c.view).unwrap())).unwrap();
     c.settle();
     assert_eq!(phase(&c, &key), "Bound");
     (c, key, name)
@@ -99,7 +99,7 @@ fn data(c: &Cluster) -> Claim {
 
 fn report_sync(c: &mut Cluster, node: &str) {
     c.wait(1);
-    c.apply(copies::copied(&data(c), node, c.now.wall, "").unwrap()).unwrap();
+    c.apply(copies::synced(&data(c), node, c.now.wall, "").unwrap()).unwrap();
     c.settle();
 }
 
@@ -122,7 +122,7 @@ fn a_claim_gets_the_smallest_volume_that_will_do() {
         volume(&mut c, "fast", "2Gi", json!({"storageClassName": "fast"}));
         volume(&mut c, "raw", "2Gi", json!({"volumeMode": "Block"}));
         volume(&mut c, "kept", "2Gi", json!({"claimRef": {"namespace": "shop", "name": "heir"}}));
-        let key = claim(&mut c, name, size, over(json!({"storageClassName": ""}), more));
+        let key = claim(&mut c, name, size, merged(json!({"storageClassName": ""}), more));
         c.settle();
         let (claim, volume) = (c.value(&key), c.value(&Key::cluster(&kinds::PERSISTENT_VOLUME, gets)));
         assert_eq!(claim["spec"]["volumeName"], gets);
@@ -200,13 +200,13 @@ fn what_is_in_use_stays_and_a_retained_volume_is_had_again_by_hand() {
 fn a_claim_that_has_not_come_here_is_not_taken_for_deleted() {
     let (c, key, name) = with_local();
     let (mut view, uid) = (c.view.clone(), c.view.get(&key).unwrap().uid);
-    view.show(&key, None, view.revision().next());
+    view.publish(&key, None, view.revision().next());
     let volume = Volume::named(&view, &name).unwrap();
-    assert!(!volume.is_doomed(&view));
+    assert!(!volume.should_delete(&view));
     view.set_gone(uid, true);
-    assert!(!volume.is_doomed(&view), "an older one has its name");
+    assert!(!volume.should_delete(&view), "an older one has its name");
     view.set_gone(uid, false);
-    assert!(volume.is_doomed(&view));
+    assert!(volume.should_delete(&view));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn only_a_leader_that_has_heard_of_everything_takes_a_missing_node_for_deleted()
     pod(&mut c, "db", "n1");
     let binding = VolumeBinding::of_node(&c.view, "n1").next().unwrap();
     let mut view = c.view.clone();
-    view.show(&Key::cluster(&kinds::NODE, "n1"), None, view.revision().next());
+    view.publish(&Key::cluster(&kinds::NODE, "n1"), None, view.revision().next());
     for (is_complete, changes) in [(false, None), (true, binding.end())] {
         view.set_complete(is_complete);
         let plan = reconcile(Controller::Volume, &view, &VolumeBinding::key(&binding.volume), c.now);
@@ -245,7 +245,7 @@ fn a_copy_is_promoted_only_when_its_time_has_come_and_no_old_word_counts() {
     let (mut c, key, name) = with_local();
     let wishes = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=10s", PROMOTE: "true"});
     c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &wishes));
-    c.apply(copies::copied(&Claim::named(&c.view, "shop", "data").unwrap(), "n2", c.now.wall, "").unwrap()).unwrap();
+    c.apply(copies::synced(&Claim::named(&c.view, "shop", "data").unwrap(), "n2", c.now.wall, "").unwrap()).unwrap();
     c.settle();
     let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
     c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
@@ -255,7 +255,7 @@ fn a_copy_is_promoted_only_when_its_time_has_come_and_no_old_word_counts() {
     c.wait(1);
     let binding = VolumeBinding::of(&c.view, &name).unwrap();
     assert_eq!((binding.to.as_deref(), binding.forced, c.pod_names().len()), (Some("n2"), true, 1));
-    c.apply(binding.take("n2")).unwrap();
+    c.apply(binding.take_over("n2")).unwrap();
     c.settle();
     assert!(c.pod_names().is_empty());
 }
@@ -270,10 +270,10 @@ fn claims_of_a_stateful_set_go_as_its_policy_says() {
     ] {
         let mut c = Cluster::new(2);
         c.lags = true;
-        let key = c.create(over(
+        let key = c.create(merged(
             stateful_set("my-db", 2),
             json!({"spec": {
-            "volumeClaimTemplates": [{"metadata": {"name": "my-data"}, "spec": asking("1Gi")}],
+            "volumeClaimTemplates": [{"metadata": {"name": "my-data"}, "spec": claim_spec("1Gi")}],
             "persistentVolumeClaimRetentionPolicy": {"whenScaled": scaled, "whenDeleted": deleted}}}),
         ));
         c.settle();
@@ -342,7 +342,7 @@ fn claims_that_an_earlier_build_has_stored_get_the_volumes_that_were_written_for
 fn copies_outlive_the_class_that_asked_for_them() {
     let mut c = with_disks();
     let class = class(&mut c, "safe", "local.skein.dev", json!({"copies": "1"}));
-    let (mut c, _, name) = with_made(c, "safe");
+    let (mut c, _, name) = with_provisioned(c, "safe");
     report_sync(&mut c, "n2");
     c.delete(&class, Background);
     c.settle();
@@ -383,20 +383,20 @@ fn a_round_that_only_renews_a_copy_is_no_news_for_other_nodes() {
         is_news(&mut c, &|c| c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into()))
     );
 
-    let grounds = chores::grounds(&c.view, &name);
+    let grounds = chores::input_revisions(&c.view, &name);
     claim(&mut c, "other", "1Gi", json!({}));
     c.settle();
-    assert_eq!(chores::grounds(&c.view, &name), grounds);
+    assert_eq!(chores::input_revisions(&c.view, &name), grounds);
     c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "1".into());
     c.settle();
-    assert_ne!(chores::grounds(&c.view, &name), grounds);
+    assert_ne!(chores::input_revisions(&c.view, &name), grounds);
 }
 
 #[test]
 fn a_claim_of_an_nfs_class_gets_a_folder_that_any_node_reaches_and_one_deletes() {
     let mut c = with_disks();
     class(&mut c, "nfs", "nfs.skein.dev", json!({"server": "nas", "path": "/export/"}));
-    let (mut c, key, name) = with_made(c, "nfs");
+    let (mut c, key, name) = with_provisioned(c, "nfs");
     let spec = Volume::named(&c.view, &name).unwrap().object["spec"].take();
     assert_eq!(
         (&spec["nfs"], spec.get("nodeAffinity")),
@@ -452,7 +452,7 @@ fn the_draft_of_a_volume_goes_with_its_claim() {
     let (uid, held) = (data(&c).entry.uid, LocalState { has_draft: true, ..LocalState::default() });
     let mut view = c.view.clone();
     assert!(chores::next(&view, "n1", &format!("pvc-{uid}"), &held).is_none());
-    view.show(&key, None, view.revision().next());
+    view.publish(&key, None, view.revision().next());
     view.set_gone(uid, false);
     assert!(matches!(chores::next(&view, "n1", &format!("pvc-{uid}"), &held), Some(VolumeAction::Discard)));
 }

@@ -14,7 +14,7 @@ use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{Claim, VolumeBinding, PROMOTE};
 use skein_state::store::Snapshot;
 
-use super::super::volumes::{doing, telling};
+use super::super::volumes::{plan_changes, plan_event};
 use super::super::{Plan, edit};
 
 /// A state in which the primary node cannot serve a volume.
@@ -40,7 +40,7 @@ impl Outage {
             let (state, due) = ((gone <= now).then_some("is lost"), claim.replica_policy(view).promote_after.map(|_| gone));
             return Some(Self { state, due, changes_at: Some(gone), can_hand_over: false });
         };
-        if !primary.answers() {
+        if !primary.is_reachable() {
             let since = primary.lost_since();
             return Some(Self { state: since.map(|_| "is lost"), due: after(since), ..Self::default() });
         }
@@ -68,7 +68,7 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
     let to = is_wanted.then(|| best_replica(view, binding, claim)).flatten().map(|(node, _)| node);
     let is_asked = binding.forced && binding.to == to;
     (to.is_some() || binding.forced)
-        .then(|| doing((!is_asked).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write())))
+        .then(|| plan_changes((!is_asked).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write())))
 }
 
 /// Plans an Event that lists the user's options, and a requeue for the next change of the outage.
@@ -86,7 +86,7 @@ pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Ou
         };
         let drain = if outage.can_hand_over { ". Draining the node loses no data" } else { "" };
         let message = format!("The volume is on node {}, which {state}. {remedy}{drain}", binding.primary);
-        telling(&claim.entry, Warning, "VolumeUnavailable", message)
+        plan_event(&claim.entry, Warning, "VolumeUnavailable", message)
     });
     for at in [outage.due, outage.changes_at].into_iter().flatten().filter(|at| *at > now) {
         plan.requeue_after(Duration::from_micros(at.0.abs_diff(now.0)));

@@ -11,7 +11,7 @@ use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{Claim, VolumeBinding, PROMOTE, copies, damage};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
-use super::super::volumes::{doing, telling};
+use super::super::volumes::{plan_changes, plan_event};
 use super::super::{Plan, edit};
 use super::failover::{self, Outage};
 
@@ -25,7 +25,7 @@ const RETRY_OTHERS_AFTER: Duration = Duration::from_secs(120);
 pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Plan {
     let primary = StorageNode::of(view, &binding.primary);
     if let Some(change) = primary.as_ref().and_then(|primary| damage::relay(claim, primary, &binding.volume, now)) {
-        return doing([change]);
+        return plan_changes([change]);
     }
     if let Some(outage) = Outage::of(view, binding, claim, primary.as_ref(), now) {
         return failover::promote(view, binding, claim, &outage, now).unwrap_or_else(|| {
@@ -42,11 +42,11 @@ pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) 
     let mut object = claim.object.clone();
     if edit::annotation(&object, PROMOTE).is_some() {
         // If left in place, the annotation would trigger a promotion the next time the primary is briefly unreachable.
-        edit::unannotate(&mut object, PROMOTE);
+        edit::remove_annotation(&mut object, PROMOTE);
         let message = format!("The volume is on node {}, which is reachable: removed the annotation {PROMOTE}", binding.primary);
         return Plan {
             changes: vec![edit::update(&claim.entry, object)],
-            ..telling(&claim.entry, Normal, "AtHome", message)
+            ..plan_event(&claim.entry, Normal, "AtHome", message)
         };
     }
     follow_pods(view, binding, claim, now)
@@ -56,11 +56,11 @@ pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) 
 fn follow_pods(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) -> Plan {
     let to = destination(view, binding, claim);
     if to != binding.to.as_deref() || binding.forced {
-        return doing([VolumeBinding { to: to.map(str::to_owned), forced: false, ..binding.clone() }.write()]);
+        return plan_changes([VolumeBinding { to: to.map(str::to_owned), forced: false, ..binding.clone() }.write()]);
     }
-    let mut plan = to.and_then(|to| give_up_move(view, binding, claim, to, now)).unwrap_or_default();
+    let mut plan = to.and_then(|to| abort_move(view, binding, claim, to, now)).unwrap_or_default();
     let strays = claim.users(view).filter(|(_, node)| *node != binding.primary && Some(*node) != to);
-    plan.changes.extend(strays.filter_map(|(pod, node)| end_stray(view, pod, node)));
+    plan.changes.extend(strays.filter_map(|(pod, node)| delete_stray(view, pod, node)));
     plan
 }
 
@@ -69,14 +69,14 @@ fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim
     if claim.users(view).any(|(_, node)| node == binding.primary) || claim.replica_policy(view).replicas == 0 {
         return None;
     }
-    let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_begun(pod)).map(|(_, node)| node);
+    let waiting = claim.users(view).filter(|(pod, _)| !pod.terminating && !has_started(pod)).map(|(_, node)| node);
     let able = waiting.filter(|node| StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes()));
     able.min_by_key(|node| Some(*node) != binding.to.as_deref())
 }
 
 /// Deletes the pods waiting on node `to` if the final sync to it is failing, so that their replacements are scheduled
 /// to the primary or elsewhere.
-fn give_up_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &str, now: Wall) -> Option<Plan> {
+fn abort_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &str, now: Wall) -> Option<Plan> {
     let known = copies::known(claim);
     let is_failing = |node: &str| known.iter().any(|copy| copy.node == node && copy.is_failing);
     if !is_failing(to) {
@@ -86,7 +86,7 @@ fn give_up_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &st
     let wait = if StorageNode::of(view, &binding.primary).is_some_and(|primary| !primary.is_cordoned() && is_able(&primary)) {
         Duration::ZERO
     } else {
-        let others = StorageNode::open(view).filter(|disk| disk.name() != to && disk.name() != binding.primary && is_able(disk));
+        let others = StorageNode::eligible(view).filter(|disk| disk.name() != to && disk.name() != binding.primary && is_able(disk));
         let others = others.filter(|disk| disk::free(view, &disk.node) >= claim.size());
         others.map(|disk| if is_failing(disk.name()) { RETRY_OTHERS_AFTER } else { REDIRECT_AFTER }).min()?
     };
@@ -99,15 +99,15 @@ fn give_up_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &st
             plan.requeue_after(Duration::from_micros(due.0.abs_diff(now.0)));
         } else {
             let message = format!("Node {to} cannot take the last sync of the volume: the pod is scheduled again");
-            plan.notes = telling(&claim.entry, Warning, "MoveGivenUp", message).notes;
-            plan.changes.extend(end_stray(view, pod, to));
+            plan.notes = plan_event(&claim.entry, Warning, "MoveGivenUp", message).notes;
+            plan.changes.extend(delete_stray(view, pod, to));
         }
     }
     Some(plan)
 }
 
 /// Returns whether any container of the pod has started.
-fn has_begun(pod: &Entry) -> bool {
+fn has_started(pod: &Entry) -> bool {
     pod.phase.as_deref() != Some("Pending")
         || pod.value()["status"]["initContainerStatuses"][0]["containerID"].is_string()
 }
@@ -122,13 +122,13 @@ fn is_rescheduled(view: &Snapshot, pod: &Entry) -> bool {
 
 /// Deletes a pod that ran on a former primary, or whose replacement would be scheduled to the right node. For other
 /// pods, their node reports why they are waiting.
-fn end_stray(view: &Snapshot, pod: &Entry, node: &str) -> Option<Change> {
+fn delete_stray(view: &Snapshot, pod: &Entry, node: &str) -> Option<Change> {
     // A started pod is writing to a superseded volume, and an unhealthy node would never report that the pod stopped.
     let is_sound = StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes() && disk.runtime_failure().is_none());
-    let grace_seconds = (has_begun(pod) || !is_sound).then_some(0);
+    let grace_seconds = (has_started(pod) || !is_sound).then_some(0);
     let is_done =
         pod.terminating && (grace_seconds.is_none() || pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0);
     let options = DeleteOptions { when: Precondition::same(pod), grace_seconds, propagation: None };
-    (!is_done && (has_begun(pod) || is_rescheduled(view, pod)))
+    (!is_done && (has_started(pod) || is_rescheduled(view, pod)))
         .then(|| Change::Delete { key: pod.key.clone(), options })
 }

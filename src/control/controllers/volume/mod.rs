@@ -14,27 +14,27 @@ use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{self, Claim, VolumeBinding, VolumeKind, VOLUME_PROTECTION, Volume, text};
 use skein_state::store::{Change, Snapshot};
 
-use super::volumes::{doing, telling};
+use super::volumes::{plan_changes, plan_event};
 use super::{Plan, edit};
 
 /// Reconciles the volume or volume binding at `key`, one step at a time.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
-    if VolumeBinding::is_at(key) {
+    if VolumeBinding::is_key(key) {
         let alone = view.get(key).and_then(VolumeBinding::read).filter(|binding| Volume::named(view, &binding.volume).is_none());
-        return doing(alone.and_then(|binding| end_alone(view, &binding)));
+        return plan_changes(alone.and_then(|binding| delete_orphaned_binding(view, &binding)));
     }
     let binding = VolumeBinding::of(view, &key.name);
     let Some(volume) = Volume::named(view, &key.name) else {
-        return doing(binding.and_then(|binding| end_alone(view, &binding)));
+        return plan_changes(binding.and_then(|binding| delete_orphaned_binding(view, &binding)));
     };
-    let claim = volume.claim().and_then(|uid| Claim::with(view, uid));
+    let claim = volume.claim().and_then(|uid| Claim::by_uid(view, uid));
     let change = sync_binding(view, &volume, binding.as_ref(), claim.as_ref())
         .or_else(|| sync_phase(view, &volume, claim.as_ref(), now.wall))
-        .or_else(|| mend_object(view, &volume, binding.as_ref(), now.wall));
+        .or_else(|| sync_object(view, &volume, binding.as_ref(), now.wall));
     match (change, binding, claim) {
-        (Some(change), ..) => doing([change]),
+        (Some(change), ..) => plan_changes([change]),
         (None, Some(binding), Some(claim)) if binding.sort == VolumeKind::Local => home::next(view, &binding, &claim, now.wall),
-        (None, Some(binding), None) if binding.sort == VolumeKind::Local && volume.is_doomed(view) => {
+        (None, Some(binding), None) if binding.sort == VolumeKind::Local && volume.should_delete(view) => {
             await_erasure(view, &volume, &binding, now.wall)
         }
         (None, _, claim) => attach::next(view, &volume, claim.as_ref()),
@@ -49,7 +49,7 @@ fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now:
         let message = format!("The data is on node {node}, which is lost: bring it back, or run `agent remove {node}`");
         return primary
             .lost_since()
-            .map_or_else(Plan::default, |_| telling(&volume.entry, Warning, "VolumeFailedDelete", message));
+            .map_or_else(Plan::default, |_| plan_event(&volume.entry, Warning, "VolumeFailedDelete", message));
     }
     let gone = disk::presumed_alive_until(view, node);
     if gone > now {
@@ -58,35 +58,35 @@ fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now:
     let message =
         format!("Node {node} has left the cluster: the volume is deleted, and its data stays on that machine");
     let changes = Vec::from_iter((!volume.entry.terminating).then(|| storage::delete(&volume.entry)));
-    Plan { changes, ..telling(&volume.entry, Warning, "VolumeAbandoned", message) }
+    Plan { changes, ..plan_event(&volume.entry, Warning, "VolumeAbandoned", message) }
 }
 
 /// Deletes a volume binding whose volume no longer exists or will never be created.
-fn end_alone(view: &Snapshot, binding: &VolumeBinding) -> Option<Change> {
+fn delete_orphaned_binding(view: &Snapshot, binding: &VolumeBinding) -> Option<Change> {
     // A leader that has not received the Node may be missing the volume too. The claim would then get a second, empty
     // volume.
     let is_homeless = view.is_complete() && binding.sort != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
-    binding.end().filter(|_| binding.claim.is_none() || is_left(view, binding) || is_homeless)
+    binding.end().filter(|_| binding.claim.is_none() || is_abandoned(view, binding) || is_homeless)
 }
 
 /// Returns whether the claim in a volume binding is deleted or bound to another volume.
-fn is_left(view: &Snapshot, binding: &VolumeBinding) -> bool {
+fn is_abandoned(view: &Snapshot, binding: &VolumeBinding) -> bool {
     let has_another = |claim: Claim| claim.volume_name().is_some_and(|name| name != binding.volume);
-    binding.claim.is_some_and(|uid| view.is_gone(uid) || Claim::with(view, uid).is_some_and(has_another))
+    binding.claim.is_some_and(|uid| view.is_gone(uid) || Claim::by_uid(view, uid).is_some_and(has_another))
 }
 
 fn sync_binding(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>, claim: Option<&Claim>) -> Option<Change> {
     let own = claim.filter(|claim| claim.volume_name().is_none_or(|name| name == volume.name())).map(|c| c.entry.uid);
     let Some(binding) = binding else {
-        let binding = match volume.sort() {
+        let binding = match volume.kind() {
             VolumeKind::Local => volume.recorded_binding()?,
-            VolumeKind::Nfs => VolumeBinding::new(volume.name(), VolumeKind::Nfs, None, StorageNode::open(view).next()?.name()),
+            VolumeKind::Nfs => VolumeBinding::new(volume.name(), VolumeKind::Nfs, None, StorageNode::eligible(view).next()?.name()),
             VolumeKind::Foreign => return None,
         };
         return Some(VolumeBinding { claim: own, ..binding }.write());
     };
-    let is_given_away = binding.claim.and_then(|uid| Claim::with(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
-    let is_free = binding.claim.is_none() || is_left(view, binding) || is_given_away;
+    let is_given_away = binding.claim.and_then(|uid| Claim::by_uid(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
+    let is_free = binding.claim.is_none() || is_abandoned(view, binding) || is_given_away;
     match binding.sort {
         VolumeKind::Foreign if is_free => binding.end(),
         VolumeKind::Nfs if StorageNode::of(view, &binding.primary).is_none() => binding.end(),
@@ -101,7 +101,7 @@ fn sync_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall
         None if text(&volume.object["spec"]["claimRef"]["uid"]).is_empty() => ("Available", None),
         None if !volume.is_released(view) => return None,
         None if volume.policy() == "Recycle" => ("Failed", Some("the reclaim policy Recycle is not supported")),
-        None if volume.policy() == "Delete" && volume.made_as().is_none() => {
+        None if volume.policy() == "Delete" && volume.provisioned_as().is_none() => {
             ("Failed", Some("the volume was not dynamically provisioned, so no provisioner can delete it"))
         }
         Some(claim) if claim.volume_name().is_none_or(|name| name == volume.name()) => ("Bound", None),
@@ -111,21 +111,21 @@ fn sync_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall
     if let Some(message) = message {
         status["message"] = message.into();
     }
-    (volume.entry.phase.as_deref() != Some(phase)).then(|| storage::report(&volume.entry, status))
+    (volume.entry.phase.as_deref() != Some(phase)).then(|| storage::update_status(&volume.entry, status))
 }
 
-fn mend_object(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>, now: Wall) -> Option<Change> {
+fn sync_object(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>, now: Wall) -> Option<Change> {
     let mut object = volume.object.clone();
     if let Some(binding) = binding.filter(|binding| binding.sort == VolumeKind::Local) {
-        Volume::show(&mut object, binding);
+        Volume::record_binding(&mut object, binding);
     }
     let is_bound = volume.entry.phase.as_deref() == Some("Bound") || binding.is_some_and(|binding| binding.claim.is_some());
     let is_there = |node: &str| StorageNode::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
-    let awaits_primary = volume.is_doomed(view) && binding.is_some_and(|binding| is_there(&binding.primary));
+    let awaits_primary = volume.should_delete(view) && binding.is_some_and(|binding| is_there(&binding.primary));
     if !volume.entry.terminating {
         storage::admit(view, volume.entry.key.kind, &mut object);
     } else if !is_bound && !awaits_primary && edit::has_finalizer(&object, VOLUME_PROTECTION) {
-        edit::unfinalize(&mut object, VOLUME_PROTECTION);
+        edit::remove_finalizer(&mut object, VOLUME_PROTECTION);
     }
     (object != volume.object).then(|| edit::update(&volume.entry, object))
 }

@@ -15,11 +15,11 @@ const COMPONENT: &str = "persistentvolume-controller";
 const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Returns a plan with only these changes.
-pub fn doing(changes: impl IntoIterator<Item = Change>) -> Plan {
+pub fn plan_changes(changes: impl IntoIterator<Item = Change>) -> Plan {
     Plan { changes: changes.into_iter().collect(), ..Plan::default() }
 }
 
 /// Returns a plan that records an Event and requeues, so that it repeats while its cause persists.
-pub fn telling(about: &Entry, kind: NoteType, reason: &'static str, message: impl Into<String>) -> Plan {
+pub fn plan_event(about: &Entry, kind: NoteType, reason: &'static str, message: impl Into<String>) -> Plan {
     Plan { notes: vec![note(about, kind, COMPONENT, reason, message.into())], again: Some(EVENT_REPEAT_INTERVAL), ..Plan::default() }
 }

@@ -17,7 +17,7 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let any_waits = || view.tied(&PERSISTENT_VOLUME_CLAIM, None, "").next().is_some();
     let mut offers = *kind == STORAGE_CLASS
         || kind.group == snapshots::GROUP
-        || *kind == NODE && any_waits() && is_other_disk(event);
+        || *kind == NODE && any_waits() && node_storage_changed(event);
     for entry in sides(event) {
         if *kind == POD {
             keys.extend(entry.ties.iter().map(|name| claim(&entry.key.namespace, name)));
@@ -41,7 +41,7 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 
 /// Returns whether `entry` is a PersistentVolume or a volume binding.
 pub fn is_volume(entry: &Entry) -> bool {
-    *entry.key.kind == PERSISTENT_VOLUME || VolumeBinding::is_at(&entry.key)
+    *entry.key.kind == PERSISTENT_VOLUME || VolumeBinding::is_key(&entry.key)
 }
 
 /// Returns the volumes that `event` affects.
@@ -70,7 +70,7 @@ pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
         view.list(&PERSISTENT_VOLUME, None).next().is_some() || VolumeBinding::of_node(view, &event.key().name).next().is_some()
     };
     // Any volume may have a replica or a pod on that node, and replicas are not indexed.
-    if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || *kind == NODE && any_is_there() && is_other_disk(event) {
+    if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || *kind == NODE && any_is_there() && node_storage_changed(event) {
         names.extend(view.list(&PERSISTENT_VOLUME, None).map(|volume| volume.key.name.clone()));
         names.extend(VolumeBinding::of_node(view, &event.key().name).map(|binding| binding.volume));
     }
@@ -83,7 +83,7 @@ fn sides(event: &WatchEvent) -> impl Iterator<Item = &Arc<Entry>> {
 
 /// Returns whether a node was added, removed or changed in a way that affects volumes. This parses the Node twice, so
 /// check it last.
-fn is_other_disk(event: &WatchEvent) -> bool {
+fn node_storage_changed(event: &WatchEvent) -> bool {
     let state = |side: &Option<Arc<Entry>>| {
         let disk = StorageNode::read(side.as_ref()?)?;
         let failures =

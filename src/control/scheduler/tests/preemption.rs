@@ -9,7 +9,7 @@ use super::*;
 
 /// Builds a pod with this priority and CPU request.
 fn ranked(priority: i32, cpu: &str) -> Value {
-    let mut pod = asking(cpu);
+    let mut pod = requesting(cpu);
     pod["spec"]["priority"] = json!(priority);
     pod
 }
@@ -181,17 +181,17 @@ fn nobody_goes_in_vain() {
             new["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
             let new = typed(&format!("new{n}"), new);
             if let Ok(node) = schedule(&view, &new) {
-                view.assume(&shown(&new), &node);
+                view.assume(&to_entry(&new), &node);
                 continue;
             }
             let before = schedule(&view, &new);
             let Ok(found) = preempt(&mut view, &new) else { continue };
             assert_eq!(schedule(&view, &new), before, "seed {seed}: the view is as it was");
             preemptions += 1;
-            let mut lifted: Vec<_> = gone.iter().filter_map(|uid| Some((*uid, view.lift(*uid)?))).collect();
+            let mut lifted: Vec<_> = gone.iter().filter_map(|uid| Some((*uid, view.remove_pod(*uid)?))).collect();
             for victim in &found.victims {
                 assert!(gone.insert(victim.uid), "seed {seed}: {} is already a victim", victim.key);
-                let taken = view.lift(victim.uid).unwrap();
+                let taken = view.remove_pod(victim.uid).unwrap();
                 assert!(taken.1.priority < new.spec.as_ref().unwrap().priority.unwrap());
                 lifted.push((victim.uid, taken));
             }
@@ -199,12 +199,12 @@ fn nobody_goes_in_vain() {
             assert!(fits(&view), "seed {seed}");
             for victim in &found.victims {
                 let taken = lifted.iter().find(|(uid, _)| *uid == victim.uid).unwrap().1.clone();
-                view.put(victim.uid, taken);
+                view.restore(victim.uid, taken);
                 assert!(!fits(&view), "seed {seed}: {} could stay", victim.key);
-                view.lift(victim.uid);
+                view.remove_pod(victim.uid);
             }
-            lifted.into_iter().for_each(|(uid, taken)| view.put(uid, taken));
-            found.victims.iter().for_each(|victim| view.doom(victim.uid));
+            lifted.into_iter().for_each(|(uid, taken)| view.restore(uid, taken));
+            found.victims.iter().for_each(|victim| view.assume_terminating(victim.uid));
             view.nominate(&new, &found.node);
         }
     }

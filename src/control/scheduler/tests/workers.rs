@@ -28,9 +28,9 @@ fn bind(cluster: &mut Cluster, kind: &str, namespace: Option<&str>, subject: Val
 fn share_of_worker(cluster: &Cluster, pods: usize) -> usize {
     let mut view = View::of(&cluster.snapshot);
     let nodes = (0..pods).map(|n| {
-        let pod = typed(&format!("p{n}"), asking("200m"));
+        let pod = typed(&format!("p{n}"), requesting("200m"));
         let node = schedule(&view, &pod).unwrap();
-        view.assume(&shown(&pod), &node);
+        view.assume(&to_entry(&pod), &node);
         node
     });
     nodes.filter(|node| node == "shop-1").count()
@@ -50,7 +50,7 @@ fn a_worker_gets_its_share_whatever_it_reports() {
 fn a_large_worker_takes_what_fits_nowhere_else() {
     let mut cluster = Cluster::of(3);
     add_worker(&mut cluster, "shop-1", "16", "64Gi", json!([]));
-    assert_eq!(cluster.place(asking("8")), Ok("shop-1".into()));
+    assert_eq!(cluster.place(requesting("8")), Ok("shop-1".into()));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_pod_with_cluster_wide_rights_stays_off_workers() {
 fn a_privileged_pod_does_not_share_the_verdict_of_an_ordinary_one() {
     let view = View::of(&only_a_worker().snapshot);
     let system = typed("a", json!({"metadata": {"namespace": "kube-system"}}));
-    assert_ne!(needs(&view, &system), needs(&view, &typed("b", json!({}))));
+    assert_ne!(equivalence_hash(&view, &system), equivalence_hash(&view, &typed("b", json!({}))));
 }
 
 #[test]

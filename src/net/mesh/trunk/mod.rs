@@ -196,7 +196,7 @@ impl TunnelConns {
         let shaken = async {
             let _permit = self.handshakes.try_acquire().map_err(io::Error::other)?;
             let mut stream = self.server.accept(tuned(socket)?).await?;
-            let from = proven(stream.get_mut().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
+            let from = finish_handshake(stream.get_mut().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
             if stream.get_ref().1.alpn_protocol() == Some(REVERSE_PROTOCOL) {
                 self.adopt(from, start_client(stream, from, self.removed(from), self.open.clone()).await?, leaving);
                 return Ok(None);
@@ -278,7 +278,7 @@ impl TunnelConns {
 
 async fn dial(tls: TlsConnector, address: SocketAddrV4, expected: NodeId) -> io::Result<DialledStream> {
     let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), tuned(TcpStream::connect(address).await?)?).await?;
-    proven(stream.get_mut().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
+    finish_handshake(stream.get_mut().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
     Ok(stream)
 }
 
@@ -315,7 +315,7 @@ async fn start_client(
 }
 
 /// Returns the authenticated peer, and raises the TLS buffer limit so that a whole frame can be written at once.
-fn proven<Side>(connection: &mut rustls::ConnectionCommon<Side>) -> Option<NodeId> {
+fn finish_handshake<Side>(connection: &mut rustls::ConnectionCommon<Side>) -> Option<NodeId> {
     connection.set_buffer_limit(Some(2 * MAX_FRAME_BYTES as usize));
     identity::node_of(&peer_of(connection.peer_certificates()?.first()?).ok()?)
 }

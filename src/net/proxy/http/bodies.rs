@@ -86,7 +86,7 @@ impl StreamingBody {
     }
 }
 
-fn at_once(bytes: &mut Bytes) -> Next {
+fn take_frame(bytes: &mut Bytes) -> Next {
     Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
 }
 
@@ -96,7 +96,7 @@ impl Body for RequestBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
         match self.get_mut() {
-            Self::Buffered(bytes) => at_once(bytes),
+            Self::Buffered(bytes) => take_frame(bytes),
             Self::Streaming(coming) => coming.next(cx),
         }
     }
@@ -135,7 +135,7 @@ pub(super) struct Backend {
 }
 
 impl ResponseBody {
-    pub fn own(status: u16, text: impl Into<Bytes>) -> Response<Self> {
+    pub fn local(status: u16, text: impl Into<Bytes>) -> Response<Self> {
         let mut answer = Response::new(Self { text: text.into(), ..Self::default() });
         *answer.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         answer
@@ -149,7 +149,7 @@ impl ResponseBody {
 
 impl Backend {
     fn next(&mut self, cx: &mut Context<'_>) -> Next {
-        if let Poll::Ready(frame) = self.line.with(cx, |cx| Pin::new(&mut self.body).poll_frame(cx)) {
+        if let Poll::Ready(frame) = self.line.poll_with(cx, |cx| Pin::new(&mut self.body).poll_frame(cx)) {
             self.silent = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)));
         }
@@ -167,7 +167,7 @@ impl Body for ResponseBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
         let Self { text, backend, visit } = self.get_mut();
-        let frame = ready!(backend.as_mut().map_or_else(|| at_once(text), |backend| backend.next(cx)));
+        let frame = ready!(backend.as_mut().map_or_else(|| take_frame(text), |backend| backend.next(cx)));
         match (visit, &frame) {
             (Some(visit), Some(Ok(frame))) => visit.bytes += frame.data_ref().map_or(0, Bytes::len),
             (Some(visit), Some(Err(error))) => visit.error = Some(error.to_string()),

@@ -78,16 +78,16 @@ pub(in crate::proxy) async fn serve(
 ) -> io::Result<()> {
     let client = Client { who: GATEWAY, ..client };
     if !tls {
-        return requests(Box::new(stream), client, listen, None, shared).await;
+        return serve_requests(Box::new(stream), client, listen, None, shared).await;
     }
-    match timeout(FIRST_REQUEST_TIMEOUT, Box::pin(tls::greet(stream, listen, shared))).await?? {
-        (name, TlsAccepted::Http(stream)) => requests(stream, client, listen, Some(name), shared).await,
-        (name, greeted) => Box::pin(hand_on(greeted, &name, client, listen, shared)).await,
+    match timeout(FIRST_REQUEST_TIMEOUT, Box::pin(tls::accept(stream, listen, shared))).await?? {
+        (name, TlsAccepted::Http(stream)) => serve_requests(stream, client, listen, Some(name), shared).await,
+        (name, greeted) => Box::pin(forward_tls_route(greeted, &name, client, listen, shared)).await,
     }
 }
 
 /// Forwards a connection according to a TLSRoute.
-async fn hand_on(greeted: TlsAccepted, name: &str, client: Client, listen: Listen, shared: &Shared) -> io::Result<()> {
+async fn forward_tls_route(greeted: TlsAccepted, name: &str, client: Client, listen: Listen, shared: &Shared) -> io::Result<()> {
     let found = shared
         .access
         .routes()
@@ -99,8 +99,8 @@ async fn hand_on(greeted: TlsAccepted, name: &str, client: Client, listen: Liste
     let (_pick, mut server) = dial(&target, client, shared, None).await?;
     match greeted {
         TlsAccepted::Passthrough(mut stream, hello) => {
-            server.say(&hello).await?;
-            server.carry(&mut stream).await
+            server.send(&hello).await?;
+            server.forward(&mut stream).await
         }
         TlsAccepted::Terminated(mut stream) | TlsAccepted::Http(mut stream) => {
             let mut server =
@@ -110,7 +110,7 @@ async fn hand_on(greeted: TlsAccepted, name: &str, client: Client, listen: Liste
     }
 }
 
-async fn requests(
+async fn serve_requests(
     stream: Stream,
     client: Client,
     listen: Listen,
@@ -128,7 +128,7 @@ async fn requests(
         begun: AtomicU64::new(0),
         ended: AtomicU64::new(0),
     });
-    let service = service_fn(|request| exchange::answer(Arc::clone(&connection), request).map(Ok::<_, Infallible>));
+    let service = service_fn(|request| exchange::handle(Arc::clone(&connection), request).map(Ok::<_, Infallible>));
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(BUFFER_BYTES).header_read_timeout(None).title_case_headers(true);
     builder.http2().max_header_list_size(BUFFER_BYTES as u32).max_send_buf_size(BUFFER_BYTES);

@@ -11,7 +11,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 
-use skein_routing::http::{CHALLENGE_PATH, draw, plain};
+use skein_routing::http::{CHALLENGE_PATH, pick_weighted, normalize};
 
 use crate::proxy::shared::lock;
 
@@ -21,14 +21,14 @@ use super::filters::{self, FilterChain};
 use super::log::RequestRecord;
 use super::{headers, upstream};
 
-pub(super) async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> Response<ResponseBody> {
-    let (mut visit, version) = (RequestRecord::begin(connection, &request), request.version());
+pub(super) async fn handle(connection: Arc<Connection>, request: Request<Incoming>) -> Response<ResponseBody> {
+    let (mut visit, version) = (RequestRecord::start(connection, &request), request.version());
     let is_grpc =
         request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let outcome = route(&mut visit, request).await;
     visit.status = outcome.as_ref().map_or_else(|status| *status, |answer| answer.status().as_u16());
     let is_last = matches!(outcome, Err(400)) || visit.status != 101 && visit.connection.shared.stopping.is_cancelled();
-    let mut answer = outcome.unwrap_or_else(|status| refusal(status, is_grpc));
+    let mut answer = outcome.unwrap_or_else(|status| error_response(status, is_grpc));
     if is_last && version != Version::HTTP_2 {
         answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -42,13 +42,13 @@ async fn route(visit: &mut RequestRecord, request: Request<Incoming>) -> Result<
     visit.host = headers::receive(&mut head, &connection)?;
     let web = Arc::clone(&connection.shared.access.watched.borrow().web);
     let host = headers::host_name(visit.host.to_str().unwrap_or_default());
-    let path = plain(visit.uri.path()).ok_or(400_u16)?;
+    let path = normalize(visit.uri.path()).ok_or(400_u16)?;
     if let (Some(token), Some(proof)) = (path.strip_prefix(CHALLENGE_PATH), web.challenges.get(&*host))
         && proof.split('.').next() == Some(token)
     {
-        return Ok(ResponseBody::own(200, proof.clone()));
+        return Ok(ResponseBody::local(200, proof.clone()));
     }
-    let choice = web.entrance(connection.listen).ok_or(404_u16)?.choose(
+    let choice = web.port(connection.listen).ok_or(404_u16)?.choose(
         connection.greeted.as_deref(),
         &host,
         &path,
@@ -56,18 +56,18 @@ async fn route(visit: &mut RequestRecord, request: Request<Incoming>) -> Result<
     )?;
     let rule = &web.rules[choice.rule];
     visit.route.clone_from(&rule.source);
-    let share = draw(&rule.shares, if rule.shares.len() > 1 { rand::random() } else { 0 });
+    let share = pick_weighted(&rule.shares, if rule.shares.len() > 1 { rand::random() } else { 0 });
     let steps = [&rule.filters[..], share.map_or(&[], |share| &share.filters)];
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
     let mut passage = FilterChain { visit, choice, host: &host, path: &path, head, body: RequestBody::of(body), origin: None };
     let own =
-        if steps.iter().all(|filters| filters.is_empty()) { None } else { Box::pin(passage.through(steps)).await? };
+        if steps.iter().all(|filters| filters.is_empty()) { None } else { Box::pin(passage.run(steps)).await? };
     let FilterChain { head, body, origin, .. } = passage;
     let mut answer = match own {
         Some(answer) => answer,
         None => {
             let to = share.ok_or(500_u16)?.to.as_ref().map_err(|status| *status)?;
-            let answer = upstream::ask(&connection, to, rule, head, body).await;
+            let answer = upstream::send(&connection, to, rule, head, body).await;
             answer
                 .inspect_err(|error| {
                     connection.shared.gateway.refusals.record(&rule.source, error);
@@ -82,7 +82,7 @@ async fn route(visit: &mut RequestRecord, request: Request<Incoming>) -> Result<
     } else {
         headers::strip(answer.headers_mut());
     }
-    filters::back(steps, origin.as_ref(), answer.headers_mut());
+    filters::apply_to_response(steps, origin.as_ref(), answer.headers_mut());
     Ok(answer)
 }
 
@@ -91,21 +91,21 @@ fn join(client: OnUpgrade, answer: &mut Response<ResponseBody>) -> impl Future<O
     let (backend, mut server) = (answer.body_mut().backend.take(), hyper::upgrade::on(answer));
     async move {
         let mut backend = backend.ok_or(io::ErrorKind::InvalidData)?;
-        let server = poll_fn(|cx| backend.line.with(cx, |cx| server.poll_unpin(cx)));
+        let server = poll_fn(|cx| backend.line.poll_with(cx, |cx| server.poll_unpin(cx)));
         let (client, server) = tokio::try_join!(client, server).map_err(io::Error::other)?;
         tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await.map(drop)
     }
 }
 
-fn refusal(status: u16, is_grpc: bool) -> Response<ResponseBody> {
+fn error_response(status: u16, is_grpc: bool) -> Response<ResponseBody> {
     // gRPC clients derive the right code from other statuses themselves. 14 is UNAVAILABLE, 4 is DEADLINE_EXCEEDED.
     if is_grpc && status >= 500 {
-        let mut answer = ResponseBody::own(200, "");
+        let mut answer = ResponseBody::local(200, "");
         answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         answer.headers_mut().insert("grpc-status", if status == 504 { 4 } else { 14 }.into());
         return answer;
     }
-    let mut answer = ResponseBody::own(status, format!("{}\n", StatusCode::from_u16(status).unwrap_or_default()));
+    let mut answer = ResponseBody::local(status, format!("{}\n", StatusCode::from_u16(status).unwrap_or_default()));
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     answer
 }

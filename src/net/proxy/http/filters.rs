@@ -13,7 +13,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::sync::{Semaphore, oneshot};
 
 use skein_routing::http::{
-    Auth, CHALLENGE_PATH, RouteMatch, Cors, Filter, PathRewrite, Redirect, Rule, Upstream, VARIABLES, plain,
+    Auth, CHALLENGE_PATH, RouteMatch, Cors, Filter, PathRewrite, Redirect, Rule, Upstream, VARIABLES, normalize,
 };
 
 use super::bodies::{ResponseBody, RequestBody};
@@ -41,7 +41,7 @@ pub(super) struct FilterChain<'a> {
 }
 
 impl FilterChain<'_> {
-    pub async fn through(&mut self, steps: [&[Filter]; 2]) -> Outcome {
+    pub async fn run(&mut self, steps: [&[Filter]; 2]) -> Outcome {
         let client = *self.visit.connection.client.from.ip();
         for filter in steps[0].iter().chain(steps[1]) {
             let mut own = None;
@@ -92,7 +92,7 @@ impl FilterChain<'_> {
     fn rewrite(&mut self, new: &PathRewrite) -> Result<(), u16> {
         self.head.uri = self.target(Some(new)).parse().or(Err(500_u16))?;
         // Joining the parts may have turned `/files..` into a `..` segment.
-        plain(self.head.uri.path()).map(drop).ok_or(400)
+        normalize(self.head.uri.path()).map(drop).ok_or(400)
     }
 
     /// Returns the path and the query.
@@ -159,7 +159,7 @@ impl FilterChain<'_> {
             ),
             (header::ACCESS_CONTROL_MAX_AGE, Some(cors.seconds.into())),
         ];
-        let mut answer = ResponseBody::own(204, "");
+        let mut answer = ResponseBody::local(204, "");
         answer.headers_mut().extend(
             granted.into_iter().filter(|_| self.origin.is_some()).filter_map(|(name, value)| Some((name, value?))),
         );
@@ -167,7 +167,7 @@ impl FilterChain<'_> {
     }
 
     async fn authorize(&mut self, auth: &Auth) -> Outcome {
-        let (rule, head) = (Rule { whole: Some(SUBREQUEST_TIMEOUT), ..Rule::default() }, self.question(auth).ok_or(500_u16)?);
+        let (rule, head) = (Rule { whole: Some(SUBREQUEST_TIMEOUT), ..Rule::default() }, self.auth_request(auth).ok_or(500_u16)?);
         // Many servers treat underscores in header names as dashes.
         let is_vouched = |name: &HeaderName| {
             auth.headers
@@ -178,7 +178,7 @@ impl FilterChain<'_> {
             self.head.headers.remove(forged);
         }
         let refusals = &self.visit.connection.shared.gateway.refusals;
-        let verdict = upstream::ask(&self.visit.connection, &auth.to, &rule, head, RequestBody::Buffered(Bytes::new()))
+        let verdict = upstream::send(&self.visit.connection, &auth.to, &rule, head, RequestBody::Buffered(Bytes::new()))
             .await
             .map_err(|error| if refusals.record(&self.visit.route, &error) { 503_u16 } else { 500 })?;
         let said = verdict.headers();
@@ -190,7 +190,7 @@ impl FilterChain<'_> {
                 return Ok(None);
             }
             (401, Some(url)) => redirect(&self.expand(url), 302)?.ok_or(500_u16)?,
-            (status @ (401 | 403), _) => ResponseBody::own(status, ""),
+            (status @ (401 | 403), _) => ResponseBody::local(status, ""),
             _ => return Err(500),
         };
         let passed = said.iter().filter(|(name, _)| [header::WWW_AUTHENTICATE, header::SET_COOKIE].contains(name));
@@ -199,7 +199,7 @@ impl FilterChain<'_> {
     }
 
     /// Builds the auth subrequest: the request without its body, with the original URL and method in headers.
-    fn question(&self, auth: &Auth) -> Option<Parts> {
+    fn auth_request(&self, auth: &Auth) -> Option<Parts> {
         let mut head = self.head.clone();
         (head.method, head.uri) = (Method::GET, self.expand(&auth.path).parse().ok()?);
         headers::strip(&mut head.headers);
@@ -228,7 +228,7 @@ impl FilterChain<'_> {
         }
         let (connection, head) = (Arc::clone(&self.visit.connection), self.head.clone());
         tokio::spawn(tokio::time::timeout(SUBREQUEST_TIMEOUT, async move {
-            let mut answer = upstream::ask(&connection, &to, &Rule::default(), head, RequestBody::Buffered(body.await.ok()?))
+            let mut answer = upstream::send(&connection, &to, &Rule::default(), head, RequestBody::Buffered(body.await.ok()?))
                 .await
                 .ok()?;
             while let Some(Ok(_)) = answer.frame().await {}
@@ -238,7 +238,7 @@ impl FilterChain<'_> {
 }
 
 /// Applies the response filters.
-pub(super) fn back(steps: [&[Filter]; 2], origin: Option<&HeaderValue>, answer: &mut HeaderMap) {
+pub(super) fn apply_to_response(steps: [&[Filter]; 2], origin: Option<&HeaderValue>, answer: &mut HeaderMap) {
     for filter in steps.into_iter().flatten() {
         match filter {
             Filter::Response(edit) => headers::edit(answer, edit),
@@ -267,7 +267,7 @@ fn filled(list: &str) -> Option<HeaderValue> {
 }
 
 fn redirect(to: &str, status: u16) -> Outcome {
-    let mut answer = ResponseBody::own(status, "");
+    let mut answer = ResponseBody::local(status, "");
     answer.headers_mut().insert(header::LOCATION, to.parse().or(Err(500_u16))?);
     Ok(Some(answer))
 }

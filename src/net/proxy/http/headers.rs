@@ -73,7 +73,7 @@ pub(super) fn receive(head: &mut Parts, connection: &Connection) -> Result<Heade
     if trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    introduce(headers, &host, connection);
+    set_forwarded(headers, &host, connection);
     Ok(host)
 }
 
@@ -92,7 +92,7 @@ pub(super) fn host_name(authority: &str) -> Cow<'_, str> {
 }
 
 /// Sets the forwarding headers, replacing any that the client sent.
-fn introduce(headers: &mut HeaderMap, host: &HeaderValue, connection: &Connection) {
+fn set_forwarded(headers: &mut HeaderMap, host: &HeaderValue, connection: &Connection) {
     // Many servers treat underscores as dashes, so a client could spoof these as `X_Real_IP`.
     let is_disguised = |name: &&HeaderName| {
         name.as_str().contains('_') && {

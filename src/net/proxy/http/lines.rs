@@ -123,7 +123,7 @@ impl Pool {
         }
     }
 
-    pub fn tidy(&self) {
+    pub fn prune(&self) {
         let Idle { lines, count } = &mut *lock(&self.0);
         lines.values_mut().for_each(|lines| lines.retain_mut(|(used, line)| used.elapsed() < IDLE_TIMEOUT && line.is_ready()));
         lines.retain(|_, lines| !lines.is_empty());
@@ -158,7 +158,7 @@ impl PooledConn {
 
     /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
     /// socket needs to wake the task.
-    pub fn with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    pub fn poll_with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         let Some(line @ BackendConn::Http1(..)) = &mut self.line else { return poll(cx) };
         let mut quiet = || {
             std::pin::pin!(tokio::task::unconstrained(poll_fn(&mut poll))).poll(&mut Context::from_waker(Waker::noop()))
@@ -176,7 +176,7 @@ impl PooledConn {
             BackendConn::Http1(sender, _) => sender.send_request(request).boxed(),
             BackendConn::Http2(sender, _) => sender.send_request(request).boxed(),
         };
-        poll_fn(move |cx| self.with(cx, |cx| answer.poll_unpin(cx)).map_err(io::Error::other))
+        poll_fn(move |cx| self.poll_with(cx, |cx| answer.poll_unpin(cx)).map_err(io::Error::other))
     }
 }
 

@@ -55,7 +55,7 @@ impl Log {
             }
             if let Err(error) = self.write(&spare) {
                 self.complaints
-                    .say("log", || tracing::warn!(file = ?self.path, %error, "failed to write the access log"));
+                    .log("log", || tracing::warn!(file = ?self.path, %error, "failed to write the access log"));
             }
             spare.clear();
         }
@@ -101,7 +101,7 @@ pub(super) struct RequestRecord {
 }
 
 impl RequestRecord {
-    pub fn begin<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
+    pub fn start<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
         /// nginx's status for a client that closed the connection before the response.
         const CLIENT_CLOSED_REQUEST: u16 = 499;
         connection.begun.fetch_add(1, Ordering::Relaxed);

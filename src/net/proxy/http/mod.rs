@@ -38,9 +38,9 @@ impl Gateway {
     }
 
     /// Drops idle connections and cached TLS state that is no longer used.
-    pub fn tidy(&self, web: &GatewayConfig) {
-        self.lines.tidy();
-        self.certificates.tidy(web);
-        self.connectors.tidy();
+    pub fn prune(&self, web: &GatewayConfig) {
+        self.lines.prune();
+        self.certificates.prune(web);
+        self.connectors.prune();
     }
 }

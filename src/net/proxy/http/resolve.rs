@@ -61,7 +61,7 @@ fn owner(access: &Access, to: SocketAddrV4, is_local: bool, or_gateway: bool) ->
     }
     let (outer, on_nodes) = (Listen::Outer { protocol, address: to }, Listen::Node { protocol, port: to.port() });
     let is_node = is_local || routes.machine.addresses.contains(&address);
-    let is_gateway = routes.web.entrance(outer).is_some() || is_node && routes.web.entrance(on_nodes).is_some();
+    let is_gateway = routes.web.port(outer).is_some() || is_node && routes.web.port(on_nodes).is_some();
     if or_gateway && is_gateway {
         None
     } else if is_node {

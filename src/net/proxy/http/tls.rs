@@ -35,17 +35,17 @@ pub(super) enum TlsAccepted {
 }
 
 /// Reads the ClientHello and returns the SNI name with the terminated or passthrough connection.
-pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared) -> io::Result<(String, TlsAccepted)> {
-    let (accepted, read) = hello(&mut stream).await?;
+pub(super) async fn accept(mut stream: TcpStream, listen: Listen, shared: &Shared) -> io::Result<(String, TlsAccepted)> {
+    let (accepted, read) = read_client_hello(&mut stream).await?;
     let web = Arc::clone(&shared.access.routes().web);
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let is_acme = accepted.client_hello().alpn().is_some_and(|mut all| all.any(|protocol| protocol == ACME));
     if let Some(answer) = web.challenges.get(&name).filter(|_| is_acme) {
-        let config = config(proof(&name, answer).map_err(io::Error::other)?, &[ACME])?;
+        let config = config(challenge_certificate(&name, answer).map_err(io::Error::other)?, &[ACME])?;
         StartHandshake::from_parts(accepted, stream).into_stream(config).await?.shutdown().await?;
         return Err(io::Error::other("connection closed after answering an ACME challenge"));
     }
-    let sites = || web.entrance(listen).into_iter().flat_map(|entrance| entrance.sites(&name));
+    let sites = || web.port(listen).into_iter().flat_map(|entrance| entrance.sites(&name));
     let mode = sites().next().map(|site| site.mode).unwrap_or_default();
     if mode == Mode::Pass {
         return Ok((name, TlsAccepted::Passthrough(stream, read)));
@@ -55,7 +55,7 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
     let Some(loaded) = sites().find_map(|site| certificates.of(&web, site, &name)).or_else(default) else {
         // The alert tells a browser what is wrong. On stream-only ports, the Gateway API requires just closing the
         // connection.
-        if web.entrance(listen).is_some_and(GatewayPort::speaks_http) {
+        if web.port(listen).is_some_and(GatewayPort::speaks_http) {
             stream.write_all(&UNKNOWN_NAME).await?;
         }
         return Err(io::Error::other(format!("no certificate for {name:?}")));
@@ -65,7 +65,7 @@ pub(super) async fn greet(mut stream: TcpStream, listen: Listen, shared: &Shared
     Ok((name, if mode == Mode::Http { TlsAccepted::Http(stream) } else { TlsAccepted::Terminated(stream) }))
 }
 
-async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
+async fn read_client_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut read) = (Acceptor::default(), Vec::new());
     // Read no more than the acceptor consumes in one call, so that nothing is left over once it has enough.
     let mut piece = [0; 2_048];
@@ -126,7 +126,7 @@ impl Certificates {
         all.get(secret).cloned()
     }
 
-    pub fn tidy(&self, web: &GatewayConfig) {
+    pub fn prune(&self, web: &GatewayConfig) {
         lock(&self.0).retain(|secret, _| web.certificates.contains_key(secret));
     }
 }
@@ -152,7 +152,7 @@ fn config(key: CertifiedKey, protocols: &[&[u8]]) -> io::Result<Arc<ServerConfig
 }
 
 /// Creates the certificate that answers a TLS-ALPN-01 challenge.
-fn proof(name: &str, answer: &str) -> Result<CertifiedKey, Box<dyn std::error::Error + Send + Sync>> {
+fn challenge_certificate(name: &str, answer: &str) -> Result<CertifiedKey, Box<dyn std::error::Error + Send + Sync>> {
     let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new([name.to_owned()])?);
     params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(&Sha256::digest(answer)));
     let signer = ring::sign::any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;

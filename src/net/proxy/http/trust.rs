@@ -48,7 +48,7 @@ impl Connectors {
         Ok(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, stream)).await??))
     }
 
-    pub fn tidy(&self) {
+    pub fn prune(&self) {
         lock(&self.0).clear();
     }
 }
@@ -93,7 +93,7 @@ impl BackendVerifier {
 
     /// Returns whether the policy names this exact certificate and it is currently valid. `openssl req -x509` marks its
     /// output as a CA, which rustls would reject as a server certificate.
-    fn is_given(&self, leaf: &CertificateDer, now: UnixTime) -> bool {
+    fn is_pinned(&self, leaf: &CertificateDer, now: UnixTime) -> bool {
         let is_valid = |(_, parsed): (_, X509Certificate)| {
             let life = parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp();
             life.contains(&now.as_secs().cast_signed())
@@ -118,7 +118,7 @@ impl ServerCertVerifier for BackendVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(roots) = &self.roots {
-            if !self.is_given(leaf, now) {
+            if !self.is_pinned(leaf, now) {
                 let leaf = leaf.try_into()?;
                 rustls::client::verify_server_cert_signed_by_trust_anchor(
                     &leaf,

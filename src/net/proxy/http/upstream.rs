@@ -46,7 +46,7 @@ pub(super) fn status(error: &io::Error, rule: &Rule) -> u16 {
     }
 }
 
-pub(super) async fn ask(
+pub(super) async fn send(
     connection: &Connection,
     to: &Upstream,
     rule: &Rule,
@@ -61,14 +61,14 @@ pub(super) async fn ask(
             Box::pin(timeout_at(until, body.collect())).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes(),
         );
     }
-    address(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
+    set_target(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
     loop {
         let again =
             if let (1.., RequestBody::Buffered(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
         let until = deadline.into_iter().chain(rule.attempt.map(|attempt| Instant::now() + attempt)).min();
         let connected = until.into_iter().chain(rule.connect.map(|connect| Instant::now() + connect)).min();
         // Dial errors are not retried: the dial has already tried all endpoints.
-        let line = match kept(connection, to, again.is_some()) {
+        let line = match pooled(connection, to, again.is_some()) {
             Ok(line) => line,
             Err(first) => Box::pin(within(connected, connect(connection, to, first, again.is_some()))).await?,
         };
@@ -97,7 +97,7 @@ async fn within<T>(until: Option<Instant>, work: impl Future<Output = io::Result
 }
 
 /// Formats the request target for the backend's HTTP version.
-fn address(head: &mut Parts, to: &Upstream, body: &RequestBody) -> hyper::http::Result<()> {
+fn set_target(head: &mut Parts, to: &Upstream, body: &RequestBody) -> hyper::http::Result<()> {
     head.extensions.clear();
     head.version = if to.h2 { Version::HTTP_2 } else { Version::HTTP_11 };
     let path = || Uri::builder().path_and_query(head.uri.path_and_query().map_or("/", |path| path.as_str()));
@@ -149,7 +149,7 @@ async fn attempt(
 }
 
 /// Picks an endpoint and returns a pooled connection to it, or else the pick for dialling.
-fn kept(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<PooledConn, Option<Pick>> {
+fn pooled(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<PooledConn, Option<Pick>> {
     let (Connection { shared, client, .. }, BackendAddress::Service(listen)) = (connection, &to.place) else { return Err(None) };
     let pick = shared.target(*listen).and_then(|target| target.pick(*client.from.ip(), &[])).ok_or(None)?;
     let key = (pick.address, to.clone());
@@ -188,7 +188,7 @@ async fn connect(
             }
             let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
             to.place = BackendAddress::Service(listen);
-            match kept(connection, &to, repeatable) {
+            match pooled(connection, &to, repeatable) {
                 Ok(line) => return Ok(line),
                 Err(pick) => first = pick,
             }

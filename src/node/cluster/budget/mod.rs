@@ -86,7 +86,7 @@ impl Node {
         let is_rotating = self.trust_state().summary.seals.len() > 1;
         let interval = if is_rotating { COMPACTION_INTERVAL_IN_ROTATION } else { COMPACTION_INTERVAL };
         let is_due = leading.since().is_some_and(|since| now.mono >= since + interval);
-        if is_needed && is_due && self.cluster.nobody_joins() {
+        if is_needed && is_due && self.cluster.no_join_pending() {
             tracing::info!("starting a new term to drop deleted registers");
             self.elect(now, election::Input::NewTerm);
         }
@@ -140,7 +140,7 @@ fn lease_demand(view: &Snapshot, register: &str, value: &[u8]) -> (Demand, Optio
         register: register.to_owned(),
         value_bytes: value.len(),
     };
-    if !VolumeBinding::is_at(&key) {
+    if !VolumeBinding::is_key(&key) {
         return (demand(Pool::Leases, namespace), None);
     }
     // Using the snapshot saves a new leader from parsing thousands of records.

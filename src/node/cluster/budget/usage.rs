@@ -71,8 +71,8 @@ impl Usage {
 
     /// Returns the charge to [record](Self::record) for a write, or a message that names the owner and the limit.
     pub fn check(&mut self, demand: &Demand, state: StateSize) -> Result<Charge, String> {
-        self.judge(demand, state, true).map_err(|message| {
-            if self.judge(demand, state, false).is_err() {
+        self.evaluate(demand, state, true).map_err(|message| {
+            if self.evaluate(demand, state, false).is_err() {
                 return message;
             }
             self.needs_compaction = true;
@@ -108,7 +108,7 @@ impl Usage {
         self.tallies.get(&pool).into_iter().flatten()
     }
 
-    fn judge(&self, demand: &Demand, state: StateSize, with_tombstones: bool) -> Result<Charge, String> {
+    fn evaluate(&self, demand: &Demand, state: StateSize, with_tombstones: bool) -> Result<Charge, String> {
         let (pool, bytes) = (demand.pool, size(&demand.register, demand.value_bytes));
         let old = self.charges.get(&demand.register).filter(|old| with_tombstones || old.ceiling.is_some());
         let live = old.and_then(|old| Some((old, old.ceiling?)));

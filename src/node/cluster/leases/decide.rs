@@ -31,7 +31,7 @@ pub enum LeaseRequester {
 
 impl Node {
     /// Handles a Lease write from another member.
-    pub(crate) fn lease_asked(&mut self, now: Now, from: NodeId, id: u64, write: LeaseWrite) {
+    pub(crate) fn on_lease_request(&mut self, now: Now, from: NodeId, id: u64, write: LeaseWrite) {
         let taken = self.cluster.leases.taken.entry(from).or_default();
         if !taken.insert(id) {
             return;
@@ -39,18 +39,18 @@ impl Node {
         if taken.len() > MAX_RECENT_IDS {
             taken.pop_first();
         }
-        if self.cluster.leading.is_leader() && !self.may_ask_for(now, from, &write) {
+        if self.cluster.leading.is_leader() && !self.authorize_lease_write(now, from, &write) {
             return self.answer_lease(now, LeaseRequester::Remote(from, id), Err(Refusal::Stale));
         }
-        self.decide_lease(now, LeaseRequester::Remote(from, id), write);
+        self.submit_lease_write(now, LeaseRequester::Remote(from, id), write);
     }
 
     /// Proposes a write, or queues it behind those in flight for the same Lease.
-    pub(super) fn decide_lease(&mut self, now: Now, asker: LeaseRequester, write: LeaseWrite) {
+    pub(super) fn submit_lease_write(&mut self, now: Now, asker: LeaseRequester, write: LeaseWrite) {
         if !self.cluster.leading.is_leader() {
             return self.answer_lease(now, asker, Err(Refusal::NotLeader));
         }
-        if !write.is_sound() {
+        if !write.is_valid() {
             return self.answer_lease(now, asker, Err(Refusal::Malformed));
         }
         if !self.cluster.leases.deciding.contains_key(&write.register) {
@@ -77,7 +77,7 @@ impl Node {
         {
             return self.answer_lease(now, asker, Err(Refusal::OverBudget(message)));
         }
-        let id = self.cluster.leading.number();
+        let id = self.cluster.leading.next_proposal_id();
         self.cluster.leases.deciding.insert(key.clone(), (id, asker));
         self.elect(now, election::Input::Propose { id, key, value });
     }
@@ -100,12 +100,12 @@ impl Node {
                 break;
             };
             let Some((asker, write)) = self.cluster.leases.queue.remove(next) else { break };
-            self.decide_lease(now, asker, write);
+            self.submit_lease_write(now, asker, write);
         }
     }
 
     /// Fails the queued writes when this node steps down.
-    pub(crate) fn no_lease_can_be_decided(&mut self, now: Now) {
+    pub(crate) fn fail_queued_lease_writes(&mut self, now: Now) {
         for (asker, _) in std::mem::take(&mut self.cluster.leases.queue) {
             self.answer_lease(now, asker, Err(Refusal::NotLeader));
         }
@@ -113,8 +113,8 @@ impl Node {
 
     fn answer_lease(&mut self, now: Now, asker: LeaseRequester, answer: Result<Stamp, Refusal>) {
         match asker {
-            LeaseRequester::Local(id) => self.lease_answered(now, self.ledger.store.node_id(), id, answer),
-            LeaseRequester::Remote(to, id) => self.ledger.out.say(to, Message::LeaseResponse { id, answer }),
+            LeaseRequester::Local(id) => self.on_lease_response(now, self.ledger.store.node_id(), id, answer),
+            LeaseRequester::Remote(to, id) => self.ledger.out.send(to, Message::LeaseResponse { id, answer }),
             LeaseRequester::Internal => {}
         }
     }

@@ -23,13 +23,13 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Publishes all Leases in the registers loaded from disk.
-    pub fn show_all_leases(&mut self, now: Now, ledger: &mut Ledger) {
+    pub fn publish_all_leases(&mut self, now: Now, ledger: &mut Ledger) {
         let all = self.leading.registers().clone();
-        self.show_leases(now, ledger, &all);
+        self.publish_leases(now, ledger, &all);
     }
 
     /// Publishes the Leases in `registers` to the store.
-    pub(in crate::cluster) fn show_leases(&mut self, now: Now, ledger: &mut Ledger, registers: &Registers) {
+    pub(in crate::cluster) fn publish_leases(&mut self, now: Now, ledger: &mut Ledger, registers: &Registers) {
         let leases = registers.range(REGISTERS.to_owned()..).take_while(|(key, _)| key.starts_with(REGISTERS));
         for (name, register) in leases {
             let read = Record::read(&register.value);
@@ -38,11 +38,11 @@ impl Cluster {
                 Some((record, key, uid)) if register_of(&key) == *name => {
                     let version = Version { uid, number: record.version };
                     self.leases.shown.insert(name.clone(), (key.clone(), version));
-                    ledger.store.show_decided(now, &key, read.as_ref().map(|(_, object)| object));
+                    ledger.store.publish_decided(now, &key, read.as_ref().map(|(_, object)| object));
                 }
                 _ => {
                     if let Some((key, _)) = self.leases.shown.remove(name) {
-                        ledger.store.show_decided(now, &key, None);
+                        ledger.store.publish_decided(now, &key, None);
                     }
                 }
             }
@@ -52,7 +52,7 @@ impl Cluster {
 
 impl Node {
     /// Leader only: runs the Lease maintenance if it is due.
-    pub(crate) fn keep_leases(&mut self, now: Now) {
+    pub(crate) fn maintain_leases(&mut self, now: Now) {
         if !self.cluster.leading.is_leader()
             || now.mono < self.cluster.leases.next_check
             || !self.may_use(Feature::Leases)
@@ -60,13 +60,13 @@ impl Node {
             return;
         }
         self.cluster.leases.next_check = now.mono + MAINTENANCE_INTERVAL;
-        self.move_leases(now);
-        self.let_go_of_leases(now);
+        self.migrate_leases(now);
+        self.delete_orphaned_leases(now);
         self.compact_registers(now);
     }
 
     /// Migrates Lease documents to registers, and removes documents that already have one.
-    fn move_leases(&mut self, now: Now) {
+    fn migrate_leases(&mut self, now: Now) {
         let documents = self
             .ledger
             .store
@@ -95,12 +95,12 @@ impl Node {
                 continue;
             }
             let write = LeaseWrite { register, expected: None, record: Some(record.to_bytes()) };
-            self.decide_lease(now, LeaseRequester::Internal, write);
+            self.submit_lease_write(now, LeaseRequester::Internal, write);
         }
     }
 
     /// Deletes Leases that were created while their namespace was being deleted.
-    fn let_go_of_leases(&mut self, now: Now) {
+    fn delete_orphaned_leases(&mut self, now: Now) {
         let registers = self.cluster.leading.registers().range(REGISTERS.to_owned()..);
         let leases = registers.take_while(|(key, _)| key.starts_with(REGISTERS));
         // `kube-system` is never deleted, and holds thousands of volume bindings.
@@ -112,7 +112,7 @@ impl Node {
         let homeless = leases.filter(|(_, register)| homeless(&register.value));
         let homeless: Vec<_> = homeless.map(|(key, register)| (key.clone(), version_of(&register.value))).collect();
         for (register, expected) in homeless {
-            self.decide_lease(now, LeaseRequester::Internal, LeaseWrite { register, expected, record: None });
+            self.submit_lease_write(now, LeaseRequester::Internal, LeaseWrite { register, expected, record: None });
         }
     }
 }

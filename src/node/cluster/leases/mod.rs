@@ -90,7 +90,7 @@ impl Leases {
 
 impl Cluster {
     /// Returns whether `key` is a Lease that is, or will be, stored in a quorum register.
-    pub fn is_decided(&self, key: &Key) -> bool {
+    pub fn is_quorum_lease(&self, key: &Key) -> bool {
         let is_lease = *key.kind == kinds::LEASE && !class::is_projection(key, None);
         let known = self.leading.may_use(Feature::Leases) || self.leases.shown.contains_key(&register_of(key));
         is_lease && (known || self.may_have_missed_leases())
@@ -99,8 +99,8 @@ impl Cluster {
     /// Returns whether the cluster may keep Leases in registers without this node knowing: it has just started, perhaps
     /// as a new member, and has not received the committed state yet.
     fn may_have_missed_leases(&self) -> bool {
-        let heard = self.leading.in_effect() != Stamp::default() && !self.leases.is_young;
-        Feature::Leases.is_in(self.levels.own) && !self.leading.may_use(Feature::Leases) && !heard
+        let heard = self.leading.commit_stamp() != Stamp::default() && !self.leases.is_young;
+        Feature::Leases.is_enabled(self.levels.own) && !self.leading.may_use(Feature::Leases) && !heard
     }
 
     fn prepare(&mut self, now: Now, ledger: &mut Ledger, change: Change) -> Result<PreparedWrite, Rejected> {
@@ -133,7 +133,7 @@ impl Cluster {
 
 impl Node {
     /// Sends a Lease change to the leader. `waiter` is notified when the change is visible or has failed.
-    pub(crate) fn ask_for_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
+    pub(crate) fn write_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         match self.cluster.prepare(now, &mut self.ledger, change)? {
             PreparedWrite::Unchanged(committed) => self.notify_committed(now, waiter, committed),
             PreparedWrite::Send(ask) => {
@@ -150,9 +150,9 @@ impl Node {
                 let asked = PendingLeaseWrite { key, creates, leader, until, waiter, outcome, makes, decided: None };
                 self.cluster.leases.asked.insert(id, asked);
                 if leader == self.ledger.store.node_id() {
-                    self.decide_lease(now, LeaseRequester::Local(id), write);
+                    self.submit_lease_write(now, LeaseRequester::Local(id), write);
                 } else {
-                    self.ledger.out.say(leader, Message::LeaseRequest { id, write });
+                    self.ledger.out.send(leader, Message::LeaseRequest { id, write });
                 }
             }
         }
@@ -160,7 +160,7 @@ impl Node {
     }
 
     /// Handles the leader's response.
-    pub(crate) fn lease_answered(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
+    pub(crate) fn on_lease_response(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
         let Some(asked) = self.cluster.leases.asked.get_mut(&id).filter(|asked| asked.leader == from) else { return };
         match answer {
             Ok(stamp) => asked.decided = asked.decided.or(Some(stamp)),
@@ -196,18 +196,18 @@ impl Node {
     }
 
     /// Acknowledges the writes that are committed and visible here, or already superseded.
-    pub(crate) fn answer_leases(&mut self, now: Now) {
+    pub(crate) fn complete_lease_writes(&mut self, now: Now) {
         if self.cluster.leases.asked.is_empty() {
             return;
         }
-        let in_effect = self.cluster.leading.in_effect();
+        let in_effect = self.cluster.leading.commit_stamp();
         let done = |asked: &PendingLeaseWrite| asked.decided.is_some_and(|stamp| stamp <= in_effect);
         let done: Vec<u64> = self
             .cluster
             .leases
             .asked
             .iter()
-            .filter(|(_, a)| done(a) && self.ledger.store.shows_decided(&a.key))
+            .filter(|(_, a)| done(a) && self.ledger.store.is_decided_published(&a.key))
             .map(|(id, _)| *id)
             .collect();
         for id in done {
@@ -222,7 +222,7 @@ impl Node {
     }
 
     /// Fails the writes that have timed out or whose leader has changed.
-    pub(crate) fn give_up_on_leases(&mut self, now: Now) {
+    pub(crate) fn expire_lease_writes(&mut self, now: Now) {
         let until = *self.cluster.leases.young_until.get_or_insert(now.mono + STARTUP_GRACE_PERIOD);
         self.cluster.leases.is_young = now.mono < until;
         let leader = self.cluster.leading.leader(self.ledger.store.node_id());
@@ -238,7 +238,7 @@ impl Node {
 }
 
 /// Returns the result of a Lease change without applying it.
-pub(crate) fn try_on(now: Now, store: &mut Store, change: Change) -> Result<Committed, Rejected> {
+pub(crate) fn dry_run(now: Now, store: &mut Store, change: Change) -> Result<Committed, Rejected> {
     let key = change.key().clone();
     let decision = store.plan_decided(now, change)?;
     record_of(&key, &decision, 1)?;

@@ -139,7 +139,7 @@ pub fn size(register: &str, record: usize) -> usize {
 
 impl LeaseWrite {
     /// Returns whether a request received from a peer is well-formed.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let Some(bytes) = &self.record else { return self.expected.is_some() && self.register.starts_with(REGISTERS) };
         if bytes.len() > MAX_LEASE_BYTES + MAX_RECORD_OVERHEAD {
             return false;
@@ -188,7 +188,7 @@ struct WireResponse {
 }
 
 /// Encodes a write request.
-pub fn write_asked(id: u64, write: &LeaseWrite) -> Vec<u8> {
+pub fn encode_request(id: u64, write: &LeaseWrite) -> Vec<u8> {
     let asked = WireRequest {
         id,
         register: write.register.clone(),
@@ -203,7 +203,7 @@ pub fn write_asked(id: u64, write: &LeaseWrite) -> Vec<u8> {
 ///
 /// # Errors
 /// If `bytes` is not a valid request.
-pub fn read_asked(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decode::Error> {
+pub fn decode_request(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decode::Error> {
     let asked: WireRequest = minicbor::decode(bytes)?;
     let uid = asked.uid.map(|uid| uid.as_slice().try_into().map(Uid)).transpose();
     let uid = uid.map_err(|_| minicbor::decode::Error::message("a uid has 16 bytes"))?;
@@ -212,7 +212,7 @@ pub fn read_asked(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decode::E
 }
 
 /// Encodes the leader's response.
-pub fn write_answered(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
+pub fn encode_response(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
     let refusal = match answer {
         Ok(_) => 0,
         Err(Refusal::Stale) => 1,
@@ -233,7 +233,7 @@ pub fn write_answered(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
 ///
 /// # Errors
 /// If `bytes` is not a valid response.
-pub fn read_answered(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), minicbor::decode::Error> {
+pub fn decode_response(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), minicbor::decode::Error> {
     let WireResponse { id, refusal, term, seq, message } = minicbor::decode(bytes)?;
     let answer = match refusal {
         0 => Ok(Stamp { term: Term(term), seq }),

@@ -27,28 +27,28 @@ fn a_record_reads_back() {
 #[test]
 fn what_is_asked_and_answered_reads_back() {
     for asked in [write(None, 1), write(Some(4), 5), LeaseWrite { record: None, ..write(Some(4), 5) }] {
-        assert_eq!(read_asked(&write_asked(8, &asked)).expect("the request decodes"), (8, asked));
+        assert_eq!(decode_request(&encode_request(8, &asked)).expect("the request decodes"), (8, asked));
     }
     let stamp = Stamp { term: Term(3), seq: 4 };
     let refusals = [Refusal::Stale, Refusal::NotLeader, Refusal::NoRoom, Refusal::Unknown, Refusal::Malformed];
     let explained = [Refusal::OverBudget("a".into()), Refusal::QueueFull("b".into())];
     for answer in refusals.into_iter().chain(explained).map(Err).chain([Ok(stamp)]) {
-        assert_eq!(read_answered(&write_answered(8, &answer)).expect("the response decodes"), (8, answer));
+        assert_eq!(decode_response(&encode_response(8, &answer)).expect("the response decodes"), (8, answer));
     }
 }
 
 #[test]
 fn a_peer_cannot_skip_a_version_take_another_name_or_grow_without_bound() {
-    assert!(write(None, 1).is_sound() && write(Some(4), 5).is_sound());
-    assert!(!write(None, 2).is_sound() && !write(Some(4), 4).is_sound() && !write(Some(u64::MAX), 1).is_sound());
-    assert!(!LeaseWrite { register: "member/x".into(), ..write(None, 1) }.is_sound());
-    assert!(!LeaseWrite { register: "lease/shop/b".into(), ..write(None, 1) }.is_sound());
-    assert!(!LeaseWrite { record: Some(vec![0; MAX_LEASE_BYTES + 1_000]), ..write(None, 1) }.is_sound());
-    assert!(!LeaseWrite { record: Some(Vec::new()), ..write(None, 1) }.is_sound());
+    assert!(write(None, 1).is_valid() && write(Some(4), 5).is_valid());
+    assert!(!write(None, 2).is_valid() && !write(Some(4), 4).is_valid() && !write(Some(u64::MAX), 1).is_valid());
+    assert!(!LeaseWrite { register: "member/x".into(), ..write(None, 1) }.is_valid());
+    assert!(!LeaseWrite { register: "lease/shop/b".into(), ..write(None, 1) }.is_valid());
+    assert!(!LeaseWrite { record: Some(vec![0; MAX_LEASE_BYTES + 1_000]), ..write(None, 1) }.is_valid());
+    assert!(!LeaseWrite { record: Some(Vec::new()), ..write(None, 1) }.is_valid());
     let other = Some(Version { uid: Uid([8; 16]), number: 4 });
-    assert!(!LeaseWrite { expected: other, ..write(Some(4), 5) }.is_sound());
-    assert!(LeaseWrite { record: None, ..write(Some(4), 5) }.is_sound());
-    assert!(!LeaseWrite { record: None, ..write(None, 1) }.is_sound(), "deleting an absent Lease is invalid");
+    assert!(!LeaseWrite { expected: other, ..write(Some(4), 5) }.is_valid());
+    assert!(LeaseWrite { record: None, ..write(Some(4), 5) }.is_valid());
+    assert!(!LeaseWrite { record: None, ..write(None, 1) }.is_valid(), "deleting an absent Lease is invalid");
 }
 
 #[test]

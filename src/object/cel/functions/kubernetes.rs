@@ -14,7 +14,7 @@ use super::super::value::Val;
 use super::count;
 
 /// Calls a function that parses a string (`quantity`, `url`, `ip`, `cidr`) or tests whether it would parse.
-pub fn of_text<'a>(name: &str, text: &str) -> EvalResult<'a> {
+pub fn call_on_string<'a>(name: &str, text: &str) -> EvalResult<'a> {
     let bad = |what: &str| EvalError::Error(format!("{what} {text:?}"));
     let address = || text.parse::<IpAddr>().ok().filter(|address| !is_mapped(address));
     match name {
@@ -43,15 +43,15 @@ fn is_mapped(address: &IpAddr) -> bool {
 /// Calls a method of a quantity, URL, IP address or CIDR.
 pub fn call<'a>(name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
     match values.first() {
-        Some(Val::Quantity(quantity)) => of_quantity(name, *quantity, &values[1..]),
-        Some(Val::Url(url)) if values.len() == 1 => of_url(name, url),
-        Some(Val::Address(address)) if values.len() == 1 => of_address(name, *address),
-        Some(Val::Network(network)) => of_network(name, *network, &values[1..]),
+        Some(Val::Quantity(quantity)) => call_on_quantity(name, *quantity, &values[1..]),
+        Some(Val::Url(url)) if values.len() == 1 => call_on_url(name, url),
+        Some(Val::Address(address)) if values.len() == 1 => call_on_ip(name, *address),
+        Some(Val::Network(network)) => call_on_cidr(name, *network, &values[1..]),
         _ => no_overload(),
     }
 }
 
-fn of_quantity<'a>(name: &str, quantity: Quantity, args: &[Val<'a>]) -> EvalResult<'a> {
+fn call_on_quantity<'a>(name: &str, quantity: Quantity, args: &[Val<'a>]) -> EvalResult<'a> {
     let sum = |minus: bool, other: Quantity| {
         let mut sum = quantity;
         if minus {
@@ -66,8 +66,8 @@ fn of_quantity<'a>(name: &str, quantity: Quantity, args: &[Val<'a>]) -> EvalResu
         ("isLessThan", [Val::Quantity(other)]) => Ok(Val::Bool(quantity < *other)),
         ("compareTo", [Val::Quantity(other)]) => Ok(sign(quantity.cmp(other))),
         ("sign", []) => Ok(sign(quantity.cmp(&Quantity::ZERO))),
-        ("isInteger", []) => Ok(Val::Bool(quantity.is_whole())),
-        ("asInteger", []) if quantity.is_whole() => Ok(Val::Int(quantity.value())),
+        ("isInteger", []) => Ok(Val::Bool(quantity.is_integer())),
+        ("asInteger", []) if quantity.is_integer() => Ok(Val::Int(quantity.value())),
         ("asInteger", []) => Err("cannot convert value to integer".into()),
         ("asApproximateFloat", []) => Ok(Val::Double(quantity.as_f64())),
         ("add" | "sub", [Val::Quantity(other)]) => sum(name == "sub", *other),
@@ -80,7 +80,7 @@ fn sign<'a>(order: Ordering) -> Val<'a> {
     Val::Int(order as i64)
 }
 
-fn of_url<'a>(name: &str, url: &Url) -> EvalResult<'a> {
+fn call_on_url<'a>(name: &str, url: &Url) -> EvalResult<'a> {
     let text = match name {
         "getScheme" => &url.scheme,
         "getHost" => &url.host,
@@ -107,7 +107,7 @@ fn query<'a>(query: &str) -> Val<'a> {
     Val::Map(super::super::value::Map::Owned(Rc::new(entries.collect())))
 }
 
-fn of_address<'a>(name: &str, address: IpAddr) -> EvalResult<'a> {
+fn call_on_ip<'a>(name: &str, address: IpAddr) -> EvalResult<'a> {
     let link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
@@ -131,7 +131,7 @@ fn of_address<'a>(name: &str, address: IpAddr) -> EvalResult<'a> {
     })
 }
 
-fn of_network<'a>(name: &str, network: IpNet, args: &[Val<'a>]) -> EvalResult<'a> {
+fn call_on_cidr<'a>(name: &str, network: IpNet, args: &[Val<'a>]) -> EvalResult<'a> {
     let read = |text: &str| text.parse::<IpNet>().map_err(|_| EvalError::Error(format!("invalid CIDR: {text:?}")));
     Ok(match (name, args) {
         ("ip", []) => Val::Address(network.addr()),

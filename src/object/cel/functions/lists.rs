@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::super::budget::{EvalResult, EvalError, no_overload};
 use super::super::expr::Op;
 use super::super::run::Evaluator;
-use super::super::value::{List, Val, compare, same};
+use super::super::value::{List, Val, compare, values_equal};
 use super::{arithmetic, count};
 
 /// Calls a function whose receiver or first argument is a list.
@@ -20,34 +20,34 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
         ("sum", []) => sum(list),
         ("min", []) => extreme(list, Ordering::Less),
         ("max", []) => extreme(list, Ordering::Greater),
-        ("indexOf", [wanted]) => Ok(place(list.iter().position(|item| same(&item, wanted)))),
+        ("indexOf", [wanted]) => Ok(index_value(list.iter().position(|item| values_equal(&item, wanted)))),
         ("lastIndexOf", [wanted]) => {
             let items: Vec<_> = list.iter().collect();
-            Ok(place(items.iter().rposition(|item| same(item, wanted))))
+            Ok(index_value(items.iter().rposition(|item| values_equal(item, wanted))))
         }
         ("join", []) => join(run, list, ""),
         ("join", [Val::Text(between)]) => join(run, list, between),
-        ("sets.contains", [Val::List(other)]) => covers(run, list, other),
-        ("sets.equivalent", [Val::List(other)]) => match covers(run, list, other)? {
-            Val::Bool(true) => covers(run, other, list),
+        ("sets.contains", [Val::List(other)]) => contains_all(run, list, other),
+        ("sets.equivalent", [Val::List(other)]) => match contains_all(run, list, other)? {
+            Val::Bool(true) => contains_all(run, other, list),
             no => Ok(no),
         },
         ("sets.intersects", [Val::List(other)]) => {
             run.budget.spend((list.len() as u64).saturating_mul(other.len() as u64))?;
-            Ok(Val::Bool(list.iter().any(|item| other.iter().any(|o| same(&item, &o)))))
+            Ok(Val::Bool(list.iter().any(|item| other.iter().any(|o| values_equal(&item, &o)))))
         }
         _ => no_overload(),
     }
 }
 
-fn place<'a>(at: Option<usize>) -> Val<'a> {
+fn index_value<'a>(at: Option<usize>) -> Val<'a> {
     at.map_or(Val::Int(-1), count)
 }
 
 /// Returns whether `list` contains every element of `part`.
-fn covers<'a>(run: &mut Evaluator<'a, '_>, list: &List<'a>, part: &List<'a>) -> EvalResult<'a> {
+fn contains_all<'a>(run: &mut Evaluator<'a, '_>, list: &List<'a>, part: &List<'a>) -> EvalResult<'a> {
     run.budget.spend((list.len() as u64).saturating_mul(part.len() as u64))?;
-    Ok(Val::Bool(part.iter().all(|wanted| list.iter().any(|item| same(&item, &wanted)))))
+    Ok(Val::Bool(part.iter().all(|wanted| list.iter().any(|item| values_equal(&item, &wanted)))))
 }
 
 fn is_sorted<'a>(list: &List<'a>) -> EvalResult<'a> {

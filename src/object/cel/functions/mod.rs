@@ -12,7 +12,7 @@ use super::time;
 use super::value::Val;
 
 pub use numbers::arithmetic;
-pub use texts::shown;
+pub use texts::display;
 
 /// Supported functions: name, whether it is a method, and the minimum and maximum number of arguments.
 const FUNCTIONS: &[(&str, bool, usize, usize)] = &[
@@ -155,7 +155,7 @@ pub enum FunctionSupport {
 }
 
 /// Looks up a function by name, call style and number of arguments.
-pub fn known(name: &str, method: bool, args: usize) -> FunctionSupport {
+pub fn lookup(name: &str, method: bool, args: usize) -> FunctionSupport {
     let fits = |(n, m, least, most): &(&str, bool, usize, usize)| {
         *n == name && *m == method && (*least..=*most).contains(&args)
     };
@@ -167,13 +167,13 @@ pub fn known(name: &str, method: bool, args: usize) -> FunctionSupport {
 }
 
 /// Returns the qualified name of a namespaced function, such as `optional.of`.
-pub fn of_family(call: &Call) -> Option<String> {
+pub fn qualified_name(call: &Call) -> Option<String> {
     let Some(Expr::Name(family)) = &call.target else { return None };
     NAMESPACES.contains(&family.name.as_str()).then(|| format!("{}.{}", family.name, call.name))
 }
 
 /// Returns whether `name` is a function namespace that is not implemented.
-pub fn is_missing_family(name: &str) -> bool {
+pub fn is_unsupported_namespace(name: &str) -> bool {
     ["authorizer", "base64", "format", "jsonpatch", "lists", "math", "strings"].contains(&name)
 }
 
@@ -181,16 +181,16 @@ pub fn is_missing_family(name: &str) -> bool {
 pub fn call<'a>(run: &mut Evaluator<'a, '_>, call: &'a Call) -> EvalResult<'a> {
     let mut values = Vec::with_capacity(1 + call.args.len());
     if let Some(target) = &call.target {
-        values.push(run.value(target)?);
+        values.push(run.eval(target)?);
     }
     if let ("or" | "orValue", [Val::Optional(Some(value))]) = (&*call.name, &*values) {
         // Short-circuit: the alternative is not evaluated.
         return Ok(if call.name == "or" { values[0].clone() } else { (**value).clone() });
     }
     for arg in &call.args {
-        values.push(run.value(arg)?);
+        values.push(run.eval(arg)?);
     }
-    let found = of_values(&call.name, &values)?;
+    let found = call_generic(&call.name, &values)?;
     if let Some(found) = found {
         return Ok(found);
     }
@@ -202,7 +202,7 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, call: &'a Call) -> EvalResult<'a> {
 }
 
 /// Calls a function that is not specific to one receiver type. Returns `None` if no such function matches.
-fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
+fn call_generic<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     Ok(Some(match (name, values) {
         ("dyn", [value]) => value.clone(),
         ("type", [value]) => Val::Type(value.type_name()),
@@ -215,7 +215,7 @@ fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, Eval
             Some(value) => (**value).clone(),
             None => return Err("optional.none() dereference".into()),
         },
-        ("int" | "uint" | "double" | "bool", [value]) => numbers::converted(name, value)?,
+        ("int" | "uint" | "double" | "bool", [value]) => numbers::convert(name, value)?,
         ("string", [value]) => Val::text(texts::string(value)?),
         ("bytes", [Val::Text(text)]) => Val::Bytes(text.as_bytes().into()),
         ("bytes", [Val::Bytes(bytes)]) => Val::Bytes(bytes.clone()),
@@ -224,13 +224,13 @@ fn of_values<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, Eval
         ("timestamp", [Val::Time(time)]) => Val::Time(*time),
         ("duration", [Val::Duration(nanos)]) => Val::Duration(*nanos),
         (part, [Val::Time(at)]) if part.starts_with("get") => {
-            Val::Int(time::part(*at, part, None).map_err(EvalError::Error)?)
+            Val::Int(time::component(*at, part, None).map_err(EvalError::Error)?)
         }
         (part, [Val::Time(at), Val::Text(zone)]) if part.starts_with("get") => {
-            Val::Int(time::part(*at, part, Some(zone)).map_err(EvalError::Error)?)
+            Val::Int(time::component(*at, part, Some(zone)).map_err(EvalError::Error)?)
         }
         ("getHours" | "getMinutes" | "getSeconds" | "getMilliseconds", [Val::Duration(nanos)]) => {
-            Val::Int(time::whole(*nanos, name))
+            Val::Int(time::in_units(*nanos, name))
         }
         _ => return Ok(None),
     }))

@@ -11,8 +11,8 @@ use super::super::value::{List, Val, double};
 /// Applies an arithmetic operator. `+` also concatenates strings, bytes and lists.
 pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a> {
     match (left, right) {
-        (Val::Int(a), Val::Int(b)) => whole(op, *a, *b),
-        (Val::Uint(a), Val::Uint(b)) => unsigned(op, *a, *b),
+        (Val::Int(a), Val::Int(b)) => int_arithmetic(op, *a, *b),
+        (Val::Uint(a), Val::Uint(b)) => uint_arithmetic(op, *a, *b),
         (Val::Double(a), Val::Double(b)) => match op {
             Op::Add => Ok(Val::Double(a + b)),
             Op::Subtract => Ok(Val::Double(a - b)),
@@ -25,11 +25,11 @@ pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a>
         (Val::List(a), Val::List(b)) if op == Op::Add => {
             Ok(Val::List(List::Owned(Rc::new(a.iter().chain(b.iter()).collect()))))
         }
-        _ => moments(op, left, right),
+        _ => time_arithmetic(op, left, right),
     }
 }
 
-fn whole<'a>(op: Op, a: i64, b: i64) -> EvalResult<'a> {
+fn int_arithmetic<'a>(op: Op, a: i64, b: i64) -> EvalResult<'a> {
     let found = match op {
         Op::Divide if b == 0 => return Err("division by zero".into()),
         Op::Modulo if b == 0 => return Err("modulus by zero".into()),
@@ -43,7 +43,7 @@ fn whole<'a>(op: Op, a: i64, b: i64) -> EvalResult<'a> {
     found.map(Val::Int).ok_or("integer overflow".into())
 }
 
-fn unsigned<'a>(op: Op, a: u64, b: u64) -> EvalResult<'a> {
+fn uint_arithmetic<'a>(op: Op, a: u64, b: u64) -> EvalResult<'a> {
     let found = match op {
         Op::Divide if b == 0 => return Err("division by zero".into()),
         Op::Modulo if b == 0 => return Err("modulus by zero".into()),
@@ -57,7 +57,7 @@ fn unsigned<'a>(op: Op, a: u64, b: u64) -> EvalResult<'a> {
     found.map(Val::Uint).ok_or("unsigned integer overflow".into())
 }
 
-fn moments<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a> {
+fn time_arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a> {
     let moved = |time: &Timestamp, nanos: i64| {
         let moved = time.checked_add(SignedDuration::from_nanos(nanos)).ok();
         moved.map(Val::Time).ok_or("timestamp overflow".into())
@@ -76,7 +76,7 @@ fn moments<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a> {
 }
 
 /// Converts `value` to the type `name`: `int`, `uint`, `double` or `bool`.
-pub fn converted<'a>(name: &str, value: &Val<'a>) -> EvalResult<'a> {
+pub fn convert<'a>(name: &str, value: &Val<'a>) -> EvalResult<'a> {
     let range = || EvalError::Error(format!("type conversion error from {:?} to {name:?}", value.type_name()));
     match (name, value) {
         ("bool", Val::Bool(value)) => Ok(Val::Bool(*value)),

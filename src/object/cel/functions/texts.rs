@@ -32,12 +32,12 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
             text.parse().map(Val::Time).map_err(|_| EvalError::Error(format!("invalid timestamp {:?}", &**text)))
         }
         ("duration", []) => {
-            time::span(text).map(Val::Duration).ok_or_else(|| EvalError::Error(format!("invalid duration {:?}", &**text)))
+            time::parse_duration(text).map(Val::Duration).ok_or_else(|| EvalError::Error(format!("invalid duration {:?}", &**text)))
         }
         ("isURL", []) => Ok(Val::Bool(Url::of(text).is_some())),
-        ("charAt", [Val::Int(at)]) => part(text, *at, at.saturating_add(1).min(length(text))),
-        ("substring", [Val::Int(from)]) => part(text, *from, length(text)),
-        ("substring", [Val::Int(from), Val::Int(to)]) => part(text, *from, *to),
+        ("charAt", [Val::Int(at)]) => substring(text, *at, at.saturating_add(1).min(length(text))),
+        ("substring", [Val::Int(from)]) => substring(text, *from, length(text)),
+        ("substring", [Val::Int(from), Val::Int(to)]) => substring(text, *from, *to),
         ("indexOf", [Val::Text(wanted)]) => index(text, wanted, 0),
         ("indexOf", [Val::Text(wanted), Val::Int(from)]) => index(text, wanted, *from),
         ("lastIndexOf", [Val::Text(wanted)]) => last_index(text, wanted, i64::MAX),
@@ -46,9 +46,9 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
         ("split", [Val::Text(by), Val::Int(most)]) => split(run, text, by, *most),
         ("replace", [Val::Text(from), Val::Text(to)]) => replace(run, text, from, to, -1),
         ("replace", [Val::Text(from), Val::Text(to), Val::Int(most)]) => replace(run, text, from, to, *most),
-        ("matches", [Val::Text(form)]) => Ok(Val::Bool(form_of(run, form, text)?.is_match(text))),
+        ("matches", [Val::Text(form)]) => Ok(Val::Bool(regex_for(run, form, text)?.is_match(text))),
         ("find", [Val::Text(form)]) => {
-            Ok(Val::text(form_of(run, form, text)?.find(text).map_or("", |found| found.as_str())))
+            Ok(Val::text(regex_for(run, form, text)?.find(text).map_or("", |found| found.as_str())))
         }
         ("findAll", [Val::Text(form)]) => find_all(run, form, text, -1),
         ("findAll", [Val::Text(form), Val::Int(most)]) => find_all(run, form, text, *most),
@@ -57,12 +57,12 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
             run.budget.spend(given.iter().map(|value| 1 + value.weight()).sum())?;
             formatted(text, &given).map(Val::text)
         }
-        _ => kubernetes::of_text(name, text),
+        _ => kubernetes::call_on_string(name, text),
     }
 }
 
 /// Returns the compiled regular expression, and charges the cost of matching it against `text`.
-fn form_of<'a>(run: &mut Evaluator<'a, '_>, form: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, EvalError> {
+fn regex_for<'a>(run: &mut Evaluator<'a, '_>, form: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, EvalError> {
     let (length, size) = (1 + text.len() as u64 / 10, 1 + form.len() as u64 / 4);
     run.budget.spend(length.saturating_mul(size))?;
     if let Some(known) = run.patterns.get(&**form).and_then(|pattern| pattern.regex()) {
@@ -74,7 +74,7 @@ fn form_of<'a>(run: &mut Evaluator<'a, '_>, form: &Text<'a>, text: &str) -> Resu
 
 fn find_all<'a>(run: &mut Evaluator<'a, '_>, form: &Text<'a>, text: &str, most: i64) -> EvalResult<'a> {
     let most = usize::try_from(most).unwrap_or(usize::MAX);
-    let regex = form_of(run, form, text)?;
+    let regex = regex_for(run, form, text)?;
     let found: Vec<_> = regex.find_iter(text).take(most).map(|found| Val::text(found.as_str())).collect();
     run.budget.spend(found.len() as u64)?;
     Ok(Val::list(found))
@@ -85,7 +85,7 @@ fn length(text: &str) -> i64 {
 }
 
 /// Returns the characters in the range `from..to`.
-fn part<'a>(text: &str, from: i64, to: i64) -> EvalResult<'a> {
+fn substring<'a>(text: &str, from: i64, to: i64) -> EvalResult<'a> {
     let all = length(text);
     if from < 0 || from > all {
         return Err(EvalError::Error(format!("index out of range: {from}")));
@@ -98,12 +98,12 @@ fn part<'a>(text: &str, from: i64, to: i64) -> EvalResult<'a> {
 }
 
 /// Converts a byte offset to a character index, or -1 for `None`.
-fn character<'a>(text: &str, byte: Option<usize>) -> Val<'a> {
+fn char_index<'a>(text: &str, byte: Option<usize>) -> Val<'a> {
     byte.map_or(Val::Int(-1), |byte| count(text[..byte].chars().count()))
 }
 
 /// Converts a character index to a byte offset, clamped to the end of `text`.
-fn byte(text: &str, character: i64) -> usize {
+fn byte_offset(text: &str, character: i64) -> usize {
     let number = usize::try_from(character).unwrap_or_default();
     text.char_indices().nth(number).map_or(text.len(), |(at, _)| at)
 }
@@ -112,24 +112,24 @@ fn index<'a>(text: &str, wanted: &str, from: i64) -> EvalResult<'a> {
     if from < 0 || from > length(text) {
         return Err(EvalError::Error(format!("index out of range: {from}")));
     }
-    let from = byte(text, from);
-    Ok(character(text, text[from..].find(wanted).map(|at| at + from)))
+    let from = byte_offset(text, from);
+    Ok(char_index(text, text[from..].find(wanted).map(|at| at + from)))
 }
 
 fn last_index<'a>(text: &str, wanted: &str, to: i64) -> EvalResult<'a> {
     if to < 0 {
         return Err(EvalError::Error(format!("index out of range: {to}")));
     }
-    let end = byte(text, to).saturating_add(wanted.len()).min(text.len());
+    let end = byte_offset(text, to).saturating_add(wanted.len()).min(text.len());
     let end = (end..=text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
-    Ok(character(text, text[..end].rfind(wanted)))
+    Ok(char_index(text, text[..end].rfind(wanted)))
 }
 
 fn split<'a>(run: &mut Evaluator<'a, '_>, text: &str, by: &str, most: i64) -> EvalResult<'a> {
     let parts: Vec<Val<'a>> = match usize::try_from(most) {
         Ok(0) => Vec::new(),
         Ok(most) if by.is_empty() => {
-            let cut = byte(text, i64::try_from(most - 1).unwrap_or(i64::MAX));
+            let cut = byte_offset(text, i64::try_from(most - 1).unwrap_or(i64::MAX));
             let (singles, rest) = text.split_at(cut);
             let singles = singles.chars().map(|c| Val::text(c.to_string()));
             singles.chain((!rest.is_empty()).then(|| Val::text(rest))).collect()
@@ -159,7 +159,7 @@ pub fn string(value: &Val<'_>) -> Result<String, EvalError> {
         Val::Double(number) => number.to_string(),
         Val::Bytes(bytes) => String::from_utf8(bytes.to_vec()).map_err(|_| EvalError::from("invalid UTF-8 in bytes"))?,
         Val::Time(time) => time.to_string(),
-        Val::Duration(nanos) => time::written(*nanos),
+        Val::Duration(nanos) => time::format_duration(*nanos),
         Val::Address(address) => address.to_string(),
         Val::Network(network) => network.to_string(),
         _ => return no_overload(),
@@ -167,18 +167,18 @@ pub fn string(value: &Val<'_>) -> Result<String, EvalError> {
 }
 
 /// Formats any value for display, including those that `string()` rejects.
-pub fn shown(value: &Val<'_>) -> String {
+pub fn display(value: &Val<'_>) -> String {
     let all = |parts: Vec<String>| parts.join(", ");
     match value {
         Val::Null => "null".into(),
         Val::Type(name) => (*name).into(),
         Val::Quantity(quantity) => quantity.to_string(),
-        Val::List(list) => format!("[{}]", all(list.iter().map(|item| shown(&item)).collect())),
+        Val::List(list) => format!("[{}]", all(list.iter().map(|item| display(&item)).collect())),
         Val::Map(map) => {
             let entries = map.entries();
-            format!("{{{}}}", all(entries.iter().map(|(k, v)| format!("{}: {}", shown(k), shown(v))).collect()))
+            format!("{{{}}}", all(entries.iter().map(|(k, v)| format!("{}: {}", display(k), display(v))).collect()))
         }
-        Val::Optional(Some(inner)) => format!("optional({})", shown(inner)),
+        Val::Optional(Some(inner)) => format!("optional({})", display(inner)),
         other => string(other).unwrap_or_else(|_| other.type_name().into()),
     }
 }
@@ -197,17 +197,17 @@ fn formatted(text: &str, given: &[Val<'_>]) -> Result<String, EvalError> {
         let digits = after[..verb].strip_prefix('.').unwrap_or("6").parse().unwrap_or(6_usize).min(100);
         let sign = after[verb..].chars().next().unwrap_or_default();
         let value = given.next().ok_or("index out of range in the arguments of format")?;
-        found.push_str(&written(sign, digits, value)?);
+        found.push_str(&format_clause(sign, digits, value)?);
         rest = &after[verb + sign.len_utf8()..];
     }
     found.push_str(rest);
     Ok(found)
 }
 
-fn written(sign: char, digits: usize, value: &Val<'_>) -> Result<String, EvalError> {
+fn format_clause(sign: char, digits: usize, value: &Val<'_>) -> Result<String, EvalError> {
     Ok(match (sign, value) {
-        ('s', value) => shown(value),
-        ('d', Val::Int(_) | Val::Uint(_)) => shown(value),
+        ('s', value) => display(value),
+        ('d', Val::Int(_) | Val::Uint(_)) => display(value),
         ('f', _) if double(value).is_some() => format!("{:.digits$}", double(value).unwrap_or_default()),
         ('e', _) if double(value).is_some() => format!("{:.digits$e}", double(value).unwrap_or_default()),
         ('b', Val::Bool(value)) => u8::from(*value).to_string(),

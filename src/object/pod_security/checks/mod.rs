@@ -72,7 +72,7 @@ static RESTRICTED: [Check; 7] = [
 ];
 
 /// Returns the violations of `standard` by `pod`.
-pub(super) fn breaches(standard: Standard, pod: &Pod<'_>) -> Vec<Violation> {
+pub(super) fn violations(standard: Standard, pod: &Pod<'_>) -> Vec<Violation> {
     let minor = match standard.version {
         Version::Minor(minor) => minor,
         Version::Latest => u64::MAX,

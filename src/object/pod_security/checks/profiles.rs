@@ -19,7 +19,7 @@ const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.
 const SECCOMP_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_ANNOTATION_OF: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
-fn lets(table: &[(&str, u64)], name: &str, minor: u64) -> bool {
+fn allows(table: &[(&str, u64)], name: &str, minor: u64) -> bool {
     table.iter().any(|(known, since)| *known == name && *since <= minor)
 }
 
@@ -76,7 +76,7 @@ pub(super) fn se_linux(pod: &Pod<'_>, minor: u64) -> Option<Violation> {
     let mut is_bad = |of: &Value| {
         let options = &of["securityContext"]["seLinuxOptions"];
         let [own_type, own_user, own_role] = ["type", "user", "role"].map(|field| text(&options[field]));
-        let bad_type = !lets(&SE_LINUX_TYPES, own_type, minor);
+        let bad_type = !allows(&SE_LINUX_TYPES, own_type, minor);
         if bad_type {
             types.insert(own_type.to_owned());
         }
@@ -145,6 +145,6 @@ pub(super) fn seccomp_given(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 
 pub(super) fn sysctls(pod: &Pod<'_>, minor: u64) -> Option<Violation> {
     let set = pod.spec["securityContext"]["sysctls"].as_array().into_iter().flatten().map(|s| text(&s["name"]));
-    let bad: Vec<_> = set.filter(|name| !lets(&sysctl::SAFE, name, minor)).collect();
+    let bad: Vec<_> = set.filter(|name| !allows(&sysctl::SAFE, name, minor)).collect();
     (!bad.is_empty()).then(|| Violation { reason: "forbidden sysctls", detail: bad.join(", ") })
 }

@@ -18,7 +18,7 @@ fn good() -> Value {
 
 /// Returns the violations of `standard` by the `good` pod after applying `changes`, each a JSON pointer and its new
 /// value.
-fn said(standard: &str, changes: &[(&str, Value)]) -> String {
+fn violation_message(standard: &str, changes: &[(&str, Value)]) -> String {
     let mut pod = good();
     for (pointer, value) in changes {
         let (parent, name) = pointer.rsplit_once('/').unwrap();
@@ -30,7 +30,7 @@ fn said(standard: &str, changes: &[(&str, Value)]) -> String {
     }
     let (level, version) = standard.split_once(':').unwrap_or((standard, "latest"));
     let standard = Standard { level: level.parse().unwrap(), version: version.parse().unwrap() };
-    let found = breaches(standard, &Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] });
+    let found = violations(standard, &Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] });
     let all: Vec<_> = found.iter().map(|Violation { reason, detail }| format!("{reason} ({detail})")).collect();
     all.join(", ")
 }
@@ -40,7 +40,7 @@ const D: &str = "/spec/containers/1/securityContext";
 
 #[track_caller]
 fn check(standard: &str, changes: &[(&str, Value)], expected: &str) {
-    assert_eq!(said(standard, changes), expected, "{standard} {changes:?}");
+    assert_eq!(violation_message(standard, changes), expected, "{standard} {changes:?}");
 }
 
 /// Returns the JSON pointer to a field of container `c`'s security context.
@@ -272,7 +272,7 @@ fn ephemeral_containers_are_looked_at_too() {
 fn what_a_pod_says_of_its_system_spares_it_nothing() {
     let says =
         [("/spec/os", json!({"name": "windows"})), ("/spec/hostUsers", json!(false)), (D, json!({"runAsUser": 0}))];
-    let said = said("restricted", &says);
+    let said = violation_message("restricted", &says);
     for reason in ["allowPrivilegeEscalation != false", "unrestricted capabilities", "runAsUser=0"] {
         assert!(said.contains(reason), "{said}");
     }

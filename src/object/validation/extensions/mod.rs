@@ -204,7 +204,7 @@ fn scale(scale: &Field<'_>, causes: &mut Causes) {
         } else if !path.text().starts_with(root) {
             causes.invalid(&path, &format!("should be a json path under {}", root.trim_end_matches('.')));
         } else {
-            plain(&path, causes);
+            simple_path(&path, causes);
         }
     }
     let selector = scale.child("labelSelectorPath");
@@ -212,13 +212,13 @@ fn scale(scale: &Field<'_>, causes: &mut Causes) {
         if !selector.text().starts_with(".spec.") && !selector.text().starts_with(".status.") {
             causes.invalid(&selector, "should be a json path under either .spec or .status");
         } else {
-            plain(&selector, causes);
+            simple_path(&selector, causes);
         }
     }
 }
 
 /// Checks that a path consists only of field names.
-fn plain(path: &Field<'_>, causes: &mut Causes) {
+fn simple_path(path: &Field<'_>, causes: &mut Causes) {
     if path.text().contains(['[', ']', '*']) || JsonPath::parse(path.text()).is_err() {
         causes.invalid(path, "is not a valid JSON path: array notation is not allowed");
     }
@@ -236,7 +236,7 @@ fn selectable(fields: &Field<'_>, causes: &mut Causes) {
         } else if path.text().starts_with(".metadata") {
             causes.invalid(&path, "must not point to fields in metadata");
         } else {
-            plain(&path, causes);
+            simple_path(&path, causes);
         }
     }
 }

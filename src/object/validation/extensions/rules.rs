@@ -30,14 +30,14 @@ impl Checker<'_> {
             return;
         }
         for (rule, field) in schema.validations.iter().zip(place.child(RULES).items()) {
-            self.texts(&field);
+            self.options(&field);
             if rule.text.is_empty() {
                 self.causes.required(&field.child("rule"), "rule is not specified");
                 continue;
             }
             match rule.compile(shape) {
                 Ok(compiled) => {
-                    if let Some(list) = lost.filter(|_| compiled.is_of_change() && !rule.optional_old) {
+                    if let Some(list) = lost.filter(|_| compiled.is_transition() && !rule.optional_old) {
                         let why =
                             format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
                         self.causes.invalid(&field.child("rule"), &why);
@@ -67,7 +67,7 @@ impl Checker<'_> {
         }
     }
 
-    fn texts(&mut self, rule: &Field<'_>) {
+    fn options(&mut self, rule: &Field<'_>) {
         let message = rule.child("message");
         if message.text().trim().contains('\n') {
             self.causes.invalid(&message, "message must not contain line breaks");

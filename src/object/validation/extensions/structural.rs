@@ -78,7 +78,7 @@ fn level(schema: &Field<'_>, place: Level, depth: usize, causes: &mut Causes) {
     }
     let flag = |name: &str| schema.child(name).is_true();
     kind(schema, place, causes);
-    words(schema, causes);
+    keywords(schema, causes);
     if flag("x-kubernetes-embedded-resource")
         && !flag("x-kubernetes-preserve-unknown-fields")
         && schema.child("properties").len() == 0
@@ -145,7 +145,7 @@ fn kind(schema: &Field<'_>, place: Level, causes: &mut Causes) {
     }
 }
 
-fn words(schema: &Field<'_>, causes: &mut Causes) {
+fn keywords(schema: &Field<'_>, causes: &mut Causes) {
     if schema.has("$ref") {
         causes.forbidden(&schema.child("$ref"), "$ref is not supported");
     }
@@ -207,7 +207,7 @@ fn restriction(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: us
     if depth > MAX_DEPTH {
         return causes.invalid_as(schema, "schema", &format!("must not be nested more than {MAX_DEPTH} levels deep"));
     }
-    words(schema, causes);
+    keywords(schema, causes);
     for name in STRUCTURE.iter().filter(|name| schema.has(name)) {
         if !(may_have_type && *name == "type") {
             causes.forbidden(&schema.child(name), "must be empty to be structural");

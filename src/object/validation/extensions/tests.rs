@@ -174,7 +174,7 @@ fn what_objects_go_by_stays() {
 fn of_rules(spec: &Value) -> (Vec<String>, Vec<String>) {
     let mut crd = definition();
     crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = json!({"type": "object", "properties": {"spec": spec}});
-    let causes = validation::on_birth(&kinds::CUSTOM_RESOURCE_DEFINITION, &crd);
+    let causes = validation::on_client_create(&kinds::CUSTOM_RESOURCE_DEFINITION, &crd);
     (causes.iter().map(ToString::to_string).collect(), super::warnings(&crd))
 }
 
@@ -257,6 +257,6 @@ fn of_a_definition_that_is_there_only_new_rules_are_judged() {
         crd
     };
     let edited =
-        |old: &str, new: &str| validation::on_edit(&kinds::CUSTOM_RESOURCE_DEFINITION, &with(new), &with(old)).len();
+        |old: &str, new: &str| validation::on_client_update(&kinds::CUSTOM_RESOURCE_DEFINITION, &with(new), &with(old)).len();
     assert_eq!((edited("self.x", "self.x"), edited("true", "self.x"), edited("self.x", "true")), (0, 1, 0));
 }

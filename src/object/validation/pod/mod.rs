@@ -34,7 +34,7 @@ pub(super) fn on_create(root: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks that a new Pod has no ephemeral containers, which may only be added later.
-pub(super) fn on_birth(root: &Field<'_>, causes: &mut Causes) {
+pub(super) fn on_client_create(root: &Field<'_>, causes: &mut Causes) {
     let ephemeral = root.child("spec").child("ephemeralContainers");
     if ephemeral.len() > 0 {
         causes.forbidden(&ephemeral, "cannot be set on create");

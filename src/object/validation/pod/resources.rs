@@ -74,7 +74,7 @@ pub(in crate::validation) fn value(name: &str, amount: &Field<'_>, causes: &mut 
         Ok(quantity) if quantity.is_negative() => {
             causes.invalid_as(amount, &quoted(&quantity.to_string()), "must be greater than or equal to 0");
         }
-        Ok(quantity) if counts_things(name) && quantity.milli_value() % 1_000 != 0 => {
+        Ok(quantity) if is_integer_resource(name) && quantity.milli_value() % 1_000 != 0 => {
             causes.invalid_as(amount, &quoted(&quantity.to_string()), "must be an integer");
         }
         Ok(_) => {}
@@ -103,6 +103,6 @@ pub(in crate::validation) fn may_be_overcommitted(name: &str) -> bool {
     is_native(name) && !name.starts_with("hugepages-")
 }
 
-fn counts_things(name: &str) -> bool {
+fn is_integer_resource(name: &str) -> bool {
     name == "pods" || is_extended(name)
 }

@@ -66,24 +66,24 @@ fn source(volume: &Field<'_>, causes: &mut Causes) {
             }
         }
         "projected" => projected(&source, causes),
-        "persistentVolumeClaim" => needs(&source, &["claimName"], causes),
+        "persistentVolumeClaim" => require_fields(&source, &["claimName"], causes),
         "nfs" => {
-            needs(&source, &["server", "path"], causes);
+            require_fields(&source, &["server", "path"], causes);
             let path = source.child("path");
             if !path.text().is_empty() && !path.text().starts_with('/') {
                 causes.invalid(&path, "must be an absolute path");
             }
         }
-        "csi" => needs(&source, &["driver"], causes),
-        "iscsi" => needs(&source, &["targetPortal", "iqn"], causes),
-        "rbd" => needs(&source, &["monitors", "image"], causes),
-        "cephfs" => needs(&source, &["monitors"], causes),
-        "ephemeral" => needs(&source, &["volumeClaimTemplate"], causes),
+        "csi" => require_fields(&source, &["driver"], causes),
+        "iscsi" => require_fields(&source, &["targetPortal", "iqn"], causes),
+        "rbd" => require_fields(&source, &["monitors", "image"], causes),
+        "cephfs" => require_fields(&source, &["monitors"], causes),
+        "ephemeral" => require_fields(&source, &["volumeClaimTemplate"], causes),
         _ => {}
     }
 }
 
-fn needs(source: &Field<'_>, names: &[&str], causes: &mut Causes) {
+fn require_fields(source: &Field<'_>, names: &[&str], causes: &mut Causes) {
     for field in names.iter().map(|name| source.child(name)) {
         if field.text().is_empty() && field.len() == 0 {
             causes.required(&field, "");
@@ -106,7 +106,7 @@ fn host_path(source: &Field<'_>, causes: &mut Causes) {
 
 /// Checks a `configMap` or `secret` volume.
 fn keys(source: &Field<'_>, name: &str, causes: &mut Causes) {
-    needs(source, &[name], causes);
+    require_fields(source, &[name], causes);
     mode(&source.child("defaultMode"), causes);
     for item in source.child("items").items() {
         key_to_path(&item, causes);
@@ -114,7 +114,7 @@ fn keys(source: &Field<'_>, name: &str, causes: &mut Causes) {
 }
 
 fn key_to_path(item: &Field<'_>, causes: &mut Causes) {
-    needs(item, &["key", "path"], causes);
+    require_fields(item, &["key", "path"], causes);
     not_reserved(&item.child("path"), causes);
     mode(&item.child("mode"), causes);
 }
@@ -126,7 +126,7 @@ fn mode(mode: &Field<'_>, causes: &mut Causes) {
 }
 
 fn downward_file(file: &Field<'_>, causes: &mut Causes) {
-    needs(file, &["path"], causes);
+    require_fields(file, &["path"], causes);
     not_reserved(&file.child("path"), causes);
     if file.has("fieldRef") {
         env::field_ref(&file.child("fieldRef"), POD_FIELDS, causes);
@@ -147,17 +147,17 @@ fn projected(source: &Field<'_>, causes: &mut Causes) {
     let mut used = BTreeSet::new();
     for projection in source.child("sources").items() {
         for inner in ["secret", "configMap"].map(|name| projection.child(name)).into_iter().filter(Field::is_set) {
-            needs(&inner, &["name"], causes);
+            require_fields(&inner, &["name"], causes);
             for item in inner.child("items").items() {
                 key_to_path(&item, causes);
-                once(source, item.child("path").text(), inner.child("name").text(), &mut used, causes);
+                unique_path(source, item.child("path").text(), inner.child("name").text(), &mut used, causes);
             }
         }
         let downward = projection.child("downwardAPI");
         for file in downward.child("items").items() {
             downward_file(&file.named(&downward.path), causes);
             let path = file.child("path").text();
-            once(source, path, path, &mut used, causes);
+            unique_path(source, path, path, &mut used, causes);
         }
         let token = projection.child("serviceAccountToken");
         if token.is_set() {
@@ -169,7 +169,7 @@ fn projected(source: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn once<'a>(source: &Field<'_>, path: &'a str, shown: &str, used: &mut BTreeSet<&'a str>, causes: &mut Causes) {
+fn unique_path<'a>(source: &Field<'_>, path: &'a str, shown: &str, used: &mut BTreeSet<&'a str>, causes: &mut Causes) {
     if !path.is_empty() && !used.insert(path) {
         causes.invalid_as(source, &quoted(shown), "conflicting duplicate paths");
     }

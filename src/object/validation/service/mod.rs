@@ -43,10 +43,10 @@ pub(super) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     if kind != "ExternalName" && was != "ExternalName" {
         let (headless, was_headless) = (is_headless(&new), is_headless(&old));
         if !(headless && was_headless) {
-            stays(&new, &old, "clusterIPs", "primary clusterIP can not be unset", causes);
+            primary_is_immutable(&new, &old, "clusterIPs", "primary clusterIP can not be unset", causes);
         }
         if !headless && !was_headless {
-            stays(&new, &old, "ipFamilies", "primary ipFamily can not be unset", causes);
+            primary_is_immutable(&new, &old, "ipFamilies", "primary ipFamily can not be unset", causes);
         }
     }
     let (class, before) = (new.child("loadBalancerClass"), old.child("loadBalancerClass"));
@@ -56,7 +56,7 @@ pub(super) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks that the first element of the list `name` is unchanged once set.
-fn stays(new: &Field<'_>, old: &Field<'_>, name: &str, unset: &str, causes: &mut Causes) {
+fn primary_is_immutable(new: &Field<'_>, old: &Field<'_>, name: &str, unset: &str, causes: &mut Causes) {
     let (now, was) = (new.child(name), old.child(name));
     let Some(first) = was.items().next() else { return };
     let path = now.named(format!("{}[0]", now.path));

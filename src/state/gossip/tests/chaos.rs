@@ -23,7 +23,7 @@ fn storm(seed: u64) -> (World, Faults) {
         let other = world.random.random_range(0..world.nodes.len());
         match world.random.random_range(0..10) {
             0 if at != other => {
-                world.cut(at, other);
+                world.disconnect(at, other);
                 faults.cuts += 1;
             }
             1 | 2 if at != other => world.connect(at, other),

@@ -7,15 +7,15 @@ use crate::gossip::*;
 use super::world::*;
 
 /// Returns fake records that are never sent. Only a number in the signature bytes distinguishes them.
-fn stand_ins(count: u32) -> impl Iterator<Item = Arc<[u8]>> {
+fn fake_records(count: u32) -> impl Iterator<Item = Arc<[u8]>> {
     (0..count).map(|n| [[7; 64].as_slice(), &n.to_be_bytes()].concat().into())
 }
 
 /// Returns two connected nodes that hold the same `count` records.
-fn two_that_hold(count: u32) -> World {
+fn synced_pair(count: u32) -> World {
     let mut world = World::new(2, 1);
     for node in &mut world.nodes {
-        node.held.index = stand_ins(count).collect();
+        node.held.index = fake_records(count).collect();
     }
     world.connect(0, 1);
     world.run(ms(1_000));
@@ -26,7 +26,7 @@ fn two_that_hold(count: u32) -> World {
 #[test]
 fn ten_differences_in_100_000_objects_are_found_in_a_few_rounds_and_50_kilobytes() {
     // Three records per object: intent, binding and status.
-    let mut world = two_that_hold(300_000);
+    let mut world = synced_pair(300_000);
     for n in 0..10 {
         world.write(n % 2, 1, 1_000);
     }
@@ -52,7 +52,7 @@ fn ten_differences_in_100_000_objects_are_found_in_a_few_rounds_and_50_kilobytes
 
 #[test]
 fn many_differences_cost_a_few_hundred_bytes_each() {
-    let mut world = two_that_hold(100_000);
+    let mut world = synced_pair(100_000);
     let records = 1_000;
     let raws: usize = world.write(0, records, 10).iter().map(|record| record.record().raw.len()).sum();
     world.input(1, Input::Exchange(world.nodes[0].id));
@@ -81,7 +81,7 @@ fn a_newcomer_is_given_all_without_a_search() {
 fn what_replaces_a_record_while_it_is_looked_for_is_not_missed() {
     // Replace the record between each pair of messages in turn.
     for pause in 0..8 {
-        let mut world = two_that_hold(5_000);
+        let mut world = synced_pair(5_000);
         let old = world.write(1, 60, 10)[59].id();
         world.nodes[0].exchanged.clear();
         world.input(0, Input::Exchange(world.nodes[1].id));
@@ -101,7 +101,7 @@ fn what_replaces_a_record_while_it_is_looked_for_is_not_missed() {
 
 #[test]
 fn a_record_that_is_refused_makes_no_difference() {
-    let mut world = two_that_hold(1_000);
+    let mut world = synced_pair(1_000);
     let bad = world.write(0, 1, 10)[0].id();
     world.refuse(1, bad);
     let exchange = |world: &mut World, from: usize| {
@@ -141,7 +141,7 @@ fn a_record_that_is_refused_makes_no_difference() {
 
 #[test]
 fn ranges_that_overlap_are_not_taken_for_a_list() {
-    let mut world = two_that_hold(1_000);
+    let mut world = synced_pair(1_000);
     let session = message::SessionId { incarnation: 9, number: 9 };
     let begin = SessionStep::Begin { fingerprint: Default::default(), numbers: VersionVector::new() };
     let part = message::Part { number: 0, last: true };
@@ -164,7 +164,7 @@ proptest! {
         beginner in 0..2_usize,
         gone in prop::collection::vec((0..2_usize, any::<u32>()), 0..3),
     ) {
-        let mut world = two_that_hold(common);
+        let mut world = synced_pair(common);
         world.write(0, only.0, 10);
         world.write(1, only.1, 10);
         let sets = [0, 1].map(|at: usize| world.nodes[at].held.ids().into_iter().collect::<BTreeSet<_>>());
@@ -173,7 +173,7 @@ proptest! {
         // Records that both sides hold may be removed on both during the comparison.
         for (at, n) in gone.iter().filter(|_| common > 0) {
             world.run(ms(1));
-            let id = RecordId::of(&stand_ins(common).nth((n % common) as usize).unwrap());
+            let id = RecordId::of(&fake_records(common).nth((n % common) as usize).unwrap());
             if world.nodes.iter().all(|node| node.held.has(&id)) {
                 world.nodes[*at].held.remove(&id);
                 world.nodes[1 - at].held.remove(&id);

@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    pub fn cut(&mut self, a: usize, b: usize) {
+    pub fn disconnect(&mut self, a: usize, b: usize) {
         if self.links.remove(&(a.min(b), a.max(b))).is_some() {
             self.input(a, Input::Gone(self.nodes[b].id));
             self.input(b, Input::Gone(self.nodes[a].id));
@@ -188,7 +188,7 @@ impl World {
     pub fn restart(&mut self, at: usize) {
         for other in 0..self.nodes.len() {
             if other != at {
-                self.cut(at, other);
+                self.disconnect(at, other);
             }
         }
         let node = &mut self.nodes[at];

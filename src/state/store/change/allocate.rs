@@ -72,7 +72,7 @@ impl Allocations {
     ///
     /// # Errors
     /// [`Rejected::Invalid`] if a range is full.
-    pub fn give_way(
+    pub fn resolve_collisions(
         &self,
         key: &Key,
         uid: Uid,

@@ -8,7 +8,7 @@ use skein_base::time::Now;
 use skein_object::kinds;
 
 use crate::store::class::{self, Class};
-use crate::store::conflicts::settle;
+use crate::store::conflicts::materialize;
 use crate::store::document::{Chunk, Document, Leaves, LocalChange, leaves};
 use crate::store::epoch::Serial;
 use crate::store::parts::{Birth, StoredChange, DeletionMark, Object, Register, Slot, Stamp, observation, render, to_json};
@@ -42,7 +42,7 @@ impl Store {
         change: Change,
     ) -> Result<Receipt, Rejected> {
         self.advance(now);
-        self.record_writer.set_credit(Attribution { at: Some(now.wall), author: Some(author), user, node: None });
+        self.record_writer.set_attribution(Attribution { at: Some(now.wall), author: Some(author), user, node: None });
         if let Some((key, when)) = self.renewal(&change) {
             return self.renew(key, when).map(Receipt::Published);
         }
@@ -87,7 +87,7 @@ impl Store {
         let drafted = plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
         let seen = self.objects.get(&plan.uid).and_then(observation);
         let value = render(plan.uid, &plan.after, drafted.as_ref().or(seen));
-        let value = self.sights.project(&plan.key, self.opened(&plan.after, value));
+        let value = self.sights.project(&plan.key, self.decrypted(&plan.after, value));
         let entry = match old {
             Some(old) => entry_of(&plan.key, old.revision, value),
             // An object that was never created has no resourceVersion.
@@ -101,7 +101,7 @@ impl Store {
         match self.committed(key, uid) {
             Some(committed) if !waits => Receipt::Unchanged(committed),
             // The matching state is not durable yet, so the response must wait for it.
-            _ => self.follow(key, uid),
+            _ => self.respond_when_durable(key, uid),
         }
     }
 
@@ -126,47 +126,47 @@ impl Store {
             self.observe(uid, value);
         }
         if durable {
-            Receipt::Pending(self.then_show(&key, PublishAction::Parts { uid, parts: Box::new(after), asks }))
+            Receipt::Pending(self.queue_publish(&key, PublishAction::Parts { uid, parts: Box::new(after), asks }))
         } else {
-            self.show_now(&key, uid)
+            self.publish_now(&key, uid)
         }
     }
 
-    fn show_now(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
+    fn publish_now(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
         let shown = self.objects.get(&uid).is_some_and(|object| object.shown.is_some());
         if !shown || !self.revisions.has(2) {
-            return self.follow(key, uid);
+            return self.respond_when_durable(key, uid);
         }
-        self.reveal(key);
+        self.publish(key);
         let committed = self.committed(key, uid).expect("the object exists");
         Receipt::Published(committed)
     }
 
     /// Executes a plan without a waiting caller.
-    pub(in crate::store) fn perform_unasked(&mut self, plan: Plan) {
+    pub(in crate::store) fn perform_detached(&mut self, plan: Plan) {
         if let Receipt::Pending(ticket) = self.perform(plan) {
-            self.steps.unask(ticket);
+            self.steps.detach(ticket);
         }
     }
 
     /// Commits a change without a waiting caller.
-    pub(in crate::store) fn commit_unasked(
+    pub(in crate::store) fn commit_detached(
         &mut self,
         author: Author,
         term: Term,
         change: Change,
     ) -> Result<(), Rejected> {
         if let Receipt::Pending(ticket) = self.commit(self.now, author, term, change)? {
-            self.steps.unask(ticket);
+            self.steps.detach(ticket);
         }
         Ok(())
     }
 
     /// Writes an empty change. A history needs at least one change before it can be compacted.
-    pub(in crate::store) fn write_nothing(&mut self, uid: Uid) {
+    pub(in crate::store) fn write_empty(&mut self, uid: Uid) {
         let mut document = self.document(uid);
-        let written = document.write_nothing(&self.actor());
-        self.keep_written(uid, None, false, written);
+        let written = document.write_empty(&self.actor());
+        self.store_written(uid, None, false, written);
         self.documents.put(uid, document);
     }
 
@@ -174,7 +174,7 @@ impl Store {
     pub(in crate::store) fn register_birth(&mut self, uid: Uid, birth: &Birth) {
         let shared = self.names.add(&birth.key, uid);
         if shared || birth.namespace.is_some_and(|namespace| self.tombstones.has(namespace)) {
-            self.unsettle(&birth.key);
+            self.mark_unresolved(&birth.key);
         }
         self.tombstones.note_incarnation(birth);
     }
@@ -195,7 +195,7 @@ impl Store {
         if let Some(after) = after.filter(|after| !after.gone)
             && self.allocations.claim(uid, &after.intent())
         {
-            self.disorder.grows(self.now.mono);
+            self.disorder.touch(self.now.mono);
         }
     }
 
@@ -212,7 +212,7 @@ impl Store {
                 self.save_and_announce(record);
             }
             Write::ClientStatus(stamp, fields) => {
-                self.clock.said(stamp.major);
+                self.clock.advance(stamp.major);
                 let record = self.record_writer.write(Draft::Told(uid, stamp.major, &fields));
                 let client_status = Arc::make_mut(&mut after.client_status);
                 for (part, _) in fields {
@@ -232,7 +232,7 @@ impl Store {
                 let birth = Birth::clone(&after.birth);
                 let draft = if displaced { Draft::Displaced(uid, &birth) } else { Draft::Tombstone(uid, &birth) };
                 let record = self.record_writer.write(draft);
-                self.unsettle_namespace(&birth.key, uid);
+                self.mark_namespace_unresolved(&birth.key, uid);
                 self.tombstones.insert(uid, Tombstone { birth, displaced, record: Arc::clone(&record) });
                 self.documents.take(uid);
                 self.forget_observation(uid);
@@ -246,15 +246,15 @@ impl Store {
         let mut delta = leaves::diff(document.leaves(), leaves);
         if delta.is_empty() && (birth.is_some() || document.is_forked()) {
             // The object is new and has no fields, or a forked document already has the desired state.
-            let written = document.write_nothing(&self.actor());
-            self.keep_written(uid, birth, spec, written);
+            let written = document.write_empty(&self.actor());
+            self.store_written(uid, birth, spec, written);
         }
         // Split a large delta into several changes. A new object within the user limits always fits into one.
         let mut spec = spec;
         while !delta.is_empty() {
             let rest = delta.split_off(document.affordable(&delta).min(delta.len()));
             let Some(written) = document.write(&self.actor(), std::mem::replace(&mut delta, rest)) else { break };
-            self.keep_written(uid, birth, std::mem::take(&mut spec), written);
+            self.store_written(uid, birth, std::mem::take(&mut spec), written);
         }
         // Most objects are never edited, so don't cache the document of a new one.
         if birth.is_none() {
@@ -275,17 +275,17 @@ impl Store {
         if !document.is_forked() {
             return false;
         }
-        let written = document.write_nothing(&self.actor());
+        let written = document.write_empty(&self.actor());
         // Merge repairs apply only while the document is forked, so joining could undo them.
-        let stays = to_json(&settle(self.shape(key), key, &document).intent) == parts.intent;
+        let stays = to_json(&materialize(self.shape(key), key, &document).intent) == parts.intent;
         if stays {
-            self.keep_written(uid, None, false, written);
+            self.store_written(uid, None, false, written);
             self.documents.put(uid, document);
         }
         stays
     }
 
-    fn keep_written(&mut self, uid: Uid, birth: Option<&Birth>, spec: bool, written: LocalChange) {
+    fn store_written(&mut self, uid: Uid, birth: Option<&Birth>, spec: bool, written: LocalChange) {
         let LocalChange { chunk, hash } = written;
         let parents = self.parents_of(uid, &chunk);
         let base = self.objects.get(&uid).and_then(|object| object.epoch.as_ref()).map(|epoch| epoch.name);

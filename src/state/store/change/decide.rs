@@ -10,7 +10,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::class::{self, StatusClass};
 use crate::store::parts::{
-    StatusLayer, Object, Register, Slot, Stamp, ClientField, by_part, joined, novel, observation, render, to_json,
+    StatusLayer, Object, Register, Slot, Stamp, ClientField, by_part, joined, added_parts, observation, render, to_json,
 };
 use crate::store::record::{Body, MAX_FIELDS, Record};
 use crate::store::state::Store;
@@ -35,9 +35,9 @@ impl Store {
             return Err(Rejected::Forbidden { key, message });
         };
         let given = if let Value::Object(given) = status { given } else { Map::new() };
-        let given = if author == Author::Kubelet { given } else { self.unprojected(&key, uid, found, given) };
+        let given = if author == Author::Kubelet { given } else { self.strip_projected(&key, uid, found, given) };
         let mut plan = self.plan_for(key, uid, found);
-        let is_recounted = class::is_recounted(plan.key.kind);
+        let is_recounted = class::is_recomputed(plan.key.kind);
         let changed = match class {
             StatusClass::Observation => {
                 let value = sized_json(&plan.key, &Value::Object(given))?;
@@ -47,7 +47,7 @@ impl Store {
             }
             StatusClass::Decision => {
                 let decided = self.decide_status(&mut plan, found, author, term, given)?;
-                let taken_back = is_recounted && self.take_back_fields(&mut plan);
+                let taken_back = is_recounted && self.clear_client_fields(&mut plan);
                 decided || taken_back
             }
             StatusClass::Client => {
@@ -62,7 +62,7 @@ impl Store {
     }
 
     /// Removes projected values from a status that a caller has read and is writing back.
-    fn unprojected(&self, key: &Key, uid: Uid, found: &Object, given: Map<String, Value>) -> Map<String, Value> {
+    fn strip_projected(&self, key: &Key, uid: Uid, found: &Object, given: Map<String, Value>) -> Map<String, Value> {
         let own = render(uid, &found.working, observation(found));
         let shown = self.sights.project(key, own.clone());
         if shown["status"] == own["status"] {
@@ -92,7 +92,7 @@ impl Store {
     ) -> Result<bool, Rejected> {
         let given = if class::has_kubelet_status(plan.key.kind) {
             let intent = found.working.intent();
-            joined(novel(StatusLayer::Decided, &given, &found.working, &intent, observation(found)))
+            joined(added_parts(StatusLayer::Decided, &given, &found.working, &intent, observation(found)))
         } else {
             without_clients_conditions(found, given)
         };
@@ -102,7 +102,7 @@ impl Store {
             return Ok(false);
         }
         if author == Author::Caretaker {
-            self.decide_for_now(plan, term, &status)?;
+            self.decide_provisional(plan, term, &status)?;
         } else {
             self.decide(plan, Slot::Status, term, value)?;
         }
@@ -110,7 +110,7 @@ impl Store {
     }
 
     /// Plans a provisional status, which holds until an elected leader writes a new one.
-    pub(super) fn decide_for_now(&self, plan: &mut Plan, round: Term, status: &Value) -> Result<(), Rejected> {
+    pub(super) fn decide_provisional(&self, plan: &mut Plan, round: Term, status: &Value) -> Result<(), Rejected> {
         let said = sized_json(&plan.key, &json!({"over": plan.after.elected_stamp(), "status": status}))?;
         self.decide(plan, Slot::CaretakerStatus, round, said)
     }
@@ -127,13 +127,13 @@ impl Store {
     }
 
     /// Returns whether this node is the only creator of an object.
-    pub fn is_made_here(&self, uid: Uid) -> bool {
-        self.is_made_by(uid, |author| *author == self.record_writer.node)
+    pub fn is_created_here(&self, uid: Uid) -> bool {
+        self.is_created_by(uid, |author| *author == self.record_writer.node)
     }
 
     /// Returns whether every creator of an object satisfies `accepts`. Returns `false` once the history has been
     /// compacted, because the creators are no longer known.
-    pub fn is_made_by(&self, uid: Uid, such: impl Fn(&NodeId) -> bool) -> bool {
+    pub fn is_created_by(&self, uid: Uid, such: impl Fn(&NodeId) -> bool) -> bool {
         let Some(object) = self.objects.get(&uid).filter(|object| object.epoch.is_none()) else { return false };
         let records = object.changes.iter().filter_map(|change| Record::read(Arc::clone(&change.record)).ok());
         let mut births = records.filter(|record| matches!(record.body, Body::Change { birth: Some(_), .. }));
@@ -165,7 +165,7 @@ impl Store {
 
     fn plan_client_status(&self, plan: &mut Plan, found: &Object, given: &Map<String, Value>) -> bool {
         let intent = found.working.intent();
-        let adds = novel(StatusLayer::Client, given, &found.working, &intent, observation(found));
+        let adds = added_parts(StatusLayer::Client, given, &found.working, &intent, observation(found));
         let old = &found.working.client_status;
         let mut fields: BTreeMap<String, Option<Arc<[u8]>>> =
             adds.iter().map(|(part, value)| (part.clone(), Some(to_json(value)))).collect();

@@ -94,17 +94,17 @@ impl Store {
 
     /// Sets the committed value of an object, or `None` if it was deleted. A changed value is published immediately and
     /// takes precedence over a document with the same key.
-    pub fn show_decided(&mut self, now: Now, key: &Key, object: Option<&Value>) {
+    pub fn publish_decided(&mut self, now: Now, key: &Key, object: Option<&Value>) {
         self.advance(now);
         match object.filter(|object| uid_of(object).is_some()) {
             Some(object) => self.decided.0.insert(key.clone(), to_json(object)),
             None => self.decided.0.remove(key),
         };
-        self.reveal_or_follow(key);
+        self.publish_or_queue(key);
     }
 
     /// Returns whether the object published at `key` matches the latest committed value.
-    pub fn shows_decided(&self, key: &Key) -> bool {
+    pub fn is_decided_published(&self, key: &Key) -> bool {
         let shown = self.snapshot.get(key);
         let Some(decided) = self.decided.get(key) else { return shown.is_none() || self.holder(key).is_some() };
         let Some((shown, Ok(mut value))) = shown.map(|entry| (entry, serde_json::from_slice::<Value>(decided))) else {
@@ -133,7 +133,7 @@ impl Store {
             return Err(Rejected::AlreadyExists { key });
         }
         let uid = self.random_uid();
-        give(&key, &mut object);
+        normalize(&key, &mut object);
         object["metadata"]["uid"] = uid.to_string().into();
         object["metadata"]["creationTimestamp"] = self.now.wall.to_string().into();
         check(&key, &object)?;
@@ -141,8 +141,8 @@ impl Store {
     }
 
     fn update_decided(&self, key: Key, mut object: Value, when: &Precondition) -> Result<QuorumWrite, Rejected> {
-        let before = self.shown_decided(&key, when)?.value();
-        give(&key, &mut object);
+        let before = self.published_decided(&key, when)?.value();
+        normalize(&key, &mut object);
         for field in ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
             if let Some(value) = before["metadata"].get(field) {
                 object["metadata"][field] = value.clone();
@@ -173,7 +173,7 @@ impl Store {
     }
 
     fn delete_decided(&self, key: &Key, options: &DeleteOptions) -> Result<QuorumWrite, Rejected> {
-        let mut object = without_revision(self.shown_decided(key, &options.when)?.value());
+        let mut object = without_revision(self.published_decided(key, &options.when)?.value());
         let before = finalizers(&object);
         let wanted = with_propagation(before.clone(), options.propagation);
         let left: Vec<String> = if object["metadata"]["deletionTimestamp"].is_string() {
@@ -190,7 +190,7 @@ impl Store {
     }
 
     fn decision(&self, key: &Key, when: &Precondition, after: QuorumEffect) -> Result<QuorumWrite, Rejected> {
-        let before = self.shown_decided(key, when)?;
+        let before = self.published_decided(key, when)?;
         let namespace = self.namespace_uid(key);
         let same = matches!(&after, QuorumEffect::Object(object)
             if json::write(object) == json::write(&without_revision(before.value())));
@@ -198,7 +198,7 @@ impl Store {
         Ok(QuorumWrite { uid: before.uid, namespace, before: Some(Arc::clone(before)), after })
     }
 
-    fn shown_decided(&self, key: &Key, when: &Precondition) -> Result<&Arc<Entry>, Rejected> {
+    fn published_decided(&self, key: &Key, when: &Precondition) -> Result<&Arc<Entry>, Rejected> {
         let Some(entry) = self.snapshot.get(key) else {
             if self.decided.has(key) {
                 // The object exists, but after a restart it is published only once a new revision ceiling is durable.
@@ -211,7 +211,7 @@ impl Store {
         let pending = self.holder(key).is_some_and(|(_, object)| object.pending > 0);
         self.check(key, entry.uid, pending, when)?;
         // Changes are planned against the published object, so that must be current.
-        if pending || !self.shows_decided(key) { Err(Rejected::Stale { key: key.clone() }) } else { Ok(entry) }
+        if pending || !self.is_decided_published(key) { Err(Rejected::Stale { key: key.clone() }) } else { Ok(entry) }
     }
 }
 
@@ -220,7 +220,7 @@ fn uid_of(object: &Value) -> Option<Uid> {
 }
 
 /// Sets an object's type and name from `key`, and removes the fields that the store manages.
-fn give(key: &Key, object: &mut Value) {
+fn normalize(key: &Key, object: &mut Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"]["name"] = key.name.clone().into();

@@ -30,7 +30,7 @@ impl Store {
         let mut plan = self.plan_for(key, uid, found);
         match &found.working.mark {
             None => self.mark(&mut plan, found, intent, options)?,
-            Some(mark) => self.hasten(&mut plan, mark, intent, options)?,
+            Some(mark) => self.expedite(&mut plan, mark, intent, options)?,
         }
         Ok(if plan.writes.is_empty() { Planned::Same(plan.key, uid) } else { plan.planned() })
     }
@@ -48,7 +48,7 @@ impl Store {
         let graceful = *plan.key.kind == kinds::POD;
         let grace = if graceful { pod_grace(found, &intent, options) } else { 0 };
         if finalizers.is_empty() && grace == 0 && !class::has_builtin_finalizer(plan.key.kind) {
-            plan.end();
+            plan.delete();
             return Ok(());
         }
         let seconds = self.now.wall.0.div_euclid(1_000_000);
@@ -66,7 +66,7 @@ impl Store {
     }
 
     /// Plans a repeated deletion, which can only speed up the first one.
-    fn hasten(
+    fn expedite(
         &self,
         plan: &mut Plan,
         mark: &DeletionMark,
@@ -91,7 +91,7 @@ impl Store {
             _ => {}
         }
         if is_finished(&plan.after, &intent) {
-            plan.end();
+            plan.delete();
         }
         Ok(())
     }
@@ -104,7 +104,7 @@ impl Store {
     ) -> Result<(), Rejected> {
         self.set_finalizers(plan, intent, finalizers)?;
         if is_finished(&plan.after, &plan.after.intent()) {
-            plan.end();
+            plan.delete();
         }
         Ok(())
     }

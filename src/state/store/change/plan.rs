@@ -103,7 +103,7 @@ impl Store {
             Change::Remove { key, when } => {
                 let (uid, object) = self.find(&key, &when)?;
                 let mut plan = Plan::of(key, uid, object);
-                plan.end();
+                plan.delete();
                 Ok(plan.done())
             }
         }
@@ -125,9 +125,9 @@ impl Store {
             return Err(Rejected::AlreadyExists { key });
         }
         check_size(&key, &object)?;
-        let status = class::keeps_status_at_birth(key.kind, author).then(|| object["status"].clone());
+        let status = class::keeps_status_on_create(key.kind, author).then(|| object["status"].clone());
         let mut intent = intent_of(key.kind, object);
-        self.close(&key, None, &mut intent)?;
+        self.encrypt(&key, None, &mut intent)?;
         let origin = uid::origin(&key, &intent, namespace);
         let incarnation = origin.map_or(0, |origin| self.tombstones.next_incarnation(&key, origin, self.batches.floor()));
         let uid = origin.map_or(fresh, |origin| uid::of_incarnation(origin, incarnation));
@@ -135,7 +135,7 @@ impl Store {
             self.allocations.complete(&key, uid, &mut intent, None)?;
         }
         if *key.kind == kinds::JOB {
-            defaults::name_pods(&mut intent, &key.name, uid);
+            defaults::generate_selector(&mut intent, &key.name, uid);
         }
         let birth = Birth { key: key.clone(), created: self.now.wall, incarnation, origin, namespace };
         let decided = class::has_decided_spec(key.kind).then(|| intent.remove("spec")).flatten();
@@ -168,8 +168,8 @@ impl Store {
             let shown = status::compose(&found.working, &old, None, |_| true).map(Value::Object);
             keep_status(&old, shown.as_ref(), &mut intent);
         }
-        keep_what_only_birth_gives(&key, &old, &mut intent);
-        self.close(&key, Some(found), &mut intent)?;
+        keep_creation_fields(&key, &old, &mut intent);
+        self.encrypt(&key, Some(found), &mut intent)?;
         if *key.kind == kinds::SERVICE {
             self.allocations.complete(&key, uid, &mut intent, Some(&old))?;
         }
@@ -183,14 +183,14 @@ impl Store {
         }
         let mut intent = Value::Object(intent);
         if let Some(shown) = found.shown.as_ref().filter(|shown| shown.intent != found.working.intent) {
-            intent = self.onto_pending(&key, shown, &found.working, &intent);
+            intent = self.rebase_onto_pending(&key, shown, &found.working, &intent);
         }
         let bytes = to_json(&intent);
         if bytes == found.working.intent {
             return Ok(if plan.writes.is_empty() { Planned::Same(key, uid) } else { plan.done() });
         }
         let spec = if key.kind.is_custom() {
-            is_more_than_metadata(&old, &intent)
+            differs_outside_metadata(&old, &intent)
         } else {
             old.get("spec") != intent.get("spec")
         };
@@ -199,14 +199,14 @@ impl Store {
         if let Value::Object(intent) = &intent
             && is_finished(&plan.after, intent)
         {
-            plan.end();
+            plan.delete();
         }
         Ok(plan.done())
     }
 
     /// Rebases the caller's edit of the published state onto the unpublished working state, so that neither change is
     /// lost.
-    fn onto_pending(&self, key: &Key, seen: &Parts, working: &Parts, desired: &Value) -> Value {
+    fn rebase_onto_pending(&self, key: &Key, seen: &Parts, working: &Parts, desired: &Value) -> Value {
         let shape = self.shape(key);
         let flat = |parts: &Parts| flatten(shape, &Value::Object(parts.intent()));
         let delta = leaves::diff(&flat(seen), &flatten(shape, desired));
@@ -271,11 +271,11 @@ impl Plan {
         self.writes.push(Write::Intent { leaves, spec });
     }
 
-    pub(in crate::store) fn end(&mut self) {
-        self.end_as(false);
+    pub(in crate::store) fn delete(&mut self) {
+        self.delete_as(false);
     }
 
-    pub(in crate::store) fn end_as(&mut self, displaced: bool) {
+    pub(in crate::store) fn delete_as(&mut self, displaced: bool) {
         self.after.gone = true;
         self.writes.push(Write::Tombstone { displaced });
     }
@@ -341,7 +341,7 @@ fn keep_status(old: &Map<String, Value>, shown: Option<&Value>, new: &mut Map<St
 
 /// Returns whether two states of a custom resource differ outside `metadata`. Only such changes increment the
 /// generation.
-fn is_more_than_metadata(old: &Map<String, Value>, new: &Value) -> bool {
+fn differs_outside_metadata(old: &Map<String, Value>, new: &Value) -> bool {
     let rest = |(name, _): &(&String, &Value)| *name != "metadata";
     let new = new.as_object().into_iter().flatten().filter(rest);
     !old.iter().filter(rest).eq(new)
@@ -349,7 +349,7 @@ fn is_more_than_metadata(old: &Map<String, Value>, new: &Value) -> bool {
 
 /// Preserves the pod fields that an update cannot change: `spec.nodeName`, which is set by the creator or the
 /// scheduler, and the status derived at creation.
-fn keep_what_only_birth_gives(key: &Key, old: &Map<String, Value>, new: &mut Map<String, Value>) {
+fn keep_creation_fields(key: &Key, old: &Map<String, Value>, new: &mut Map<String, Value>) {
     if *key.kind != kinds::POD {
         return;
     }

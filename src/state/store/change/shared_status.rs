@@ -36,12 +36,12 @@ impl Store {
         }
         // A client does not start a new round, so that the next caretaker's write wins over it.
         let round = plan.after.registers.get(&Slot::CaretakerStatus).map_or(0, |register| register.stamp.major);
-        self.decide_for_now(plan, Term(round), &Value::Object(said))?;
+        self.decide_provisional(plan, Term(round), &Value::Object(said))?;
         Ok(true)
     }
 
     /// Plans to clear the status fields added by clients. Returns whether there are any.
-    pub(super) fn take_back_fields(&self, plan: &mut Plan) -> bool {
+    pub(super) fn clear_client_fields(&self, plan: &mut Plan) -> bool {
         let client_status = plan.after.client_status.iter().filter(|(part, client_status)| client_status.value.is_some() && is_field(part));
         let fields = client_status.map(|(part, _)| (part.clone(), None)).collect();
         self.plan_client_fields(plan, fields)

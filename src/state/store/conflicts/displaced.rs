@@ -42,7 +42,7 @@ pub fn copy_key(key: &Key, uid: Uid, namespace: &str) -> Key {
 
 /// Builds the copy of `original`, to be stored at the key `copy`.
 pub fn copy(key: &Key, uid: Uid, original: Value, copy: &Key) -> Value {
-    let mut original = bare(original);
+    let mut original = strip_server_fields(original);
     let mut annotations = json!({UID: uid.to_string(), NAME: key.name});
     if key.kind.namespaced {
         annotations[NAMESPACE] = key.namespace.clone().into();
@@ -72,7 +72,7 @@ pub fn copy(key: &Key, uid: Uid, original: Value, copy: &Key) -> Value {
 }
 
 /// Strips the server-managed fields from an object so that it can be applied again.
-fn bare(mut object: Value) -> Value {
+fn strip_server_fields(mut object: Value) -> Value {
     const SERVER_FIELDS: [&str; 8] = [
         "uid",
         "resourceVersion",

@@ -18,4 +18,4 @@ mod repair;
 pub(super) use notices::Notices;
 pub(super) use order::Unresolved;
 pub use order::Resolution;
-pub(super) use repair::settle;
+pub(super) use repair::materialize;

@@ -52,15 +52,15 @@ impl Store {
             return;
         }
         let ours = self.own_actors(uid);
-        let reported = before.0.rivals();
-        let rivals = after.0.rivals().into_iter().filter(|rival| ours.contains(&rival.loser) && !reported.contains(rival));
+        let reported = before.0.conflicts();
+        let rivals = after.0.conflicts().into_iter().filter(|rival| ours.contains(&rival.loser) && !reported.contains(rival));
         let gave_way = rivals.map(|rival| (rival.path.clone(), "MergeConflict", conflict(key, &rival)));
         let shape = self.shape(key);
         let homeless = after.1.strays.difference(&before.1.strays);
         let homeless = homeless.filter(|path| after.0.author(path).is_some_and(|author| ours.contains(&author)));
         let homeless = homeless.map(|path| (path.clone(), "MergeRepaired", stray(shape, path, after.0)));
         let mut losses: Vec<_> = gave_way.filter(|(path, ..)| !is_order(path)).chain(homeless).take(MAX_LOSSES).collect();
-        if after.1.alone.is_some() && before.1.alone.is_none() && self.lost_alone(uid, after.1) {
+        if after.1.alone.is_some() && before.1.alone.is_none() && self.lost_to_fallback(uid, after.1) {
             let message = format!(
                 "concurrent changes merge into an invalid {}: the last writer's version is kept, and this node's \
                  changes are dropped",
@@ -69,7 +69,7 @@ impl Store {
             losses.push((String::new(), "MergeRefused", message));
         }
         for (path, reason, message) in losses {
-            self.notices.add(key, uid, shown_path(&path), reason, message);
+            self.notices.add(key, uid, format_path(&path), reason, message);
         }
     }
 
@@ -86,7 +86,7 @@ impl Store {
     }
 
     /// Returns whether the merge fell back to a single branch whose head is not this node's last change to the object.
-    fn lost_alone(&self, uid: Uid, settled: &Repaired) -> bool {
+    fn lost_to_fallback(&self, uid: Uid, settled: &Repaired) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
         let last = object.changes.iter().rfind(|kept| {
             Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|record| record.author == self.record_writer.node)
@@ -96,19 +96,19 @@ impl Store {
 }
 
 fn conflict(key: &Key, rival: &FieldConflict) -> String {
-    let path = shown_path(&rival.path);
+    let path = format_path(&rival.path);
     if *key.kind == kinds::SECRET {
         // Never quote any value from a Secret.
         return format!("concurrent changes to {path}: the other node's value is kept, this node's is dropped");
     }
-    let (kept, lost) = (shown(&rival.kept), shown(&rival.lost));
+    let (kept, lost) = (format_value(&rival.kept), format_value(&rival.lost));
     format!("concurrent changes to {path}: {kept} is kept, {lost} is dropped")
 }
 
 fn stray(shape: Shape, path: &str, document: &Document) -> String {
-    let shown_path = shown_path(path);
+    let shown_path = format_path(path);
     match document.leaves().get(path).filter(|_| *shape.kind != kinds::SECRET) {
-        Some(leaf) => format!("{shown_path} is invalid after a merge: {} is dropped", shown(leaf)),
+        Some(leaf) => format!("{shown_path} is invalid after a merge: {} is dropped", format_value(leaf)),
         None => format!("{shown_path} is invalid after a merge and is dropped"),
     }
 }
@@ -118,7 +118,7 @@ fn is_order(path: &str) -> bool {
 }
 
 /// Formats a value for a message, truncating it if necessary.
-fn shown(leaf: &Leaf) -> String {
+fn format_value(leaf: &Leaf) -> String {
     let text = match leaf {
         Leaf::Null => "null".to_owned(),
         Leaf::Bool(b) => b.to_string(),
@@ -136,7 +136,7 @@ fn shown(leaf: &Leaf) -> String {
 }
 
 /// Formats a leaf path as a field path, such as `spec.template.spec.containers[web].image`.
-fn shown_path(path: &str) -> String {
+fn format_path(path: &str) -> String {
     let mut shown = String::new();
     for segment in parse(path).into_iter().flatten() {
         match segment {
@@ -159,10 +159,10 @@ mod tests {
     #[test]
     fn paths_and_values_are_shown_as_users_write_them() {
         assert_eq!(
-            shown_path("/spec/template/spec/containers#\"web\"/ports#80,\"TCP\"/hostPort"),
+            format_path("/spec/template/spec/containers#\"web\"/ports#80,\"TCP\"/hostPort"),
             "spec.template.spec.containers[web].ports[80,TCP].hostPort"
         );
-        assert_eq!(shown_path("/metadata/annotations/skein.dev~1slot"), "metadata.annotations[skein.dev/slot]");
-        assert_eq!(shown(&Leaf::Text("x".repeat(200))).len(), MAX_VALUE_CHARS + 3);
+        assert_eq!(format_path("/metadata/annotations/skein.dev~1slot"), "metadata.annotations[skein.dev/slot]");
+        assert_eq!(format_value(&Leaf::Text("x".repeat(200))).len(), MAX_VALUE_CHARS + 3);
     }
 }

@@ -64,7 +64,7 @@ impl Unresolved {
     }
 
     /// Records that a new conflict appeared at `now`.
-    pub(in crate::store) fn grows(&mut self, now: Mono) {
+    pub(in crate::store) fn touch(&mut self, now: Mono) {
         self.last = now;
     }
 
@@ -77,63 +77,63 @@ impl Unresolved {
 
 impl Store {
     /// Returns the time of the latest unresolved conflict, or `None` if there is none.
-    pub fn in_disorder_since(&self) -> Option<Mono> {
+    pub fn unresolved_since(&self) -> Option<Mono> {
         let Unresolved { unsettled, bereaved, last } = &self.disorder;
         let any = !(unsettled.is_empty() && bereaved.is_empty()) || self.allocations.is_contested();
         any.then_some(*last)
     }
 
     /// Marks a key as possibly having a conflict.
-    pub(in crate::store) fn unsettle(&mut self, key: &Key) {
+    pub(in crate::store) fn mark_unresolved(&mut self, key: &Key) {
         if self.disorder.unsettled.insert(key.clone()) {
-            self.disorder.grows(self.now.mono);
+            self.disorder.touch(self.now.mono);
         }
     }
 
     /// Queues the dependents of an owner that was deleted without being published. No watch event announces that
     /// deletion, so the garbage collector would otherwise miss them.
-    pub(in crate::store) fn bereave(&mut self, uid: Uid) {
+    pub(in crate::store) fn queue_orphans(&mut self, uid: Uid) {
         for owned in self.snapshot.owned_by(uid) {
             if self.disorder.bereaved.insert(owned.key.clone()) {
-                self.disorder.grows(self.now.mono);
+                self.disorder.touch(self.now.mono);
             }
         }
     }
 
     /// Removes an object from the name index. If no other object has the name, its pending conflicts are discarded.
-    pub(in crate::store) fn take_name(&mut self, key: &Key, uid: Uid) {
+    pub(in crate::store) fn remove_name(&mut self, key: &Key, uid: Uid) {
         if self.names.remove(key, uid) {
             self.disorder.forget(key);
         }
     }
 
     /// Marks the objects that remain in a deleted namespace as conflicts.
-    pub(in crate::store) fn unsettle_namespace(&mut self, namespace: &Key, uid: Uid) {
+    pub(in crate::store) fn mark_namespace_unresolved(&mut self, namespace: &Key, uid: Uid) {
         if *namespace.kind != kinds::NAMESPACE {
             return;
         }
         let inside = |object: &Object| object.working.birth.namespace == Some(uid) && !object.working.gone;
         let is_left = |key: &&Key| self.names.of(key).any(|uid| self.objects.get(&uid).is_some_and(inside));
         let left: Vec<Key> = self.names.within(&namespace.name).filter(is_left).cloned().collect();
-        left.iter().for_each(|key| self.unsettle(key));
+        left.iter().for_each(|key| self.mark_unresolved(key));
     }
 
     /// Runs one conflict resolution pass.
-    pub fn put_in_order(&mut self, now: Now, term: Term) -> Resolution {
+    pub fn resolve_conflicts(&mut self, now: Now, term: Term) -> Resolution {
         self.advance(now);
         let release = std::mem::take(&mut self.disorder.bereaved).into_iter().collect();
         let mut orders = Resolution { notes: Vec::new(), release };
         let keys: Vec<Key> = self.disorder.unsettled.iter().take(MAX_NAMES_PER_PASS).cloned().collect();
         for key in keys {
-            if let Progress::Done = self.settle_name(term, &key, &mut orders) {
+            if let Progress::Done = self.resolve_name(term, &key, &mut orders) {
                 self.disorder.unsettled.remove(&key);
             }
         }
-        self.settle_allocations(&mut orders);
+        self.resolve_allocations(&mut orders);
         orders
     }
 
-    fn settle_name(&mut self, term: Term, key: &Key, orders: &mut Resolution) -> Progress {
+    fn resolve_name(&mut self, term: Term, key: &Key, orders: &mut Resolution) -> Progress {
         let uids = self.names.of(key);
         let mut alive: Vec<(Uid, &Object)> = uids.filter_map(|uid| Some((uid, self.objects.get(&uid)?))).collect();
         alive.retain(|(_, object)| !object.working.gone);
@@ -147,7 +147,7 @@ impl Store {
         let ended: Vec<Uid> =
             dead.iter().chain(&live).filter(|(_, o)| self.is_finished(&o.working)).map(|(uid, _)| *uid).collect();
         if !ended.is_empty() {
-            ended.into_iter().for_each(|uid| self.end(uid));
+            ended.into_iter().for_each(|uid| self.finish_deletion(uid));
             return Progress::Wait;
         }
         let dead: Vec<Uid> = dead.into_iter().map(|(uid, _)| uid).collect();
@@ -168,7 +168,7 @@ impl Store {
             orders.notes.push(Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT });
         };
         let (kind, name, made) = (key.kind.singular, &key.name, parts.birth.created);
-        if let (true, Some(by)) = (class::is_kept_whole(key.kind), by) {
+        if let (true, Some(by)) = (class::represents_data(key.kind), by) {
             let message = format!(
                 "another {kind} {name:?} was created at {made} during a partition: this one is older and keeps the \
                  name; the other one and its data are kept, and become visible once this one is deleted"
@@ -225,7 +225,7 @@ impl Store {
             };
             say(about, about_uid, "Displaced", message);
         }
-        self.end_displaced(uid, by.is_some());
+        self.delete_displaced(uid, by.is_some());
         Progress::Done
     }
 
@@ -239,7 +239,7 @@ impl Store {
                 _ => Err(format!("{at} already exists and is not its copy")),
             };
         }
-        let Some(original) = self.try_open(parts, crate::store::parts::render(uid, parts, None)) else {
+        let Some(original) = self.try_decrypt(parts, crate::store::parts::render(uid, parts, None)) else {
             return Ok(None);
         };
         let object = copy(key, uid, original, &at);
@@ -253,15 +253,15 @@ impl Store {
     }
 
     /// Writes an object's tombstone. If `displaced` is set, its dependents are not garbage collected.
-    fn end_displaced(&mut self, uid: Uid, displaced: bool) {
+    fn delete_displaced(&mut self, uid: Uid, displaced: bool) {
         let Some(object) = self.objects.get(&uid) else { return };
         let mut plan = self.plan_for(object.working.birth.key.clone(), uid, object);
-        plan.end_as(displaced);
-        self.perform_unasked(plan);
+        plan.delete_as(displaced);
+        self.perform_detached(plan);
     }
 
     /// Reallocates the address or port of the younger Service in each collision.
-    fn settle_allocations(&mut self, orders: &mut Resolution) {
+    fn resolve_allocations(&mut self, orders: &mut Resolution) {
         for uid in self.allocations.take_contested() {
             let Some(object) = self.objects.get(&uid).filter(|object| !object.working.gone) else { continue };
             let (key, seniority) = (object.working.birth.key.clone(), object.seniority(uid));
@@ -277,7 +277,7 @@ impl Store {
                 continue;
             }
             let mut intent = object.working.intent();
-            let Ok(moves) = self.allocations.give_way(&key, uid, &mut intent, elder) else { continue };
+            let Ok(moves) = self.allocations.resolve_collisions(&key, uid, &mut intent, elder) else { continue };
             if moves.is_empty() {
                 continue;
             }
@@ -285,7 +285,7 @@ impl Store {
             let Ok(leaves) = self.leaves_of(&key, &intent) else { continue };
             let mut plan = self.plan_for(key.clone(), uid, object);
             plan.set_intent(to_json(&intent), leaves, true);
-            self.perform_unasked(plan);
+            self.perform_detached(plan);
             let (kind, reason, field_path) = (NoteType::Warning, "AllocationMoved", String::new());
             let message = format!("reallocated after a conflict with an older Service from the other side of a partition: {}", moves.join(", "));
             orders.notes.push(Note { regarding: key, uid, field_path, kind, reason, message, component: COMPONENT });

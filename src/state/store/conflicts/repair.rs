@@ -34,7 +34,7 @@ pub struct Repaired {
 }
 
 /// Builds an object's intent from its document, repairing it if necessary.
-pub fn settle(shape: Shape, key: &Key, document: &Document) -> Repaired {
+pub fn materialize(shape: Shape, key: &Key, document: &Document) -> Repaired {
     let merged = inflate(shape, document.leaves());
     // Skip encrypted Secrets: not every node can decrypt them, and all nodes must get the same result.
     let is_sealed = || *key.kind == kinds::SECRET && merged.get(ENCRYPTED_FIELD).is_some();
@@ -42,11 +42,11 @@ pub fn settle(shape: Shape, key: &Key, document: &Document) -> Repaired {
         return Repaired { intent: merged, strays: BTreeSet::new(), alone: None };
     }
     if let Some(intent) = repaired(key, merged.clone()) {
-        let strays = strays(shape, document.leaves(), &intent);
+        let strays = dropped_leaves(shape, document.leaves(), &intent);
         return Repaired { intent, strays, alone: None };
     }
     let valid = |side: crate::store::document::Branch| Some((side.head, repaired(key, inflate(shape, &side.leaves))?));
-    match document.sides().into_iter().find_map(valid) {
+    match document.branches().into_iter().find_map(valid) {
         Some((head, intent)) => Repaired { intent, strays: BTreeSet::new(), alone: Some(head) },
         // No branch is valid either, so keep the merged object.
         None => Repaired { intent: merged, strays: BTreeSet::new(), alone: None },
@@ -57,13 +57,13 @@ pub fn settle(shape: Shape, key: &Key, document: &Document) -> Repaired {
 fn repaired(key: &Key, intent: Value) -> Option<Value> {
     let mut intent = intent;
     for _ in 0..MAX_ROUNDS {
-        let mut object = dressed(key, intent);
+        let mut object = with_identity(key, intent);
         defaults::apply(key.kind, &mut object);
         let causes = validation::on_create(key.kind, &object);
         if causes.is_empty() {
             return Some(Value::Object(intent_of(key.kind, object)));
         }
-        if !causes.iter().any(|cause| take_out(&mut object, cause)) {
+        if !causes.iter().any(|cause| remove_invalid(&mut object, cause)) {
             return None;
         }
         intent = Value::Object(intent_of(key.kind, object));
@@ -72,7 +72,7 @@ fn repaired(key: &Key, intent: Value) -> Option<Value> {
 }
 
 /// Adds the type and name fields that validation needs.
-fn dressed(key: &Key, intent: Value) -> Value {
+fn with_identity(key: &Key, intent: Value) -> Value {
     let mut object = intent;
     if !object["metadata"].is_object() {
         object["metadata"] = Value::Object(Map::new());
@@ -87,7 +87,7 @@ fn dressed(key: &Key, intent: Value) -> Value {
 }
 
 /// Removes the field named by `cause`. For a missing, dangling or duplicate value, removes the enclosing list element.
-fn take_out(object: &mut Value, cause: &Cause) -> bool {
+fn remove_invalid(object: &mut Value, cause: &Cause) -> bool {
     let steps = steps(&cause.field);
     let whole = matches!(
         cause.reason,
@@ -156,7 +156,7 @@ fn remove(value: &mut Value, steps: &[&str]) -> bool {
 
 /// Lists the leaves with content that are missing from `intent`, such as the remains of a deleted element or leaves
 /// below an atomic list.
-fn strays(shape: Shape, leaves: &Leaves, intent: &Value) -> BTreeSet<String> {
+fn dropped_leaves(shape: Shape, leaves: &Leaves, intent: &Value) -> BTreeSet<String> {
     let kept = flatten(shape, intent);
     let says = |path: &str, leaf: &Leaf| {
         let weak = matches!(leaf, Leaf::Json(json) if **json == *b"[]" || **json == *b"{}");
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(pod["containers"].as_array().unwrap().len(), 1, "{pod}");
         let sources = pod["volumes"][0].as_object().unwrap();
         assert_eq!(sources.len(), 2, "{sources:?}");
-        assert!(validation::on_create(&kinds::DEPLOYMENT, &dressed(&key(), repaired)).is_empty());
+        assert!(validation::on_create(&kinds::DEPLOYMENT, &with_identity(&key(), repaired)).is_empty());
     }
 
     #[test]

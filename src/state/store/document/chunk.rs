@@ -47,7 +47,7 @@ impl Actor {
     }
 
     /// Derives the actor of an epoch's base change.
-    pub fn of_birth(uid: Uid, number: u64, heads: &[Serial]) -> Self {
+    pub fn of_epoch(uid: Uid, number: u64, heads: &[Serial]) -> Self {
         let mut digest = Sha256::new_with_prefix(b"skein epoch").chain_update(uid.0).chain_update(number.to_be_bytes());
         for head in heads {
             digest.update(head.author.0);

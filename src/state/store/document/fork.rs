@@ -42,7 +42,7 @@ impl Document {
     }
 
     /// Lists the branches, last writer (highest operation counter) first. The order is the same on every node.
-    pub fn sides(&self) -> Vec<Branch> {
+    pub fn branches(&self) -> Vec<Branch> {
         let written =
             |head: &automerge::ChangeHash| self.doc.get_change_by_hash(head).map_or(0, |change| change.max_op());
         let mut heads: Vec<_> = self.doc.get_heads().into_iter().map(|head| (written(&head), head)).collect();
@@ -55,7 +55,7 @@ impl Document {
     }
 
     /// Lists the values that lost to concurrent writes.
-    pub fn rivals(&self) -> Vec<FieldConflict> {
+    pub fn conflicts(&self) -> Vec<FieldConflict> {
         let contested = self.doc.map_range(ROOT, ..).filter(|item| item.conflict);
         let paths: Vec<String> = contested.map(|item| item.key.into_owned()).collect();
         let all = |path: String| {
@@ -109,12 +109,12 @@ mod tests {
         assert!(!a.is_forked());
         let (a, mut b) = (a.merged(on_b).unwrap(), b.merged(on_a).unwrap());
         assert!(a.is_forked());
-        let rivals = a.rivals();
-        assert_eq!((rivals.len(), &rivals), (1, &b.rivals()));
+        let rivals = a.conflicts();
+        assert_eq!((rivals.len(), &rivals), (1, &b.conflicts()));
         let kept = if rivals[0].loser == actor(1) { ("b", 2) } else { ("a", 1) };
         assert_eq!(rivals[0].kept, Leaf::Text(kept.0.into()));
         assert_eq!(b.author("/x"), Some(actor(kept.1)));
-        let seen: Vec<_> = a.sides().into_iter().map(|side| side.leaves["/x"].clone()).collect();
+        let seen: Vec<_> = a.branches().into_iter().map(|side| side.leaves["/x"].clone()).collect();
         assert_eq!((seen.len(), seen.contains(&rivals[0].lost)), (2, true));
         write(&mut b, 2, "/y", "both");
         assert!(!b.is_forked(), "the next write joins the branches");

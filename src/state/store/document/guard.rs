@@ -18,7 +18,7 @@ thread_local! {
 /// # Errors
 /// Returns an error message if `work` panicked.
 pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    hush();
+    install_hook();
     DEPTH.set(DEPTH.get() + 1);
     let done = catch_unwind(AssertUnwindSafe(work));
     DEPTH.set(DEPTH.get() - 1);
@@ -26,7 +26,7 @@ pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
 }
 
 /// Installs a panic hook that ignores panics inside [`guarded`] and passes all others to the previous hook.
-fn hush() {
+fn install_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let previous = take_hook();

@@ -55,7 +55,7 @@ impl Document {
     /// are skipped; check with [`Document::has`].
     pub fn of(chunks: &[Chunk]) -> Self {
         let mut document = Self::default();
-        if document.take(chunks.iter().cloned()).is_ok() {
+        if document.apply(chunks.iter().cloned()).is_ok() {
             return document;
         }
         // The batch failed. Apply the changes one at a time and skip those that fail.
@@ -77,7 +77,7 @@ impl Document {
         })?;
         guarded(|| self.check_preds(&chunk.change)).map_err(DocumentError::Refused)??;
         let mut copy = self.clone();
-        copy.take([chunk])?;
+        copy.apply([chunk])?;
         if copy.leaves.len() > MAX_MERGED_LEAVES || leaves::size(&copy.leaves) > MAX_MERGED_BYTES {
             return Err(refused("the object would be too large"));
         }
@@ -113,7 +113,7 @@ impl Document {
         Ok(())
     }
 
-    pub(in crate::store) fn take(&mut self, chunks: impl IntoIterator<Item = Chunk>) -> Result<(), DocumentError> {
+    pub(in crate::store) fn apply(&mut self, chunks: impl IntoIterator<Item = Chunk>) -> Result<(), DocumentError> {
         let changes: Vec<Change> = chunks.into_iter().map(|chunk| chunk.change).collect();
         let doc = &mut self.doc;
         let applied = guarded(|| doc.apply_changes(changes.iter().cloned()).map(|()| leaves_of(doc)));
@@ -182,11 +182,11 @@ impl Document {
     /// Writes exactly one change for `delta`, which is empty if nothing differs.
     pub fn write_once(&mut self, actor: &Actor, mut delta: Delta) -> LocalChange {
         delta.retain(|(path, leaf)| self.leaves.get(path) != leaf.as_ref());
-        self.write(actor, delta).unwrap_or_else(|| self.write_nothing(actor))
+        self.write(actor, delta).unwrap_or_else(|| self.write_empty(actor))
     }
 
     /// Writes a change without operations.
-    pub fn write_nothing(&mut self, actor: &Actor) -> LocalChange {
+    pub fn write_empty(&mut self, actor: &Actor) -> LocalChange {
         self.doc.set_actor(actor.0.clone());
         self.doc.empty_commit(CommitOptions::default());
         self.last_written()
@@ -309,7 +309,7 @@ mod tests {
         assert_eq!(chunk.sole_leaves().as_ref(), Some(alive.leaves()));
         let next = Chunk::read(&document.write(&actor(1), put("/x", "1")).unwrap().chunk).unwrap();
         assert_eq!(next.sole_leaves(), None, "the change has a parent");
-        let nothing = Chunk::read(&Document::default().write_nothing(&actor(1)).chunk).unwrap();
+        let nothing = Chunk::read(&Document::default().write_empty(&actor(1)).chunk).unwrap();
         assert_eq!(nothing.sole_leaves(), Some(Leaves::new()));
     }
 

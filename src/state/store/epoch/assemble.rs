@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skein_base::ids::Uid;
 
 use crate::store::document::{Chunk, Document, Hash, Leaves};
-use crate::store::intake::{Rank, elder, evict, evicted, named};
+use crate::store::intake::{Rank, earlier_birth, evict, evicted, named};
 use crate::store::parts::{Birth, StoredChange, spec_changes};
 
 use super::decision::{Epoch, Coverage};
@@ -63,9 +63,9 @@ pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[ChangeRecord]) -> Assembl
     if let Some(epoch) = out.epoch.clone() {
         let before = epoch.decision.former.and_then(|hash| epochs.iter().find(|e| e.name.hash == hash));
         out.former.extend(before.map(|before| Arc::clone(&before.record)));
-        out.put_aside(&epoch, before.map(Arc::as_ref), found, &mut todo);
+        out.skip_covered(&epoch, before.map(Arc::as_ref), found, &mut todo);
         todo.retain(|at| found[*at].base == Some(epoch.name) || !misnamed.contains(&found[*at].chunk.hash()));
-        late = out.take_over(uid, &epoch, found, &mut todo);
+        late = out.rebase_late(uid, &epoch, found, &mut todo);
     }
     out.fill(&late, found, &todo, misnamed);
     out
@@ -88,10 +88,10 @@ fn misnamed(uid: Uid, epochs: &[Epoch], found: &[ChangeRecord]) -> BTreeSet<Hash
 impl Assembled {
     /// Removes from `todo` the changes that the base change covers. Those that the previous epoch did not cover are
     /// retained in `former`.
-    fn put_aside(&mut self, epoch: &Epoch, before: Option<&Epoch>, found: &[ChangeRecord], todo: &mut Vec<usize>) {
+    fn skip_covered(&mut self, epoch: &Epoch, before: Option<&Epoch>, found: &[ChangeRecord], todo: &mut Vec<usize>) {
         todo.retain(|at| {
             let change = &found[*at];
-            match epoch.judge(change.serial) {
+            match epoch.coverage(change.serial) {
                 _ if change.base == Some(epoch.name) => true,
                 Coverage::Late => true,
                 Coverage::TooLate => {
@@ -99,7 +99,7 @@ impl Assembled {
                     false
                 }
                 Coverage::Covered => {
-                    if before.is_none_or(|before| before.judge(change.serial) != Coverage::Covered) {
+                    if before.is_none_or(|before| before.coverage(change.serial) != Coverage::Covered) {
                         self.former.push(Arc::clone(&change.record));
                     }
                     false
@@ -109,7 +109,7 @@ impl Assembled {
     }
 
     /// Computes images for changes from other epochs, repeating until no more can be placed.
-    fn take_over(
+    fn rebase_late(
         &mut self,
         uid: Uid,
         epoch: &Arc<Epoch>,
@@ -172,10 +172,10 @@ impl Assembled {
     }
 
     fn keep(&mut self, found: &ChangeRecord, image: Option<&Chunk>) {
-        self.changes.push(found.kept(image));
+        self.changes.push(found.to_stored(image));
         if let Some(birth) = found.birth.clone() {
             self.birth = Some(match &self.birth {
-                Some(known) => elder(known, birth),
+                Some(known) => earlier_birth(known, birth),
                 None => birth,
             });
         }

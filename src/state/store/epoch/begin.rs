@@ -27,7 +27,7 @@ pub(super) struct EpochBase {
 /// Returns `None` if a change does not apply, the result is too large, or the history is forked. An epoch must start
 /// from exactly the leaves that one author saw and validated, so that builds with different schemas get the same
 /// result.
-pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, decided: &[StoredChange]) -> Option<EpochBase> {
+pub(in crate::store) fn compute_base(uid: Uid, number: u64, former: Option<&Epoch>, decided: &[StoredChange]) -> Option<EpochBase> {
     let mut chunks: Vec<Chunk> = former.iter().flat_map(|former| former.chunks()).collect();
     let mut seen = BTreeSet::new();
     for kept in decided.iter().filter(|kept| seen.insert(kept.hash)) {
@@ -46,7 +46,7 @@ pub(in crate::store) fn begin(uid: Uid, number: u64, former: Option<&Epoch>, dec
     };
     let generation = former.map_or(0, |former| former.decision.generation) + spec_changes(decided);
     let leaves = document.leaves().iter().map(|(path, leaf)| (path.clone(), Some(leaf.clone())));
-    let chunk = Document::default().write_once(&Actor::of_birth(uid, number, &heads), leaves.collect()).chunk;
+    let chunk = Document::default().write_once(&Actor::of_epoch(uid, number, &heads), leaves.collect()).chunk;
     let taken = chunk.len() <= MAX_BASE_BYTES && Chunk::of_peer(&chunk).is_ok();
     taken.then_some(EpochBase { heads, generation, chunk })
 }

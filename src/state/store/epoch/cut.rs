@@ -8,7 +8,7 @@ use crate::store::record::{Draft, Record};
 use crate::store::state::Store;
 use crate::store::tombstones::RETAINED_WATERMARKS;
 
-use super::begin::{begin, joined};
+use super::begin::{compute_base, joined};
 use super::decision::{VectorClock, EpochDecision, Epoch, MAX_EPOCH, MAX_RUNS};
 
 /// A history with more changes than this is compacted.
@@ -44,15 +44,15 @@ impl CompactionCandidate {
 
 impl Store {
     /// Lists up to `max` objects whose history should be compacted.
-    pub fn overgrown(&self, most: usize) -> Vec<CompactionCandidate> {
-        let long = self.objects.iter().filter(|(_, object)| is_overgrown(object));
+    pub fn compaction_candidates(&self, most: usize) -> Vec<CompactionCandidate> {
+        let long = self.objects.iter().filter(|(_, object)| needs_compaction(object));
         long.filter_map(|(uid, object)| CompactionCandidate::of(*uid, object)).take(most).collect()
     }
 
     /// Lists the objects for which an invalid decision was received. Any node that detected one may compact the
     /// history, which corrects the nodes that could not detect it.
-    pub fn misled(&self) -> Vec<CompactionCandidate> {
-        self.epochs.misled().filter_map(|uid| CompactionCandidate::of(uid, self.objects.get(&uid)?)).collect()
+    pub fn with_invalid_epoch(&self) -> Vec<CompactionCandidate> {
+        self.epochs.refused_objects().filter_map(|uid| CompactionCandidate::of(uid, self.objects.get(&uid)?)).collect()
     }
 
     /// Compacts an object's history up to the state returned by [`Store::compaction_candidates`]. Returns `false` if it
@@ -60,10 +60,10 @@ impl Store {
     ///
     /// The caller must ensure that the reachable members hold the covered changes. Only an elected leader should call
     /// this, but concurrent decisions are safe.
-    pub fn cut(&mut self, now: Now, at: CompactionCandidate) -> bool {
+    pub fn compact(&mut self, now: Now, at: CompactionCandidate) -> bool {
         self.advance(now);
         let Some(object) = self.objects.get(&at.uid).filter(|object| !object.working.gone) else {
-            self.epochs.put_right(at.uid);
+            self.epochs.clear_refused(at.uid);
             return false;
         };
         let refused = self.epochs.refused(at.uid);
@@ -78,11 +78,11 @@ impl Store {
         }
         let decided: &[StoredChange] = &object.changes[..count];
         let former = object.epoch.as_deref();
-        let Some(begun) = begin(at.uid, next, former, decided) else { return false };
+        let Some(begun) = compute_base(at.uid, next, former, decided) else { return false };
         let watermark = self.watermark();
         let mut clock = former.map_or_else(VectorClock::default, |former| former.decision.clock.clone());
         decided.iter().for_each(|kept| clock.raise(kept.serial(), watermark));
-        clock.forget(watermark);
+        clock.prune(watermark);
         if clock.runs.len() > MAX_RUNS || clock.ended.len() > MAX_RUNS {
             return false;
         }
@@ -93,14 +93,14 @@ impl Store {
         let raw = self.record_writer.write(Draft::Epoch(at.uid, &birth, &decision, &begun.chunk));
         let record = Record::read(raw.clone()).expect("a freshly written record parses");
         let Some((uid, Ok(epoch))) = Epoch::of(&record) else { return false };
-        self.epochs.put_right(uid);
+        self.epochs.clear_refused(uid);
         self.announce(raw);
         self.adopt(uid, epoch);
         true
     }
 
     /// Drops the retained records of previous epochs once the GC watermark has moved far enough past them.
-    pub fn forget_former_documents(&mut self) {
+    pub fn drop_previous_epochs(&mut self) {
         let watermark = self.watermark();
         for object in self.objects.values_mut().filter(|object| !object.former.is_empty()) {
             let decided = object
@@ -118,7 +118,7 @@ fn number(object: &Object) -> u64 {
     object.epoch.as_ref().map_or(1, |epoch| epoch.name.number)
 }
 
-fn is_overgrown(object: &Object) -> bool {
+fn needs_compaction(object: &Object) -> bool {
     if object.changes.len() > MAX_CHANGES {
         return true;
     }

@@ -72,7 +72,7 @@ pub struct VectorClock {
 
 impl VectorClock {
     /// Returns whether the clock covers a record.
-    pub fn judge(&self, serial: Serial) -> Coverage {
+    pub fn coverage(&self, serial: Serial) -> Coverage {
         match self.runs.get(&(serial.author, serial.incarnation)) {
             Some((seq, _)) if serial.seq <= *seq => Coverage::Covered,
             Some(_) => Coverage::Late,
@@ -91,7 +91,7 @@ impl VectorClock {
 
     /// Prunes the runs that a later run has superseded and that were last raised more than [`RETAINED_WATERMARKS`]
     /// watermarks ago. This bounds the clock however often nodes restart. Late changes from a pruned run are rejected.
-    pub fn forget(&mut self, watermark: u64) {
+    pub fn prune(&mut self, watermark: u64) {
         let mut last: BTreeMap<NodeId, u64> = BTreeMap::new();
         for (author, run) in self.runs.keys() {
             // Keys are sorted, so each node's latest run is inserted last.
@@ -164,15 +164,15 @@ impl Epoch {
         if chunk.parents().next().is_some() {
             return refused("a base change must not have parents");
         }
-        let actor = Actor::of_birth(uid, decision.number, &decision.heads);
+        let actor = Actor::of_epoch(uid, decision.number, &decision.heads);
         if chunk.actor() != actor {
             return refused("wrong actor for a base change");
         }
-        if decision.heads.iter().map(|head| decision.clock.judge(*head)).ne([Coverage::Covered]) {
+        if decision.heads.iter().map(|head| decision.clock.coverage(*head)).ne([Coverage::Covered]) {
             return refused("a decision must have exactly one covered head");
         }
         let name = EpochName { number: decision.number, hash: chunk.hash() };
-        let mark = Document::default().merged(chunk.clone())?.write_nothing(&actor);
+        let mark = Document::default().merged(chunk.clone())?.write_empty(&actor);
         let mark = Chunk::read(&mark.chunk)?;
         let (birth, decision, record) = (birth.clone(), decision.clone(), Arc::clone(raw));
         Ok(Self { name, birth, decision, chunk, mark, record })
@@ -195,8 +195,8 @@ impl Epoch {
     }
 
     /// Returns whether this epoch covers a change.
-    pub fn judge(&self, serial: Serial) -> Coverage {
-        self.decision.clock.judge(serial)
+    pub fn coverage(&self, serial: Serial) -> Coverage {
+        self.decision.clock.coverage(serial)
     }
 }
 
@@ -213,10 +213,10 @@ mod tests {
         let mut clock = VectorClock::default();
         clock.raise(serial(1, 1, 5), 0);
         clock.raise(serial(1, 1, 3), 0);
-        assert_eq!(clock.judge(serial(1, 1, 5)), Coverage::Covered);
-        assert_eq!(clock.judge(serial(1, 1, 6)), Coverage::Late);
-        assert_eq!(clock.judge(serial(1, 2, 1)), Coverage::Late);
-        assert_eq!(clock.judge(serial(2, 1, 1)), Coverage::Late);
+        assert_eq!(clock.coverage(serial(1, 1, 5)), Coverage::Covered);
+        assert_eq!(clock.coverage(serial(1, 1, 6)), Coverage::Late);
+        assert_eq!(clock.coverage(serial(1, 2, 1)), Coverage::Late);
+        assert_eq!(clock.coverage(serial(2, 1, 1)), Coverage::Late);
     }
 
     #[test]
@@ -224,13 +224,13 @@ mod tests {
         let mut clock = VectorClock::default();
         for run in 1..=100 {
             clock.raise(serial(1, run, 9), run);
-            clock.forget(run);
+            clock.prune(run);
         }
         assert_eq!(clock.runs.len(), 31);
-        assert_eq!(clock.judge(serial(1, 69, 9)), Coverage::TooLate);
-        assert_eq!(clock.judge(serial(1, 70, 9)), Coverage::Covered);
-        clock.forget(10_000);
+        assert_eq!(clock.coverage(serial(1, 69, 9)), Coverage::TooLate);
+        assert_eq!(clock.coverage(serial(1, 70, 9)), Coverage::Covered);
+        clock.prune(10_000);
         assert_eq!(clock.runs.len(), 1);
-        assert_eq!(clock.judge(serial(1, 100, 10)), Coverage::Late, "the latest run is still tracked");
+        assert_eq!(clock.coverage(serial(1, 100, 10)), Coverage::Late, "the latest run is still tracked");
     }
 }

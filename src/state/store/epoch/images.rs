@@ -66,7 +66,7 @@ impl ChangeRecord {
     }
 
     /// Converts the change to its stored form, with `image` if it is a late change.
-    pub fn kept(&self, image: Option<&Chunk>) -> StoredChange {
+    pub fn to_stored(&self, image: Option<&Chunk>) -> StoredChange {
         let (record, chunk, spec) = (Arc::clone(&self.record), self.at.clone(), self.spec);
         let written = self.chunk.hash();
         let Some(image) = image else { return StoredChange { hash: written, record, chunk, spec, image: None } };
@@ -151,7 +151,7 @@ impl ImageBuilder {
         };
         let mut hashes = Vec::new();
         for parent in parents {
-            match (self.epoch.judge(*parent), self.by_serial.get(parent)) {
+            match (self.epoch.coverage(*parent), self.by_serial.get(parent)) {
                 (Coverage::Covered, _) => {}
                 (_, Some(hash)) => hashes.push(*hash),
                 (Coverage::Late, None) => return Err(ImageError::Missing),
@@ -180,7 +180,7 @@ impl ImageBuilder {
         match self.last.take() {
             Some((inside, mut document)) if inside.is_subset(closure) => {
                 let more = chunks(&mut closure.difference(&inside));
-                if more.is_empty() || document.take(more).is_ok() {
+                if more.is_empty() || document.apply(more).is_ok() {
                     return document;
                 }
                 Document::of(&chunks(&mut closure.iter()))

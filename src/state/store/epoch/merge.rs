@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use skein_base::ids::{NodeId, Uid};
 
-use crate::store::conflicts::settle;
+use crate::store::conflicts::materialize;
 use crate::store::document::{Chunk, DocumentError};
 use crate::store::intake::{MergeError, Merged};
 use crate::store::parts::{StoredChange, Object, Parts, to_json};
@@ -15,7 +15,7 @@ use crate::store::record::Record;
 use crate::store::state::Store;
 
 use super::assemble::assemble;
-use super::begin::begin;
+use super::begin::compute_base;
 use super::decision::{Epoch, Coverage, MAX_EPOCH, Serial};
 use super::images::{ChangeRecord, ImageError};
 
@@ -37,7 +37,7 @@ impl Store {
     /// Returns whether a record is among an object's stored changes.
     pub(in crate::store) fn has_change(&self, uid: Uid, found: &ChangeRecord) -> bool {
         let written = found.chunk.hash();
-        let is = |kept: &StoredChange| kept.written() == written && kept.record == found.record;
+        let is = |kept: &StoredChange| kept.original_hash() == written && kept.record == found.record;
         self.objects.get(&uid).is_some_and(|object| object.changes.iter().any(is))
     }
 
@@ -50,10 +50,10 @@ impl Store {
         };
         let epoch = object.epoch.clone();
         if found.base == epoch.as_ref().map(|epoch| epoch.name) {
-            return Ok(place_of_own(object, found));
+            return Ok(place_current(object, found));
         }
         let Some(epoch) = epoch.filter(|epoch| found.base < Some(epoch.name)) else { return Ok(Placement::Waits) };
-        match epoch.judge(found.serial) {
+        match epoch.coverage(found.serial) {
             Coverage::Covered => return Ok(Placement::Known),
             Coverage::TooLate => return Err(self.too_late(uid, found.serial.author)),
             Coverage::Late => {}
@@ -113,7 +113,7 @@ impl Store {
     /// missing, because the decision cannot be verified then.
     fn contradicts(&self, uid: Uid, epoch: &Epoch) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
-        if self.is_misquoted(epoch) {
+        if self.covers_unwritten(epoch) {
             return true;
         }
         if object.epoch.as_ref().map(|e| e.name.hash) != epoch.decision.former {
@@ -121,7 +121,7 @@ impl Store {
         }
         let held: BTreeSet<Serial> = object.changes.iter().map(StoredChange::serial).collect();
         let counts = |serial: Serial| {
-            let before = object.epoch.as_ref().is_some_and(|e| e.judge(serial) == Coverage::Covered);
+            let before = object.epoch.as_ref().is_some_and(|e| e.coverage(serial) == Coverage::Covered);
             before || held.contains(&serial)
         };
         let last = |((author, incarnation), (seq, _)): (&(NodeId, u64), &(u64, u64))| {
@@ -131,8 +131,8 @@ impl Store {
             return false;
         }
         let decided: Vec<StoredChange> =
-            object.changes.iter().filter(|k| epoch.judge(k.serial()) == Coverage::Covered).cloned().collect();
-        let Some(begun) = begin(uid, epoch.name.number, object.epoch.as_deref(), &decided) else { return true };
+            object.changes.iter().filter(|k| epoch.coverage(k.serial()) == Coverage::Covered).cloned().collect();
+        let Some(begun) = compute_base(uid, epoch.name.number, object.epoch.as_deref(), &decided) else { return true };
         begun.chunk != epoch.chunk.bytes()
             || begun.heads != epoch.decision.heads
             || begun.generation != epoch.decision.generation
@@ -140,7 +140,7 @@ impl Store {
 
     /// Returns whether a decision covers records that this node has not written yet. If it were adopted, this node's
     /// future changes would be ignored as already covered.
-    fn is_misquoted(&self, epoch: &Epoch) -> bool {
+    fn covers_unwritten(&self, epoch: &Epoch) -> bool {
         let (node, run, next) = (self.record_writer.node, self.record_writer.incarnation, self.record_writer.peek_seq());
         let clock = &epoch.decision.clock;
         let mut runs = clock.runs.range((node, run)..=(node, u64::MAX));
@@ -159,15 +159,15 @@ impl Store {
         let raw = Arc::clone(&epoch.record);
         self.rebuild(uid, vec![epoch], Vec::new());
         self.save(raw);
-        self.show_rebuilt(uid);
+        self.publish_rebuilt(uid);
     }
 
     /// Stores an additional record for a change that the document already contains.
-    pub(in crate::store) fn keep_again(&mut self, uid: Uid, record: Record) {
+    pub(in crate::store) fn store_duplicate(&mut self, uid: Uid, record: Record) {
         let raw = Arc::clone(&record.raw);
         self.rebuild(uid, Vec::new(), vec![record]);
         self.save(raw);
-        self.show_rebuilt(uid);
+        self.publish_rebuilt(uid);
     }
 
     /// Rebuilds an object from its stored records plus `epochs` and `more`.
@@ -190,7 +190,7 @@ impl Store {
                     if records[at].author == self.record_writer.node {
                         // Later changes won't depend on this one, but a vector clock needs each run's changes to form a
                         // chain.
-                        self.begin_another_run(records[at].incarnation);
+                        self.start_new_run(records[at].incarnation);
                     }
                 }
                 ImageError::TooLate => {
@@ -198,7 +198,7 @@ impl Store {
                 }
             }
         }
-        self.release(uid);
+        self.unindex_object(uid);
         let Some(object) = self.objects.get_mut(&uid) else { return };
         object.epoch = made.epoch;
         object.changes = made.changes;
@@ -207,7 +207,7 @@ impl Store {
             object.working.birth = Arc::new(birth);
         }
         object.working.spec_changes = made.spec_changes;
-        self.hold(uid);
+        self.index_object(uid);
         self.epochs.forget_images();
         self.documents.take(uid);
         if made.sole.is_none() {
@@ -216,23 +216,23 @@ impl Store {
     }
 
     /// Queues the rebuilt object for publication.
-    fn show_rebuilt(&mut self, uid: Uid) {
+    fn publish_rebuilt(&mut self, uid: Uid) {
         let document = self.document(uid);
         let Some(object) = self.objects.get(&uid) else { return };
         let mut after = object.working.clone();
         let key = after.birth.key.clone();
-        let intent = to_json(&settle(self.shape(&key), &key, &document).intent);
+        let intent = to_json(&materialize(self.shape(&key), &key, &document).intent);
         self.documents.put(uid, document);
         let asks = after.intent != intent;
         after.intent = intent;
         self.reallocate(uid, &key, Some(&after));
-        self.settle_merged(uid, after, asks);
+        self.commit_merged(uid, after, asks);
     }
 }
 
 /// Determines the placement of a change from the current epoch. The record's list of parents must be accurate, because
 /// rebasing relies on it if the change turns out to be late.
-fn place_of_own(object: &Object, found: &ChangeRecord) -> Placement {
+fn place_current(object: &Object, found: &ChangeRecord) -> Placement {
     let written = found.chunk.hash();
     if object.changes.iter().any(|kept| kept.hash == written) {
         return Placement::Duplicate;

@@ -55,12 +55,12 @@ impl EpochState {
     }
 
     /// Lists the objects that received an invalid decision.
-    pub(super) fn misled(&self) -> impl Iterator<Item = Uid> {
+    pub(super) fn refused_objects(&self) -> impl Iterator<Item = Uid> {
         self.refused.keys().copied()
     }
 
     /// Clears an object's invalid decision after it was corrected or the object was deleted.
-    pub(super) fn put_right(&mut self, uid: Uid) {
+    pub(super) fn clear_refused(&mut self, uid: Uid) {
         self.refused.remove(&uid);
     }
 }

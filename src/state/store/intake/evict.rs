@@ -15,7 +15,7 @@ use crate::store::parts::{Birth, StoredChange, spec_changes};
 use crate::store::record::{Body, Record};
 use crate::store::state::Store;
 
-use super::merge::elder;
+use super::merge::earlier_birth;
 
 /// The sort key among changes with the same actor and sequence number. The lowest wins.
 pub(in crate::store) type Rank = (bool, Hash);
@@ -29,7 +29,7 @@ pub(in crate::store) fn rank_of(found: &ChangeRecord) -> Rank {
     (found.chunk.actor() != Actor::new(author, incarnation), found.chunk.hash())
 }
 
-fn rank_of_kept(kept: &StoredChange) -> Option<Rank> {
+fn rank_of_stored(kept: &StoredChange) -> Option<Rank> {
     if kept.image.is_some() {
         return Some(FIXED);
     }
@@ -80,7 +80,7 @@ impl Store {
         let document = self.document(uid);
         let evicting = match document.merged(chunk.clone()) {
             Ok(merged) => return Ok((document, merged)),
-            Err(DocumentError::Equivocation(other)) if self.gives_way(uid, other, rank) => {
+            Err(DocumentError::Equivocation(other)) if self.loses_to(uid, other, rank) => {
                 let gone = document.descendants(other);
                 let before = self.document_without(uid, &gone);
                 before.merged(chunk).map(|merged| (gone, before, merged))
@@ -100,13 +100,13 @@ impl Store {
     }
 
     /// Returns whether the object's change `hash` loses to a change of rank `to` with the same sequence number.
-    fn gives_way(&self, uid: Uid, hash: Hash, to: Rank) -> bool {
+    fn loses_to(&self, uid: Uid, hash: Hash, to: Rank) -> bool {
         let Some(object) = self.objects.get(&uid) else { return true };
         if object.epoch.as_ref().is_some_and(|epoch| epoch.begins_with(hash)) {
             return false;
         }
         let known = object.changes.iter().find(|kept| kept.hash == hash);
-        known.and_then(rank_of_kept).is_none_or(|rank| to < rank)
+        known.and_then(rank_of_stored).is_none_or(|rank| to < rank)
     }
 
     fn document_without(&self, uid: Uid, gone: &BTreeSet<Hash>) -> Document {
@@ -118,7 +118,7 @@ impl Store {
 
     /// Removes changes from an object and recomputes its creation metadata from the remaining changes and `instead`.
     fn evict(&mut self, uid: Uid, gone: &BTreeSet<Hash>, instead: Option<&Birth>) {
-        self.release(uid);
+        self.unindex_object(uid);
         self.epochs.forget_images();
         let Some(object) = self.objects.get_mut(&uid) else { return };
         let (evicted, kept): (Vec<StoredChange>, Vec<StoredChange>) =
@@ -131,11 +131,11 @@ impl Store {
         let epoch = object.epoch.as_ref();
         let decided = epoch.map_or(0, |epoch| epoch.decision.generation);
         let births = births.chain(instead.cloned()).chain(epoch.map(|epoch| epoch.birth.clone()));
-        if let Some(birth) = births.reduce(|one, other| elder(&one, other)) {
+        if let Some(birth) = births.reduce(|one, other| earlier_birth(&one, other)) {
             object.working.birth = Arc::new(birth);
         }
         object.working.spec_changes = decided + spec_changes(&object.changes);
-        self.hold(uid);
+        self.index_object(uid);
         for record in evicted.into_iter().filter_map(|kept| Record::read(kept.record).ok()) {
             self.refuse_change(&record, "its author, or the author of a dependency, reused a sequence number");
         }

@@ -16,7 +16,7 @@ use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Now;
 use skein_object::Key;
 
-use crate::store::conflicts::settle;
+use crate::store::conflicts::materialize;
 use crate::store::document::DocumentError;
 use crate::store::epoch::{ChangeRecord, Placement};
 use crate::store::parts::{Birth, DeletionMark, Object, Parts, Register, Slot, Stamp, ClientField, to_json};
@@ -103,7 +103,7 @@ impl Store {
         }
         let record = record.into_record();
         let uid = record.body.uid();
-        let merged = self.take_in_or_refuse(&record);
+        let merged = self.apply_or_refuse(&record);
         if record.author == self.record_writer.node
             && matches!(record.body, Body::Change { .. })
             && merged != Ok(Merged::Known)
@@ -111,7 +111,7 @@ impl Store {
         {
             tracing::warn!("received an unknown record from this node's current run; the machine may have been restored from \
                  a snapshot while running");
-            self.begin_another_run(record.incarnation);
+            self.start_new_run(record.incarnation);
         }
         let merged = merged?;
         if let (Merged::New, Some(uid)) = (merged, uid) {
@@ -125,7 +125,7 @@ impl Store {
     /// This is needed when another writer may use this node's sequence numbers, as after a running machine is restored
     /// from a snapshot. It is also needed when one of this node's own changes is waiting, because later changes will
     /// not depend on it.
-    pub(in crate::store) fn begin_another_run(&mut self, found: u64) {
+    pub(in crate::store) fn start_new_run(&mut self, found: u64) {
         if found < self.record_writer.incarnation {
             return;
         }
@@ -138,7 +138,7 @@ impl Store {
         loop {
             let mut moved = false;
             for record in self.waiting.take(uid) {
-                moved |= self.take_in_or_refuse(&record) == Ok(Merged::New);
+                moved |= self.apply_or_refuse(&record) == Ok(Merged::New);
             }
             if !moved {
                 return;
@@ -146,12 +146,12 @@ impl Store {
         }
     }
 
-    fn take_in_or_refuse(&mut self, record: &Record) -> Result<Merged, MergeError> {
+    fn apply_or_refuse(&mut self, record: &Record) -> Result<Merged, MergeError> {
         let within = bounds::within(record).map_err(MergeError::Bounds);
-        within.and_then(|()| self.take_in(record.clone())).map_err(|error| self.refused(record, error))
+        within.and_then(|()| self.apply_record(record.clone())).map_err(|error| self.refused(record, error))
     }
 
-    fn take_in(&mut self, record: Record) -> Result<Merged, MergeError> {
+    fn apply_record(&mut self, record: Record) -> Result<Merged, MergeError> {
         if let Body::Event { .. } = &record.body {
             return self.merge_ephemeral(&record);
         }
@@ -203,7 +203,7 @@ impl Store {
             && birth.key != object.working.birth.key
         {
             let (known, given) = (object.working.birth.key.clone(), birth.key.clone());
-            match self.give_name(uid, &found, birth) {
+            match self.try_rename(uid, &found, birth) {
                 RenameOutcome::Refused => return Err(MergeError::Name { uid, known, given }),
                 RenameOutcome::Waits => {
                     self.waiting.push(uid, record);
@@ -219,7 +219,7 @@ impl Store {
                 return Ok(Merged::Waiting { uid });
             }
             Placement::Duplicate => {
-                self.keep_again(uid, record);
+                self.store_duplicate(uid, record);
                 return Ok(Merged::New);
             }
             Placement::Current => None,
@@ -235,12 +235,12 @@ impl Store {
         let Some(object) = self.objects.get(&uid) else { return Ok(Merged::Known) };
         let mut after = object.working.clone();
         if let Some(birth) = birth {
-            after.birth = Arc::new(elder(&after.birth, birth));
+            after.birth = Arc::new(earlier_birth(&after.birth, birth));
         }
         let (shape, key) = (self.shape(&after.birth.key), after.birth.key.clone());
-        let settled = settle(shape, &key, &merged);
+        let settled = materialize(shape, &key, &merged);
         if merged.is_forked() {
-            let before = settle(shape, &key, &document);
+            let before = materialize(shape, &key, &document);
             self.note_losses(&key, uid, (&document, &before), (&merged, &settled));
         }
         after.intent = to_json(&settled.intent);
@@ -250,40 +250,40 @@ impl Store {
         }
         self.reallocate(uid, &after.birth.key.clone(), Some(&after));
         if let Some(object) = self.objects.get_mut(&uid) {
-            object.keep_change(found.kept(image.as_ref()));
+            object.keep_change(found.to_stored(image.as_ref()));
         }
         if let Some(image) = image {
             self.epochs.add_image(found.serial, image);
         }
         self.save(record.raw);
-        self.settle_merged(uid, after, true);
+        self.commit_merged(uid, after, true);
         Ok(Merged::New)
     }
 
     /// Queues an object's merged parts for publication, and deletes the object if nothing blocks its deletion any more.
-    pub(in crate::store) fn settle_merged(&mut self, uid: Uid, after: Parts, asks: bool) {
+    pub(in crate::store) fn commit_merged(&mut self, uid: Uid, after: Parts, asks: bool) {
         let key = after.birth.key.clone();
         let Some(object) = self.objects.get_mut(&uid) else { return };
         object.pending += u32::from(asks);
         object.working = after.clone();
         let finished = self.is_finished(&after);
         let held = after.mark.as_ref().is_some_and(|mark| !mark.finalizers.is_empty());
-        self.then_show_merged(&key, PublishAction::Parts { uid, parts: Box::new(after), asks });
+        self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), asks });
         if finished && held {
             // The finalizers may have been removed, or may not have arrived yet. The leader decides after syncing with
             // all members.
-            self.unsettle(&key);
+            self.mark_unresolved(&key);
         } else if finished {
-            self.end(uid);
+            self.finish_deletion(uid);
         }
     }
 
     /// Writes the tombstone of an object whose deletion is no longer blocked. Does nothing on a worker.
-    pub(in crate::store) fn end(&mut self, uid: Uid) {
+    pub(in crate::store) fn finish_deletion(&mut self, uid: Uid) {
         let Some(object) = self.objects.get(&uid).filter(|_| !self.is_worker) else { return };
         let mut plan = self.plan_for(object.working.birth.key.clone(), uid, object);
-        plan.end();
-        self.perform_unasked(plan);
+        plan.delete();
+        self.perform_detached(plan);
     }
 
     fn merge_tombstone(&mut self, uid: Uid, birth: Birth, displaced: bool, raw: &Arc<[u8]>) -> Merged {
@@ -291,12 +291,12 @@ impl Store {
             return Merged::Known;
         }
         self.tombstones.note_incarnation(&birth);
-        self.unsettle_namespace(&birth.key, uid);
+        self.mark_namespace_unresolved(&birth.key, uid);
         let before = self.tombstones.insert(uid, Tombstone { birth, displaced, record: Arc::clone(raw) });
         self.held.remove_all(before.iter().map(|tombstone| &tombstone.record));
         if !self.objects.contains_key(&uid) {
             self.snapshot.set_gone(uid, displaced);
-            self.bereave(uid);
+            self.queue_orphans(uid);
         }
         self.waiting.take(uid);
         self.save(Arc::clone(raw));
@@ -311,7 +311,7 @@ impl Store {
                 object.working.gone = true;
                 object.pending += 1;
             }
-            self.then_show_merged(&key, PublishAction::Parts { uid, parts: Box::new(after), asks: true });
+            self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), asks: true });
         }
         Merged::New
     }
@@ -334,7 +334,7 @@ impl Store {
                 Arc::make_mut(&mut after.registers).insert(*slot, register);
             }
             Body::Told { time, fields, .. } => {
-                self.clock.heard(*time, self.now.wall);
+                self.clock.observe(*time, self.now.wall);
                 if !merge_client_status(&mut after, record, *time, fields) {
                     return false;
                 }
@@ -349,7 +349,7 @@ impl Store {
         }
         let asks = matches!(record.body, Body::Mark { .. });
         self.save(Arc::clone(&record.raw));
-        self.settle_merged(uid, after, asks);
+        self.commit_merged(uid, after, asks);
         true
     }
 
@@ -362,16 +362,16 @@ impl Store {
         // No caller waits for an observation, so it goes into the next batch without making it urgent.
         let record = register.record.clone();
         let before = object.observed.insert(author, register);
-        record.iter().for_each(|record| self.outbox.save_sometime(Arc::clone(record)));
+        record.iter().for_each(|record| self.outbox.save_lazily(Arc::clone(record)));
         self.held.remove_all(before.iter().filter_map(|register| register.record.as_ref()));
-        record.iter().for_each(|record| self.hold_record(uid, record));
+        record.iter().for_each(|record| self.index_record(uid, record));
         let Some(object) = self.objects.get(&uid) else { return false };
         let shown = object.shown.as_ref().map(|shown| shown.birth.key.clone());
         if author == self.record_writer.node {
             self.forget_observation(uid);
         }
         if let Some(key) = shown {
-            self.reveal_or_follow(&key);
+            self.publish_or_queue(&key);
         }
         true
     }
@@ -427,12 +427,12 @@ pub(in crate::store) fn merge_client_status(
 
 /// Merges `mark` into the object's deletion mark.
 pub(in crate::store) fn merge_mark(after: &mut Parts, mark: &DeletionMark) {
-    let merged = after.mark.as_ref().map_or_else(|| mark.clone(), |known| known.and(mark));
+    let merged = after.mark.as_ref().map_or_else(|| mark.clone(), |known| known.merge(mark));
     after.mark = Some(Arc::new(merged));
 }
 
 /// Returns the winner of two births of one uid: the earlier one.
-pub(in crate::store) fn elder(one: &Birth, other: Birth) -> Birth {
+pub(in crate::store) fn earlier_birth(one: &Birth, other: Birth) -> Birth {
     let rank = |b: &Birth| (b.created, b.incarnation, b.origin, b.namespace);
     if rank(&other) < rank(one) { other } else { one.clone() }
 }

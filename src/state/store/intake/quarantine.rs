@@ -150,7 +150,7 @@ impl Store {
 
     /// Quarantines a validly signed record for the given reason.
     pub fn refuse(&mut self, record: &Record, reason: &str) {
-        self.hold_refused(record, reason, None);
+        self.add_to_quarantine(record, reason, None);
     }
 
     /// Quarantines a record whose change is invalid regardless of its signer. The change's descendants are refused too.
@@ -159,10 +159,10 @@ impl Store {
             Body::Change { chunk, .. } => change_hash(&record.raw[chunk.clone()]),
             _ => None,
         };
-        self.hold_refused(record, reason, change);
+        self.add_to_quarantine(record, reason, change);
     }
 
-    fn hold_refused(&mut self, record: &Record, reason: &str, change: Option<Hash>) {
+    fn add_to_quarantine(&mut self, record: &Record, reason: &str, change: Option<Hash>) {
         let uid = record.body.uid();
         let key = uid.and_then(|uid| self.objects.get(&uid)).map(|object| object.working.birth.key.clone());
         let reason = crop(reason).to_owned();

@@ -55,7 +55,7 @@ pub(super) enum RenameOutcome {
 
 impl Store {
     /// Handles a change that gives an object a different name.
-    pub(super) fn give_name(&mut self, uid: Uid, found: &ChangeRecord, birth: &Birth) -> RenameOutcome {
+    pub(super) fn try_rename(&mut self, uid: Uid, found: &ChangeRecord, birth: &Birth) -> RenameOutcome {
         let (Some(object), chunk) = (self.objects.get(&uid), &found.chunk) else { return RenameOutcome::Taken };
         if !self.has_better_name(uid, birth) || found.base.is_some() {
             return RenameOutcome::Refused;
@@ -78,7 +78,7 @@ impl Store {
 
     /// Renames an object according to `birth` and discards its intent.
     pub(in crate::store) fn rename(&mut self, uid: Uid, birth: &Birth) {
-        self.release(uid);
+        self.unindex_object(uid);
         self.documents.take(uid);
         self.epochs.forget_images();
         self.quarantine.forget_object(uid);
@@ -93,9 +93,9 @@ impl Store {
         object.working.intent = to_json(&Value::Object(Map::new()));
         object.working.spec_changes = 0;
         (object.shown, object.pending) = (None, 0);
-        self.take_name(&former, uid);
+        self.remove_name(&former, uid);
         self.register_birth(uid, birth);
-        self.then_show_merged(&former, PublishAction::Refresh);
+        self.queue_publish_detached(&former, PublishAction::Refresh);
         for record in gone.into_iter().filter_map(|kept| Record::read(kept.record).ok()) {
             self.refuse_change(&record, "it or one of its dependencies gives the object the wrong name");
         }

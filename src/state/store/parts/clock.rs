@@ -17,13 +17,13 @@ impl HybridClock {
     }
 
     /// Advances the clock to the timestamp of a local write.
-    pub fn said(&mut self, time: u64) {
+    pub fn advance(&mut self, time: u64) {
         self.0 = self.0.max(time);
     }
 
     /// Advances the clock to a peer's timestamp, limited to `MAX_PULL_MICROS` ahead of `now`.
-    pub fn heard(&mut self, time: u64, now: Wall) {
-        self.said(time.min(micros(now).saturating_add(MAX_PULL_MICROS)));
+    pub fn observe(&mut self, time: u64, now: Wall) {
+        self.advance(time.min(micros(now).saturating_add(MAX_PULL_MICROS)));
     }
 }
 

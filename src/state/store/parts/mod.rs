@@ -25,4 +25,4 @@ pub(super) use object::{Image, StoredChange, Object, Parts, spec_changes, to_jso
 pub use register::Slot;
 pub(super) use register::{Register, Stamp, ClientField};
 pub(super) use render::{intent_of, observation, phase, render};
-pub(super) use status::{StatusLayer, by_part, joined, novel};
+pub(super) use status::{StatusLayer, by_part, joined, added_parts};

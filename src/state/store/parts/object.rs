@@ -47,7 +47,7 @@ pub struct DeletionMark {
 impl DeletionMark {
     /// Merges two marks.
     #[must_use]
-    pub fn and(&self, other: &Self) -> Self {
+    pub fn merge(&self, other: &Self) -> Self {
         Self {
             at: self.at.min(other.at),
             grace: match (self.grace, other.grace) {
@@ -71,7 +71,7 @@ pub struct StoredMark {
 impl StoredMark {
     /// Returns whether `other` is redundant next to this mark. For equal marks, the smaller record is kept.
     fn covers(&self, other: &Self) -> bool {
-        self.mark.and(&other.mark) == self.mark && (self.mark != other.mark || self.record <= other.record)
+        self.mark.merge(&other.mark) == self.mark && (self.mark != other.mark || self.record <= other.record)
     }
 }
 
@@ -197,7 +197,7 @@ impl StoredChange {
     }
 
     /// Returns the hash of the original change.
-    pub fn written(&self) -> Hash {
+    pub fn original_hash(&self) -> Hash {
         self.image.as_ref().map_or(self.hash, |image| image.of)
     }
 

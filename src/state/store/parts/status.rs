@@ -46,7 +46,7 @@ pub fn compose(
             lay_over(status.get_or_insert_default(), over);
         }
     };
-    lay(StatusLayer::Initial, class::first_status(parts.birth.key.kind));
+    lay(StatusLayer::Initial, class::initial_status(parts.birth.key.kind));
     if *parts.birth.key.kind == kinds::CUSTOM_RESOURCE_DEFINITION {
         // Assume that a CRD's names are accepted until a conflict is found, so that it is served immediately.
         let spec = intent.get("spec").unwrap_or(&Value::Null);
@@ -60,19 +60,19 @@ pub fn compose(
     if let Some(status) =
         status.as_mut().filter(|_| wanted(StatusLayer::Client) && observed.is_some() && !parts.client_status.is_empty())
     {
-        shine_through(parts.birth.key.kind, &client_fields(&parts.client_status), status);
+        apply_client_overrides(parts.birth.key.kind, &client_fields(&parts.client_status), status);
     }
     if let Some(status) = status.as_mut().filter(|_| *parts.birth.key.kind == kinds::SERVICE && wanted(StatusLayer::Client))
         && intent.get("spec").is_some_and(|spec| spec["type"] != "LoadBalancer")
     {
-        forget_balancer(status);
+        clear_load_balancer(status);
     }
     status
 }
 
 /// Applies the client values that override the kubelet: a pod's `Failed` phase, which makes its node stop it, and a
 /// Node's extended resources that the kubelet does not report.
-fn shine_through(kind: &Kind, client: &Value, status: &mut Fields) {
+fn apply_client_overrides(kind: &Kind, client: &Value, status: &mut Fields) {
     if *kind == kinds::POD && client["phase"] == "Failed" {
         status.insert("phase".into(), "Failed".into());
     } else if *kind == kinds::NODE {
@@ -87,7 +87,7 @@ fn shine_through(kind: &Kind, client: &Value, status: &mut Fields) {
 }
 
 /// Returns the portion of a client's value for `part` that would override the layers `above`.
-fn shining(kind: &Kind, part: &str, given: Value, above: &Value) -> Option<Value> {
+fn client_override(kind: &Kind, part: &str, given: Value, above: &Value) -> Option<Value> {
     match part.strip_prefix(FIELD)? {
         "phase" if *kind == kinds::POD && given == "Failed" && (above == "Pending" || above == "Running") => {
             Some(given)
@@ -108,7 +108,7 @@ fn extended(amounts: &Value, known: &Value) -> Fields {
 }
 
 /// Selects the fields and conditions of `given` that a writer on layer `own` adds to the other layers.
-pub fn novel(
+pub fn added_parts(
     own: StatusLayer,
     given: &Fields,
     parts: &Parts,
@@ -120,7 +120,7 @@ pub fn novel(
     let adds = |(part, value): (String, Value)| {
         let value = match above.get(&part) {
             None => Some(value).filter(|value| others.get(&part) != Some(value)),
-            Some(above) => shining(parts.birth.key.kind, &part, value, above).filter(|_| own == StatusLayer::Client),
+            Some(above) => client_override(parts.birth.key.kind, &part, value, above).filter(|_| own == StatusLayer::Client),
         };
         Some((part, value?))
     };
@@ -188,7 +188,7 @@ fn client_fields(client: &SmallMap<String, ClientField>) -> Value {
 }
 
 /// Clears the load balancer status of a Service that has changed to another type.
-fn forget_balancer(status: &mut Fields) {
+fn clear_load_balancer(status: &mut Fields) {
     status.insert("loadBalancer".into(), json!({}));
     if let Some(Value::Array(conditions)) = status.get_mut("conditions") {
         conditions.retain(|condition| condition["type"] != class::BALANCED);

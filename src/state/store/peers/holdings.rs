@@ -62,11 +62,11 @@ impl Store {
         }
         for (uid, records) in by_object.iter_mut().filter(|(_, records)| records.len() > 1) {
             let object = self.objects.get(uid);
-            let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| place(&epoch.record));
+            let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| address(&epoch.record));
             let changes = object.map(|object| &*object.changes).unwrap_or_default();
-            let changes = changes.iter().map(|kept| place(&kept.record));
+            let changes = changes.iter().map(|kept| address(&kept.record));
             let places: BTreeMap<_, usize> = epoch.into_iter().chain(changes).zip(0..).collect();
-            records.sort_by_key(|record| places.get(&place(record)).copied().unwrap_or(usize::MAX));
+            records.sort_by_key(|record| places.get(&address(record)).copied().unwrap_or(usize::MAX));
         }
         by_object.into_values().flatten().collect()
     }
@@ -101,51 +101,51 @@ impl Store {
 
     /// Adds an object's records to the index. When replacing much of an object, call [`Store::unindex_object`] before
     /// and this afterwards.
-    pub(in crate::store) fn hold(&mut self, uid: Uid) {
+    pub(in crate::store) fn index_object(&mut self, uid: Uid) {
         let mut records = Vec::new();
         self.visit_held_of(uid, &mut |record| records.push(Arc::clone(record)));
         records.iter().for_each(|record| self.held.insert(record));
     }
 
     /// Removes an object's records from the index, except for its tombstone.
-    pub(in crate::store) fn release(&mut self, uid: Uid) {
+    pub(in crate::store) fn unindex_object(&mut self, uid: Uid) {
         let mut records = Vec::new();
         self.visit_held_of(uid, &mut |record| records.push(Arc::clone(record)));
         self.held.remove_all(&records);
     }
 
     /// Removes from the index the register and client status records that are in `before` but not in `now`.
-    pub(in crate::store) fn release_replaced(&mut self, before: &Parts, now: &Parts) {
+    pub(in crate::store) fn unindex_replaced(&mut self, before: &Parts, now: &Parts) {
         if Arc::ptr_eq(&before.registers, &now.registers) && Arc::ptr_eq(&before.client_status, &now.client_status) {
             return;
         }
         let mut still: BTreeSet<_> = BTreeSet::new();
         visit_parts(now, &mut |record| {
-            still.insert(place(record));
+            still.insert(address(record));
         });
         visit_parts(before, &mut |record| {
-            if !still.contains(&place(record)) {
+            if !still.contains(&address(record)) {
                 self.held.remove(record);
             }
         });
     }
 
     /// Indexes records that have become durable, if they are still live.
-    pub(in crate::store) fn hold_saved(&mut self, records: &[Arc<[u8]>]) {
+    pub(in crate::store) fn index_saved(&mut self, records: &[Arc<[u8]>]) {
         for record in records {
-            self.hold_record(subject(record), record);
+            self.index_record(subject(record), record);
         }
     }
 
     /// Indexes one record of an object, if it is live and durable.
-    pub(in crate::store) fn hold_record(&mut self, uid: Uid, record: &Arc<[u8]>) {
-        if self.is_of(uid, record) && self.is_saved(record) {
+    pub(in crate::store) fn index_record(&mut self, uid: Uid, record: &Arc<[u8]>) {
+        if self.is_live(uid, record) && self.is_saved(record) {
             self.held.insert(record);
         }
     }
 
     /// Returns whether `record` is a live record of the object.
-    fn is_of(&self, uid: Uid, record: &Arc<[u8]>) -> bool {
+    fn is_live(&self, uid: Uid, record: &Arc<[u8]>) -> bool {
         let is = |known: &Arc<[u8]>| Arc::ptr_eq(known, record);
         let mut lists = self.batches.records().chain(self.manifests.records());
         if self.tombstones.get(uid).is_some_and(|tombstone| is(&tombstone.record)) || lists.any(is) {
@@ -162,7 +162,7 @@ impl Store {
     }
 
     /// Rebuilds the index from all objects.
-    pub(in crate::store) fn hold_all(&mut self) {
+    pub(in crate::store) fn rebuild_index(&mut self) {
         let mut records = Vec::with_capacity(3 * self.objects.len() + self.tombstones.count());
         self.visit_held(&mut |record| records.push(Arc::clone(record)));
         self.held = records.into_iter().collect();
@@ -183,7 +183,7 @@ fn subject(record: &Arc<[u8]>) -> Uid {
 }
 
 /// Returns a record's address in memory, which identifies it within the store.
-fn place(record: &Arc<[u8]>) -> usize {
+fn address(record: &Arc<[u8]>) -> usize {
     Arc::as_ptr(record).cast::<u8>().addr()
 }
 

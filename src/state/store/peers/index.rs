@@ -146,7 +146,7 @@ impl Node {
     fn remove(&mut self, id: &RecordId) {
         let (mut node, mut depth) = (self, 0);
         loop {
-            node.sum.take(id);
+            node.sum.remove(id);
             if node.sum.count < MERGE_THRESHOLD {
                 node.parts = None;
             }

@@ -38,7 +38,7 @@ impl PendingNews {
     }
 
     /// Records that this node wrote or deleted an Event.
-    pub fn passed(&mut self, key: &Key) {
+    pub fn add_event(&mut self, key: &Key) {
         self.passed.insert(key.clone());
     }
 }
@@ -110,7 +110,7 @@ impl Store {
         if let Ok(Body::Register { value, .. }) = Record::read(Arc::clone(&record)).map(|record| record.body) {
             *register = Register::signed(register.stamp, Arc::clone(&record), value);
         }
-        self.hold_record(uid, &record);
+        self.index_record(uid, &record);
         Some(record)
     }
 

@@ -59,7 +59,7 @@ impl Range {
     }
 
     /// Returns the enclosing range, or `None` for [`Self::ALL`].
-    pub fn whole(self) -> Option<Self> {
+    pub fn parent(self) -> Option<Self> {
         let depth = self.depth.checked_sub(1)?;
         let behind = u64::MAX.checked_shr(4 * u32::from(depth)).unwrap_or(0);
         Some(Self { path: self.path & !behind, depth })
@@ -92,7 +92,7 @@ impl Sum {
     }
 
     /// Removes an id that was added before.
-    pub fn take(&mut self, id: &RecordId) {
+    pub fn remove(&mut self, id: &RecordId) {
         self.count = self.count.saturating_sub(1);
         self.total = self.total.wrapping_sub(u128::from_be_bytes(id.0));
     }
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn a_range_holds_what_its_parts_hold_and_no_more() {
         let mut range = Range::ALL;
-        assert_eq!((range.whole(), range.ends()), (None, RecordId([0; 16])..=RecordId([255; 16])));
+        assert_eq!((range.parent(), range.ends()), (None, RecordId([0; 16])..=RecordId([255; 16])));
         for depth in 1..=Range::MAX_DEPTH {
             let parts = range.parts().unwrap();
             assert_eq!(parts[0].ends().start(), range.ends().start());
@@ -123,7 +123,7 @@ mod tests {
                 assert_eq!(u128::from_be_bytes(next.ends().start().0), end + 1);
             }
             assert!(parts.iter().enumerate().all(|(n, part)| range.part_of(part.ends().start()) == n));
-            assert!(parts.iter().all(|part| part.whole() == Some(range) && part.depth() == depth));
+            assert!(parts.iter().all(|part| part.parent() == Some(range) && part.depth() == depth));
             range = parts[usize::from(depth) % 16];
         }
         assert_eq!(range.parts(), None);

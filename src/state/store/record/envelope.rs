@@ -299,7 +299,7 @@ impl RecordWriter {
     }
 
     /// Sets the attribution of the changes written from now on.
-    pub fn set_credit(&mut self, credit: Attribution) {
+    pub fn set_attribution(&mut self, credit: Attribution) {
         self.credit = credit;
     }
 
@@ -321,7 +321,7 @@ impl RecordWriter {
     }
 
     /// Re-signs another author's record with the next sequence number. `node` is the original author's name.
-    pub fn take_over(&mut self, record: &Record, node: Option<&str>) -> Arc<[u8]> {
+    pub fn re_sign(&mut self, record: &Record, node: Option<&str>) -> Arc<[u8]> {
         let seq = self.next_seq();
         let theirs = of_cbor::<Envelope<'_>>(&record.raw[..record.raw.len() - SIGNATURE_BYTES]);
         let theirs = theirs.expect("a parsed record parses again");
@@ -388,7 +388,7 @@ impl Record {
     }
 
     /// Returns the attribution of a change record, or an empty one for other records.
-    pub fn credit(&self) -> Attribution {
+    pub fn attribution(&self) -> Attribution {
         let envelope = of_cbor::<Envelope<'_>>(&self.raw[..self.raw.len() - SIGNATURE_BYTES]);
         envelope.map(|envelope| wire::credit(envelope.kind, envelope.body)).unwrap_or_default()
     }

@@ -35,12 +35,12 @@ impl Outbox {
     }
 
     /// Adds a record whose loss is harmless to the next batch. No caller waits for it, and it never counts as unsaved.
-    pub fn save_sometime(&mut self, record: Arc<[u8]>) {
+    pub fn save_lazily(&mut self, record: Arc<[u8]>) {
         self.records.push(record);
     }
 
     /// Removes records that have not been taken into a batch yet.
-    pub fn take_back(&mut self, ids: &BTreeSet<RecordId>) {
+    pub fn retract(&mut self, ids: &BTreeSet<RecordId>) {
         self.records.retain(|record| !ids.contains(&RecordId::of(record)));
     }
 

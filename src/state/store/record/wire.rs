@@ -323,7 +323,7 @@ pub(in crate::store) fn decode(
             let b: ChangeBody<'_> = of_cbor(body)?;
             let birth = b.birth.map(birth).transpose()?;
             let base = b.base.map(|hash| EpochName { number: epoch, hash });
-            let parents = b.parents.map(|parents| parents.iter().map(|parent| parent.beside(serial)).collect());
+            let parents = b.parents.map(|parents| parents.iter().map(|parent| parent.resolve(serial)).collect());
             Body::Change { uid: Uid(b.uid), birth, spec: b.spec, chunk: place(b.chunk), base, parents }
         }
         2 => {
@@ -361,7 +361,7 @@ pub(in crate::store) fn decode(
         }
         16 => {
             let b: GcBatchBody = of_cbor(body)?;
-            Body::Sealed { number: b.number, uids: sixteens(&b.uids)?.map(Uid).collect() }
+            Body::Sealed { number: b.number, uids: split_ids(&b.uids)?.map(Uid).collect() }
         }
         17 => {
             let AckedBody { number, watermark } = of_cbor(body)?;
@@ -369,12 +369,12 @@ pub(in crate::store) fn decode(
         }
         18 => {
             let b: ForgottenBody = of_cbor(body)?;
-            let uids = sixteens(&b.uids)?.map(Uid).collect();
-            Body::Forgotten { uids, batches: sixteens(&b.batches)?.map(RecordId).collect() }
+            let uids = split_ids(&b.uids)?.map(Uid).collect();
+            Body::Forgotten { uids, batches: split_ids(&b.batches)?.map(RecordId).collect() }
         }
         19 => {
             let b: ManifestBody = of_cbor(body)?;
-            Body::Manifest { member: NodeId(b.member), ids: sixteens(&b.ids)?.map(RecordId).collect() }
+            Body::Manifest { member: NodeId(b.member), ids: split_ids(&b.ids)?.map(RecordId).collect() }
         }
         other => return Err(RecordError::Kind(other.to_string())),
     })
@@ -407,7 +407,7 @@ fn serial_body(of: Serial, beside: Serial) -> SerialBody {
 }
 
 impl SerialBody {
-    fn beside(&self, other: Serial) -> Serial {
+    fn resolve(&self, other: Serial) -> Serial {
         Serial {
             author: self.author.map_or(other.author, NodeId),
             incarnation: self.incarnation.unwrap_or(other.incarnation),
@@ -443,7 +443,7 @@ fn decision(b: &EpochBody<'_>, number: u64, chunk: std::ops::Range<usize>) -> Ep
 }
 
 /// Splits bytes into 16-byte ids.
-fn sixteens(bytes: &[u8]) -> Result<impl Iterator<Item = [u8; 16]>, RecordError> {
+fn split_ids(bytes: &[u8]) -> Result<impl Iterator<Item = [u8; 16]>, RecordError> {
     let (ids, rest) = bytes.as_chunks::<16>();
     if rest.is_empty() { Ok(ids.iter().copied()) } else { Err(RecordError::Malformed("a list of ids".into())) }
 }

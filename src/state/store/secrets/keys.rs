@@ -55,46 +55,46 @@ impl SecretKeys {
             .collect()
     }
 
-    pub(super) fn given(&self, id: &str, secret: &Key) -> Option<EncryptionKey> {
+    pub(super) fn granted(&self, id: &str, secret: &Key) -> Option<EncryptionKey> {
         let name = Self::name_of(secret);
         let whole = self.whole.iter().find(|encryption_key| encryption_key.id() == id);
-        whole.map(|encryption_key| encryption_key.of(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
+        whole.map(|encryption_key| encryption_key.derive(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
     }
 
     /// Returns a Secret's key for the cluster key `id`, either granted directly or unwrapped from the Secret.
     pub(super) fn find(&self, id: &str, parts: &Parts) -> Option<EncryptionKey> {
         let secret = &parts.birth.key;
-        self.given(id, secret).or_else(|| {
-            let carried = carried(id, parts)?;
-            let opened = text::open(&self.given(text::key_of(id, &carried)?, secret)?, id, &carried)?;
+        self.granted(id, secret).or_else(|| {
+            let carried = wrapped_key(id, parts)?;
+            let opened = text::decrypt(&self.granted(text::key_of(id, &carried)?, secret)?, id, &carried)?;
             Some(EncryptionKey(hex::decode(opened).ok()?.try_into().ok()?))
         })
     }
 
     /// Decrypts one value. A plaintext value is returned unchanged.
-    fn open_value(&self, parts: &Parts, label: &str, value: &str) -> Option<String> {
+    fn decrypt_value(&self, parts: &Parts, label: &str, value: &str) -> Option<String> {
         text::key_of(label, value)
-            .map_or_else(|| Some(value.to_owned()), |id| text::open(&self.find(id, parts)?, label, value))
+            .map_or_else(|| Some(value.to_owned()), |id| text::decrypt(&self.find(id, parts)?, label, value))
     }
 
     /// Decrypts a Secret or its intent in place. Returns whether all values were decrypted.
-    pub(super) fn open(&self, parts: &Parts, secret: &mut Map<String, Value>) -> bool {
+    pub(super) fn decrypt(&self, parts: &Parts, secret: &mut Map<String, Value>) -> bool {
         secret.remove("status");
         if secret.remove(ENCRYPTED_FIELD).is_none() {
             return true;
         }
         let open =
-            |(label, value): (String, &mut String)| self.open_value(parts, &label, value).map(|opened| *value = opened);
+            |(label, value): (String, &mut String)| self.decrypt_value(parts, &label, value).map(|opened| *value = opened);
         text::values(secret, false).into_iter().map(open).filter(Option::is_none).count() == 0
     }
 
     /// Encrypts a Secret's intent in place. An unchanged value keeps its ciphertext, so it is not an edit that could
     /// conflict with another. Returns `false` if a required key is missing.
-    pub(super) fn close(&self, key: &Key, before: Option<&Object>, now: Wall, intent: &mut Map<String, Value>) -> bool {
+    pub(super) fn encrypt(&self, key: &Key, before: Option<&Object>, now: Wall, intent: &mut Map<String, Value>) -> bool {
         intent.remove(ENCRYPTED_FIELD);
         let mut old = before.map(|object| object.working.intent()).unwrap_or_default();
         let mark = old.get(ENCRYPTED_FIELD).and_then(Value::as_u64);
-        let Some((id, encryption_key)) = self.current.as_ref().and_then(|id| Some((id, self.given(id, key)?))) else {
+        let Some((id, encryption_key)) = self.current.as_ref().and_then(|id| Some((id, self.granted(id, key)?))) else {
             return mark.is_none();
         };
         // A node that has not learned the new feature level yet must not write in plaintext what another node has
@@ -110,11 +110,11 @@ impl SecretKeys {
         let block = if values.len() <= MAX_VALUES_IN_BLOCKS { BLOCK_BYTES } else { 1 };
         for (label, value) in values {
             let same = states.iter().find_map(|(parts, old)| {
-                old.get(&label).filter(|old| self.open_value(parts, &label, old).as_ref() == Some(value))
+                old.get(&label).filter(|old| self.decrypt_value(parts, &label, old).as_ref() == Some(value))
             });
             let replaced = states.last().and_then(|(_, old)| old.get(&label));
             let padding = || pads.then(|| Padding { salt: salt(before, replaced, now), block });
-            *value = same.map_or_else(|| text::close(id, &encryption_key, &label, value, padding()), String::clone);
+            *value = same.map_or_else(|| text::encrypt(id, &encryption_key, &label, value, padding()), String::clone);
         }
         // Compaction retains the previous epoch for late changes, so it takes two to purge the plaintext.
         let clean_from = mark.filter(|_| is_clean).or(before.map(|object| epoch_of(object) + 2));
@@ -152,7 +152,7 @@ pub(super) fn is_all_encrypted(intent: &mut Map<String, Value>, all_annotations:
 }
 
 /// Returns the wrapped key with this `id` that is stored in a Secret.
-pub(super) fn carried(id: &str, parts: &Parts) -> Option<String> {
+pub(super) fn wrapped_key(id: &str, parts: &Parts) -> Option<String> {
     serde_json::from_slice(parts.client_status.get(&format!("{WRAPPED_KEY_PREFIX}{id}"))?.value.as_deref()?).ok()
 }
 

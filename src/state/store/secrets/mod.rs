@@ -50,17 +50,17 @@ impl Store {
         if keys != self.keys {
             self.advance(now);
             let mut affected = self.keys.named_beyond(&keys);
-            affected.extend(self.snapshot.sealed());
+            affected.extend(self.snapshot.undecryptable());
             self.keys = keys;
             for key in affected {
-                self.reveal_or_follow(&key);
+                self.publish_or_queue(&key);
             }
         }
     }
 
     /// Returns whether a worker's keys decrypt the durable state of every Secret that they were granted for.
-    pub fn opens_all_granted(&self) -> bool {
-        self.keys.named_beyond(&SecretKeys::default()).iter().all(|key| !self.snapshot.is_sealed(key))
+    pub fn decrypts_all_granted(&self) -> bool {
+        self.keys.named_beyond(&SecretKeys::default()).iter().all(|key| !self.snapshot.is_undecryptable(key))
     }
 
     /// Returns whether this node is a worker with no key for a Secret. The Secret is then unpublished, so that a later
@@ -77,7 +77,7 @@ impl Store {
     }
 
     /// Returns the work that a Secret needs, or `None` if it needs none or this node cannot decrypt it.
-    pub fn want_of(&self, uid: Uid) -> Option<SecretTask> {
+    pub fn secret_task(&self, uid: Uid) -> Option<SecretTask> {
         let object = self.objects.get(&uid).filter(|object| !object.working.gone)?;
         let (parts, mut intent) = (&object.working, object.working.intent());
         self.keys.current.as_ref()?;
@@ -90,73 +90,73 @@ impl Store {
         } else if intent[ENCRYPTED_FIELD].as_u64().is_some_and(|clean_from| epoch_of(object) < clean_from) {
             return Some(SecretTask::Compact);
         }
-        (!self.to_carry(parts, keys::in_use(&mut intent)).is_empty()).then_some(SecretTask::WrapKeys)
+        (!self.keys_to_wrap(parts, keys::in_use(&mut intent)).is_empty()).then_some(SecretTask::WrapKeys)
     }
 
     /// Returns whether this node can decrypt a Secret, and the fully encrypted result still fits into a record.
     fn can_encrypt(&self, uid: Uid, object: &Object) -> bool {
         let (parts, mut intent) = (&object.working, object.working.intent());
         let key = &parts.birth.key;
-        self.keys.open(parts, &mut intent)
-            && check_size(key, &self.opened(parts, render(uid, parts, None))).is_ok()
-            && self.close(key, Some(object), &mut intent).is_ok()
+        self.keys.decrypt(parts, &mut intent)
+            && check_size(key, &self.decrypted(parts, render(uid, parts, None))).is_ok()
+            && self.encrypt(key, Some(object), &mut intent).is_ok()
             && self.leaves_of(key, &Value::Object(intent)).is_ok()
     }
 
     /// Performs the next task that a Secret needs. Encrypting is an edit, so the caller must ensure that no unreachable
     /// member may have made a concurrent one.
-    pub fn tend_secret(&mut self, now: Now, term: Term, uid: Uid) {
+    pub fn maintain_secret(&mut self, now: Now, term: Term, uid: Uid) {
         self.advance(now);
-        let (Some(want), Some(object)) = (self.want_of(uid), self.objects.get(&uid)) else { return };
+        let (Some(want), Some(object)) = (self.secret_task(uid), self.objects.get(&uid)) else { return };
         let parts = object.working.clone();
         match want {
             SecretTask::Encrypt => {
                 let when = Precondition { uid: Some(uid), revision: None };
-                let object = self.opened(&parts, render(uid, &parts, None));
+                let object = self.decrypted(&parts, render(uid, &parts, None));
                 let change = Change::Update { key: parts.birth.key.clone(), object, when };
-                if let Err(rejected) = self.commit_unasked(Author::Leader, term, change) {
+                if let Err(rejected) = self.commit_detached(Author::Leader, term, change) {
                     tracing::debug!(%rejected, "failed to encrypt a Secret");
                 }
             }
             SecretTask::Compact => match CompactionCandidate::of(uid, object) {
-                Some(at) if at.changes == 0 => self.write_nothing(uid),
-                Some(at) => drop(self.cut(now, at) || self.join(uid)),
+                Some(at) if at.changes == 0 => self.write_empty(uid),
+                Some(at) => drop(self.compact(now, at) || self.join(uid)),
                 None => {}
             },
             SecretTask::WrapKeys => {
                 let mut plan = self.plan_for(parts.birth.key.clone(), uid, object);
-                let fields = self.to_carry(&parts, keys::in_use(&mut parts.intent()));
+                let fields = self.keys_to_wrap(&parts, keys::in_use(&mut parts.intent()));
                 self.plan_client_fields(&mut plan, fields);
-                self.perform_unasked(plan);
+                self.perform_detached(plan);
             }
         }
     }
 
-    fn to_carry(
+    fn keys_to_wrap(
         &self,
         parts: &Parts,
         used: impl IntoIterator<Item = String>,
     ) -> BTreeMap<String, Option<std::sync::Arc<[u8]>>> {
         let carry = |id: String| {
             let current = self.keys.current.as_deref().filter(|current| *current != id)?;
-            let (secret_key, former) = (self.keys.given(current, &parts.birth.key)?, self.keys.find(&id, parts)?);
-            let text = text::close(current, &secret_key, &id, &hex::encode(former.0), None);
-            (keys::carried(&id, parts).as_ref() != Some(&text))
+            let (secret_key, former) = (self.keys.granted(current, &parts.birth.key)?, self.keys.find(&id, parts)?);
+            let text = text::encrypt(current, &secret_key, &id, &hex::encode(former.0), None);
+            (keys::wrapped_key(&id, parts).as_ref() != Some(&text))
                 .then(|| (format!("{}{id}", keys::WRAPPED_KEY_PREFIX), Some(to_json(&text.into()))))
         };
         used.into_iter().filter_map(carry).collect()
     }
 
     /// Decrypts `object` if it is a Secret. Returns `None` if decryption fails.
-    pub(super) fn try_open(&self, parts: &Parts, mut object: Value) -> Option<Value> {
+    pub(super) fn try_decrypt(&self, parts: &Parts, mut object: Value) -> Option<Value> {
         let secret = object.as_object_mut().filter(|_| *parts.birth.key.kind == kinds::SECRET);
-        secret.is_none_or(|secret| self.keys.open(parts, secret)).then_some(object)
+        secret.is_none_or(|secret| self.keys.decrypt(parts, secret)).then_some(object)
     }
 
     /// Decrypts `object` if it is a Secret, leaving any values that cannot be decrypted as they are.
-    pub(super) fn opened(&self, parts: &Parts, mut object: Value) -> Value {
+    pub(super) fn decrypted(&self, parts: &Parts, mut object: Value) -> Value {
         if let Some(secret) = object.as_object_mut().filter(|_| *parts.birth.key.kind == kinds::SECRET) {
-            self.keys.open(parts, secret);
+            self.keys.decrypt(parts, secret);
         }
         object
     }
@@ -165,14 +165,14 @@ impl Store {
     ///
     /// # Errors
     /// [`Rejected::Unavailable`] if this node lacks the key.
-    pub(super) fn close(
+    pub(super) fn encrypt(
         &self,
         key: &Key,
         found: Option<&Object>,
         intent: &mut Map<String, Value>,
     ) -> Result<(), Rejected> {
-        let is_known = || found.is_none_or(|object| self.keys.open(&object.working, &mut object.working.intent()));
-        if *key.kind != kinds::SECRET || is_known() && self.keys.close(key, found, self.now.wall, intent) {
+        let is_known = || found.is_none_or(|object| self.keys.decrypt(&object.working, &mut object.working.intent()));
+        if *key.kind != kinds::SECRET || is_known() && self.keys.encrypt(key, found, self.now.wall, intent) {
             return Ok(());
         }
         Err(Rejected::Unavailable { message: format!("this node has not been given the key of {key} yet: try again") })

@@ -80,7 +80,7 @@ pub(super) fn key_of<'a>(label: &str, value: &'a str) -> Option<&'a str> {
     (is_id || !is_other_annotation(label)).then_some(id)
 }
 
-pub(super) fn close(id: &str, key: &EncryptionKey, label: &str, value: &str, padding: Option<Padding>) -> String {
+pub(super) fn encrypt(id: &str, key: &EncryptionKey, label: &str, value: &str, padding: Option<Padding>) -> String {
     let (format, mut bytes) = match STANDARD.decode(value) {
         Ok(bytes) => (BYTES, bytes),
         Err(_) => (TEXT, value.as_bytes().to_vec()),
@@ -93,11 +93,11 @@ pub(super) fn close(id: &str, key: &EncryptionKey, label: &str, value: &str, pad
         }
         None => [&[format], &bytes[..]].concat(),
     };
-    format!("{}{id}:{}", prefix(label), STANDARD.encode(key.close(label, &text)))
+    format!("{}{id}:{}", prefix(label), STANDARD.encode(key.encrypt(label, &text)))
 }
 
-pub(super) fn open(key: &EncryptionKey, label: &str, value: &str) -> Option<String> {
-    let text = key.open(label, &STANDARD.decode(value.rsplit_once(':')?.1).ok()?)?;
+pub(super) fn decrypt(key: &EncryptionKey, label: &str, value: &str) -> Option<String> {
+    let text = key.decrypt(label, &STANDARD.decode(value.rsplit_once(':')?.1).ok()?)?;
     let (format, mut bytes) = text.split_first()?;
     if format & PADDED != 0 {
         let (_salt, padded) = bytes.split_first_chunk::<8>()?;

@@ -20,7 +20,7 @@ fn exchange(a: &mut Rig, b: &mut Rig) -> (Vec<Note>, Vec<Note>) {
 }
 
 /// Syncs both stores and returns their merge warnings, which a crash would discard.
-fn meet(a: &mut Rig, b: &mut Rig) -> Vec<Note> {
+fn sync_with_notes(a: &mut Rig, b: &mut Rig) -> Vec<Note> {
     for _ in 0..3 {
         b.take_all(a);
         a.take_all(b);
@@ -59,7 +59,7 @@ fn one_of_two_edits_of_a_field_stays_everywhere_and_its_loser_is_told_once() {
     b.take_all(&a);
     edit(&mut a, &key, |o| o["spec"]["replicas"] = 5.into());
     edit(&mut b, &key, |o| o["spec"]["replicas"] = 7.into());
-    let notes = meet(&mut a, &mut b);
+    let notes = sync_with_notes(&mut a, &mut b);
     let kept = a.get(&key).unwrap()["spec"]["replicas"].as_u64().unwrap();
     let message = format!("concurrent changes to spec.replicas: {kept} is kept, {} is dropped", 12 - kept);
     let said: Vec<_> = notes.iter().map(|n| (n.reason, &*n.field_path, &*n.message)).collect();
@@ -77,7 +77,7 @@ fn edits_of_different_fields_or_to_the_same_value_are_no_conflict() {
         edit(rig, &key, |o| o["spec"]["paused"] = true.into());
     }
     edit(&mut b, &key, |o| o["metadata"]["labels"] = json!({"tier": "b"}));
-    assert_eq!(meet(&mut a, &mut b), []);
+    assert_eq!(sync_with_notes(&mut a, &mut b), []);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_secrets_value_is_in_no_event() {
     b.take_all(&a);
     edit(&mut a, &key, |o| o["data"]["password"] = "YWFh".into());
     edit(&mut b, &key, |o| o["data"]["password"] = "YmJi".into());
-    let notes = meet(&mut a, &mut b);
+    let notes = sync_with_notes(&mut a, &mut b);
     assert_eq!(notes.len(), 1);
     let text = format!("{notes:?}");
     assert!(text.contains("data.password") && !text.contains("YWFh") && !text.contains("YmJi"), "{text}");
@@ -107,7 +107,7 @@ fn an_edit_of_a_container_that_another_side_took_out_is_dropped_and_told() {
         o["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap().pop();
     });
     edit(&mut b, &key, |o| o["spec"]["template"]["spec"]["containers"][1]["image"] = "log:2".into());
-    let notes = meet(&mut a, &mut b);
+    let notes = sync_with_notes(&mut a, &mut b);
     assert_eq!(a.get(&key).unwrap()["spec"]["template"]["spec"]["containers"].as_array().unwrap().len(), 1);
     assert_valid(&a, &key);
     let said: Vec<_> = notes.iter().map(|n| (n.reason, &*n.message)).collect();
@@ -129,7 +129,7 @@ fn of_two_sources_of_one_volume_one_stays_everywhere() {
     edit(&mut b, &key, |o| {
         o["spec"]["template"]["spec"]["volumes"][0] = json!({"name": "v", "hostPath": {"path": "/x"}});
     });
-    let notes = meet(&mut a, &mut b);
+    let notes = sync_with_notes(&mut a, &mut b);
     let volume = a.get(&key).unwrap()["spec"]["template"]["spec"]["volumes"][0].clone();
     assert_eq!(volume.as_object().unwrap().len(), 2, "{volume}");
     assert_valid(&a, &key);
@@ -151,7 +151,7 @@ fn what_cannot_be_repaired_stays_as_one_side_had_it() {
     edit(&mut b, &key, |o| {
         o["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap().remove(0);
     });
-    let notes = meet(&mut a, &mut b);
+    let notes = sync_with_notes(&mut a, &mut b);
     let containers = a.get(&key).unwrap()["spec"]["template"]["spec"]["containers"].clone();
     assert_eq!(containers.as_array().unwrap().len(), 1, "each side removed the container that the other kept: {containers}");
     assert_valid(&a, &key);
@@ -172,7 +172,7 @@ fn a_write_that_says_what_a_merge_left_joins_the_sides() {
     b.take_all(&a);
     a.update(config_map("x", json!({"k": "0", "a": "1"})));
     b.update(config_map("x", json!({"k": "0", "b": "1"})));
-    meet(&mut a, &mut b);
+    sync_with_notes(&mut a, &mut b);
     let merged = config_map("x", json!({"k": "0", "a": "1", "b": "1"}));
     assert!(matches!(a.try_as(Author::Client, update(merged)), Ok(Receipt::Unchanged(_))), "the write changes nothing");
 }

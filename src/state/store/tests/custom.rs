@@ -21,11 +21,11 @@ fn widget(spec: Value) -> Value {
     json!({"apiVersion": "store.example.com/v1", "kind": "Widget", "metadata": {"name": "w", "namespace": "shop"}, "spec": spec})
 }
 
-fn made(rig: &mut Rig, spec: Value) -> Value {
+fn create_widget(rig: &mut Rig, spec: Value) -> Value {
     rig.done(Change::Create { key: key(), object: widget(spec) }).unwrap().entry.value()
 }
 
-fn changed(rig: &mut Rig, object: Value) -> Value {
+fn update_widget(rig: &mut Rig, object: Value) -> Value {
     let change = Change::Update { key: key(), object, when: Precondition::default() };
     rig.done(change).unwrap().entry.value()
 }
@@ -33,11 +33,11 @@ fn changed(rig: &mut Rig, object: Value) -> Value {
 #[test]
 fn sides_merge_maps_by_key_and_take_lists_as_one_value() {
     let (mut a, mut b) = pair();
-    made(&mut a, json!({"size": 1, "color": "red", "list": [{"name": "a"}]}));
+    create_widget(&mut a, json!({"size": 1, "color": "red", "list": [{"name": "a"}]}));
     b.take_all(&a);
     assert_eq!(b.visible(), a.visible(), "no definition is needed");
-    changed(&mut a, widget(json!({"size": 2, "color": "red", "list": [{"name": "a"}, {"name": "b"}]})));
-    changed(&mut b, widget(json!({"size": 1, "color": "blue", "list": [{"name": "a"}, {"name": "c"}]})));
+    update_widget(&mut a, widget(json!({"size": 2, "color": "red", "list": [{"name": "a"}, {"name": "b"}]})));
+    update_widget(&mut b, widget(json!({"size": 1, "color": "blue", "list": [{"name": "a"}, {"name": "c"}]})));
     exchange(&mut a, &mut b);
     let merged = a.get(&key()).unwrap();
     assert_eq!((&merged["spec"]["size"], &merged["spec"]["color"]), (&json!(2), &json!("blue")));
@@ -51,7 +51,7 @@ fn sides_merge_maps_by_key_and_take_lists_as_one_value() {
 #[test]
 fn versions_are_one_object_and_it_goes_with_all_of_them() {
     let mut a = Rig::new(1);
-    made(&mut a, json!({"size": 1}));
+    create_widget(&mut a, json!({"size": 1}));
     let beta = Key::new(kind("v1beta1"), "shop", "w");
     assert_eq!(a.get(&beta).unwrap()["apiVersion"], "store.example.com/v1", "stored in the version it was created in");
     let again = Change::Create { key: beta.clone(), object: widget(json!({})) };
@@ -67,13 +67,13 @@ fn versions_are_one_object_and_it_goes_with_all_of_them() {
 #[test]
 fn a_status_apart_is_told_and_one_within_is_a_field() {
     let mut a = Rig::new(1);
-    made(&mut a, json!({"size": 1}));
+    create_widget(&mut a, json!({"size": 1}));
     let written = a.done(status(&key(), json!({"ready": true}))).unwrap().entry.value();
     assert_eq!((&written["status"], &written["metadata"]["generation"]), (&json!({"ready": true}), &json!(1)));
     // A controller writes back the object that it read, including the status.
     let mut read = a.get(&key()).unwrap();
     read["metadata"]["labels"] = json!({"a": "b"});
-    let labelled = changed(&mut a, read);
+    let labelled = update_widget(&mut a, read);
     assert_eq!((&labelled["status"], &labelled["metadata"]["generation"]), (&json!({"ready": true}), &json!(1)));
     a.done(status(&key(), json!({"ready": false}))).unwrap();
     assert_eq!(a.get(&key()).unwrap()["status"], json!({"ready": false}), "it was not frozen");
@@ -96,7 +96,7 @@ fn a_status_apart_is_told_and_one_within_is_a_field() {
 #[test]
 fn conditions_that_are_not_told_apart_by_type_are_kept_as_they_are() {
     let mut a = Rig::new(1);
-    made(&mut a, json!({}));
+    create_widget(&mut a, json!({}));
     for conditions in [json!(["up", "down"]), json!([{"type": "A", "n": 1}, {"type": "A", "n": 2}]), json!([{"x": 1}])]
     {
         a.done(status(&key(), json!({"conditions": conditions}))).unwrap();

@@ -10,10 +10,10 @@ use super::merge::{exchange, pair};
 use super::*;
 
 /// Runs the leader's conflict resolution to completion, orphaning the dependents of displaced owners.
-fn settle(rig: &mut Rig) -> Vec<Note> {
+fn resolve_all(rig: &mut Rig) -> Vec<Note> {
     let mut notes = Vec::new();
     for _ in 0..10 {
-        let orders = rig.store.put_in_order(rig.now, Term(1));
+        let orders = rig.store.resolve_conflicts(rig.now, Term(1));
         rig.flush();
         notes.extend(orders.notes);
         for key in orders.release {
@@ -21,11 +21,11 @@ fn settle(rig: &mut Rig) -> Vec<Note> {
             object["metadata"].as_object_mut().unwrap().remove("ownerReferences");
             rig.update(object);
         }
-        if rig.store.in_disorder_since().is_none() {
+        if rig.store.unresolved_since().is_none() {
             return notes;
         }
     }
-    panic!("conflict resolution does not finish: {:?}", rig.store.in_disorder_since());
+    panic!("conflict resolution does not finish: {:?}", rig.store.unresolved_since());
 }
 
 fn secret(value: &str) -> Value {
@@ -58,7 +58,7 @@ fn the_younger_of_two_objects_of_one_name_is_kept_as_a_copy() {
     let younger = b.create(config_map("x", json!({"k": "b"})));
     exchange(&mut a, &mut b);
     assert!(a.store.snapshot().is_displaced(uid(&younger)) && !a.store.snapshot().is_displaced(uid(&older)));
-    let notes = settle(&mut a);
+    let notes = resolve_all(&mut a);
     assert_eq!(reasons(&notes), ["Displaced"]);
     assert_eq!((&notes[0].regarding, notes[0].uid), (&map_key("x"), uid(&older)));
     exchange(&mut a, &mut b);
@@ -72,7 +72,7 @@ fn the_younger_of_two_objects_of_one_name_is_kept_as_a_copy() {
         assert!(rig.store.snapshot().is_displaced(uid(&younger)), "a dependent may still arrive");
     }
     assert_eq!(a.visible(), b.visible());
-    assert_eq!(settle(&mut b), [], "the next leader finds no conflicts");
+    assert_eq!(resolve_all(&mut b), [], "the next leader finds no conflicts");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_secret_that_gives_way_is_kept_in_a_secret() {
     a.create(secret("YWFh"));
     b.create(secret("YmJi"));
     exchange(&mut a, &mut b);
-    let notes = settle(&mut a);
+    let notes = resolve_all(&mut a);
     assert_eq!(copies(&a, &kinds::CONFIG_MAP), [] as [Value; 0]);
     assert_eq!(copies(&a, &kinds::SECRET)[0]["data"]["password"], "YmJi");
     assert!(!format!("{notes:?}").contains("YmJi"));
@@ -98,13 +98,13 @@ fn dependants_of_what_gives_way_are_let_go_of_and_live_on() {
     set["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": uid(&younger), "controller": true}]);
     b.create(set);
     exchange(&mut a, &mut b);
-    let orders = a.store.put_in_order(a.now, Term(1));
+    let orders = a.store.resolve_conflicts(a.now, Term(1));
     a.flush();
     assert_eq!(orders.release, [], "the copy is created first");
-    let orders = a.store.put_in_order(a.now, Term(1));
+    let orders = a.store.resolve_conflicts(a.now, Term(1));
     assert_eq!(orders.release, [map_key("dependant")]);
     assert!(a.store.objects.contains_key(&uid(&younger)), "the owner is deleted last");
-    settle(&mut a);
+    resolve_all(&mut a);
     exchange(&mut a, &mut b);
     assert!(b.get(&map_key("dependant")).is_some());
     let manifest = copies(&b, &kinds::CONFIG_MAP)[0]["data"]["manifest.json"].as_str().unwrap().to_owned();
@@ -131,8 +131,8 @@ fn dependants_of_what_is_deleted_while_it_is_hidden_are_looked_after() {
     a.take_all(&b);
     b.done(delete(&deployment_key("web"))).unwrap();
     a.take_all(&b);
-    assert_eq!(a.store.put_in_order(a.now, Term(1)).release, [map_key("dependant")]);
-    assert_eq!(a.store.in_disorder_since(), None);
+    assert_eq!(a.store.resolve_conflicts(a.now, Term(1)).release, [map_key("dependant")]);
+    assert_eq!(a.store.unresolved_since(), None);
 }
 
 #[test]
@@ -151,8 +151,8 @@ fn dependants_of_what_was_never_seen_wait_until_all_are_heard() {
     take(&mut a, &|body| body.uid() == Some(uid(&dependant)));
     a.wait(Duration::from_secs(60));
     take(&mut a, &|body| matches!(body, Body::Tombstone { .. }));
-    assert_eq!(a.store.in_disorder_since(), Some(a.now.mono), "another member may know that it was displaced");
-    assert_eq!(a.store.put_in_order(a.now, Term(1)).release, [map_key("dependant")]);
+    assert_eq!(a.store.unresolved_since(), Some(a.now.mono), "another member may know that it was displaced");
+    assert_eq!(a.store.resolve_conflicts(a.now, Term(1)).release, [map_key("dependant")]);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn who_does_not_lead_forgets_what_was_in_disorder_and_is_gone() {
     free["metadata"].as_object_mut().unwrap().remove("finalizers");
     assert!(a.done(update(free)).unwrap().removed);
     b.take_all(&a);
-    assert_eq!((b.get(&map_key("x")), b.store.in_disorder_since()), (None, None));
+    assert_eq!((b.get(&map_key("x")), b.store.unresolved_since()), (None, None));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn of_two_tombstones_all_keep_the_same_in_whatever_order_they_come() {
     let younger = b.create(config_map("x", json!({"k": "b"})));
     a.take_all(&b);
     // One side deletes the object as displaced. The other deletes it without knowing about the older one.
-    settle(&mut a);
+    resolve_all(&mut a);
     b.done(delete(&map_key("x"))).unwrap();
     let (mut c, mut d) = (Rig::bare(3), Rig::bare(4));
     for (rig, order) in [(&mut c, [&a, &b]), (&mut d, [&b, &a])] {
@@ -205,7 +205,7 @@ fn what_is_hidden_is_shown_if_the_older_one_is_deleted_first() {
     exchange(&mut a, &mut b);
     a.done(delete(&map_key("x"))).unwrap();
     exchange(&mut a, &mut b);
-    assert_eq!(settle(&mut a), []);
+    assert_eq!(resolve_all(&mut a), []);
     assert_eq!(a.entry(&map_key("x")).uid, uid(&younger));
     assert!(!a.store.snapshot().is_displaced(uid(&younger)));
 }
@@ -218,14 +218,14 @@ fn two_leaders_make_one_copy() {
     b.create(config_map("x", json!({"k": "b"})));
     exchange(&mut a, &mut b);
     for rig in [&mut a, &mut b] {
-        settle(rig);
+        resolve_all(rig);
     }
     exchange(&mut a, &mut b);
     assert_eq!(copies(&a, &kinds::CONFIG_MAP).len(), 1);
     let held =
         |rig: &Rig| rig.store.objects.values().filter(|o| o.working.birth.key.name.contains("displaced")).count();
     assert_eq!((held(&a), held(&b)), (1, 1));
-    assert_eq!((settle(&mut a), settle(&mut b)), (vec![], vec![]));
+    assert_eq!((resolve_all(&mut a), resolve_all(&mut b)), (vec![], vec![]));
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn what_a_controller_makes_again_is_not_copied() {
     a.create(owned(1));
     b.create(owned(2));
     exchange(&mut a, &mut b);
-    assert_eq!(settle(&mut a), []);
+    assert_eq!(resolve_all(&mut a), []);
     exchange(&mut a, &mut b);
     assert_eq!((copies(&a, &kinds::CONFIG_MAP).len(), a.store.objects.len()), (0, 3), "two namespaces and a pod");
 }
@@ -254,7 +254,7 @@ fn a_name_that_looks_like_a_copy_keeps_the_object_from_going() {
     let name = displaced::copy_key(&map_key("x"), uid(&younger), "shop").name;
     a.create(config_map(&name, json!({"k": "mine"})));
     exchange(&mut a, &mut b);
-    assert_eq!(reasons(&settle(&mut a)), ["NameTaken"]);
+    assert_eq!(reasons(&resolve_all(&mut a)), ["NameTaken"]);
     assert!(a.store.objects.contains_key(&uid(&younger)), "kept intact but hidden");
 }
 
@@ -267,7 +267,7 @@ fn what_is_too_large_for_a_copy_stays_hidden_and_its_user_is_told() {
     let space = MAX_OBJECT_BYTES - config_map("x", json!({"k": ""})).to_string().len();
     let younger = b.create(config_map("x", json!({"k": "\"".repeat(space / 2)})));
     exchange(&mut a, &mut b);
-    assert_eq!(reasons(&settle(&mut a)), ["NameTaken"]);
+    assert_eq!(reasons(&resolve_all(&mut a)), ["NameTaken"]);
     assert!(a.store.objects.contains_key(&uid(&younger)), "kept intact but hidden");
 }
 
@@ -283,7 +283,7 @@ fn what_is_written_into_a_namespace_while_another_side_deletes_it_is_kept() {
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default", "namespace": "shop"}});
     b.create(account);
     exchange(&mut a, &mut b);
-    let notes = settle(&mut a);
+    let notes = resolve_all(&mut a);
     assert_eq!(reasons(&notes), ["Displaced"]);
     exchange(&mut a, &mut b);
     let kept = copies(&b, &kinds::CONFIG_MAP);
@@ -296,7 +296,7 @@ fn what_is_written_into_a_namespace_while_another_side_deletes_it_is_kept() {
     b.create(namespace("shop"));
     b.create(config_map("x", json!({"k": "new"})));
     exchange(&mut a, &mut b);
-    assert_eq!((settle(&mut a), a.get(&map_key("x")).unwrap()["data"]["k"].clone()), (vec![], json!("new")));
+    assert_eq!((resolve_all(&mut a), a.get(&map_key("x")).unwrap()["data"]["k"].clone()), (vec![], json!("new")));
 }
 
 #[test]
@@ -313,7 +313,7 @@ fn a_namespace_made_on_two_sides_with_contents_loses_nothing() {
         rig.create(account);
     }
     exchange(&mut a, &mut b);
-    settle(&mut a);
+    resolve_all(&mut a);
     exchange(&mut a, &mut b);
     assert!(b.get(&map_key("a")).is_some() && b.get(&map_key("b")).is_some());
     assert_eq!(b.get(&map_key("both")).unwrap()["data"]["k"], "a");
@@ -341,7 +341,7 @@ fn the_younger_of_services_with_one_address_and_port_moves_and_its_user_is_told(
     two["metadata"]["labels"] = json!({"edited": "yes"});
     b.update(two);
     exchange(&mut a, &mut b);
-    let notes = settle(&mut a);
+    let notes = resolve_all(&mut a);
     assert_eq!((reasons(&notes), &notes[0].regarding), (vec!["AllocationMoved"], &key("two")));
     exchange(&mut a, &mut b);
     let (one, two) = (b.get(&key("one")).unwrap(), b.get(&key("two")).unwrap());
@@ -358,7 +358,7 @@ fn the_younger_of_services_with_one_address_and_port_moves_and_its_user_is_told(
     let (address, port) =
         (two["spec"]["clusterIP"].as_str().unwrap(), two["spec"]["ports"][0]["nodePort"].as_u64().unwrap());
     assert!(notes[0].message.contains(address) && notes[0].message.contains(&port.to_string()), "{}", notes[0].message);
-    assert_eq!((settle(&mut a), settle(&mut b)), (vec![], vec![]));
+    assert_eq!((resolve_all(&mut a), resolve_all(&mut b)), (vec![], vec![]));
 }
 
 #[test]
@@ -371,7 +371,7 @@ fn a_service_that_is_not_durable_yet_moves_too() {
     for record in b.disk.clone() {
         a.merge(&record).unwrap();
     }
-    let orders = a.store.put_in_order(a.now, Term(1));
+    let orders = a.store.resolve_conflicts(a.now, Term(1));
     assert_eq!(reasons(&orders.notes), ["AllocationMoved"]);
     let answers = a.flush();
     let Receipt::Pending(ticket) = ticket else { panic!("{ticket:?}") };
@@ -404,7 +404,7 @@ fn a_service_whose_type_two_sides_changed_gets_an_address_again() {
     }
     exchange(&mut a, &mut b);
     assert_eq!(a.get(&key).unwrap()["spec"]["type"], "NodePort");
-    settle(&mut a);
+    resolve_all(&mut a);
     exchange(&mut a, &mut b);
     let address = b.get(&key).unwrap()["spec"]["clusterIP"].clone();
     assert!(address.as_str().is_some_and(|a| a.starts_with("10.96.")), "{address}");

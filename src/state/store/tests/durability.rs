@@ -316,7 +316,7 @@ fn a_lease_that_is_not_shown_yet_after_a_start_is_there_all_the_same() {
     };
     assert!(matches!(ask(&mut rig), Err(Rejected::NotFound { .. })));
     rig.crash();
-    rig.store.show_decided(rig.now, &key, Some(&lease));
+    rig.store.publish_decided(rig.now, &key, Some(&lease));
     assert!(rig.store.snapshot().get(&key).is_none(), "no revision ceiling is durable yet");
     assert!(matches!(ask(&mut rig), Err(Rejected::Stale { .. })));
     rig.flush();

@@ -9,7 +9,7 @@ use super::merge::pair;
 use super::*;
 
 /// Merges into `b` the records of `a` that it lacks, in dependency order.
-pub fn give(a: &Rig, b: &mut Rig) {
+pub fn send_missing(a: &Rig, b: &mut Rig) {
     let has: BTreeSet<RecordId> = b.store.record_ids().into_iter().collect();
     let lacks = a.store.record_ids().into_iter().filter(|id| !has.contains(id)).collect();
     for record in a.store.records_of(&lacks) {
@@ -25,7 +25,7 @@ pub fn converge(rigs: &mut [Rig]) {
         for a in 0..rigs.len() {
             for b in 0..rigs.len() {
                 if let Ok([one, other]) = rigs.get_disjoint_mut([a, b]) {
-                    give(one, other);
+                    send_missing(one, other);
                 }
             }
         }
@@ -40,7 +40,7 @@ pub fn ids(rig: &Rig) -> BTreeSet<RecordId> {
     rig.store.record_ids().into_iter().collect()
 }
 
-pub fn same(rigs: &[Rig]) {
+pub fn assert_converged(rigs: &[Rig]) {
     for rig in &rigs[1..] {
         assert_eq!(rig.visible(), rigs[0].visible());
         assert_eq!(ids(rig), ids(&rigs[0]));
@@ -48,14 +48,14 @@ pub fn same(rigs: &[Rig]) {
 }
 
 /// Compacts the current history of a ConfigMap.
-pub fn cut(rig: &mut Rig, name: &str) -> bool {
-    cut_of(rig, &map_key(name))
+pub fn compact(rig: &mut Rig, name: &str) -> bool {
+    compact_key(rig, &map_key(name))
 }
 
-fn cut_of(rig: &mut Rig, key: &Key) -> bool {
+fn compact_key(rig: &mut Rig, key: &Key) -> bool {
     let uid = rig.entry(key).uid;
     let at = CompactionCandidate::of(uid, &rig.store.objects[&uid]).unwrap();
-    let done = rig.store.cut(rig.now, at);
+    let done = rig.store.compact(rig.now, at);
     rig.flush();
     done
 }
@@ -88,33 +88,33 @@ fn a_long_history_is_cut_and_nobody_sees_it() {
     }
     b.take_all(&a);
     let (before, long) = (a.entry(&deployment_key("web")).clone(), bytes(&a));
-    let at = a.store.overgrown(8);
+    let at = a.store.compaction_candidates(8);
     assert_eq!(at.len(), 1);
-    assert!(a.store.cut(a.now, at[0]));
-    assert!(!a.store.cut(a.now, at[0]), "the new epoch has already started");
+    assert!(a.store.compact(a.now, at[0]));
+    assert!(!a.store.compact(a.now, at[0]), "the new epoch has already started");
     a.flush();
     assert_eq!(*a.entry(&deployment_key("web")), before, "also its resourceVersion");
-    assert_eq!(a.store.overgrown(8), []);
-    give(&a, &mut b);
+    assert_eq!(a.store.compaction_candidates(8), []);
+    send_missing(&a, &mut b);
     assert_eq!(b.visible(), a.visible());
     assert_eq!(ids(&b), ids(&a));
     // The previous epoch's records are dropped when the next epoch starts.
     for n in 1..=100 {
         b.update(deployment("web", n, "w"));
     }
-    let at = b.store.overgrown(8);
-    assert!(b.store.cut(b.now, at[0]));
+    let at = b.store.compaction_candidates(8);
+    assert!(b.store.compact(b.now, at[0]));
     for n in 101..=110 {
         b.update(deployment("web", n, "w"));
     }
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(nodes[0].get(&deployment_key("web")).unwrap()["metadata"]["generation"], 211);
     for node in &mut nodes {
         assert_eq!(node.crash(), OpenReport { refused: vec![], ..node.crash() });
     }
-    same(&nodes);
+    assert_converged(&nodes);
     assert!(bytes(&nodes[0]) < long * 3 / 2, "{} of {long}", bytes(&nodes[0]));
 }
 
@@ -126,9 +126,9 @@ fn what_writes_of_a_large_object_leave_is_let_go_of_everywhere() {
     converge(&mut rigs);
     assert!(rigs.iter().all(|rig| bytes(rig) > 4_000_000));
     let mut cuts = 0;
-    while let Some(at) = rigs[0].store.overgrown(1).pop() {
+    while let Some(at) = rigs[0].store.compaction_candidates(1).pop() {
         let leader = &mut rigs[0];
-        assert!(leader.store.cut(leader.now, at));
+        assert!(leader.store.compact(leader.now, at));
         leader.flush();
         converge(&mut rigs);
         cuts += 1;
@@ -136,7 +136,7 @@ fn what_writes_of_a_large_object_leave_is_let_go_of_everywhere() {
     assert_eq!(cuts, 2, "once for the writes, once for their retained records");
     // Only the object and the previous epoch remain.
     assert!(rigs.iter().all(|rig| bytes(rig) < 500_000), "{:?}", rigs.iter().map(bytes).collect::<Vec<_>>());
-    same(&rigs);
+    assert_converged(&rigs);
 }
 
 #[test]
@@ -147,9 +147,9 @@ fn a_large_object_at_rest_takes_little_wherever_the_last_cut_fell() {
         rig.create(config_map("m", json!({"k": ""})));
         (0..5).for_each(|n| write(&mut rig, n));
         let mut late = 5..5 + late;
-        while let Some(at) = rig.store.overgrown(1).pop() {
+        while let Some(at) = rig.store.compaction_candidates(1).pop() {
             late.by_ref().for_each(|n| write(&mut rig, n));
-            assert!(rig.store.cut(rig.now, at) || rig.store.join(at.uid));
+            assert!(rig.store.compact(rig.now, at) || rig.store.join(at.uid));
             rig.flush();
         }
         for _ in 0..2 {
@@ -168,15 +168,15 @@ fn a_node_that_has_nothing_needs_only_the_decision() {
     for n in 0..9 {
         set(&mut a, "x", "k", &n.to_string());
     }
-    assert!(cut(&mut a, "x"));
+    assert!(compact(&mut a, "x"));
     set(&mut a, "x", "l", "after");
     let mut b = Rig::bare(2);
-    give(&a, &mut b);
+    send_missing(&a, &mut b);
     assert_eq!(data(&b, "x"), json!({"k": "8", "l": "after"}));
     set(&mut b, "x", "m", "there");
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(nodes[0].store.waiting(), 0);
 }
 
@@ -190,13 +190,13 @@ fn late_changes_are_taken_over_alike_whatever_the_order() {
     // A chain of changes by two writers that the compacting node does not know about.
     set(&mut b, "x", "b", "1");
     set(&mut b, "x", "b", "2");
-    give(&b, &mut c);
+    send_missing(&b, &mut c);
     set(&mut c, "x", "b", "3");
     let mut object = c.get(&map_key("x")).unwrap();
     object["data"].as_object_mut().unwrap().remove("gone");
     c.update(object);
     set(&mut a, "x", "k", "2");
-    assert!(cut(&mut a, "x"));
+    assert!(compact(&mut a, "x"));
     set(&mut a, "x", "a", "after");
     // Node `d` receives the records in reverse order first.
     let mut d = Rig::bare(4);
@@ -207,14 +207,14 @@ fn late_changes_are_taken_over_alike_whatever_the_order() {
     d.flush();
     let mut nodes = [a, b, c, d];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(data(&nodes[0], "x"), json!({"a": "after", "b": "3", "k": "2"}));
     for node in &mut nodes {
         assert_eq!(node.crash().refused, []);
         set(node, "x", &format!("own-{}", node.n), "1");
     }
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(data(&nodes[3], "x").as_object().unwrap().len(), 7);
 }
 
@@ -229,18 +229,18 @@ fn of_two_decisions_one_stands_and_the_changes_of_the_other_are_late() {
         // Each side has a change that the other lacks, compacts, and keeps writing.
         set(&mut a, "x", "a", &seed.to_string());
         set(&mut b, "x", "b", &seed.to_string());
-        assert!(cut(&mut a, "x") && cut(&mut b, "x"));
+        assert!(compact(&mut a, "x") && compact(&mut b, "x"));
         set(&mut a, "x", "a2", "1");
         set(&mut b, "x", "b2", "1");
-        give(&b, &mut c);
+        send_missing(&b, &mut c);
         set(&mut c, "x", "c", "1");
         let mut nodes = [a, b, c];
         converge(&mut nodes);
-        same(&nodes);
+        assert_converged(&nodes);
         let all = json!({"a": seed.to_string(), "b": seed.to_string(), "a2": "1", "b2": "1", "c": "1", "k": "1"});
         assert_eq!(data(&nodes[0], "x"), all);
         nodes.iter_mut().for_each(|node| assert_eq!(node.crash().refused, []));
-        same(&nodes);
+        assert_converged(&nodes);
     }
 }
 
@@ -253,11 +253,11 @@ fn who_was_away_for_several_epochs_loses_nothing_and_undoes_nothing() {
     set(&mut b, "x", "mine", "2");
     for n in 1..=5 {
         set(&mut a, "x", "k", &n.to_string());
-        assert!(cut(&mut a, "x"));
+        assert!(compact(&mut a, "x"));
     }
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(data(&nodes[1], "x"), json!({"k": "5", "mine": "2"}));
     assert_eq!(epoch(&nodes[1], "x"), 6);
 }
@@ -269,7 +269,7 @@ fn what_counts_already_is_not_taken_again() {
     set(&mut a, "x", "k", "2");
     b.take_all(&a);
     let old = b.disk.clone();
-    assert!(cut(&mut a, "x"));
+    assert!(compact(&mut a, "x"));
     set(&mut a, "x", "k", "3");
     for record in &old {
         assert_eq!(a.merge(record), Ok(Merged::Known));
@@ -286,25 +286,25 @@ fn a_wrong_decision_is_refused_and_does_not_last() {
     let uid = a.entry(&map_key("x")).uid;
     // A member sends a decision that does not match the first epoch's history.
     let head = a.store.objects[&uid].changes[0].serial();
-    let record = lie(&a, "x", 7, head, head);
+    let record = forge_decision(&a, "x", 7, head, head);
     assert!(matches!(a.merge(&record), Err(MergeError::Epoch { number: 7, .. })));
     // A node without the history cannot detect it. A node with the history is asked to correct it.
     assert_eq!(c.merge(&record), Ok(Merged::New));
     c.flush();
     assert_eq!(data(&c, "x")["k"], "lie");
-    let at = a.store.misled();
+    let at = a.store.with_invalid_epoch();
     assert!(at.len() == 1 && at[0].uid == uid);
-    assert!(a.store.cut(a.now, at[0]) && a.store.misled().is_empty());
+    assert!(a.store.compact(a.now, at[0]) && a.store.with_invalid_epoch().is_empty());
     a.flush();
     let mut nodes = [a, b, c];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(data(&nodes[2], "x")["k"], "1");
     assert_eq!(epoch(&nodes[2], "x"), 8);
 }
 
 /// Forges a decision for an object of `rig` that covers up to `last` and claims that `k` was "lie".
-fn lie(rig: &Rig, name: &str, number: u64, head: Serial, last: Serial) -> std::sync::Arc<[u8]> {
+fn forge_decision(rig: &Rig, name: &str, number: u64, head: Serial, last: Serial) -> std::sync::Arc<[u8]> {
     let uid = rig.entry(&map_key(name)).uid;
     let object = &rig.store.objects[&uid];
     let former = object.epoch.as_ref().map(|epoch| epoch.name.hash);
@@ -312,7 +312,7 @@ fn lie(rig: &Rig, name: &str, number: u64, head: Serial, last: Serial) -> std::s
     clock.raise(head, 0);
     clock.raise(last, 0);
     let delta = vec![("/data/k".to_owned(), Some(Leaf::Text("lie".into())))];
-    let chunk = Document::default().write_once(&Actor::of_birth(uid, number, &[head]), delta).chunk;
+    let chunk = Document::default().write_once(&Actor::of_epoch(uid, number, &[head]), delta).chunk;
     let decision = EpochDecision { number, former, heads: vec![head], clock, generation: 1, chunk: 0..0 };
     let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
     record_writer.write(Draft::Epoch(uid, &object.working.birth, &decision, &chunk))
@@ -324,27 +324,27 @@ fn who_is_misquoted_puts_a_decision_right_that_nobody_can_check() {
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
     set(&mut b, "x", "b", "1");
-    give(&b, &mut a);
+    send_missing(&b, &mut a);
     // The decision covers everything that `a` will ever write, and its head was never written.
     let mut never = a.store.objects[&a.entry(&map_key("x")).uid].changes[0].serial();
     let nobody = Serial { author: config(9, 1).node, incarnation: 1, seq: 1_000 };
     never.seq = u64::MAX;
-    let record = lie(&a, "x", 2, nobody, never);
+    let record = forge_decision(&a, "x", 2, nobody, never);
     assert_eq!(b.merge(&record), Ok(Merged::New));
     b.flush();
     assert_eq!(data(&b, "x")["k"], "lie");
     set(&mut b, "x", "c", "in the wrong epoch");
     assert!(matches!(a.merge(&record), Err(MergeError::Epoch { .. })));
-    let at = a.store.misled();
-    assert!(a.store.cut(a.now, at[0]));
+    let at = a.store.with_invalid_epoch();
+    assert!(a.store.compact(a.now, at[0]));
     a.flush();
     set(&mut a, "x", "a", "1");
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(data(&nodes[1], "x"), json!({"a": "1", "b": "1", "c": "in the wrong epoch", "k": "1"}));
     nodes.iter_mut().for_each(|node| assert_eq!(node.crash().refused, []));
-    same(&nodes);
+    assert_converged(&nodes);
 }
 
 #[test]
@@ -353,16 +353,16 @@ fn the_last_epoch_of_all_stands_and_can_be_written_to() {
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
     let head = a.store.objects[&a.entry(&map_key("x")).uid].changes[0].serial();
-    let record = lie(&a, "x", MAX_EPOCH, head, head);
+    let record = forge_decision(&a, "x", MAX_EPOCH, head, head);
     assert_eq!((a.merge(&record), b.merge(&record)), (Ok(Merged::New), Ok(Merged::New)));
     a.flush();
     b.flush();
-    assert!(!cut(&mut a, "x"), "there is no higher epoch");
+    assert!(!compact(&mut a, "x"), "there is no higher epoch");
     set(&mut a, "x", "k", "right again");
-    assert!(matches!(a.merge(&lie(&b, "x", MAX_EPOCH + 1, head, head)), Err(MergeError::Document { .. })));
+    assert!(matches!(a.merge(&forge_decision(&b, "x", MAX_EPOCH + 1, head, head)), Err(MergeError::Document { .. })));
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(data(&nodes[1], "x"), json!({"k": "right again"}));
 }
 
@@ -397,10 +397,10 @@ fn what_a_change_claims_to_build_on_must_be_so() {
     set(&mut b, "x", "own", "1");
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
-    assert!(cut(&mut nodes[0], "x"));
+    assert_converged(&nodes);
+    assert!(compact(&mut nodes[0], "x"));
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(data(&nodes[1], "x"), json!({"k": "1", "own": "1", "z": "z"}));
 }
 
@@ -408,7 +408,7 @@ fn what_a_change_claims_to_build_on_must_be_so() {
 fn nothing_takes_the_place_of_what_an_epoch_begins_with() {
     let mut a = Rig::new(1);
     a.create(config_map("x", json!({"k": "1"})));
-    assert!(cut(&mut a, "x"));
+    assert!(compact(&mut a, "x"));
     let uid = a.entry(&map_key("x")).uid;
     let (epoch, birth) = (a.store.objects[&uid].epoch.clone().unwrap(), a.store.objects[&uid].working.birth.clone());
     let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
@@ -439,15 +439,15 @@ fn what_a_late_change_and_a_counted_one_make_together_is_valid() {
     a.create(with("ab"));
     b.take_all(&a);
     a.update(with("a"));
-    assert!(cut_of(&mut a, &deployment_key("web")));
+    assert!(compact_key(&mut a, &deployment_key("web")));
     b.update(with("b"));
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     let shown = nodes[0].get(&deployment_key("web")).unwrap();
     assert_eq!(shown["spec"]["template"]["spec"]["containers"].as_array().map(Vec::len), Some(1));
     nodes.iter_mut().for_each(|node| assert_eq!(node.crash().refused, []));
-    same(&nodes);
+    assert_converged(&nodes);
 }
 
 #[test]
@@ -469,7 +469,7 @@ fn what_was_refused_in_one_epoch_is_looked_at_again_in_the_next() {
         .into();
     two.iter().for_each(|record| drop(a.merge(record)));
     assert_eq!(a.store.refused_ids().count(), 1);
-    assert!(cut(&mut b, "x"));
+    assert!(compact(&mut b, "x"));
     for record in two.iter().rev() {
         assert_eq!(b.merge(record), Ok(Merged::New));
     }
@@ -477,7 +477,7 @@ fn what_was_refused_in_one_epoch_is_looked_at_again_in_the_next() {
     a.flush();
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
 }
 
 /// Crashes at every write during and after a compaction, losing whatever was not durable.
@@ -498,7 +498,7 @@ fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
                     1 => {
                         let uid = a.entry(&map_key("x")).uid;
                         let at = CompactionCandidate::of(uid, &a.store.objects[&uid]).unwrap();
-                        a.store.cut(a.now, at);
+                        a.store.compact(a.now, at);
                     }
                     _ => b.disk.clone().iter().for_each(|record| drop(a.merge(record))),
                 }
@@ -527,7 +527,7 @@ fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
         assert!(shown >= acknowledged.parse().unwrap(), "{shown} at {stop}");
         let mut nodes = [a, b];
         converge(&mut nodes);
-        same(&nodes);
+        assert_converged(&nodes);
         assert_eq!(data(&nodes[0], "x")["late"], "1");
         if !crashed {
             return assert!(stop > 6);
@@ -548,10 +548,10 @@ fn what_is_told_of_a_history_begins_with_its_epoch() {
     b.take_all(&a);
     set(&mut b, "x", "late", "1");
     assert!(a.store.history(&map_key("x")).unwrap()[0].birth);
-    assert!(cut(&mut a, "x"));
+    assert!(compact(&mut a, "x"));
     assert_eq!(a.store.history(&map_key("x")).unwrap(), []);
     set(&mut a, "x", "k", "2");
-    give(&b, &mut a);
+    send_missing(&b, &mut a);
     let edits: Vec<_> = a.store.history(&map_key("x")).unwrap();
     let fields: Vec<_> = edits.iter().map(|edit| (edit.birth, edit.fields[0].field(), edit.fields[0].was())).collect();
     assert_eq!(fields, [(false, "data.k".into(), Some(json!("1"))), (false, "data.late".into(), None)]);
@@ -565,11 +565,11 @@ fn a_tombstone_beats_a_decision() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
-    assert!(cut(&mut a, "x"));
+    assert!(compact(&mut a, "x"));
     b.done(delete(&map_key("x"))).unwrap();
     let mut nodes = [a, b];
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     assert_eq!(nodes[0].get(&map_key("x")), None);
 }
 
@@ -579,7 +579,7 @@ fn a_decision_survives_a_crash_at_any_record() {
     a.create(config_map("x", json!({"k": "1"})));
     set(&mut a, "x", "k", "2");
     let before = a.disk.len();
-    assert!(cut(&mut a, "x"));
+    assert!(compact(&mut a, "x"));
     set(&mut a, "x", "k", "3");
     let disk = a.disk.clone();
     for end in before..=disk.len() {
@@ -611,9 +611,9 @@ fn changes_of_an_older_version_go_on_being_read() {
     }
     c.flush();
     assert_eq!(data(&c, "x"), json!({"k": "1", "l": "1"}));
-    assert!(cut(&mut c, "x"), "and they can be compacted");
+    assert!(compact(&mut c, "x"), "and they can be compacted");
     // The dependencies of a late change in the old format cannot be determined.
-    assert!(cut(&mut a, "x"));
+    assert!(compact(&mut a, "x"));
     assert!(matches!(a.merge(&late[1]), Err(MergeError::TooLate { .. })));
     assert!(a.store.take_notes().iter().any(|note| note.reason == "ChangeTooLate" && note.uid == uid));
 }

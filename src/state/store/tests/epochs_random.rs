@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::epochs::{converge, give, same, set};
+use super::epochs::{converge, send_missing, assert_converged, set};
 use super::*;
 
 /// One step of a random scenario.
@@ -62,8 +62,8 @@ impl World {
 
     fn both(&mut self, a: usize, b: usize) {
         if let Ok([a, b]) = self.nodes.get_disjoint_mut([a, b]) {
-            give(a, b);
-            give(b, a);
+            send_missing(a, b);
+            send_missing(b, a);
         }
     }
 
@@ -101,7 +101,7 @@ impl World {
                 let free = (!self.by_the_rule).then(|| self.note(node));
                 if let Some(at) = self.notes.remove(&node).or(free) {
                     let rig = &mut self.nodes[node];
-                    self.cuts += usize::from(rig.store.cut(rig.now, at));
+                    self.cuts += usize::from(rig.store.compact(rig.now, at));
                     rig.flush();
                 }
             }
@@ -130,7 +130,7 @@ impl World {
 
     fn end(mut self) {
         converge(&mut self.nodes);
-        same(&self.nodes);
+        assert_converged(&self.nodes);
         for node in &mut self.nodes {
             assert_eq!(node.crash().refused, []);
             node.flush();
@@ -141,7 +141,7 @@ impl World {
             // dropped.
             converge(&mut self.nodes);
         }
-        same(&self.nodes);
+        assert_converged(&self.nodes);
         if self.by_the_rule {
             let data = &self.nodes[0].get(&map_key("x")).unwrap()["data"];
             for (key, value) in &self.written {
@@ -151,7 +151,7 @@ impl World {
     }
 }
 
-fn life(nodes: usize, by_the_rule: bool, steps: Vec<Step>) -> usize {
+fn run_scenario(nodes: usize, by_the_rule: bool, steps: Vec<Step>) -> usize {
     let mut world = World::new(nodes, by_the_rule);
     for step in steps {
         world.take(step);
@@ -161,7 +161,7 @@ fn life(nodes: usize, by_the_rule: bool, steps: Vec<Step>) -> usize {
     cuts
 }
 
-fn lives(most: usize) -> impl Strategy<Value = (usize, Vec<Step>)> {
+fn scenarios(most: usize) -> impl Strategy<Value = (usize, Vec<Step>)> {
     (3..=5_usize).prop_flat_map(move |nodes| (Just(nodes), proptest::collection::vec(step(nodes), 1..most)))
 }
 
@@ -169,13 +169,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn replicas_come_to_the_same_and_lose_nothing((nodes, steps) in lives(60)) {
-        life(nodes, true, steps);
+    fn replicas_come_to_the_same_and_lose_nothing((nodes, steps) in scenarios(60)) {
+        run_scenario(nodes, true, steps);
     }
 
     #[test]
-    fn replicas_come_to_the_same_whoever_decides_what((nodes, steps) in lives(40)) {
-        life(nodes, false, steps);
+    fn replicas_come_to_the_same_whoever_decides_what((nodes, steps) in scenarios(40)) {
+        run_scenario(nodes, false, steps);
     }
 }
 
@@ -184,14 +184,14 @@ proptest! {
 
     #[test]
     #[ignore = "long: thousands of scenarios"]
-    fn long_replicas_come_to_the_same_and_lose_nothing((nodes, steps) in lives(200)) {
-        life(nodes, true, steps);
+    fn long_replicas_come_to_the_same_and_lose_nothing((nodes, steps) in scenarios(200)) {
+        run_scenario(nodes, true, steps);
     }
 
     #[test]
     #[ignore = "long: thousands of scenarios"]
-    fn long_replicas_come_to_the_same_whoever_decides_what((nodes, steps) in lives(120)) {
-        life(nodes, false, steps);
+    fn long_replicas_come_to_the_same_whoever_decides_what((nodes, steps) in scenarios(120)) {
+        run_scenario(nodes, false, steps);
     }
 }
 
@@ -228,7 +228,7 @@ fn what_waits_for_another_epoch_is_not_counted_with_what_its_author_writes_next(
     let (written, mut nodes) = (world.written.clone(), Vec::new());
     std::mem::swap(&mut nodes, &mut world.nodes);
     converge(&mut nodes);
-    same(&nodes);
+    assert_converged(&nodes);
     let data = &nodes[0].get(&map_key("x")).unwrap()["data"];
     written.iter().for_each(|(key, value)| assert_eq!(data[key], **value, "{key} was acknowledged"));
 }

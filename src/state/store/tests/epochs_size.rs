@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::epochs::{converge, give, ids, same};
+use super::epochs::{converge, send_missing, ids, assert_converged};
 use super::*;
 
 /// The number of compaction checks per simulated day. A real leader checks every minute.
@@ -45,7 +45,7 @@ impl LongRun {
         self.there = [0, 1 + self.days % others, 1 + (self.days + others / 2) % others];
         let (leader, others) = self.nodes.split_at_mut(1);
         for at in &self.there[1..] {
-            give(&leader[0], &mut others[at - 1]);
+            send_missing(&leader[0], &mut others[at - 1]);
             others[at - 1].disk.clear();
         }
     }
@@ -76,9 +76,9 @@ impl LongRun {
             for node in &mut self.nodes {
                 node.wait(Duration::from_secs(86_400) / CHECKS_PER_DAY as u32);
             }
-            for at in self.nodes[0].store.overgrown(usize::MAX) {
+            for at in self.nodes[0].store.compaction_candidates(usize::MAX) {
                 let leader = &mut self.nodes[0];
-                self.cuts += usize::from(leader.store.cut(leader.now, at));
+                self.cuts += usize::from(leader.store.compact(leader.now, at));
             }
             persist(&mut self.nodes[0]);
             self.broadcast(0);
@@ -118,7 +118,7 @@ impl LongRun {
         value["data"]["away"] = "mine".into();
         self.nodes[last].update(value);
         converge(&mut self.nodes);
-        same(&self.nodes);
+        assert_converged(&self.nodes);
         assert_eq!(self.nodes[0].get(&map_key("m0")).unwrap()["data"]["away"], "mine");
         let newest = format!("{:040}", self.edits);
         let shown = self.nodes[last].visible();

@@ -66,7 +66,7 @@ impl History {
         for name in ["default", "kube-system", "shop"] {
             history.replicas[0].rig.create(namespace(name));
         }
-        history.meet();
+        history.sync_all();
         history
     }
 
@@ -86,11 +86,11 @@ impl History {
                     self.deliver(at, to);
                 }
                 25 => {
-                    self.meet();
+                    self.sync_all();
                     self.lead();
                     self.note();
                 }
-                26..31 => self.cut(),
+                26..31 => self.compact(),
                 _ => {}
             }
         }
@@ -105,14 +105,14 @@ impl History {
 
     /// Has the leader compact a recorded history, whatever was written since the last full sync. The others learn of it
     /// later.
-    fn cut(&mut self) {
+    fn compact(&mut self) {
         let (leader, noted) = &mut self.noted;
         if noted.is_empty() {
             return;
         }
         let at = noted.swap_remove(self.random.random_range(0..noted.len()));
         let rig = &mut self.replicas[*leader].rig;
-        if rig.store.cut(rig.now, at) {
+        if rig.store.compact(rig.now, at) {
             rig.flush();
             self.count("histories cut");
         }
@@ -148,7 +148,7 @@ impl History {
     }
 
     /// Delivers all records to all replicas.
-    fn meet(&mut self) {
+    fn sync_all(&mut self) {
         let all = self.replicas.len();
         for _ in 0..2 {
             for (from, to) in (0..all).flat_map(|a| (0..all).map(move |b| (a, b))) {
@@ -168,16 +168,16 @@ impl History {
         let leader = self.random.random_range(0..self.replicas.len());
         for _ in 0..10 {
             let rig = &mut self.replicas[leader].rig;
-            if rig.store.in_disorder_since().is_none() {
+            if rig.store.unresolved_since().is_none() {
                 break;
             }
-            let orders = rig.store.put_in_order(rig.now, Term(1));
+            let orders = rig.store.resolve_conflicts(rig.now, Term(1));
             rig.flush();
             for note in orders.notes {
                 self.count(note.reason);
             }
         }
-        assert!(self.replicas[leader].rig.store.in_disorder_since().is_none(), "conflict resolution finishes");
+        assert!(self.replicas[leader].rig.store.unresolved_since().is_none(), "conflict resolution finishes");
         for to in 0..self.replicas.len() {
             self.deliver(leader, to);
         }
@@ -192,9 +192,9 @@ impl History {
             .unwrap();
         let key = Key::new(kind, namespace, name);
         match self.random.random_range(0..100) {
-            0..3 => self.end_or_make_namespace(at),
+            0..3 => self.toggle_namespace(at),
             3..8 => self.delete(at, &key),
-            8..14 => self.say_status(at, &key),
+            8..14 => self.write_status(at, &key),
             14..20 => self.finalize(at, &key),
             _ => match self.replicas[at].rig.get(&key) {
                 None => self.create(at, &key),
@@ -209,7 +209,7 @@ impl History {
         }
     }
 
-    fn end_or_make_namespace(&mut self, at: usize) {
+    fn toggle_namespace(&mut self, at: usize) {
         let key = Key::cluster(&kinds::NAMESPACE, "extra");
         let rig = &self.replicas[at].rig;
         match rig.get(&key) {
@@ -251,7 +251,7 @@ impl History {
         self.done(at, "finalizers changed", Author::Client, update(object));
     }
 
-    fn say_status(&mut self, at: usize, key: &Key) {
+    fn write_status(&mut self, at: usize, key: &Key) {
         let (author, value) = match key.kind {
             k if *k == kinds::DEPLOYMENT => (Author::Leader, json!({"replicas": self.random.random_range(0..9)})),
             k if *k == kinds::POD => (
@@ -283,10 +283,10 @@ impl History {
     /// Asserts that all replicas are equal and valid, and stay the same when reopened from disk.
     fn check(&mut self, seed: u64) {
         for _ in 0..3 {
-            self.meet();
+            self.sync_all();
             self.lead();
         }
-        self.meet();
+        self.sync_all();
         let held = |rig: &Rig| rig.store.record_ids().into_iter().collect::<std::collections::BTreeSet<_>>();
         let (shown, ids) = (self.replicas[0].rig.visible(), held(&self.replicas[0].rig));
         let late = |object: &super::super::parts::Object| object.changes.iter().any(|kept| kept.image.is_some());

@@ -149,7 +149,7 @@ fn what_a_newer_build_says_besides_survives_untouched() {
     let rig = changed();
     let raw = rig.disk.iter().rfind(|raw| matches!(Record::read(raw.as_slice()).unwrap().body, Body::Change { .. }));
     let record = Record::read(raw.unwrap().as_slice()).unwrap();
-    assert_eq!(record.credit().user.as_deref(), Some("bob"));
+    assert_eq!(record.attribution().user.as_deref(), Some("bob"));
     let Body::Change { uid, spec, chunk, .. } = record.body.clone() else { panic!() };
     let mut body = Encoder::new(Vec::new());
     body.map(4).unwrap().u8(0).unwrap().bytes(&uid.0).unwrap().u8(2).unwrap().bool(spec).unwrap();
@@ -248,7 +248,7 @@ fn a_record_taken_over_says_the_same_under_another_name() {
     let record_writer = RecordWriter::new(config(1, 3).node, 3, config(1, 3).key);
     let raw = record_writer.write_as(7, Draft::Ceiling(5));
     let mut other = RecordWriter::new(config(2, 1).node, 1, config(2, 1).key);
-    let taken = Verified::read(other.take_over(&Record::read(Arc::clone(&raw)).unwrap(), Some("n1"))).unwrap();
+    let taken = Verified::read(other.re_sign(&Record::read(Arc::clone(&raw)).unwrap(), Some("n1"))).unwrap();
     let record = taken.record();
     assert_eq!((record.author, record.incarnation, record.seq), (config(2, 1).node, 1, 1));
     assert_eq!(record.body, Body::Ceiling { ceiling: 5 });

@@ -13,7 +13,7 @@ use skein_base::ids::Uid;
 
 use super::super::record::RecordId;
 use super::super::tombstones::DisplacedKind;
-use super::epochs::{cut, set};
+use super::epochs::{compact, set};
 use super::*;
 
 /// Records in transit, with their sender and its GC progress.
@@ -110,7 +110,7 @@ impl World {
     }
 
     /// Returns whether node `to` accepts records from a sender with this `progress`.
-    fn hears(&self, to: usize, progress: WatermarkProgress) -> bool {
+    fn accepts(&self, to: usize, progress: WatermarkProgress) -> bool {
         let own = self.rigs[to].store.required_progress();
         progress.acked >= own.floor && progress.cleared >= own.cleared
     }
@@ -148,7 +148,7 @@ impl World {
         let Frame { to, from, progress, records } = &self.flying[at];
         let (to, progress) = (*to, *progress);
         let gone = self.asleep == Some(to) || self.asleep == Some(*from);
-        if !lost && !gone && !self.rigs[to].store.is_too_old() && self.hears(to, progress) {
+        if !lost && !gone && !self.rigs[to].store.is_too_old() && self.accepts(to, progress) {
             for record in records.clone() {
                 let _ = self.rigs[to].merge(&record);
             }
@@ -170,7 +170,7 @@ impl World {
         if blank[0] || blank[1] {
             return self.rejoin(a, b, blank);
         }
-        if !self.hears(a, all[1]) || !self.hears(b, all[0]) {
+        if !self.accepts(a, all[1]) || !self.accepts(b, all[0]) {
             return;
         }
         let ids = [self.holdings(a), self.holdings(b)];
@@ -294,11 +294,11 @@ impl World {
                 }
             }
         }
-        self.nothing_comes_back();
+        self.assert_no_resurrection();
     }
 
     /// Asserts that no node publishes a deleted object whose tombstone it holds or has collected.
-    fn nothing_comes_back(&self) {
+    fn assert_no_resurrection(&self) {
         for (index, rig) in self.rigs.iter().enumerate() {
             let store = &rig.store;
             let back = store.snapshot().all().find(|e| {
@@ -449,7 +449,7 @@ fn what_a_history_was_cut_to_meanwhile_is_nothing_that_the_sleeper_alone_had() {
     awake.create(config_map("z", json!({"k": "0"})));
     (1..5).for_each(|n| set(&mut awake, "y", "k", &n.to_string()));
     sleeper.take_all(&awake);
-    assert!(cut(&mut awake, "y"));
+    assert!(compact(&mut awake, "y"));
     set(&mut sleeper, "z", "own", "1");
     sleeper.store.set_watermark(sleeper.now, register);
     let ids = awake.store.record_ids().into_iter().collect();
@@ -479,7 +479,7 @@ fn a_disk_that_has_lost_records_takes_its_ack_back() {
     sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
     sleeper.store.ack(1);
     sleeper.flush();
-    sleeper.store.lost_records();
+    sleeper.store.mark_records_lost();
     assert_eq!(sleeper.store.watermark_progress().acked, 0);
     assert!(!sleeper.store.is_too_old(), "the floor is still 0");
     sleeper.flush();

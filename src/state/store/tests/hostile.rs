@@ -27,12 +27,12 @@ fn mutated(chunk: &[u8], random: &mut StdRng) -> Vec<u8> {
         let at = random.random_range(start..chunk.len());
         chunk[at] = random.random();
     }
-    correct(&mut chunk);
+    fix_checksum(&mut chunk);
     chunk
 }
 
 /// Recomputes a chunk's checksum.
-fn correct(chunk: &mut [u8]) {
+fn fix_checksum(chunk: &mut [u8]) {
     let checksum = Sha256::digest(&chunk[8..]);
     chunk[4..8].copy_from_slice(&checksum[..4]);
 }
@@ -121,11 +121,11 @@ fn a_refused_record_is_named_and_not_asked_for_again() {
     let mut bad = mad.write(&mut document, "/data/a", "second");
     let at = body_start(&bad) + 1 + 32 + 1 + 16 + 1;
     bad[at] = 99;
-    correct(&mut bad);
+    fix_checksum(&mut bad);
     let mut child = mad.write(&mut document, "/data/a", "third");
     let at = body_start(&child) + 1;
     child[at..at + 32].copy_from_slice(&Sha256::digest(&bad[8..]));
-    correct(&mut child);
+    fix_checksum(&mut child);
     let (bad, child) = (mad.sign(uid, None, &bad), mad.sign(uid, None, &child));
     assert!(matches!(rig.merge(&child), Ok(Merged::Waiting { .. })));
     assert!(rig.merge(&bad).is_err());
@@ -255,7 +255,7 @@ fn numbers_cannot_be_driven_to_where_they_overflow() {
     for (seq, op) in [(2, 3), (2, 1), (1, 2), (3, 2), (0, 2), (2, 0), (2, 127), (127, 2)] {
         let mut chunk = second.clone();
         (chunk[at], chunk[at + 1]) = (seq, op);
-        correct(&mut chunk);
+        fix_checksum(&mut chunk);
         assert!(rig.merge(&mad.sign(uid, None, &chunk)).is_err(), "{seq} {op}");
     }
     rig.merge(&mad.sign(uid, None, &second)).unwrap();
@@ -415,7 +415,7 @@ fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_co
     records.push(other.record_writer.write(Draft::Told(uid, 9, &fields)).to_vec());
     let mut outcomes = BTreeSet::new();
     for flush in [true, false] {
-        for order in orders(records.len()) {
+        for order in permutations(records.len()) {
             let mut rig = Rig::bare(7);
             rig.take_all(&namespace_uid);
             for at in &order {
@@ -438,7 +438,7 @@ fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_co
 }
 
 /// Lists all permutations of `count` items.
-fn orders(count: usize) -> Vec<Vec<usize>> {
+fn permutations(count: usize) -> Vec<Vec<usize>> {
     let mut orders = vec![Vec::new()];
     for n in 0..count {
         let longer = |order: &Vec<usize>| (0..=n).map(|at| [&order[..at], &[n], &order[at..]].concat()).collect();

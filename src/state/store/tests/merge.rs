@@ -197,7 +197,7 @@ fn finalizers_taken_away_on_two_sides_end_the_object() {
     a.update(held_by(&["x/b"]));
     b.update(held_by(&["x/a"]));
     exchange(&mut a, &mut b);
-    a.store.put_in_order(a.now, Term(1));
+    a.store.resolve_conflicts(a.now, Term(1));
     exchange(&mut a, &mut b);
     assert_eq!((a.get(&map_key("x")), b.get(&map_key("x"))), (None, None));
 }
@@ -218,7 +218,7 @@ fn a_deletion_that_comes_before_the_finalizer_it_names_does_not_end_the_object()
     assert!(b.get(&map_key("x")).is_some(), "the object also survives a restart");
     b.merge(finalizer).unwrap();
     b.flush();
-    b.store.put_in_order(b.now, Term(1));
+    b.store.resolve_conflicts(b.now, Term(1));
     exchange(&mut a, &mut b);
     assert_eq!(a.get(&map_key("x")).unwrap()["metadata"]["finalizers"], json!(["x/a"]));
 }

@@ -24,18 +24,18 @@ fn keys(cluster_keys: &[EncryptionKey]) -> SecretKeys {
     SecretKeys { whole: cluster_keys.to_vec(), current: cluster_keys.last().map(EncryptionKey::id), ..SecretKeys::default() }
 }
 
-fn give(rig: &mut Rig, cluster_keys: &[EncryptionKey]) {
+fn give_keys(rig: &mut Rig, cluster_keys: &[EncryptionKey]) {
     rig.store.set_keys(rig.now, keys(cluster_keys));
 }
 
 /// Runs the leader's maintenance until no Secret needs any.
-fn tend(rig: &mut Rig) {
+fn maintain(rig: &mut Rig) {
     for uid in rig.store.secrets() {
         for _ in 0..10 {
-            rig.store.tend_secret(rig.now, Term(1), uid);
+            rig.store.maintain_secret(rig.now, Term(1), uid);
             rig.flush();
         }
-        assert_eq!(rig.store.want_of(uid), None);
+        assert_eq!(rig.store.secret_task(uid), None);
     }
 }
 
@@ -52,13 +52,13 @@ fn live(rig: &Rig) -> Vec<Vec<u8>> {
 #[test]
 fn who_is_given_one_secret_opens_no_other_and_changes_none_blindly() {
     let (mut a, mut b) = pair();
-    give(&mut a, &[FIRST]);
+    give_keys(&mut a, &[FIRST]);
     for name in ["mine", "other"] {
         assert_eq!(a.create(secret(name, &json!({"word": WORD})))["data"], json!({"word": WORD}));
     }
     b.take_all(&a);
-    assert!(b.get(&key("mine")).is_none() && b.store.snapshot().is_sealed(&key("mine")));
-    let named = [(FIRST.id(), [("shop/mine".to_owned(), FIRST.of("shop/mine"))].into())].into();
+    assert!(b.get(&key("mine")).is_none() && b.store.snapshot().is_undecryptable(&key("mine")));
+    let named = [(FIRST.id(), [("shop/mine".to_owned(), FIRST.derive("shop/mine"))].into())].into();
     b.store.set_keys(b.now, SecretKeys { named, ..SecretKeys::default() });
     assert_eq!((b.get(&key("mine")).unwrap()["data"]["word"].as_str(), b.get(&key("other"))), (Some(WORD), None));
     assert!(b.done(update(secret("other", &json!({})))).is_err());
@@ -67,13 +67,13 @@ fn who_is_given_one_secret_opens_no_other_and_changes_none_blindly() {
 #[test]
 fn what_lives_outlasts_the_key_and_what_was_deleted_does_not() {
     let mut rig = Rig::new(1);
-    give(&mut rig, &[FIRST]);
+    give_keys(&mut rig, &[FIRST]);
     rig.create(secret("lives", &json!({"word": WORD})));
     rig.create(secret("goes", &json!({"word": WORD})));
     let old_disk = rig.disk.clone();
     rig.done(delete(&key("goes"))).unwrap();
-    give(&mut rig, &[FIRST, SECOND]);
-    tend(&mut rig);
+    give_keys(&mut rig, &[FIRST, SECOND]);
+    maintain(&mut rig);
     assert_eq!(found(&live(&rig), keys(&[SECOND]), "lives").unwrap(), WORD);
     assert_eq!(found(&old_disk, keys(&[FIRST]), "goes").unwrap(), WORD);
     assert_eq!(found(&old_disk, keys(&[SECOND]), "goes"), None);
@@ -82,15 +82,15 @@ fn what_lives_outlasts_the_key_and_what_was_deleted_does_not() {
 #[test]
 fn edits_on_two_sides_merge_while_the_key_turns() {
     let (mut a, mut b) = pair();
-    give(&mut a, &[FIRST]);
-    give(&mut b, &[FIRST]);
+    give_keys(&mut a, &[FIRST]);
+    give_keys(&mut b, &[FIRST]);
     a.create(secret("db", &json!({"word": "YQ==", "user": "YQ=="})));
     b.take_all(&a);
-    give(&mut a, &[FIRST, SECOND]);
-    tend(&mut a);
+    give_keys(&mut a, &[FIRST, SECOND]);
+    maintain(&mut a);
     a.update(secret("db", &json!({"word": "YQ==", "user": "Yg=="})));
     b.update(secret("db", &json!({"word": WORD, "user": "YQ=="})));
-    give(&mut b, &[FIRST, SECOND]);
+    give_keys(&mut b, &[FIRST, SECOND]);
     exchange(&mut a, &mut b);
     assert_eq!(a.get(&key("db")).unwrap()["data"], json!({"word": WORD, "user": "Yg=="}));
 }
@@ -102,8 +102,8 @@ fn what_stood_in_clear_is_sealed_with_its_history() {
     let stands =
         |rig: &Rig| live(rig).iter().any(|raw| raw.windows(WORD.len()).any(|window| window == WORD.as_bytes()));
     assert!(stands(&rig));
-    give(&mut rig, &[FIRST]);
-    tend(&mut rig);
+    give_keys(&mut rig, &[FIRST]);
+    maintain(&mut rig);
     assert!(!stands(&rig));
     let after = rig.get(&key("old")).unwrap();
     assert_eq!((&after["data"], &after["metadata"]["uid"]), (&before["data"], &before["metadata"]["uid"]));

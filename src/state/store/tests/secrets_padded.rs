@@ -98,13 +98,13 @@ fn annotations_are_encrypted_with_their_history_and_stay_so() {
     rig.create(annotated("db", annotations.clone()));
     assert!(is_in_clear(&rig));
     give_padding(&mut rig, &[FIRST]);
-    tend(&mut rig);
+    maintain(&mut rig);
     assert!(!is_in_clear(&rig));
     assert_eq!(rig.get(&key("db")).unwrap()["metadata"]["annotations"], annotations);
 
-    give(&mut rig, &[FIRST, SECOND]);
+    give_keys(&mut rig, &[FIRST, SECOND]);
     rig.update(annotated("db", json!({KAPP: format!("{WORD} again")})));
-    tend(&mut rig);
+    maintain(&mut rig);
     assert!(!is_in_clear(&rig), "a node that does not know the level yet keeps them encrypted");
     assert_eq!(found(&live(&rig), keys(&[SECOND]), "db").unwrap(), "YQ==");
 }
@@ -116,7 +116,7 @@ fn a_secret_that_would_be_too_large_with_encrypted_annotations_does_not_hold_up_
     object["data"]["blob"] = STANDARD.encode(vec![1; 950_000]).into();
     rig.create(object);
     give_padding(&mut rig, &[FIRST, SECOND]);
-    assert_eq!(rig.store.want_of(rig.entry(&key("big")).uid), Some(crate::store::SecretTask::WrapKeys));
-    tend(&mut rig);
+    assert_eq!(rig.store.secret_task(rig.entry(&key("big")).uid), Some(crate::store::SecretTask::WrapKeys));
+    maintain(&mut rig);
     assert_eq!(found(&live(&rig), keys(&[SECOND]), "big").unwrap(), "YQ==");
 }

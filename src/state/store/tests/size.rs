@@ -13,7 +13,7 @@ fn resident() -> usize {
 }
 
 /// Creates a typical Deployment pod, bound and running: about 2 KB of JSON, a third of it status.
-fn grown_pod(rig: &mut Rig, i: usize) {
+fn realistic_pod(rig: &mut Rig, i: usize) {
     let mut object = pod(&format!("web-5d4f8c7b9d-{i:06}"));
     let owner = Uid([7; 16]);
     object["metadata"]["generateName"] = "web-5d4f8c7b9d-".into();
@@ -54,7 +54,7 @@ fn how_much_memory_pods_take() {
     let mut rig = Rig::new(1);
     let before = resident();
     for i in 0..count {
-        grown_pod(&mut rig, i);
+        realistic_pod(&mut rig, i);
         if i % 50 == 49 {
             rig.flush();
             // Don't count the simulated disk.

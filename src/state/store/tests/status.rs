@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn shown(rig: &Rig, key: &Key) -> Value {
+fn published_status(rig: &Rig, key: &Key) -> Value {
     rig.get(key).unwrap()["status"].clone()
 }
 
@@ -24,7 +24,7 @@ fn what_a_kubelet_sees_is_shown_at_once_and_kept_lazily() {
     rig.disk.extend(batch.records);
     rig.crash();
     rig.flush();
-    assert_eq!(shown(&rig, &key)["phase"], "Failed");
+    assert_eq!(published_status(&rig, &key)["phase"], "Failed");
 }
 
 #[test]
@@ -67,14 +67,14 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
         status(&key, json!({"phase": "Running", "message": "busy", "conditions": [condition("Ready", "True")]})),
     )
     .unwrap();
-    let mut read = shown(&rig, &key);
+    let mut read = published_status(&rig, &key);
     read["phase"] = "Unknown".into();
     read["message"] = "not so busy".into();
     read["conditions"].as_array_mut().unwrap().push(condition("example.com/gate", "True"));
     rig.done(status(&key, read.clone())).unwrap();
     let both = json!([condition("example.com/gate", "True"), condition("Ready", "True")]);
-    assert_eq!(shown(&rig, &key)["phase"], "Running");
-    assert_eq!(shown(&rig, &key)["conditions"], both);
+    assert_eq!(published_status(&rig, &key)["phase"], "Running");
+    assert_eq!(published_status(&rig, &key)["conditions"], both);
     let again = rig.try_as(Author::Client, status(&key, read)).unwrap();
     assert!(matches!(again, Receipt::Unchanged(_)));
 
@@ -83,20 +83,20 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
         status(&key, json!({"phase": "Running", "conditions": [condition("Ready", "False")]})),
     )
     .unwrap();
-    let now = shown(&rig, &key);
+    let now = published_status(&rig, &key);
     assert_eq!(now.get("message"), None, "fields that the client wrote back are not frozen");
     assert_eq!(now["conditions"], json!([condition("example.com/gate", "True"), condition("Ready", "False")]));
 
     rig.flush();
     rig.crash();
     rig.flush();
-    let mut without = shown(&rig, &key);
+    let mut without = published_status(&rig, &key);
     without["conditions"].as_array_mut().unwrap().remove(0);
     rig.done(status(&key, without)).unwrap();
-    assert_eq!(shown(&rig, &key)["conditions"], json!([condition("Ready", "False")]));
+    assert_eq!(published_status(&rig, &key)["conditions"], json!([condition("Ready", "False")]));
     rig.crash();
     rig.flush();
-    assert_eq!(shown(&rig, &key)["conditions"], json!([condition("Ready", "False")]), "the condition stays cleared after a restart");
+    assert_eq!(published_status(&rig, &key)["conditions"], json!([condition("Ready", "False")]), "the condition stays cleared after a restart");
 }
 
 #[test]
@@ -106,14 +106,14 @@ fn a_client_has_the_say_where_nobody_else_has() {
         "spec": {"type": "LoadBalancer", "ports": [{"port": 80, "protocol": "TCP"}]}});
     rig.create(service);
     let key = Key::new(&kinds::SERVICE, "shop", "web");
-    assert_eq!(shown(&rig, &key), json!({"loadBalancer": {}}));
+    assert_eq!(published_status(&rig, &key), json!({"loadBalancer": {}}));
     let before = rig.disk.len();
     let ingress = json!({"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}});
     rig.done(status(&key, ingress.clone())).unwrap();
     assert!(rig.disk.len() > before, "durable before the answer");
     rig.crash();
     rig.flush();
-    assert_eq!(shown(&rig, &key), ingress);
+    assert_eq!(published_status(&rig, &key), ingress);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn what_a_client_says_counts_whatever_the_clock() {
         rig.now.wall = Wall::from_secs(1_763_900_000 - 7_200 * i64::try_from(n).unwrap());
         rig.crash();
         rig.flush();
-        assert_eq!(shown(&rig, &pod_key("a"))["conditions"][0]["n"], n);
+        assert_eq!(published_status(&rig, &pod_key("a"))["conditions"][0]["n"], n);
     }
 }
 
@@ -137,9 +137,9 @@ fn the_leaders_status_is_shown_when_durable_and_a_later_terms_stands() {
     let key = deployment_key("web");
     let receipt = rig.try_as(Author::Leader, status(&key, json!({"replicas": 1}))).unwrap();
     assert!(matches!(receipt, Receipt::Pending(_)));
-    assert_eq!(shown(&rig, &key), json!({}));
+    assert_eq!(published_status(&rig, &key), json!({}));
     rig.flush();
-    assert_eq!(shown(&rig, &key), json!({"replicas": 1}));
+    assert_eq!(published_status(&rig, &key), json!({"replicas": 1}));
     let again = rig.try_as(Author::Leader, status(&key, json!({"replicas": 1}))).unwrap();
     assert!(matches!(again, Receipt::Unchanged(_)));
     let later = rig.store.commit(rig.now, Author::Leader, Term(5), status(&key, json!({"replicas": 2})));
@@ -152,7 +152,7 @@ fn the_leaders_status_is_shown_when_durable_and_a_later_terms_stands() {
     let same_term = rig.store.commit(rig.now, Author::Leader, Term(5), status(&key, json!({"replicas": 4})));
     assert!(same_term.is_ok());
     rig.flush();
-    assert_eq!(shown(&rig, &key), json!({"replicas": 4}), "also in a new run of the same term");
+    assert_eq!(published_status(&rig, &key), json!({"replicas": 4}), "also in a new run of the same term");
 }
 
 #[test]
@@ -170,12 +170,12 @@ fn what_a_client_says_against_a_controller_stands_until_that_counts_again() {
         assert_eq!(rig.done(status(&key, said.clone())).unwrap().entry.value()["status"], said);
         rig.crash();
         rig.flush();
-        assert_eq!(shown(&rig, &key), said);
+        assert_eq!(published_status(&rig, &key), said);
         rig.done_as(counter, status(&key, counted.clone())).unwrap();
-        assert_eq!(shown(&rig, &key), counted);
+        assert_eq!(published_status(&rig, &key), counted);
         rig.crash();
         rig.flush();
-        assert_eq!(shown(&rig, &key), counted);
+        assert_eq!(published_status(&rig, &key), counted);
     }
 }
 
@@ -193,9 +193,9 @@ fn a_clients_condition_stays_its_own_though_a_controller_writes_it_back() {
     rig.try_as(Author::Client, with(1, "True")).unwrap();
     rig.try_as(Author::Leader, with(2, "False")).unwrap();
     rig.flush();
-    assert_eq!(shown(&rig, &key), json!({"replicas": 2, "conditions": [{"type": "Audited", "status": "True"}]}));
+    assert_eq!(published_status(&rig, &key), json!({"replicas": 2, "conditions": [{"type": "Audited", "status": "True"}]}));
     rig.done(status(&key, json!({"replicas": 2}))).unwrap();
-    assert_eq!(shown(&rig, &key), json!({"replicas": 2}));
+    assert_eq!(published_status(&rig, &key), json!({"replicas": 2}));
 }
 
 #[test]
@@ -204,16 +204,16 @@ fn a_scheduled_pod_says_so_until_its_kubelet_does() {
     rig.create(pod("a"));
     let key = pod_key("a");
     let unschedulable = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
-    let mut read = shown(&rig, &key);
+    let mut read = published_status(&rig, &key);
     read["conditions"] = json!([unschedulable]);
     rig.done_as(Author::Leader, status(&key, read)).unwrap();
-    assert_eq!(shown(&rig, &key)["conditions"][0]["reason"], "Unschedulable");
+    assert_eq!(published_status(&rig, &key)["conditions"][0]["reason"], "Unschedulable");
     rig.done_as(Author::Leader, bind(&key, "n1")).unwrap();
-    assert_eq!(shown(&rig, &key)["conditions"].as_array().unwrap().len(), 1);
-    assert_eq!(shown(&rig, &key)["conditions"][0]["status"], "True");
+    assert_eq!(published_status(&rig, &key)["conditions"].as_array().unwrap().len(), 1);
+    assert_eq!(published_status(&rig, &key)["conditions"][0]["status"], "True");
     let seen = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
     rig.done_as(Author::Kubelet, status(&key, json!({"phase": "Running", "conditions": [seen]}))).unwrap();
-    assert_eq!(shown(&rig, &key)["conditions"], json!([seen]));
+    assert_eq!(published_status(&rig, &key)["conditions"], json!([seen]));
 }
 
 #[test]

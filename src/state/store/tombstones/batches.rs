@@ -53,13 +53,13 @@ pub(super) struct DueWork {
 
 impl GcState {
     /// Adds a batch.
-    pub fn found(&mut self, number: u64, uids: Vec<Uid>, record: Arc<[u8]>) {
+    pub fn insert(&mut self, number: u64, uids: Vec<Uid>, record: Arc<[u8]>) {
         self.by_id.insert(RecordId::of(&record), GcBatch { number, uids, record, dropped: false });
     }
 
     /// Restores this node's progress from a record on disk. The ack and the watermark only grow, so the highest record
     /// is the newest.
-    pub fn found_ack(&mut self, number: u64, watermark: &Watermark, record: &Arc<[u8]>) {
+    pub fn restore_ack(&mut self, number: u64, watermark: &Watermark, record: &Arc<[u8]>) {
         if (number, watermark.age()) >= (self.acked, self.watermark.age()) {
             (self.acked, self.watermark, self.ack) = (number, watermark.clone(), Some(Arc::clone(record)));
             self.durable = self.progress();
@@ -67,7 +67,7 @@ impl GcState {
     }
 
     /// Removes batches and returns their records.
-    pub fn unfound(&mut self, ids: &[RecordId]) -> Vec<Arc<[u8]>> {
+    pub fn remove(&mut self, ids: &[RecordId]) -> Vec<Arc<[u8]>> {
         ids.iter().filter_map(|id| self.by_id.remove(id)).map(|batch| batch.record).collect()
     }
 
@@ -91,7 +91,7 @@ impl GcState {
     }
 
     /// Lowers the ack to the floor. Returns whether it was higher.
-    pub(super) fn doubt_ack(&mut self) -> bool {
+    pub(super) fn retract_ack(&mut self) -> bool {
         let doubted = self.acked > self.watermark.floor;
         if doubted {
             self.acked = self.watermark.floor;
@@ -106,7 +106,7 @@ impl GcState {
     }
 
     /// Sets the latest progress record, and the WAL batch that it is written in.
-    pub(super) fn writes(&mut self, record: Arc<[u8]>, batch: PersistId) {
+    pub(super) fn set_progress_record(&mut self, record: Arc<[u8]>, batch: PersistId) {
         self.ack = Some(record);
         self.arriving.push_back((batch, self.progress()));
     }
@@ -171,7 +171,7 @@ impl GcState {
     }
 
     /// Returns the uids in the batches that the register names and this node has acknowledged.
-    pub(super) fn sealed(&self) -> BTreeSet<Uid> {
+    pub(super) fn batched_uids(&self) -> BTreeSet<Uid> {
         let named = self.by_id.iter().filter(|(id, b)| b.number <= self.acked && self.is_named(**id, b.number));
         named.flat_map(|(_, batch)| batch.uids.iter().copied()).collect()
     }
@@ -179,7 +179,7 @@ impl GcState {
     /// Returns whether a received batch should be stored.
     pub(super) fn wants(&self, id: RecordId, number: u64) -> bool {
         let ahead = number > self.watermark.number.saturating_add(MAX_AHEAD);
-        !self.by_id.contains_key(&id) && !ahead && !self.is_over(id, number)
+        !self.by_id.contains_key(&id) && !ahead && !self.is_obsolete(id, number)
     }
 
     /// Takes the work that is due. The caller must drop the listed tombstones; further records of those objects are
@@ -192,7 +192,7 @@ impl GcState {
                 dropped.extend(batch.uids.iter().copied());
             }
         }
-        let over = self.by_id.iter().filter(|(id, batch)| self.is_over(**id, batch.number));
+        let over = self.by_id.iter().filter(|(id, batch)| self.is_obsolete(**id, batch.number));
         let over: Vec<RecordId> = over.map(|(id, _)| *id).collect();
         let over: Vec<GcBatch> = over.iter().filter_map(|id| self.by_id.remove(id)).collect();
         if !dropped.is_empty() || !over.is_empty() {
@@ -213,7 +213,7 @@ impl GcState {
     }
 
     /// Returns whether a batch is obsolete: it was cleared, or it can never take effect.
-    fn is_over(&self, id: RecordId, number: u64) -> bool {
+    fn is_obsolete(&self, id: RecordId, number: u64) -> bool {
         number <= self.watermark.cleared || number <= self.watermark.number && !self.is_named(id, number)
     }
 }

@@ -80,8 +80,8 @@ impl Store {
 
     /// Lowers the ack as far as possible, because the disk may have lost tombstones. The next anti-entropy session
     /// restores them.
-    pub(in crate::store) fn doubt_ack(&mut self) {
-        if self.batches.doubt_ack() {
+    pub(in crate::store) fn retract_ack(&mut self) {
+        if self.batches.retract_ack() {
             self.write_progress();
         }
     }
@@ -90,7 +90,7 @@ impl Store {
     /// tombstone and then lost that fact could accept the deleted object again.
     fn write_progress(&mut self) {
         let record = self.record_writer.write(self.batches.draft());
-        self.batches.writes(Arc::clone(&record), self.outbox.next());
+        self.batches.set_progress_record(Arc::clone(&record), self.outbox.next());
         self.save(record);
     }
 
@@ -100,8 +100,8 @@ impl Store {
     }
 
     /// Returns whether at least `count` tombstones are eligible for the next batch.
-    pub fn has_unsealed(&self, count: usize) -> bool {
-        self.tombstones.count() >= count && self.sealable().take(count).count() == count
+    pub fn has_unbatched(&self, count: usize) -> bool {
+        self.tombstones.count() >= count && self.collectable().take(count).count() == count
     }
 
     /// Writes the batch for the next watermark and returns its id, or `None` if it would be empty. Propose it only once
@@ -109,13 +109,13 @@ impl Store {
     pub fn close_gc_batch(&mut self, now: Now) -> Option<RecordId> {
         self.advance(now);
         let number = self.batches.watermark().number + 1;
-        let uids: Vec<Uid> = self.sealable().take(MAX_BATCH_TOMBSTONES).collect();
+        let uids: Vec<Uid> = self.collectable().take(MAX_BATCH_TOMBSTONES).collect();
         if uids.is_empty() {
             return None;
         }
         let record = self.record_writer.write(Draft::Sealed(number, &uids));
         let id = RecordId::of(&record);
-        self.batches.found(number, uids, Arc::clone(&record));
+        self.batches.insert(number, uids, Arc::clone(&record));
         self.save_and_announce(record);
         Some(id)
     }
@@ -126,8 +126,8 @@ impl Store {
     }
 
     /// Lists the objects whose tombstones are eligible for the next batch.
-    fn sealable(&self) -> impl Iterator<Item = Uid> {
-        let sealed = self.batches.sealed();
+    fn collectable(&self) -> impl Iterator<Item = Uid> {
+        let sealed = self.batches.batched_uids();
         let lives = |uid| self.objects.contains_key(&uid);
         let may_go = move |uid: &Uid, tombstone: &Tombstone| {
             !sealed.contains(uid)
@@ -142,7 +142,7 @@ impl Store {
         if !self.batches.wants(RecordId::of(record), number) {
             return Merged::Known;
         }
-        self.batches.found(number, uids.to_vec(), Arc::clone(record));
+        self.batches.insert(number, uids.to_vec(), Arc::clone(record));
         self.save(Arc::clone(record));
         self.collect();
         Merged::New
@@ -163,7 +163,7 @@ impl Store {
             if let Some(tombstone) = self.tombstones.drop_collected(uid, |uid| self.objects.contains_key(&uid)) {
                 self.held.remove(&tombstone.record);
             }
-            self.end_without_tombstone(uid);
+            self.purge_collected(uid);
         }
         for batch in over {
             self.held.remove(&batch.record);
@@ -178,28 +178,28 @@ impl Store {
 
     /// Removes an object that is still present although it was collected. Its tombstone was lost to disk damage, or had
     /// already been dropped by the members whose state this node adopted. A `Forgotten` record removes it from disk.
-    fn end_without_tombstone(&mut self, uid: Uid) {
+    fn purge_collected(&mut self, uid: Uid) {
         if self.objects.get(&uid).is_none_or(|object| object.working.gone) {
             return;
         }
-        if let Some(key) = self.take_away(uid) {
+        if let Some(key) = self.remove_object(uid) {
             let record = self.record_writer.write(Draft::Forgotten(&[uid], &[]));
             self.save(record);
-            self.reveal_or_follow(&key);
+            self.publish_or_queue(&key);
         }
     }
 
     /// Removes an object without publishing the removal yet, and returns its key. Waiting callers get its last state.
-    pub(super) fn take_away(&mut self, uid: Uid) -> Option<Key> {
+    pub(super) fn remove_object(&mut self, uid: Uid) -> Option<Key> {
         let key = self.objects.get(&uid)?.working.birth.key.clone();
         let last = self.committed(&key, uid).map(|committed| committed.entry);
         self.reallocate(uid, &key, None);
         self.documents.take(uid);
         self.forget_observation(uid);
-        self.release(uid);
+        self.unindex_object(uid);
         self.objects.remove(&uid);
-        self.take_name(&key, uid);
-        self.steps.take_away(uid, last.as_ref());
+        self.remove_name(&key, uid);
+        self.steps.object_removed(uid, last.as_ref());
         Some(key)
     }
 }

@@ -68,7 +68,7 @@ impl Store {
         displaced.extend(tombstones.values().map(|key| Displaced {
             key: key.clone(),
             how: DisplacedKind::Deleted,
-            object: nameplate(key),
+            object: identity(key),
         }));
         // An object whose deletion is pending on a discarded tombstone must be restored.
         affected.extend(tombstones.keys());
@@ -101,9 +101,9 @@ impl Store {
     /// Discards records. The disk forgets the affected objects entirely, so that old records of a deleted object cannot
     /// resurrect it once its tombstone is gone. The cluster's records of those objects are written again afterwards.
     fn forget(&mut self, forgotten: &BTreeSet<RecordId>, affected: &BTreeSet<Uid>, batches: &[RecordId]) {
-        self.outbox.take_back(forgotten);
+        self.outbox.retract(forgotten);
         self.news.forget(forgotten);
-        let gone = self.batches.unfound(batches);
+        let gone = self.batches.remove(batches);
         self.held.remove_all(&gone);
         self.waiting = WaitQueue::default();
         self.quarantine.forget();
@@ -132,7 +132,7 @@ impl Store {
         let me = self.record_writer.node;
         let seen = |uid: &Uid| Some((*uid, self.objects.get(uid)?.observed.get(&me)?.value().to_vec()));
         let seen: Vec<(Uid, Vec<u8>)> = affected.iter().filter_map(seen).collect();
-        let keys: BTreeSet<Key> = affected.iter().filter_map(|uid| self.take_away(*uid)).collect();
+        let keys: BTreeSet<Key> = affected.iter().filter_map(|uid| self.remove_object(*uid)).collect();
         self.tombstones.recount_incarnations(self.objects.values().map(|object| &*object.working.birth));
         for record in cluster {
             // The other members hold this record even though it is refused here, and they report it themselves.
@@ -143,7 +143,7 @@ impl Store {
         for (uid, value) in seen {
             self.observe(uid, value);
         }
-        keys.iter().for_each(|key| self.then_show_merged(key, PublishAction::Refresh));
+        keys.iter().for_each(|key| self.queue_publish_detached(key, PublishAction::Refresh));
     }
 
     /// Returns the number of the run that this node writes under.
@@ -175,7 +175,7 @@ impl LocalOnly<'_> {
         let (mut born, mut asked) = (false, false);
         visit_documents(object, &mut |record| {
             let Ok(read) = Record::read(Arc::clone(record)) else { return };
-            let counts = |epoch: &Epoch| epoch.judge(Serial::of(&read)) == Coverage::Covered;
+            let counts = |epoch: &Epoch| epoch.coverage(Serial::of(&read)) == Coverage::Covered;
             if self.forgets(record) && !self.epochs.get(&uid).is_some_and(counts) {
                 asked |= !matches!(read.body, Body::Epoch { .. });
                 born |= matches!(read.body, Body::Change { birth: Some(_), .. });
@@ -191,7 +191,7 @@ impl LocalOnly<'_> {
         if asked && !object.working.gone {
             let key = object.working.birth.key.clone();
             let how = if born { DisplacedKind::Made } else { DisplacedKind::Changed };
-            let object = plain(&key, store.opened(&object.working, render(uid, &object.working, observation(object))));
+            let object = plain(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
             self.displaced.push(Displaced { key, how, object });
         }
         self.forgotten.len() > before
@@ -211,7 +211,7 @@ fn plain(key: &Key, mut object: Value) -> Value {
         // Owner references use uids that may no longer exist.
         meta.remove("ownerReferences");
     }
-    for (field, value) in nameplate(key).as_object().into_iter().flatten() {
+    for (field, value) in identity(key).as_object().into_iter().flatten() {
         if field != "metadata" {
             object[field] = value.clone();
         }
@@ -220,7 +220,7 @@ fn plain(key: &Key, mut object: Value) -> Value {
 }
 
 /// Returns a manifest with only the object's type and name.
-fn nameplate(key: &Key) -> Value {
+fn identity(key: &Key) -> Value {
     let mut meta = BTreeMap::from([("name", key.name.clone())]);
     if key.kind.namespaced {
         meta.insert("namespace", key.namespace.clone());

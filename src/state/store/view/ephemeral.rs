@@ -96,11 +96,11 @@ impl Store {
                 let entry = entry.ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
                 return Ok(Receipt::Unchanged(Committed { entry, removed: false }));
             }
-            EphemeralAction::Put(object) => self.say_ephemeral(&key, uid, Some(to_json(&object))),
+            EphemeralAction::Put(object) => self.write_ephemeral(&key, uid, Some(to_json(&object))),
             EphemeralAction::Drop => {
                 let last = self.snapshot.get(&key).cloned();
-                self.say_ephemeral(&key, uid, None);
-                self.reveal_or_follow(&key);
+                self.write_ephemeral(&key, uid, None);
+                self.publish_or_queue(&key);
                 let entry = last.ok_or(Rejected::NotFound { key })?;
                 return Ok(Receipt::Published(Committed { entry, removed: true }));
             }
@@ -109,22 +109,22 @@ impl Store {
         if !self.revisions.has(2) {
             let (_, value) = self.ephemerals.get(&key).ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
             let entry = entry_of(&key, self.snapshot.revision(), value);
-            return Ok(self.follow_passing(&key, entry));
+            return Ok(self.defer_ephemeral(&key, entry));
         }
-        self.reveal(&key);
+        self.publish(&key);
         let entry = self.snapshot.get(&key).cloned().ok_or(Rejected::NotFound { key })?;
         Ok(Receipt::Published(Committed { entry, removed: false }))
     }
 
-    fn say_ephemeral(&mut self, key: &Key, uid: Uid, object: Option<Arc<[u8]>>) {
+    fn write_ephemeral(&mut self, key: &Key, uid: Uid, object: Option<Arc<[u8]>>) {
         let time = self.clock.time(self.now.wall);
-        self.clock.said(time);
+        self.clock.advance(time);
         // Outrank the existing stamp, so that an acknowledged write is visible even if another node's clock is ahead.
         let known = self.ephemerals.last(key).map_or(0, |last| last.stamp.major);
         let major = time.max(known.saturating_add(1));
         let stamp = Stamp { major, minor: 0, author: self.record_writer.node };
         self.ephemerals.put(self.now.mono, key.clone(), Ephemeral { uid, object, stamp });
-        self.news.passed(key);
+        self.news.add_event(key);
     }
 
     /// Merges a peer's write to an ephemeral object.
@@ -142,14 +142,14 @@ impl Store {
                 let object = object.map_err(|reason| MergeError::Event { key: key.clone(), reason })?;
                 let created = serde_json::from_value(object["metadata"]["creationTimestamp"].clone());
                 let created = created.map_or(at, |created| Wall::of(&created));
-                Some(to_json(&dressed(key, *uid, created, object)))
+                Some(to_json(&with_server_fields(key, *uid, created, object)))
             }
             None => None,
         };
-        self.clock.heard(*time, self.now.wall);
+        self.clock.observe(*time, self.now.wall);
         self.ephemerals.put(self.now.mono - age, key.clone(), Ephemeral { uid: *uid, object, stamp });
         self.expire();
-        self.reveal_or_follow(key);
+        self.publish_or_queue(key);
         Ok(Merged::New)
     }
 
@@ -175,14 +175,14 @@ impl Store {
                     return Err(Rejected::AlreadyExists { key });
                 }
                 crate::store::change::check_size(&key, &object)?;
-                let object = dressed(&key, fresh, self.now.wall, object);
+                let object = with_server_fields(&key, fresh, self.now.wall, object);
                 Ok((key, fresh, EphemeralAction::Put(object)))
             }
             Change::Update { key, object, when } => {
                 let (uid, old) = self.ephemerals.get(&key).ok_or_else(|| not_found(&key))?;
                 self.check(&key, uid, false, &when)?;
                 crate::store::change::check_size(&key, &object)?;
-                let mut object = dressed(&key, uid, self.now.wall, object);
+                let mut object = with_server_fields(&key, uid, self.now.wall, object);
                 object["metadata"]["creationTimestamp"] = old["metadata"]["creationTimestamp"].clone();
                 let passing = if object == old { EphemeralAction::Same } else { EphemeralAction::Put(object) };
                 Ok((key, uid, passing))
@@ -206,7 +206,7 @@ impl Store {
     /// Removes expired and excess ephemeral objects. Call this on every tick.
     pub(in crate::store) fn expire(&mut self) {
         while let Some(key) = self.ephemerals.pop(self.now.mono) {
-            self.reveal_or_follow(&key);
+            self.publish_or_queue(&key);
         }
     }
 }
@@ -225,7 +225,7 @@ fn read_object(json: &[u8]) -> Result<Value, String> {
 }
 
 /// Sets an object's server-managed fields.
-fn dressed(key: &Key, uid: Uid, created: Wall, mut object: Value) -> Value {
+fn with_server_fields(key: &Key, uid: Uid, created: Wall, mut object: Value) -> Value {
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
     }

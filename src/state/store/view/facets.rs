@@ -200,7 +200,7 @@ mod tests {
             }
             Arc::new(Entry::of(key.clone(), revision, &object))
         });
-        view.show(&key, entry, revision);
+        view.publish(&key, entry, revision);
     }
 
     /// Returns a random subset of three labels, each with one of two values.

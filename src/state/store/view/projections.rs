@@ -107,7 +107,7 @@ impl Store {
             }
             None => self.projections.remove(key),
         }
-        self.reveal_or_follow(key);
+        self.publish_or_queue(key);
     }
 
     /// Returns the key and precondition if `change` deletes a projection.
@@ -133,7 +133,7 @@ impl Store {
         }
         let (uid, created) = (self.random_uid(), self.now.wall.to_string());
         self.projections.renew(&gone.entry, uid, created);
-        self.reveal(key);
+        self.publish(key);
         Ok(gone)
     }
 }

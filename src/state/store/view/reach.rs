@@ -57,11 +57,11 @@ struct ReachState {
 
 impl ReachState {
     fn next(last: Option<&Self>, reach: Reach, now: Wall) -> Self {
-        let was_dark = last.filter(|last| last.is_dark());
+        let was_dark = last.filter(|last| last.is_unreachable());
         Self { reach, since: now, dark: was_dark.map_or(now, |last| last.dark) }
     }
 
-    fn is_dark(&self) -> bool {
+    fn is_unreachable(&self) -> bool {
         self.reach >= Reach::Unreachable
     }
 
@@ -110,7 +110,7 @@ impl Reachability {
             }
         } else if *key.kind == kinds::POD
             && let Some(node) = object["spec"]["nodeName"].as_str().map(str::to_owned)
-            && let Some(sight) = self.0.get(&node).filter(|sight| sight.is_dark())
+            && let Some(sight) = self.0.get(&node).filter(|sight| sight.is_unreachable())
         {
             project_pod(sight, &node, &key.name, &mut object);
         }
@@ -127,9 +127,9 @@ impl Store {
             return;
         }
         let pods: Vec<Key> = self.snapshot.on_node(node).map(|entry| entry.key.clone()).collect();
-        self.reveal_or_follow(&Key::cluster(&kinds::NODE, node));
+        self.publish_or_queue(&Key::cluster(&kinds::NODE, node));
         for pod in pods {
-            self.reveal_or_follow(&pod);
+            self.publish_or_queue(&pod);
         }
     }
 }
@@ -143,7 +143,7 @@ fn project_node(sight: &ReachState, object: &mut Value) {
     if !all.is_empty() {
         map_of(object, "spec").insert("taints".into(), all.into());
     }
-    if !sight.is_dark() {
+    if !sight.is_unreachable() {
         return;
     }
     let created = object["metadata"]["creationTimestamp"].clone();

@@ -47,7 +47,7 @@ impl Revisions {
     }
 
     /// Allocates a revision for an object loaded at startup.
-    pub fn found(&mut self) -> Revision {
+    pub fn next_loaded(&mut self) -> Revision {
         self.last += 1;
         self.last()
     }
@@ -77,7 +77,7 @@ impl Revisions {
     }
 
     /// Records that `batch` contains the record of a new ceiling.
-    pub fn asked(&mut self, batch: PersistId, ceiling: u64, record: Arc<[u8]>) {
+    pub fn ceiling_submitted(&mut self, batch: PersistId, ceiling: u64, record: Arc<[u8]>) {
         self.asking.push_back((batch, ceiling));
         self.record = Some(record);
     }
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_restart_goes_on_above_the_ceiling() {
         let mut r = Revisions::new(1, 9_000_000, None);
-        assert_eq!(r.found(), Revision((9_000_001 << 16) | 1));
+        assert_eq!(r.next_loaded(), Revision((9_000_001 << 16) | 1));
         assert!(r.wanted(at(10), 0).unwrap() > 9_000_001);
     }
 }

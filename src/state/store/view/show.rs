@@ -23,7 +23,7 @@ impl Store {
         let wanted = self.revisions.wanted(self.now.wall, 2 * self.steps.count() as u64);
         let ceiling = wanted.map(|ceiling| {
             let record = self.record_writer.write(Draft::Ceiling(ceiling));
-            self.revisions.asked(self.outbox.next(), ceiling, Arc::clone(&record));
+            self.revisions.ceiling_submitted(self.outbox.next(), ceiling, Arc::clone(&record));
             record
         });
         let seen = self.news.take_unwritten();
@@ -39,123 +39,123 @@ impl Store {
         self.batches.persisted(id);
         let mut answers = Vec::new();
         while let Some(step) = self.steps.pop(id) {
-            let answer = self.take_step(&step);
+            let answer = self.run_publication(&step);
             answers.extend(step.ticket.zip(answer));
         }
-        self.hold_saved(&saved);
+        self.index_saved(&saved);
         answers
     }
 
     /// Executes a queued publication. Returns the response for its ticket, which exists whatever happened to the
     /// object.
-    fn take_step(&mut self, step: &Publication) -> Option<Committed> {
+    fn run_publication(&mut self, step: &Publication) -> Option<Committed> {
         let last = self.snapshot.get(&step.key).cloned();
         let gone = |entry| Committed { entry, removed: true };
         match &step.what {
             PublishAction::Parts { uid, parts, asks } => {
                 let hidden = parts.gone.then(|| self.committed(&step.key, *uid)).flatten();
-                self.settle(*uid, parts, *asks);
-                self.reveal(&step.key);
+                self.apply_durable(*uid, parts, *asks);
+                self.publish(&step.key);
                 step.ticket?;
                 let shown = hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&step.key, *uid));
                 shown.or_else(|| {
-                    let value = self.sights.project(&step.key, self.opened(parts, render(*uid, parts, None)));
+                    let value = self.sights.project(&step.key, self.decrypted(parts, render(*uid, parts, None)));
                     let entry = last.filter(|last| last.uid == *uid);
                     Some(gone(entry.unwrap_or_else(|| entry_of(&step.key, self.snapshot.revision(), value))))
                 })
             }
             PublishAction::Current { uid, last: before } => {
-                self.reveal(&step.key);
+                self.publish(&step.key);
                 let last = last.filter(|last| last.uid == *uid).or_else(|| before.clone());
                 self.committed(&step.key, *uid).or_else(|| last.map(gone))
             }
             PublishAction::Ephemeral(before) => {
-                self.reveal(&step.key);
+                self.publish(&step.key);
                 let shown = self.snapshot.get(&step.key).cloned();
                 let shown = shown.map(|entry| Committed { entry, removed: false });
                 shown.or_else(|| Some(gone(last.unwrap_or_else(|| Arc::clone(before)))))
             }
             PublishAction::Refresh => {
-                self.reveal(&step.key);
+                self.publish(&step.key);
                 None
             }
         }
     }
 
     /// Makes newly durable parts the object's published state.
-    fn settle(&mut self, uid: Uid, parts: &Parts, asks: bool) {
+    fn apply_durable(&mut self, uid: Uid, parts: &Parts, asks: bool) {
         if parts.gone {
-            self.release(uid);
+            self.unindex_object(uid);
         }
         let Some(object) = self.objects.get_mut(&uid) else { return };
         object.pending -= u32::from(asks);
         if !parts.gone {
             let before = object.shown.replace(parts.clone());
             match before {
-                Some(before) => self.release_replaced(&before, parts),
-                None => self.hold(uid),
+                Some(before) => self.unindex_replaced(&before, parts),
+                None => self.index_object(uid),
             }
             return;
         }
         self.objects.remove(&uid);
         self.snapshot.set_gone(uid, self.tombstones.get(uid).is_some_and(|tombstone| tombstone.displaced));
         let key = &parts.birth.key;
-        self.take_name(key, uid);
+        self.remove_name(key, uid);
         if self.snapshot.get(key).is_none_or(|entry| entry.uid != uid) {
-            self.bereave(uid);
+            self.queue_orphans(uid);
         }
     }
 
     /// Queues a change for publication once it is durable.
-    pub(in crate::store) fn then_show(&mut self, key: &Key, what: PublishAction) -> Ticket {
+    pub(in crate::store) fn queue_publish(&mut self, key: &Key, what: PublishAction) -> Ticket {
         self.steps.push(self.outbox.last(), key, what)
     }
 
     /// Queues a merged record for publication once it is durable, without a waiting caller.
-    pub(in crate::store) fn then_show_merged(&mut self, key: &Key, what: PublishAction) {
-        self.steps.push_unasked(self.outbox.last(), key, what);
+    pub(in crate::store) fn queue_publish_detached(&mut self, key: &Key, what: PublishAction) {
+        self.steps.push_detached(self.outbox.last(), key, what);
     }
 
     /// Defers the response until all pending writes are durable.
-    pub(in crate::store) fn follow(&mut self, key: &Key, uid: Uid) -> Receipt {
+    pub(in crate::store) fn respond_when_durable(&mut self, key: &Key, uid: Uid) -> Receipt {
         let last = self.committed(key, uid).map(|committed| committed.entry);
-        Receipt::Pending(self.then_show(key, PublishAction::Current { uid, last }))
+        Receipt::Pending(self.queue_publish(key, PublishAction::Current { uid, last }))
     }
 
     /// Defers the response for an ephemeral object until revisions are available again.
-    pub(super) fn follow_passing(&mut self, key: &Key, fallback: Arc<Entry>) -> Receipt {
-        Receipt::Pending(self.then_show(key, PublishAction::Ephemeral(fallback)))
+    pub(super) fn defer_ephemeral(&mut self, key: &Key, fallback: Arc<Entry>) -> Receipt {
+        Receipt::Pending(self.queue_publish(key, PublishAction::Ephemeral(fallback)))
     }
 
     /// Publishes the current state of `key`: immediately if revisions are available, otherwise with the next batch.
-    pub(in crate::store) fn reveal_or_follow(&mut self, key: &Key) {
+    pub(in crate::store) fn publish_or_queue(&mut self, key: &Key) {
         if self.revisions.has(2) {
-            self.reveal(key);
+            self.publish(key);
         } else {
-            self.then_show_merged(key, PublishAction::Refresh);
+            self.queue_publish_detached(key, PublishAction::Refresh);
         }
     }
 
     /// Updates the snapshot to the current state of `key`. Uses up to two revisions.
-    pub(in crate::store) fn reveal(&mut self, key: &Key) {
+    pub(in crate::store) fn publish(&mut self, key: &Key) {
         let old = self.snapshot.get(key).cloned();
         let visible = self.visible(key);
         if let Some((uid, _)) = &visible {
             self.note_hidden(key, *uid);
         }
         let Some((uid, value)) = visible else {
-            self.snapshot.set_sealed(key, false);
+            self.snapshot.set_undecryptable(key, false);
             if old.is_some() {
                 let revision = self.revisions.next(self.now.wall);
-                self.snapshot.show(key, None, revision);
+                self.snapshot.publish(key, None, revision);
             }
             return;
         };
-        let Some(mut value) = self.note_sealed(key, uid, value) else {
+        let Some(mut value) = self.decrypt_visible(key, uid, value) else {
             // Keep the last published state, unless it belongs to a different object or the key was revoked.
             if old.is_some_and(|old| old.uid != uid || self.is_revoked(key)) {
                 let revision = self.revisions.next(self.now.wall);
-                self.snapshot.show(key, None, revision);
+                self.snapshot.publish(key, None, revision);
             }
             return;
         };
@@ -167,20 +167,20 @@ impl Store {
                 }
             } else {
                 let revision = self.revisions.next(self.now.wall);
-                self.snapshot.show(key, None, revision);
+                self.snapshot.publish(key, None, revision);
             }
         }
         let revision = self.revisions.next(self.now.wall);
-        self.snapshot.show(key, Some(entry_of(key, revision, value)), revision);
+        self.snapshot.publish(key, Some(entry_of(key, revision, value)), revision);
     }
 
     /// Decrypts the visible object at `key`, and records in the snapshot whether that failed.
-    pub(in crate::store) fn note_sealed(&mut self, key: &Key, uid: Uid, value: Value) -> Option<Value> {
+    pub(in crate::store) fn decrypt_visible(&mut self, key: &Key, uid: Uid, value: Value) -> Option<Value> {
         // An Event may have the uid of a Secret, and must not be decrypted with that Secret's key.
         let parts = self.objects.get(&uid).and_then(|object| object.shown.as_ref());
         let Some(parts) = parts.filter(|parts| parts.birth.key == *key) else { return Some(value) };
-        let opened = self.try_open(parts, value);
-        self.snapshot.set_sealed(key, opened.is_none());
+        let opened = self.try_decrypt(parts, value);
+        self.snapshot.set_undecryptable(key, opened.is_none());
         opened
     }
 

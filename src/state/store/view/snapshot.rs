@@ -214,15 +214,15 @@ impl Snapshot {
     }
 
     /// Returns whether `key` is a Secret whose current state this node cannot decrypt.
-    pub fn is_sealed(&self, key: &Key) -> bool {
+    pub fn is_undecryptable(&self, key: &Key) -> bool {
         self.sealed.contains(key)
     }
 
-    pub(in crate::store) fn sealed(&self) -> OrdSet<Key> {
+    pub(in crate::store) fn undecryptable(&self) -> OrdSet<Key> {
         self.sealed.clone()
     }
 
-    pub(in crate::store) fn set_sealed(&mut self, key: &Key, sealed: bool) {
+    pub(in crate::store) fn set_undecryptable(&mut self, key: &Key, sealed: bool) {
         if sealed {
             self.sealed.insert(key.clone());
         } else if self.sealed.contains(key) {
@@ -356,7 +356,7 @@ impl Snapshot {
         if selector.is_nothing() {
             return Vec::new();
         }
-        let labels: Vec<u64> = selector.needs().map(|(name, value)| Facet::Label(name, value).hash()).collect();
+        let labels: Vec<u64> = selector.required_labels().map(|(name, value)| Facet::Label(name, value).hash()).collect();
         let matches = |entry: &&Arc<Entry>| selector.matches(&entry.labels);
         match self.facets.of_all(&labels, kind, namespace) {
             Some(keys) => keys.into_iter().filter_map(|key| self.get(key)).filter(matches).collect(),
@@ -403,7 +403,7 @@ impl Snapshot {
 
     /// Publishes `new`, or the object's deletion if it is `None`, at `revision`. The revision must be higher than all
     /// previous ones.
-    pub fn show(&mut self, key: &Key, mut new: Option<Arc<Entry>>, revision: Revision) -> Option<Arc<WatchEvent>> {
+    pub fn publish(&mut self, key: &Key, mut new: Option<Arc<Entry>>, revision: Revision) -> Option<Arc<WatchEvent>> {
         debug_assert!(revision > self.revision, "revisions grow");
         let known = self.objects.get_key_value(key).map(|(key, entry)| (Arc::clone(key), Arc::clone(entry)));
         let (shared, old) = known.map_or_else(|| (Arc::new(key.clone()), None), |(key, old)| (key, Some(old)));

@@ -72,12 +72,12 @@ impl PublishQueue {
     }
 
     /// Queues an action until `batch` is durable, without a ticket.
-    pub fn push_unasked(&mut self, batch: PersistId, key: &Key, what: PublishAction) {
+    pub fn push_detached(&mut self, batch: PersistId, key: &Key, what: PublishAction) {
         self.queue.push_back(Publication { batch, key: key.clone(), what, ticket: None });
     }
 
     /// Removes `ticket` from the most recent publication, if it has that ticket.
-    pub fn unask(&mut self, ticket: Ticket) {
+    pub fn detach(&mut self, ticket: Ticket) {
         if let Some(step) = self.queue.back_mut().filter(|step| step.ticket == Some(ticket)) {
             step.ticket = None;
         }
@@ -105,7 +105,7 @@ impl PublishQueue {
 
     /// Handles the removal of an object with queued publications. They respond with its state at that time, or else
     /// with `last`.
-    pub fn take_away(&mut self, uid: Uid, last: Option<&Arc<Entry>>) {
+    pub fn object_removed(&mut self, uid: Uid, last: Option<&Arc<Entry>>) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
             step.what = PublishAction::Current { uid, last: last.cloned() };
         }

@@ -59,14 +59,14 @@ impl Snapshot {
             return;
         }
         if !is_known && new.is_some() {
-            let tally = self.counted_whole(&key.namespace);
+            let tally = self.recount(&key.namespace);
             self.tallies.0.insert(key.namespace.to_string(), Arc::new(tally));
         } else if new.is_none() && self.list(&RESOURCE_QUOTA, Some(&key.namespace)).next().is_none() {
             self.tallies.0.remove(&*key.namespace);
         }
     }
 
-    fn counted_whole(&self, namespace: &str) -> Tally {
+    fn recount(&self, namespace: &str) -> Tally {
         let mut tally = Tally::default();
         let kinds: Vec<&'static Kind> = self.kinds().filter(|kind| is_counted(kind)).collect();
         for entry in kinds.into_iter().flat_map(|kind| self.list(kind, Some(namespace))) {
@@ -104,12 +104,12 @@ mod tests {
                 "status": {"phase": if random.random_bool(0.2) { "Failed" } else { "Running" }},
             });
             let entry = Arc::new(Entry::of(key.clone(), Revision(step), &object));
-            view.show(&key, random.random_bool(0.7).then_some(entry), Revision(step));
+            view.publish(&key, random.random_bool(0.7).then_some(entry), Revision(step));
             for namespace in ["n0", "n1"] {
                 let has_quota = view.list(&RESOURCE_QUOTA, Some(namespace)).next().is_some();
                 assert_eq!(
                     view.tally(namespace).map(|t| (**t).clone()),
-                    has_quota.then(|| view.counted_whole(namespace)),
+                    has_quota.then(|| view.recount(namespace)),
                     "{step}"
                 );
             }

@@ -60,7 +60,7 @@ impl Snapshot {
         let mut view = self.has_unsaved().then(|| self.clone())?;
         for (key, Unsaved { uid, entry, is_displaced }) in std::mem::take(&mut view.unsaved).iter() {
             if view.get(key).is_some_and(|shown| shown.uid == *uid) {
-                view.show(key, entry.clone(), view.revision().next());
+                view.publish(key, entry.clone(), view.revision().next());
                 if entry.is_none() {
                     view.set_gone(*uid, *is_displaced);
                 }

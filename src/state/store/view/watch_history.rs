@@ -129,7 +129,7 @@ mod tests {
         let key = Key::new(kind, "default", "a");
         let object = json!({"metadata": {"uid": "00000000-0000-4000-8000-000000000001"}});
         let entry = Entry { json: vec![0; bytes].into(), ..Entry::of(key.clone(), at(n), &object) };
-        snapshot.show(&key, Some(Arc::new(entry)), at(n));
+        snapshot.publish(&key, Some(Arc::new(entry)), at(n));
     }
 
     /// Returns all retained events of a kind.

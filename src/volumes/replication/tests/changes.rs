@@ -38,12 +38,12 @@ fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
     fs::hard_link(pair.from.join("linked/file"), pair.from.join("linked/below/second")).unwrap();
     std::thread::sleep(SETTLE_TIME);
 
-    let (root, index) = (skein_io::safe_fs::enter(&pair.from).unwrap(), Index::passing(pair.top.path()).unwrap());
+    let (root, index) = (skein_io::safe_fs::open_root(&pair.from).unwrap(), Index::temporary(pair.top.path()).unwrap());
     let calm = index.with(|rows| Scan::new(rows, &mut io::sink(), ScanMode::Live).run(&root)).unwrap().calm;
     assert_eq!(calm.unchanged(&root).len(), 1 + 2 * (changes.len() + 2), "all but the two with a file of two names");
     let freeze = || {
         changes.iter().enumerate().try_for_each(|(n, change)| change(&pair.from.join(n.to_string())))?;
-        nobody_writes()
+        no_freeze()
     };
     pair.run(&freeze).unwrap();
     assert_eq!(listing(&pair.to.data()), listing(&pair.from));
@@ -61,7 +61,7 @@ fn a_large_file_that_several_threads_read_is_as_it_was_frozen() {
             for segment in (0..megabytes).filter(|segment| segment % 5 != 3) {
                 file.write_all_at(&noise(&mut random.borrow_mut(), 9_000), (segment << 20) + 1_044_000)?;
             }
-            file.set_len(megabytes << 20).and_then(|()| nobody_writes())
+            file.set_len(megabytes << 20).and_then(|()| no_freeze())
         };
         pair.run(&freeze).unwrap();
         assert_eq!(listing(&pair.to.data()), listing(&pair.from));
@@ -92,7 +92,7 @@ fn long_of_a_dense_file_of_ten_gigabytes_one_block_travels() {
         file.write_all_at(&piece, number << 20).unwrap();
     }
     std::thread::sleep(SETTLE_TIME);
-    assert!(pair.run(&nobody_writes).unwrap().sent > 10 << 30);
+    assert!(pair.run(&no_freeze).unwrap().sent > 10 << 30);
     file.write_all_at(b"new", (7 << 30) + 5_000_000).unwrap();
     std::thread::sleep(SETTLE_TIME);
     let report = pair.run(&stopwatch).unwrap();

@@ -17,7 +17,7 @@ fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
         let frames: Vec<_> = steps.iter().chain(&[Message::EndPass, Message::Commit(1)]).flat_map(Message::frame).collect();
         let said = receive(&pair.to, &frames).0.unwrap_err().to_string();
         assert!(said.starts_with("\"./file\": the replica's disk cannot hold"), "{said}");
-        pair.to.settle().unwrap();
+        pair.to.recover().unwrap();
         assert!(pair.to.state().is_some());
         assert_eq!(listing(&pair.to.data()), listing(&pair.from));
     }
@@ -44,7 +44,7 @@ fn long_a_copys_disk_that_stalls_holds_up_the_round_and_not_the_pod() {
     };
     fs::write(pair.from.join("file"), "one").unwrap();
     shell("truncate -s 200M disk; mkfs.ext4 -q disk; mount --mkdir disk to").unwrap();
-    let first = pair.run(&nobody_writes);
+    let first = pair.run(&no_freeze);
     let freeze = || {
         shell("head -c 20000000 /dev/urandom > from/file")?;
         shell(&format!("fsfreeze -f to; (sleep {}; fsfreeze -u to) &", stall.as_secs()))?;

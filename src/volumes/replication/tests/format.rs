@@ -31,7 +31,7 @@ fn journal() -> Vec<Message> {
 }
 
 /// The contents of the golden file `talk`: all other messages.
-fn talk() -> Vec<Message> {
+fn control_messages() -> Vec<Message> {
     let item = IndexEntry { shape: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
     let has = [None, Some(7)].map(|job| Message::Hello(job, None));
@@ -72,7 +72,7 @@ fn interrupted(state: &str) -> Pair {
 #[test]
 fn frames_mean_what_they_meant() {
     assert_eq!(read_all(&golden("journal")), journal());
-    assert_eq!(read_all(&golden("talk")), talk());
+    assert_eq!(read_all(&golden("talk")), control_messages());
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_build_that_knows_no_version_passes_over_it() {
 #[test]
 fn a_journal_that_an_earlier_build_has_left_is_applied() {
     let pair = interrupted(r#"{"round":8}"#);
-    pair.to.settle().unwrap();
+    pair.to.recover().unwrap();
     let (data, file) = (pair.to.data(), pair.to.data().join("second").metadata().unwrap());
     assert_eq!(pair.to.state().unwrap().sync_id, Some(8));
     assert_eq!(fs::read(data.join("link/file")).unwrap(), [&b"\0aa"[..], &[0; 96], b"a"].concat());
@@ -102,7 +102,7 @@ fn a_later_format_is_refused_and_left_as_it_is() {
     let (pair, refusal) =
         (interrupted(r#"{"round":8,"version":2}"#), "the replica has format 2, but this build supports only 1; upgrade this node");
     let before = listing(&pair.to.0);
-    assert_eq!(pair.run(&nobody_writes).unwrap_err().to_string(), refusal);
+    assert_eq!(pair.run(&no_freeze).unwrap_err().to_string(), refusal);
     assert_eq!(listing(&pair.to.0), before);
 
     let (here, mut there) = UnixStream::pair().unwrap();
@@ -110,7 +110,7 @@ fn a_later_format_is_refused_and_left_as_it_is() {
         .write_all(&Message::Hello(None, Some(2)).frame())
         .and_then(|()| there.shutdown(std::net::Shutdown::Write))
         .unwrap();
-    let job = SyncJob { dir: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &nobody_writes };
+    let job = SyncJob { dir: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &no_freeze };
     assert_eq!(job.send(&here).unwrap_err().to_string(), refusal);
 }
 
@@ -120,7 +120,7 @@ fn regenerate() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests");
     let (golden, seeds) = (tests.join(format!("golden/copies-{}", wire::VERSION)), tests.join("fuzz/corpus/round"));
     fs::create_dir(&golden).and_then(|()| fs::create_dir_all(&seeds)).unwrap();
-    for (name, messages, bare) in [("journal", journal(), 6), ("talk", talk(), 3)] {
+    for (name, messages, bare) in [("journal", journal(), 6), ("talk", control_messages(), 3)] {
         let frames = Vec::from_iter(messages.iter().flat_map(Message::frame));
         fs::write(golden.join(name), &frames).and_then(|()| fs::write(seeds.join(name), &frames)).unwrap();
         let message = minicbor::to_vec(&messages[bare]).unwrap();

@@ -35,7 +35,7 @@ impl Pair {
         let top = tempfile::tempdir().unwrap();
         let (from, to) = (top.path().join("from"), Replica(top.path().join("to")));
         fs::create_dir(&from).unwrap();
-        Self { from, to, index: Index::passing(top.path()).unwrap(), top }
+        Self { from, to, index: Index::temporary(top.path()).unwrap(), top }
     }
 
     fn run(&self, freeze: Freeze<'_>) -> io::Result<SyncReport> {
@@ -43,7 +43,7 @@ impl Pair {
     }
 
     fn sync(&self) -> SyncReport {
-        let report = self.run(&nobody_writes).unwrap();
+        let report = self.run(&no_freeze).unwrap();
         assert_eq!(listing(&self.to.data()), listing(&self.from));
         report
     }
@@ -88,7 +88,7 @@ fn noise(random: &mut StdRng, length: usize) -> Vec<u8> {
 
 /// Applies random file operations to a few names, so that each becomes a file, a directory and a link in turn. Failures
 /// are ignored.
-fn stir(random: &mut StdRng, root: &Path) {
+fn mutate(random: &mut StdRng, root: &Path) {
     const NAMES: [&str; 8] = ["a", "b", "c", "a-", "a/a", "a/b", "b/a", "a/a/ü\n"];
     for _ in 0..12 {
         let [one, other] = [(); 2].map(|()| root.join(NAMES[random.random_range(0..NAMES.len())]));
@@ -120,17 +120,17 @@ fn a_copy_is_as_the_folder_was_while_it_was_frozen() {
     for seed in 0..6 {
         let (mut pair, random) = (Pair::new(), RefCell::new(StdRng::seed_from_u64(seed)));
         for round in 0..12 {
-            stir(&mut random.borrow_mut(), &pair.from);
+            mutate(&mut random.borrow_mut(), &pair.from);
             if round % 5 == 4 {
-                pair.index = Index::passing(pair.top.path()).unwrap();
+                pair.index = Index::temporary(pair.top.path()).unwrap();
             }
             let then = RefCell::new(listing(&pair.from));
             let freeze = || -> io::Result<Thaw> {
-                stir(&mut random.borrow_mut(), &pair.from);
+                mutate(&mut random.borrow_mut(), &pair.from);
                 then.replace(listing(&pair.from));
                 let from = pair.from.clone();
                 Ok(Box::new(move || {
-                    stir(&mut StdRng::seed_from_u64(seed * 100 + round), &from);
+                    mutate(&mut StdRng::seed_from_u64(seed * 100 + round), &from);
                     Ok(Duration::ZERO)
                 }))
             };
@@ -145,10 +145,10 @@ fn a_journal_that_was_applied_in_part_is_applied_again() {
     let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(1));
     pair.sync();
     for round in 0..60 {
-        stir(&mut random, &pair.from);
+        mutate(&mut random, &pair.from);
         let mut journal = Vec::new();
         pair.index
-            .with(|rows| Scan::new(rows, &mut journal, ScanMode::Live).run(&skein_io::safe_fs::enter(&pair.from)?))
+            .with(|rows| Scan::new(rows, &mut journal, ScanMode::Live).run(&skein_io::safe_fs::open_root(&pair.from)?))
             .unwrap();
         fs::create_dir(pair.to.0.join("committed")).unwrap();
         fs::write(pair.to.0.join("committed/1"), &journal).unwrap();
@@ -157,7 +157,7 @@ fn a_journal_that_was_applied_in_part_is_applied_again() {
         while let Ok((Message::Op(path, step), _)) = Message::read(&mut done) {
             tree.apply(&path, &step).unwrap();
         }
-        pair.to.settle().unwrap();
+        pair.to.recover().unwrap();
         assert_eq!(listing(&pair.to.data()), listing(&pair.from), "round {round}");
     }
 }
@@ -173,7 +173,7 @@ fn a_round_that_fails_changes_no_whole_copy_and_a_first_one_goes_on() {
     let before = listing(&pair.from);
     fs::write(pair.from.join("file"), noise(&mut random, 1 << 20)).unwrap();
     pair.run(&fails).unwrap_err();
-    pair.to.settle().unwrap();
+    pair.to.recover().unwrap();
     assert_eq!(listing(&pair.to.data()), before);
     pair.sync();
 }
@@ -184,9 +184,9 @@ fn of_a_huge_file_only_what_has_changed_travels_and_holes_stay() {
     let file = File::create(pair.from.join("disk")).unwrap();
     file.set_len(1 << 40).unwrap();
     file.write_all_at(&noise(&mut random, 8 << 20), 10 << 30).unwrap();
-    pair.run(&nobody_writes).unwrap();
+    pair.run(&no_freeze).unwrap();
     file.write_all_at(b"new", (10 << 30) + 5_000_000).unwrap();
-    assert!(pair.run(&nobody_writes).unwrap().sent < 9_000);
+    assert!(pair.run(&no_freeze).unwrap().sent < 9_000);
     let (copy, mut read) = (File::open(pair.to.data().join("disk")).unwrap(), [0; 3]);
     copy.read_exact_at(&mut read, (10 << 30) + 5_000_000).unwrap();
     assert_eq!((&read, copy.metadata().unwrap().len()), (b"new", 1 << 40));
@@ -201,7 +201,7 @@ fn a_quiet_folder_is_not_frozen_and_a_forged_time_hides_nothing() {
     std::thread::sleep(Duration::from_millis(1_200));
     pair.sync();
     let (state, time) = (pair.to.state(), file.metadata().unwrap().modified().unwrap());
-    let report = pair.run(&|| nobody_writes().inspect(|_| frozen.set(true))).unwrap();
+    let report = pair.run(&|| no_freeze().inspect(|_| frozen.set(true))).unwrap();
     assert_eq!((report.changed, frozen.get(), pair.to.state()), (false, false, state));
     file.write_all_at(b"two", 0).and_then(|()| file.set_modified(time)).unwrap();
     assert!(pair.sync().changed);
@@ -214,7 +214,7 @@ fn a_copy_that_lacks_a_file_is_not_whole_until_it_is_mended() {
     pair.sync();
     fs::remove_file(pair.to.data().join("file")).unwrap();
     fs::write(pair.from.join("file"), "two").unwrap();
-    assert!(pair.run(&nobody_writes).unwrap_err().to_string().starts_with("\"./file\": "));
+    assert!(pair.run(&no_freeze).unwrap_err().to_string().starts_with("\"./file\": "));
     assert_eq!(pair.to.state(), None);
     pair.sync();
 }

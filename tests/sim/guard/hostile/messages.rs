@@ -66,7 +66,7 @@ impl Attacker {
                     json!({"token": "", "id": self.member(world), "name": "n99", "level": skein_base::features::LEVEL});
                 vec![Message::Request { id, ask: LeaderRequest::Join(serde_json::from_value(request).expect("a request")) }]
             }
-            MessageKind::Answer => vec![Message::Response { id: number, answer: Err(Declined::for_good("no")) }],
+            MessageKind::Answer => vec![Message::Response { id: number, answer: Err(Declined::permanent("no")) }],
             MessageKind::LeaseAsk => vec![Message::LeaseRequest { id, write: self.lease_write(world) }],
             MessageKind::LeaseAnswer => {
                 let answer = self.pick(&[Ok(Stamp { term, seq: number }), Err(Refusal::Stale)]);

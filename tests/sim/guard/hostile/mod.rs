@@ -99,7 +99,7 @@ impl Attacker {
         if self.chance(0.05) {
             // The mesh rejects a call that a worker may not make, and only notifies the node.
             let call = Input::CallDenied { worker: world.hosts[WORKER].id(), what: "read logs elsewhere" };
-            world.give(self.random.random_range(0..WORKER), call).expect("invariants hold");
+            world.deliver(self.random.random_range(0..WORKER), call).expect("invariants hold");
         }
     }
 }
@@ -113,15 +113,15 @@ impl Scenario {
         let workers: Vec<_> = (WORKER..self.hosts).filter(|host| *host != 6).collect();
         let mut world = cluster(self.seed, self.hosts, &workers, skein_base::features::LEVEL);
         let spec = |node: &str| json!({"nodeSelector": {"kubernetes.io/hostname": node}, "containers": [{"name": "c", "image": "app:1"}]});
-        make(&mut world, 0, &pod("waits"), json!({"spec": spec("none")}));
-        make(&mut world, 0, &pod("neighbour"), json!({"spec": spec("n5")}));
+        create_object(&mut world, 0, &pod("waits"), json!({"spec": spec("none")}));
+        create_object(&mut world, 0, &pod("neighbour"), json!({"spec": spec("n5")}));
         // Controllers and routing read the statuses that the worker fabricates.
         let template = json!({"metadata": {"labels": {"app": "mine"}}, "spec": spec("n4")});
         let set = json!({"spec": {"selector": {"matchLabels": {"app": "mine"}}, "template": template}});
-        make(&mut world, 0, &Key::new(&kinds::DEPLOYMENT, "default", "mine"), set);
+        create_object(&mut world, 0, &Key::new(&kinds::DEPLOYMENT, "default", "mine"), set);
         for app in ["mine", "web"] {
             let service = json!({"spec": {"selector": {"app": app}, "ports": [{"port": 80}]}});
-            make(&mut world, 0, &Key::new(&kinds::SERVICE, "default", app), service);
+            create_object(&mut world, 0, &Key::new(&kinds::SERVICE, "default", app), service);
         }
         make_workload(&mut world);
         world
@@ -140,7 +140,7 @@ impl Scenario {
                 }
                 if step % 20 == 0 {
                     let key = Key::new(&kinds::CONFIG_MAP, "default", format!("written-{step}"));
-                    make(world, step % 3, &key, json!({"data": {"step": step.to_string()}}));
+                    create_object(world, step % 3, &key, json!({"data": {"step": step.to_string()}}));
                 }
                 world.run_until(world.now + ATTACK_INTERVAL).expect("invariants hold");
                 state::check_indexes(world);

@@ -41,7 +41,7 @@ impl Attacker {
             12 => Arc::clone(&self.held_record().raw),
             13 | 14 => {
                 let index = self.random.random_range(0..self.forged.len());
-                record_writer.take_over(self.forged[index].record(), None)
+                record_writer.re_sign(self.forged[index].record(), None)
             }
             _ => {
                 let kind = self.pick(RecordKind::ALL);

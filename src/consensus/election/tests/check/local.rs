@@ -218,11 +218,11 @@ impl Local {
         }
         let after = self.machine.committed();
         step.regressed |= before.iter().any(|(key, was)| after.get(key).is_none_or(|is| is.stamp < was.stamp));
-        self.stand_still();
+        self.normalize();
     }
 
     /// Normalizes the timers, the random generator and the counters, so that equivalent states compare equal.
-    fn stand_still(&mut self) {
+    fn normalize(&mut self) {
         let machine = &mut self.machine;
         machine.now = NOW;
         machine.rng = StdRng::seed_from_u64(0);

@@ -40,7 +40,7 @@ const EXPENSIVE: [Row; 5] = [
 ];
 
 /// Disables a rule. Returns the violated invariant and the length of the counterexample.
-fn harm(rule: Rule, bounds: Bounds) -> Option<(&'static str, usize)> {
+fn find_violation(rule: Rule, bounds: Bounds) -> Option<(&'static str, usize)> {
     let cluster = Cluster::new(Bounds { broken: Some(rule), ..bounds });
     let checker = cluster.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SEARCH_TIMEOUT);
     let found = checker.spawn_bfs().join().discoveries();
@@ -48,10 +48,10 @@ fn harm(rule: Rule, bounds: Bounds) -> Option<(&'static str, usize)> {
     Some((name, path.clone().into_actions().len()))
 }
 
-fn is_missed(rows: &[Row]) {
+fn assert_caught(rows: &[Row]) {
     for (rule, expected, bounds) in rows {
         let begun = Instant::now();
-        let harm = harm(*rule, *bounds);
+        let harm = find_violation(*rule, *bounds);
         println!("without {rule:?}: {harm:?} after {:?}", begun.elapsed());
         assert_eq!(harm.map(|(name, _)| name), Some(*expected), "without {rule:?}");
     }
@@ -59,12 +59,12 @@ fn is_missed(rows: &[Row]) {
 
 #[test]
 fn a_rule_that_is_left_out_is_missed() {
-    is_missed(&QUICK);
+    assert_caught(&QUICK);
 }
 
 #[test]
 #[ignore = "long: millions of states"]
 fn long_each_rule_that_is_left_out_is_missed() {
-    is_missed(&QUICK);
-    is_missed(&EXPENSIVE);
+    assert_caught(&QUICK);
+    assert_caught(&EXPENSIVE);
 }

@@ -384,8 +384,8 @@ impl Settings {
             sysctls,
             external_cloud: self.cloud_provider.is_some(),
             devices: devices.collect::<Result<_, _>>()?,
-            least_memory: size("least-memory", self.least_memory.as_deref().unwrap_or(MIN_FREE_MEMORY))?,
-            least_disk: self.least_disk.as_deref().map(|text| size("least-disk", text)).transpose()?,
+            min_free_memory: size("least-memory", self.least_memory.as_deref().unwrap_or(MIN_FREE_MEMORY))?,
+            min_free_disk: self.least_disk.as_deref().map(|text| size("least-disk", text)).transpose()?,
         })
     }
 }

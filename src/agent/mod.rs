@@ -82,9 +82,9 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
     };
     let handle = parts::start(&site, listener).await?;
     stopping::wait(&stop_signals).await?;
-    stop_signals.asked.cancel();
+    stop_signals.stop_requested.cancel();
     // If the handover times out, the other voters elect a new leader as they would after a crash.
-    tokio::time::timeout(HANDOVER_TIMEOUT, stop_signals.done.cancelled()).await.ok();
+    tokio::time::timeout(HANDOVER_TIMEOUT, stop_signals.stepped_down.cancelled()).await.ok();
     shutdown.cancel();
     tasks.close();
     if tokio::time::timeout(DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
@@ -96,7 +96,7 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
         routes::set_main_table_rules(&config, &genesis, false).await;
         bail!(Removed(message));
     }
-    if stop_signals.trying.is_cancelled() {
+    if stop_signals.upgrade_trial.is_cancelled() {
         bail!("failed to start the trial of the new build: {}", upgrade::trial::begin(dir.path()));
     }
     Ok(())

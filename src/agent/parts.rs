@@ -133,7 +133,7 @@ pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::
     let at = SocketAddrV4::new(site.config.listen, site.config.api_port);
     let at = site.is_trusted().then(|| relay::RelayServer::new(at, relays));
     let (dir, name) = (site.dir.path().to_owned(), site.config.node_name.clone());
-    let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), site.stop_signals.trying.clone());
+    let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), site.stop_signals.upgrade_trial.clone());
     let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(site.config)?));
     let local =
         LocalServices { exit, containers: local, volume_manager, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
@@ -141,7 +141,7 @@ pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::
     site.until_shutdown(farewell::poll(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
     site.until_shutdown(authority::sync_identity(handle.clone(), site.files()?, identity.clone(), ca_key));
     let calls = Arc::new(mesh.clone());
-    let admin_server = orders::AdminServer { node: name, handle: handle.clone(), keyholder: keyholder.clone(), calls, upgrader, feed };
+    let admin_server = orders::AdminServer { node: name, handle: handle.clone(), ca_provider: keyholder.clone(), calls, upgrader, feed };
     site.until_shutdown(admin_server.serve(dir));
     site.until_shutdown(firewalld::trust([site.config.api_port, site.config.mesh_port]));
     let inlets = PeerInputs { urgent: urgent_in, bulk: bulk_in };
@@ -152,7 +152,7 @@ pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::
     // Sending only fails at shutdown, when nothing waits for the report.
     let writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
     let (vote, registers) = (site.boot.vote.clone(), site.boot.registers.clone());
-    let (files, owed) = (site.files()?, site.boot.owed);
+    let (files, owed) = (site.files()?, site.boot.vote_unsaved);
     let votes = VoteWriter::spawn(files, vote, registers, owed, move |report| drop(also.blocking_send(report)));
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
     site.watch(watched);
@@ -170,7 +170,7 @@ pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::
         reports,
         observations,
         runtime,
-        board: DeadlineFile::new(site.dir.path()),
+        deadlines: DeadlineFile::new(site.dir.path()),
         mesh,
         urgent,
         bulk,
@@ -350,7 +350,7 @@ impl StartupContext<'_> {
     ) -> anyhow::Result<()> {
         let ca = &self.boot.identity.authority;
         let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
-        certificates.more = Box::new(move || extra_names(&given, &seen.snapshot(), &name));
+        certificates.extra_names = Box::new(move || extra_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
         self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));

@@ -71,7 +71,7 @@ pub async fn proxy(api: &Api, call: Call) -> Result<Response<Body>, Status> {
     let climbs = percent_decode_str(call.head.uri.path()).decode_utf8_lossy().split('/').any(|step| step == "..");
     let found = found.filter(|_| call.head.method == Method::GET && !climbs);
     let (group, adapter) = found.ok_or_else(Status::no_such_path)?;
-    api.authorize(&call.who, &RequestInfo { verb: "get".into(), group, resource: "*", ..RequestInfo::default() })?;
+    api.authorize(&call.identity, &RequestInfo { verb: "get".into(), group, resource: "*", ..RequestInfo::default() })?;
     let (status, body) = get(api, &adapter, path).await.map_err(Status::unavailable)?;
     Ok(answer::with_type(status, "application/json", body))
 }

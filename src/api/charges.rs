@@ -45,7 +45,7 @@ pub struct QuotaRequest {
     /// The object's total usage after the write.
     pub cost: Cost,
     /// The increase over its current usage.
-    pub more: Resources,
+    pub increase: Resources,
     /// Whether the object already exists.
     pub grows: bool,
 }
@@ -80,10 +80,10 @@ impl QuotaUsage {
     /// Adds the request to the usage, or fails if it would exceed a quota.
     fn take(&mut self, request: &QuotaRequest) -> Result<(), Status> {
         let mut quotas = self.0.iter().filter(|(quota, ..)| quota.counts(request.cost.class.as_ref()));
-        if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&request.more, used)) {
+        if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&request.increase, used)) {
             return Err(Status::forbidden(&request.key, &why));
         }
-        self.add(&request.cost, &request.more);
+        self.add(&request.cost, &request.increase);
         Ok(())
     }
 
@@ -125,7 +125,7 @@ pub struct Charges(Mutex<BTreeMap<String, Arc<NamespaceQueue>>>);
 struct NamespaceQueue {
     waiting: Mutex<Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>>,
     /// Charges whose objects were not created after all.
-    void: Mutex<BTreeSet<Uid>>,
+    cancelled: Mutex<BTreeSet<Uid>>,
     state: tokio::sync::Mutex<LocalState>,
 }
 
@@ -181,7 +181,7 @@ impl Charges {
 
     /// Cancels the charge of an object that was not created.
     pub fn discharge(&self, handle: &Handle, namespace: &str, uid: Uid) {
-        lock(&self.queue(handle, namespace).void).insert(uid);
+        lock(&self.queue(handle, namespace).cancelled).insert(uid);
     }
 
     fn queue(&self, handle: &Handle, namespace: &str) -> Arc<NamespaceQueue> {
@@ -214,7 +214,7 @@ impl NamespaceQueue {
                 .zip(&judged)
                 .filter(|(_, answer)| answer.is_ok())
                 .map(|((w, _), _)| charge(&book, w))
-                .filter(|charge| !charge.cost.takes.is_empty())
+                .filter(|charge| !charge.cost.usage.is_empty())
                 .collect();
             let written = match granted.is_empty() {
                 true => Ok(()),
@@ -253,7 +253,7 @@ impl NamespaceQueue {
         let mut ledger = lease.map(|lease| Ledger::of(&lease, now())).unwrap_or_default();
         let at = Instant::now();
         let all = || ledger.0.iter().chain(&notes.own).map(|charge| charge.uid);
-        let mut void = lock(&self.void);
+        let mut void = lock(&self.cancelled);
         void.retain(|uid| all().any(|known| known == *uid));
         notes.seen = all().map(|uid| (uid, notes.seen.get(&uid).copied().unwrap_or(at))).collect();
         let counts = |charge: &Charge| {
@@ -277,7 +277,7 @@ fn send_results(waiting: Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>, ju
 /// Builds the charge for a request, with only the resources that a quota limits.
 fn charge(book: &QuotaUsage, request: &QuotaRequest) -> Charge {
     let mut cost = request.cost.clone();
-    cost.takes.retain(|name, _| book.limits(name));
+    cost.usage.retain(|name, _| book.limits(name));
     Charge { uid: request.uid, key: request.by_key.then(|| request.key.stored()), at: now(), cost, grows: request.grows }
 }
 

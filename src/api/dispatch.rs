@@ -43,7 +43,7 @@ impl Api {
         let outside = self.audit.as_ref().map(|_| HttpInfo::of(request.uri(), request.headers(), from, now()));
         let mut pending = Pending::new(self.audit.as_ref().zip(outside));
         if let Some(relay) = request.extensions().get::<Relay>() {
-            pending.trace.notes.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
+            pending.trace.annotations.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
         }
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, shown, &mut pending.trace)).await;
         let late = || Status::timeout("request did not complete within the allotted timeout");
@@ -62,19 +62,19 @@ impl Api {
         // Health and version checks must work whatever the state of RBAC, and are not audited. Invalid credentials are
         // still rejected on every path.
         let open = matches!(route, Some(Route::Health(_) | Route::Version));
-        let who = if open {
+        let identity = if open {
             authenticate::user(shown, &head.headers, self.tokens.as_ref(), &self.handle.snapshot(), now())?
         } else {
             let asked = RequestInfo::of(route.as_ref(), &head.method, &path, &params);
             trace.long = asked.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if is_long_running(*sub, &params));
             let entitled = self.check_access(&asked, &head, shown, trace);
-            trace.asked = Some(asked);
+            trace.info = Some(asked);
             entitled?
         };
         // Requests proxied to a pod must not carry credentials.
         impersonate::strip_credentials(&mut head.headers);
-        head.extensions.insert(trace.notes.clone());
-        let call = Call { head, params, body, user: who.name.clone(), who };
+        head.extensions.insert(trace.annotations.clone());
+        let call = Call { head, params, body, user: identity.name.clone(), identity };
         let kind = route.as_ref().and_then(Route::kind);
         let Some(route) = route else { return adapters::proxy(self, call).await };
         let answer = self.dispatch(route, call).await?;
@@ -95,7 +95,7 @@ impl Api {
             Route::Object(key) => self.object(key, call).await,
             Route::Sub(key, subresource) => {
                 let path = call.head.uri.path();
-                let warnings = self.admit_connection(&key, subresource, path, &call.params, &call.who).await?;
+                let warnings = self.admit_connection(&key, subresource, path, &call.params, &call.identity).await?;
                 Ok(warn(self.subresource(key, subresource, call).await?, &warnings))
             }
             Route::Review(review, namespace) if call.head.method == Method::POST => {
@@ -140,7 +140,7 @@ impl Api {
             None => user,
             Some(other) => {
                 let other = self.impersonate(&user, other)?;
-                trace.other = Some(other.clone());
+                trace.impersonated = Some(other.clone());
                 other
             }
         };
@@ -172,7 +172,7 @@ impl Api {
             Method::DELETE if writable && discovery::verbs(kind).contains(&"deletecollection") => {
                 let bytes = body::read(&call.head.headers, call.body).await?;
                 let (headers, params) = (&call.head.headers, &call.params);
-                delete::collection(self, kind, namespace.as_deref(), headers, params, &bytes, &call.who).await
+                delete::collection(self, kind, namespace.as_deref(), headers, params, &bytes, &call.identity).await
             }
             _ => Err(Status::method_not_allowed()),
         }
@@ -188,7 +188,7 @@ impl Api {
             Method::PUT | Method::PATCH => write::change(self, &key, Part::Spec, call).await,
             Method::DELETE => {
                 let bytes = body::read(&call.head.headers, call.body).await?;
-                delete::delete(self, &key, &call.head.headers, &call.params, &bytes, &call.who).await
+                delete::delete(self, &key, &call.head.headers, &call.params, &bytes, &call.identity).await
             }
             _ => Err(Status::method_not_allowed()),
         }

@@ -77,8 +77,8 @@ pub async fn metrics(
 
 impl Api {
     /// Collects the autoscalers' metrics from nodes and adapters. A node that does not respond is omitted.
-    pub async fn collect_metrics(&self, MetricsRequest { nodes, questions, rivals }: MetricsRequest) -> CollectedMetrics {
-        let (nodes, answers) = tokio::join!(node_usage(self, nodes), super::adapters::query_all(self, questions));
+    pub async fn collect_metrics(&self, MetricsRequest { nodes, queries, conflicts }: MetricsRequest) -> CollectedMetrics {
+        let (nodes, responses) = tokio::join!(node_usage(self, nodes), super::adapters::query_all(self, queries));
         let mut pods = BTreeMap::new();
         for usage in nodes.into_values() {
             let (at, window) = (usage.at, usage.window);
@@ -88,7 +88,7 @@ impl Api {
                 pod.containers.insert(container.name, resources(container.amounts));
             }
         }
-        CollectedMetrics { pods, answers, rivals }
+        CollectedMetrics { pods, responses, conflicts }
     }
 }
 

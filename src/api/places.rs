@@ -21,16 +21,16 @@ const MAX_CLOSING: usize = 16;
 /// The connection limiter of a server.
 #[derive(Debug)]
 pub struct ConnLimiter {
-    known: usize,
+    max_authenticated: usize,
     max_unauthenticated: usize,
-    taken: Mutex<LimiterState>,
+    state: Mutex<LimiterState>,
     /// Notified when an evicted connection has closed.
     gone: Notify,
 }
 
 #[derive(Debug, Default)]
 struct LimiterState {
-    known: usize,
+    authenticated: usize,
     /// The shared pool by address, then by sequence number (oldest first). The token closes the connection.
     unauthenticated: BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>,
     last_seq: u64,
@@ -60,8 +60,8 @@ impl ConnLimiter {
     /// [`MAX_UNAUTHENTICATED`].
     pub fn new(connections: usize) -> Arc<Self> {
         let shared = (connections / 2).clamp(1, MAX_UNAUTHENTICATED);
-        let known = connections.saturating_sub(shared);
-        Arc::new(Self { known, max_unauthenticated: shared, taken: Mutex::default(), gone: Notify::new() })
+        let max_authenticated = connections.saturating_sub(shared);
+        Arc::new(Self { max_authenticated, max_unauthenticated: shared, state: Mutex::default(), gone: Notify::new() })
     }
 
     /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.
@@ -80,7 +80,7 @@ impl ConnLimiter {
             taken.leaving += 1;
         }
         drop(taken);
-        Arc::new(ConnPermit { places: Arc::clone(self), from, seq, ended })
+        Arc::new(ConnPermit { limiter: Arc::clone(self), from, seq, ended })
     }
 
     /// Waits until at most `MAX_CLOSING` evicted connections are still open.
@@ -91,7 +91,7 @@ impl ConnLimiter {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, LimiterState> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -107,7 +107,7 @@ pub fn host(from: IpAddr) -> IpAddr {
 /// A connection's slot in the limiter, released on drop.
 #[derive(Debug)]
 pub struct ConnPermit {
-    places: Arc<ConnLimiter>,
+    limiter: Arc<ConnLimiter>,
     from: IpAddr,
     seq: u64,
     /// Cancelled when the connection must be closed.
@@ -117,21 +117,21 @@ pub struct ConnPermit {
 impl ConnPermit {
     /// Moves the connection to the authenticated pool, if that has room.
     pub fn promote(&self) {
-        let mut taken = self.places.lock_state();
-        if taken.known < self.places.known && taken.leave(self.from, self.seq).is_some() {
-            taken.known += 1;
+        let mut taken = self.limiter.lock_state();
+        if taken.authenticated < self.limiter.max_authenticated && taken.leave(self.from, self.seq).is_some() {
+            taken.authenticated += 1;
         }
     }
 }
 
 impl Drop for ConnPermit {
     fn drop(&mut self) {
-        let mut taken = self.places.lock_state();
+        let mut taken = self.limiter.lock_state();
         if self.ended.is_cancelled() {
             taken.leaving -= 1;
-            self.places.gone.notify_one();
+            self.limiter.gone.notify_one();
         } else if taken.leave(self.from, self.seq).is_none() {
-            taken.known -= 1;
+            taken.authenticated -= 1;
         }
     }
 }
@@ -171,7 +171,7 @@ mod tests {
         place.promote();
         let _strangers: Vec<_> = (0..200).map(|_| places.admit(at("192.0.2.1"))).collect();
         assert!(!place.ended.is_cancelled(), "released slots are reused");
-        assert_eq!(places.lock_state().known, 1);
+        assert_eq!(places.lock_state().authenticated, 1);
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
             some.iter().filter(|_| round % 2 == 0).for_each(|place| place.promote());
         }
         let taken = places.lock_state();
-        assert_eq!((taken.known, taken.unauthenticated.len(), taken.leaving), (0, 0, 0));
+        assert_eq!((taken.authenticated, taken.unauthenticated.len(), taken.leaving), (0, 0, 0));
     }
 
     #[test]

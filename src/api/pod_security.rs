@@ -41,7 +41,7 @@ impl Api {
             },
             _ => return Ok(Vec::new()),
         };
-        let Verdict { refused, warnings, notes: annotations } = verdict;
+        let Verdict { refused, warnings, audit_annotations: annotations } = verdict;
         if let Some(notes) = notes {
             notes.add(annotations);
         }

@@ -70,7 +70,7 @@ impl Api {
         }
         let (cost, before) =
             (Cost::of(kind, objects.new), if grows { Cost::of(kind, objects.old) } else { Cost::default() });
-        let more = cost.increase_over(&before);
+        let increase = cost.increase_over(&before);
         let quotas = view.list(&RESOURCE_QUOTA, Some(&asked.key.namespace));
         let quotas = quotas.filter_map(|entry| Some(Quota::of(entry.typed::<ResourceQuota>()?)));
         let concerned: Vec<Quota> = quotas.filter(|quota| quota.counts(cost.class.as_ref())).collect();
@@ -79,7 +79,7 @@ impl Api {
         {
             return Err(Status::forbidden(asked.key, &why));
         }
-        if !concerned.iter().any(|quota| more.keys().any(|name| quota.hard.contains_key(name))) {
+        if !concerned.iter().any(|quota| increase.keys().any(|name| quota.hard.contains_key(name))) {
             return Ok(None);
         }
         let key = asked.key.stored();
@@ -94,7 +94,7 @@ impl Api {
             false => objects.old["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok()),
         };
         let uid = known.map_or_else(fresh, Ok)?;
-        let request = QuotaRequest { key: asked.key.clone(), uid, by_key, cost, more, grows };
+        let request = QuotaRequest { key: asked.key.clone(), uid, by_key, cost, increase, grows };
         if asked.dry_run {
             return check_quota(&view, &request).map(|()| None);
         }

@@ -63,9 +63,9 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub struct Server {
     api: Arc<Api>,
     acceptor: TlsAcceptor,
-    guests: ClientTracker,
+    clients: ClientTracker,
     connections: auto::Builder<TokioExecutor>,
-    places: Arc<ConnLimiter>,
+    limiter: Arc<ConnLimiter>,
     relays: Relays,
 }
 
@@ -94,13 +94,13 @@ impl Server {
             .with_client_cert_verifier(Arc::clone(&verifier) as Arc<dyn ClientCertVerifier>)
             .with_cert_resolver(Arc::new(certificate));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let (acceptor, places) = (TlsAcceptor::from(Arc::new(config)), ConnLimiter::new(MAX_CONNECTIONS));
+        let (acceptor, limiter) = (TlsAcceptor::from(Arc::new(config)), ConnLimiter::new(MAX_CONNECTIONS));
         Ok(Self {
-            guests: ClientTracker::new(verifier, api.handle.clone()),
+            clients: ClientTracker::new(verifier, api.handle.clone()),
             api,
             acceptor,
             connections: connections(),
-            places,
+            limiter,
             relays: Relays::default(),
         })
     }
@@ -108,7 +108,7 @@ impl Server {
     /// Limits the number of concurrent connections. Each uses one file descriptor.
     #[must_use]
     pub fn with_max_connections(mut self, connections: usize) -> Self {
-        self.places = ConnLimiter::new(connections.min(MAX_CONNECTIONS));
+        self.limiter = ConnLimiter::new(connections.min(MAX_CONNECTIONS));
         self
     }
 
@@ -124,7 +124,7 @@ impl Server {
         let server = Arc::new(self);
         let tasks = TaskTracker::new();
         let watcher = Arc::clone(&server);
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move { watcher.guests.watch().await }));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move { watcher.clients.watch().await }));
         loop {
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => break,
@@ -134,10 +134,10 @@ impl Server {
                 Ok((stream, from)) => {
                     let relay = server.relays.get(&from);
                     let from = relay.as_ref().and_then(|relay| relay.address).map_or(from, |ip| SocketAddr::new(ip, 0));
-                    let place = server.places.admit(from.ip());
+                    let place = server.limiter.admit(from.ip());
                     tasks.spawn(Arc::clone(&server).connection(stream, from, relay, place, shutdown.clone()));
                     // Evicted connections still hold file descriptors, so let them close before accepting many more.
-                    let _ = tokio::time::timeout(ACCEPT_BACKOFF, server.places.settled()).await;
+                    let _ = tokio::time::timeout(ACCEPT_BACKOFF, server.limiter.settled()).await;
                 }
                 Err(error) => {
                     // Usually out of file descriptors. Retrying immediately would spin.
@@ -171,7 +171,7 @@ impl Server {
             },
         };
         let shown =
-            Arc::new(self.guests.register(&place, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
+            Arc::new(self.clients.register(&place, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
         if matches!(*shown, ClientCert::Valid(_)) {
             place.promote();
         }

@@ -119,8 +119,8 @@ fn locate_container(api: &Api, key: &Key, named: Option<&str>) -> Result<(String
 async fn relay(socket: WebSocket, talk: SessionChannel, node: &str) {
     let (mut sink, mut stream) = socket.split();
     tokio::select! {
-        () = relay_input(&mut stream, talk.say) => {}
-        () = relay_output(&mut sink, talk.hear, node) => {}
+        () = relay_input(&mut stream, talk.tx) => {}
+        () = relay_output(&mut sink, talk.rx, node) => {}
     }
     close(sink, stream).await;
 }

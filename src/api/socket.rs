@@ -23,17 +23,17 @@ const MAX_LINGER_BYTES: u64 = 16 << 20;
 pub struct Socket {
     /// `None` only during drop.
     stream: Option<TlsStream<TcpStream>>,
-    place: Arc<ConnPermit>,
-    given_up: Pin<Box<WaitForCancellationFutureOwned>>,
+    permit: Arc<ConnPermit>,
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Whether the client has closed the connection.
-    over: bool,
+    peer_closed: bool,
 }
 
 impl Socket {
     /// Wraps a connection that has completed its handshake.
-    pub fn new(stream: TlsStream<TcpStream>, place: Arc<ConnPermit>) -> Self {
-        let given_up = Box::pin(place.ended.clone().cancelled_owned());
-        Self { stream: Some(stream), place, given_up, over: false }
+    pub fn new(stream: TlsStream<TcpStream>, permit: Arc<ConnPermit>) -> Self {
+        let evicted = Box::pin(permit.ended.clone().cancelled_owned());
+        Self { stream: Some(stream), permit, evicted, peer_closed: false }
     }
 
     fn stream(&mut self) -> Pin<&mut TlsStream<TcpStream>> {
@@ -43,12 +43,12 @@ impl Socket {
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.given_up.as_mut().poll(cx).is_ready() {
+        if self.evicted.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let (room, before) = (buffer.remaining(), buffer.filled().len());
         let done = std::task::ready!(self.stream().poll_read(cx, buffer));
-        self.over |= done.is_err() || room > 0 && buffer.filled().len() == before;
+        self.peer_closed |= done.is_err() || room > 0 && buffer.filled().len() == before;
         Poll::Ready(done)
     }
 }
@@ -85,10 +85,10 @@ impl Drop for Socket {
     fn drop(&mut self) {
         let Some(mut stream) = self.stream.take() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        if self.over || self.place.ended.is_cancelled() {
+        if self.peer_closed || self.permit.ended.is_cancelled() {
             return;
         }
-        let place = Arc::clone(&self.place);
+        let place = Arc::clone(&self.permit);
         runtime.spawn(async move {
             let hearing_out = async {
                 stream.shutdown().await?;

@@ -77,7 +77,7 @@ pub(super) struct Call {
     /// The user's name.
     pub(super) user: String,
     /// The effective user.
-    pub(super) who: User,
+    pub(super) identity: User,
 }
 
 impl Api {

@@ -43,7 +43,7 @@ pub struct Review {
     /// The key of its definition in the schema.
     pub definition: &'static str,
     /// The type of review.
-    pub question: ReviewType,
+    pub review_type: ReviewType,
 }
 
 /// The type of a [`Review`].
@@ -72,7 +72,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectreview",
         namespaced: false,
         definition: "io.k8s.api.authentication.v1.SelfSubjectReview",
-        question: ReviewType::SelfSubject,
+        review_type: ReviewType::SelfSubject,
     },
     Review {
         group: "authentication.k8s.io",
@@ -82,7 +82,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "tokenreview",
         namespaced: false,
         definition: "io.k8s.api.authentication.v1.TokenReview",
-        question: ReviewType::Token,
+        review_type: ReviewType::Token,
     },
     Review {
         group: "authorization.k8s.io",
@@ -92,7 +92,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "localsubjectaccessreview",
         namespaced: true,
         definition: "io.k8s.api.authorization.v1.LocalSubjectAccessReview",
-        question: ReviewType::Access { named: true },
+        review_type: ReviewType::Access { named: true },
     },
     Review {
         group: "authorization.k8s.io",
@@ -102,7 +102,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectaccessreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SelfSubjectAccessReview",
-        question: ReviewType::Access { named: false },
+        review_type: ReviewType::Access { named: false },
     },
     Review {
         group: "authorization.k8s.io",
@@ -112,7 +112,7 @@ pub static REVIEWS: &[Review] = &[
         singular: "selfsubjectrulesreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SelfSubjectRulesReview",
-        question: ReviewType::Rules,
+        review_type: ReviewType::Rules,
     },
     Review {
         group: "authorization.k8s.io",
@@ -122,6 +122,6 @@ pub static REVIEWS: &[Review] = &[
         singular: "subjectaccessreview",
         namespaced: false,
         definition: "io.k8s.api.authorization.v1.SubjectAccessReview",
-        question: ReviewType::Access { named: true },
+        review_type: ReviewType::Access { named: true },
     },
 ];

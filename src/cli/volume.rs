@@ -65,7 +65,7 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
     };
     let (mut claim, former) = fetch()?;
     let known = copies::from_json(&claim);
-    if !known.iter().any(|copy| copy.of.is_some() && to.is_none_or(|to| to == copy.node)) {
+    if !known.iter().any(|copy| copy.as_of.is_some() && to.is_none_or(|to| to == copy.node)) {
         bail!("claim {namespace}/{name} has no replica on {}", to.map_or("any node".into(), |to| format!("node {to:?}")));
     }
     loop {
@@ -78,7 +78,7 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
     for _ in 0..150 {
         std::thread::sleep(Duration::from_millis(200));
         let (claim, primary) = fetch()?;
-        if let Some(of) = known.iter().find(|copy| copy.node == primary && primary != former).and_then(|copy| copy.of) {
+        if let Some(of) = known.iter().find(|copy| copy.node == primary && primary != former).and_then(|copy| copy.as_of) {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
             if let Err(error) = orders::request(dir, &AdminCommand::AwaitFence { node: former, volume }) {
                 eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");

@@ -35,7 +35,7 @@ pub const MAX_RECORD_BYTES: usize = 4 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     /// Whether this segment is the result of a compaction and replaces all earlier ones.
-    pub whole: bool,
+    pub compacted: bool,
     /// The number and durable length of each earlier segment.
     pub before: Vec<(u64, u64)>,
 }
@@ -43,7 +43,7 @@ pub(super) struct SegmentHeader {
 impl SegmentHeader {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = SEGMENT_HEADER_MAGIC.to_vec();
-        bytes.push(u8::from(self.whole));
+        bytes.push(u8::from(self.compacted));
         for (number, good) in &self.before {
             bytes.extend_from_slice(&number.to_le_bytes());
             bytes.extend_from_slice(&good.to_le_bytes());
@@ -55,7 +55,7 @@ impl SegmentHeader {
         let (whole, pairs) = payload.strip_prefix(SEGMENT_HEADER_MAGIC)?.split_first()?;
         let word = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
         let before = pairs.chunks_exact(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect();
-        Some(Self { whole: *whole != 0, before })
+        Some(Self { compacted: *whole != 0, before })
     }
 }
 
@@ -78,16 +78,16 @@ fn checksum(length: [u8; 4], payload: &[u8]) -> u32 {
 /// The result of scanning a segment.
 #[derive(Debug, Default)]
 pub(super) struct SegmentScan {
-    pub preface: Option<SegmentHeader>,
+    pub header: Option<SegmentHeader>,
     pub records: Vec<Vec<u8>>,
     /// The offset of each record.
-    pub places: Vec<u64>,
+    pub offsets: Vec<u64>,
     /// The unreadable byte ranges.
     pub gaps: Vec<Gap>,
     /// The end of the last readable frame. Recovery later lowers it to the length known to be valid.
     pub end: u64,
     /// The offset up to which the segment was certainly durable.
-    pub sure: u64,
+    pub synced_end: u64,
 }
 
 /// An unreadable byte range of a segment.
@@ -113,13 +113,13 @@ pub(super) fn read(bytes: &[u8]) -> SegmentScan {
         if let Some((payload, first)) = read_frame(&bytes[at..]) {
             if first {
                 marked = true;
-                found.sure = at as u64;
+                found.synced_end = at as u64;
             }
             match SegmentHeader::read(payload) {
-                Some(preface) => found.preface = Some(preface),
+                Some(preface) => found.header = Some(preface),
                 None => {
                     found.records.push(payload.to_vec());
-                    found.places.push(at as u64);
+                    found.offsets.push(at as u64);
                 }
             }
             at += HEADER_BYTES + payload.len();
@@ -132,12 +132,12 @@ pub(super) fn read(bytes: &[u8]) -> SegmentScan {
         found.gaps.push(Gap { from: at as u64, to: to as u64, torn, bytes: bytes[at..to].to_vec() });
         at = to;
     }
-    if found.preface.as_ref().is_some_and(|preface| preface.whole) {
+    if found.header.as_ref().is_some_and(|preface| preface.compacted) {
         // A compacted segment is fully synced before it is renamed into place.
-        found.sure = u64::MAX;
+        found.synced_end = u64::MAX;
     } else if !marked && !is_unwritten(bytes) {
         // Written by an older release, which had no sync markers.
-        found.sure = found.end;
+        found.synced_end = found.end;
     }
     found
 }

@@ -46,13 +46,13 @@ pub struct Wal<F> {
     written: u64,
     durable: u64,
     /// Whether the directory entry of `current` is durable.
-    named: bool,
+    name_synced: bool,
     /// Size beyond which a new segment is started.
     segment_bytes: u64,
     /// Recovered records that may not be durable. They are rewritten ahead of the next append.
-    again: Vec<Vec<u8>>,
+    unconfirmed: Vec<Vec<u8>>,
     /// Whether `unconfirmed` has been appended to the current segment.
-    repeated: bool,
+    rewritten: bool,
 }
 
 /// The result of reading the WAL.
@@ -96,12 +96,12 @@ impl<F: Files> Wal<F> {
             let _ = files.remove(&name);
         }
         let recovered = recover(&mut segments);
-        let again = in_doubt(&segments, &recovered);
+        let unconfirmed = in_doubt(&segments, &recovered);
         let old: Vec<_> = segments.iter().map(|(number, found)| (*number, found.end)).collect();
         let current = old.last().map_or(1, |(number, _)| number + 1);
         let segment_bytes = SEGMENT_BYTES;
-        let (written, durable, named, repeated) = (0, 0, false, false);
-        Ok((Self { files, old, current, written, durable, named, segment_bytes, again, repeated }, recovered))
+        let (written, durable, name_synced, rewritten) = (0, 0, false, false);
+        Ok((Self { files, old, current, written, durable, name_synced, segment_bytes, unconfirmed, rewritten }, recovered))
     }
 
     /// Sets the size at which a new segment is started.
@@ -126,8 +126,8 @@ impl<F: Files> Wal<F> {
             bytes = self.segment_start(false);
         }
         let mut first = self.written == self.durable && self.written > 0;
-        if !self.repeated {
-            self.again.iter().for_each(|record| frame::write(record, std::mem::take(&mut first), &mut bytes));
+        if !self.rewritten {
+            self.unconfirmed.iter().for_each(|record| frame::write(record, std::mem::take(&mut first), &mut bytes));
         }
         for record in records {
             frame::write(record, std::mem::take(&mut first), &mut bytes);
@@ -137,7 +137,7 @@ impl<F: Files> Wal<F> {
             return Err(error);
         }
         self.written += bytes.len() as u64;
-        self.repeated = true;
+        self.rewritten = true;
         Ok(())
     }
 
@@ -154,7 +154,7 @@ impl<F: Files> Wal<F> {
             return Err(error);
         }
         self.durable = self.written;
-        self.again.clear();
+        self.unconfirmed.clear();
         if self.written > self.segment_bytes {
             self.next_segment();
         }
@@ -191,7 +191,7 @@ impl<F: Files> Wal<F> {
             frame::write(record.as_ref(), false, &mut bytes);
         }
         self.replace(number, &bytes)?;
-        self.again.clear();
+        self.unconfirmed.clear();
         let dead = std::mem::replace(&mut self.old, vec![(number, bytes.len() as u64)]);
         for (number, _) in dead {
             remove_if_exists(&mut self.files, &segment_name(number))?;
@@ -214,18 +214,18 @@ impl<F: Files> Wal<F> {
         self.files.sync_dir()
     }
 
-    fn segment_start(&self, whole: bool) -> Vec<u8> {
-        let before = if whole { Vec::new() } else { self.old.clone() };
+    fn segment_start(&self, compacted: bool) -> Vec<u8> {
+        let before = if compacted { Vec::new() } else { self.old.clone() };
         let mut bytes = SEGMENT_MAGIC.to_vec();
-        frame::write(&SegmentHeader { whole, before }.to_bytes(), true, &mut bytes);
+        frame::write(&SegmentHeader { compacted, before }.to_bytes(), true, &mut bytes);
         bytes
     }
 
     fn sync_current(&mut self) -> io::Result<()> {
         self.files.sync(&segment_name(self.current))?;
-        if !self.named {
+        if !self.name_synced {
             self.files.sync_dir()?;
-            self.named = true;
+            self.name_synced = true;
         }
         Ok(())
     }
@@ -233,8 +233,8 @@ impl<F: Files> Wal<F> {
     /// Abandons the current segment, whose tail is in doubt. Deletes it if nothing in it was ever durable, so that
     /// retries do not litter a full disk.
     fn abandon(&mut self) {
-        self.repeated = false;
-        if self.named {
+        self.rewritten = false;
+        if self.name_synced {
             return self.next_segment();
         }
         match remove_if_exists(&mut self.files, &segment_name(self.current)) {
@@ -251,7 +251,7 @@ impl<F: Files> Wal<F> {
 
     fn begin(&mut self, number: u64) {
         self.current = number;
-        (self.written, self.durable, self.named) = (0, 0, false);
+        (self.written, self.durable, self.name_synced) = (0, 0, false);
     }
 }
 
@@ -264,9 +264,9 @@ fn unless_read_only(synced: io::Result<()>) -> io::Result<()> {
 fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     let mut recovered = Recovered::default();
     // Segments that a compaction replaced do not count as missing.
-    let whole = segments.first().filter(|(_, found)| found.preface.as_ref().is_some_and(|preface| preface.whole));
+    let whole = segments.first().filter(|(_, found)| found.header.as_ref().is_some_and(|preface| preface.compacted));
     let first = whole.map_or(0, |(number, _)| *number);
-    let said = segments.iter().filter_map(|(_, found)| found.preface.as_ref()).flat_map(|p| p.before.iter().copied());
+    let said = segments.iter().filter_map(|(_, found)| found.header.as_ref()).flat_map(|p| p.before.iter().copied());
     let mut promised = std::collections::BTreeMap::<u64, u64>::new();
     for (number, good) in said.filter(|(number, good)| *number >= first && *good > 0) {
         let known = promised.entry(number).or_default();
@@ -275,7 +275,7 @@ fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     for (number, found) in segments {
         let name = segment_name(*number);
         let listed = promised.remove(number);
-        let (sure, end) = (listed.map_or(found.sure, |good| good.max(found.sure)), found.end);
+        let (sure, end) = (listed.map_or(found.synced_end, |good| good.max(found.synced_end)), found.end);
         for gap in &found.gaps {
             let prefix = format!("{name}: {} bytes at offset {} are", gap.to - gap.from, gap.from);
             // Bytes past the length that a later header lists were abandoned by their writer.
@@ -309,7 +309,7 @@ fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
 /// already.
 fn in_doubt(segments: &[(u64, SegmentScan)], recovered: &Recovered) -> Vec<Vec<u8>> {
     let Some((_, newest)) = segments.last() else { return Vec::new() };
-    let count = newest.places.iter().filter(|at| **at >= newest.sure).count();
+    let count = newest.offsets.iter().filter(|at| **at >= newest.synced_end).count();
     recovered.records[recovered.records.len() - count..].to_vec()
 }
 
@@ -344,7 +344,7 @@ fn read_segments(files: &(impl Files + ?Sized)) -> io::Result<Vec<(u64, SegmentS
 
 /// Removes the segments that a compaction has replaced from `segments`, and returns their numbers.
 fn take_superseded(segments: &mut Vec<(u64, SegmentScan)>) -> Vec<u64> {
-    let is_whole = |found: &SegmentScan| found.preface.as_ref().is_some_and(|preface| preface.whole);
+    let is_whole = |found: &SegmentScan| found.header.as_ref().is_some_and(|preface| preface.compacted);
     let first = segments.iter().rposition(|(_, found)| is_whole(found)).unwrap_or_default();
     segments.drain(..first).map(|(number, _)| number).collect()
 }

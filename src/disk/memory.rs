@@ -32,7 +32,7 @@ struct Disk {
     /// The index of a single operation that fails.
     failing: Option<u64>,
     /// The index of the operation at which the process dies. From then on, operations have no effect.
-    life: Option<u64>,
+    dies_at: Option<u64>,
     /// Number of operations so far.
     done: u64,
     /// Number of bytes appended so far.
@@ -78,13 +78,13 @@ impl MemoryFiles {
 
     /// Simulates the process dying after `number` operations. Later operations have no effect.
     pub fn die_at(&self, number: u64) {
-        self.disk().life = Some(number);
+        self.disk().dies_at = Some(number);
     }
 
     /// Lets all operations succeed again.
     pub fn repair(&self) {
         let mut disk = self.disk();
-        (disk.budget, disk.failing, disk.life) = (None, None, None);
+        (disk.budget, disk.failing, disk.dies_at) = (None, None, None);
     }
 
     /// Returns the number of operations so far.
@@ -136,7 +136,7 @@ impl MemoryFiles {
         }
         disk.files = files;
         disk.live = after;
-        (disk.budget, disk.failing, disk.life) = (None, None, None);
+        (disk.budget, disk.failing, disk.dies_at) = (None, None, None);
     }
 
     /// Durably inverts one byte of a file. Returns whether that byte exists.
@@ -203,7 +203,7 @@ impl Disk {
         let number = self.done;
         self.done += 1;
         let full = || Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device"));
-        if self.life.is_some_and(|life| number >= life) {
+        if self.dies_at.is_some_and(|life| number >= life) {
             return (full(), false);
         }
         if self.failing == Some(number) {

@@ -68,7 +68,7 @@ struct Journal {
     /// The checksum of the last frame, or of the checkpoint if there is none.
     last: u32,
     bytes: usize,
-    most: usize,
+    max_bytes: usize,
 }
 
 impl RegistryWriter {
@@ -88,7 +88,7 @@ impl RegistryWriter {
         let has_turned = keys(&self.durable) != keys(registry);
         let save = catch_up(&mut self.durable, registry);
         self.journal = Some(match (journal, save) {
-            (Some(journal), Some(save)) if journal.bytes < journal.most && !has_turned => {
+            (Some(journal), Some(save)) if journal.bytes < journal.max_bytes && !has_turned => {
                 journal.append(files, &save)?
             }
             _ => {
@@ -107,7 +107,7 @@ fn write_checkpoint(files: &mut dyn Files, registry: &Registry) -> Result<Journa
         remove_if_exists(files, name).map_err(|error| FileError::Io { name: name.to_owned(), error })?;
     }
     let (last, size) = sealed::sum(files, REGISTERS)?.unwrap_or_default();
-    Ok(Journal { last, bytes: 0, most: MIN_JOURNAL_LIMIT_BYTES.max(size) })
+    Ok(Journal { last, bytes: 0, max_bytes: MIN_JOURNAL_LIMIT_BYTES.max(size) })
 }
 
 impl Journal {

@@ -27,8 +27,8 @@ pub struct VoteWriter {
 
 #[derive(Debug, Default)]
 struct SaveQueue {
-    waiting: Mutex<PendingSave>,
-    bell: Condvar,
+    pending: Mutex<PendingSave>,
+    wakeup: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -46,14 +46,14 @@ impl VoteWriter {
         files: impl Files + 'static,
         vote: Vote,
         registers: Registers,
-        owed: bool,
+        vote_unsaved: bool,
         report: impl FnMut(DiskReport) + Send + 'static,
     ) -> Self {
         let queue = Arc::new(SaveQueue::default());
         let voters = vote.ballot.as_ref().map(|b| b.voters.clone()).unwrap_or_default();
         let registry = Registry { voters, registers };
-        let ledger = RegistryWriter::new(registry.clone());
-        let worker = VoteWorker { files, vote, registry, ledger, owed, report, queue: Arc::clone(&queue) };
+        let registry_writer = RegistryWriter::new(registry.clone());
+        let worker = VoteWorker { files, vote, registry, registry_writer, vote_unsaved, report, queue: Arc::clone(&queue) };
         let thread = std::thread::Builder::new().name("votes".into()).spawn(move || worker.run());
         Self { queue, thread: Some(thread.expect("the system can start a thread")) }
     }
@@ -64,14 +64,14 @@ impl VoteWriter {
         waiting.last = Some(id);
         waiting.ballot = ballot.or(waiting.ballot.take());
         waiting.registers = registers.or(waiting.registers.take());
-        self.queue.bell.notify_one();
+        self.queue.wakeup.notify_one();
     }
 }
 
 impl Drop for VoteWriter {
     fn drop(&mut self) {
         self.queue.lock().closed = true;
-        self.queue.bell.notify_one();
+        self.queue.wakeup.notify_one();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -80,13 +80,13 @@ impl Drop for VoteWriter {
 
 impl SaveQueue {
     fn lock(&self) -> MutexGuard<'_, PendingSave> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for the pending save and takes it. Returns `None` once the queue is closed and empty.
     fn take(&self) -> Option<(SaveId, Option<Ballot>, Option<Registers>)> {
         let idle = |w: &mut PendingSave| w.last.is_none() && !w.closed;
-        let mut waiting = self.bell.wait_while(self.lock(), idle).unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.wakeup.wait_while(self.lock(), idle).unwrap_or_else(PoisonError::into_inner);
         Some((waiting.last.take()?, waiting.ballot.take(), waiting.registers.take()))
     }
 }
@@ -104,15 +104,15 @@ struct VoteWorker<F, R> {
     files: F,
     vote: Vote,
     registry: Registry,
-    ledger: RegistryWriter,
-    owed: bool,
+    registry_writer: RegistryWriter,
+    vote_unsaved: bool,
     report: R,
     queue: Arc<SaveQueue>,
 }
 
 impl<F: Files, R: FnMut(DiskReport)> VoteWorker<F, R> {
     fn run(mut self) {
-        if self.owed && !self.write_with_retry(true, false) {
+        if self.vote_unsaved && !self.write_with_retry(true, false) {
             return;
         }
         while let Some((id, ballot, registers)) = self.queue.take() {
@@ -164,7 +164,7 @@ impl<F: Files, R: FnMut(DiskReport)> VoteWorker<F, R> {
             sealed::write(&mut self.files, VOTE, &self.vote)?;
         }
         if registry {
-            self.ledger.save(&mut self.files, &self.registry)?;
+            self.registry_writer.save(&mut self.files, &self.registry)?;
         }
         Ok(())
     }

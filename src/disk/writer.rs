@@ -121,7 +121,7 @@ pub(super) struct WriterState<F, R> {
     /// Total size of `unsynced`, in bytes.
     bytes: usize,
     /// Whether the backlog overflowed, so that only a compaction can make the submitted batches durable.
-    forgotten: bool,
+    backlog_dropped: bool,
     /// The last unsynced batch.
     last: Option<PersistId>,
     /// The time of the next sync or retry.
@@ -129,15 +129,15 @@ pub(super) struct WriterState<F, R> {
     last_error: Option<String>,
     /// The WAL size that triggers a compaction.
     limit: u64,
-    asked: bool,
+    compaction_requested: bool,
 }
 
 impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
     pub(super) fn new(log: Wal<F>, report: R) -> Self {
         let limit = COMPACT_BYTES;
         let (unsynced, appended, bytes) = (Vec::new(), 0, 0);
-        let (forgotten, last_error, asked) = (false, None, false);
-        Self { log, report, unsynced, appended, bytes, forgotten, last: None, due: None, last_error, limit, asked }
+        let (backlog_dropped, last_error, compaction_requested) = (false, None, false);
+        Self { log, report, unsynced, appended, bytes, backlog_dropped, last: None, due: None, last_error, limit, compaction_requested }
     }
 
     fn run(mut self, inbox: &Receiver<WalJob>) {
@@ -179,13 +179,13 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
 
     /// Buffers records until they are durable. While the disk is failing, buffers at most [`MAX_BACKLOG_BYTES`].
     fn buffer(&mut self, records: Vec<Vec<u8>>) {
-        if self.forgotten {
+        if self.backlog_dropped {
             return;
         }
         self.bytes += records.iter().map(Vec::len).sum::<usize>();
         self.unsynced.extend(records);
         if self.last_error.is_some() && self.bytes > MAX_BACKLOG_BYTES {
-            self.forgotten = true;
+            self.backlog_dropped = true;
             self.clear_buffer();
         }
     }
@@ -203,10 +203,10 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
 
     /// Appends the buffered records, and syncs if that is due.
     pub(super) fn flush(&mut self) {
-        let result = if self.forgotten { self.probe_disk() } else { self.append().and_then(|()| self.sync_if_due()) };
+        let result = if self.backlog_dropped { self.probe_disk() } else { self.append().and_then(|()| self.sync_if_due()) };
         match result {
             // Recovery is not complete until the compaction.
-            Ok(()) if self.forgotten => {}
+            Ok(()) if self.backlog_dropped => {}
             Ok(()) => {
                 if self.last_error.take().is_some() {
                     (self.report)(DiskReport::Recovered(WriterKind::Log));
@@ -235,11 +235,11 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
 
     /// Probes whether the disk is writable again, and requests a compaction if it is.
     fn probe_disk(&mut self) -> io::Result<()> {
-        if self.asked || self.due.is_none_or(|due| due > Instant::now()) {
+        if self.compaction_requested || self.due.is_none_or(|due| due > Instant::now()) {
             return Ok(());
         }
         self.log.probe()?;
-        (self.asked, self.due) = (true, None);
+        (self.compaction_requested, self.due) = (true, None);
         (self.report)(DiskReport::CompactionNeeded);
         Ok(())
     }
@@ -254,8 +254,8 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         if let Some(id) = self.last.take() {
             (self.report)(DiskReport::Persisted(id));
         }
-        if self.log.bytes() > self.limit && !self.asked {
-            self.asked = true;
+        if self.log.bytes() > self.limit && !self.compaction_requested {
+            self.compaction_requested = true;
             (self.report)(DiskReport::CompactionNeeded);
         }
         Ok(())
@@ -265,18 +265,18 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         // `records` already includes the unsynced batches, which are older, but they still have to be acknowledged.
         self.due = self.last.map(|_| Instant::now());
         match self.log.compact(records) {
-            Ok(()) => self.forgotten = false,
+            Ok(()) => self.backlog_dropped = false,
             Err(error) => {
                 // Unsynced records must be appended again.
                 self.appended = 0;
                 tracing::warn!(%error, "failed to compact the log");
-                if self.forgotten {
+                if self.backlog_dropped {
                     self.due = Some(Instant::now() + COMPACTION_RETRY_INTERVAL);
                 }
             }
         }
         self.limit = COMPACT_BYTES.max(self.log.bytes() * 4);
-        self.asked = false;
+        self.compaction_requested = false;
     }
 }
 

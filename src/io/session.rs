@@ -92,13 +92,13 @@ pub enum SessionEnd {
 #[derive(Debug)]
 pub struct SessionChannel {
     /// To the other side. Dropped: this side has gone.
-    pub say: mpsc::Sender<Frame>,
+    pub tx: mpsc::Sender<Frame>,
     /// From the other side. At its end the other side has gone.
-    pub hear: mpsc::Receiver<Frame>,
+    pub rx: mpsc::Receiver<Frame>,
 }
 
 /// Makes the two sides of a session.
 pub fn session_pair() -> (SessionChannel, SessionChannel) {
     let (one, other) = (mpsc::channel(QUEUE_LEN), mpsc::channel(QUEUE_LEN));
-    (SessionChannel { say: one.0, hear: other.1 }, SessionChannel { say: other.0, hear: one.1 })
+    (SessionChannel { tx: one.0, rx: other.1 }, SessionChannel { tx: other.0, rx: one.1 })
 }

@@ -174,7 +174,7 @@ pub enum VolumeSource {
     /// Data that outlives the pod.
     Persistent {
         /// The location of the data.
-        place: PersistentSource,
+        source: PersistentSource,
         /// Whether to skip the recursive ownership change if the root directory already has the group
         /// (`OnRootMismatch`).
         trusts_root: bool,
@@ -241,9 +241,9 @@ pub struct ContainerSpec {
     /// See [`SandboxSpec::held`].
     pub held: bool,
     /// Whether the container may mount the agent's data directory.
-    pub sees_data: bool,
+    pub may_mount_data_dir: bool,
     /// ID of the container whose PID namespace to join; `None` for a private one.
-    pub processes: Option<String>,
+    pub pid_namespace_of: Option<String>,
 }
 
 /// A volume mount.

@@ -14,7 +14,7 @@ impl Worker {
     /// Syncs the worker with the runtime's listing of its pod.
     pub fn adopt(&mut self, cx: &mut Context<'_>, listed: Option<&ListedPod>) {
         self.dirty = true;
-        self.touched |= listed.is_some();
+        self.has_runtime_state |= listed.is_some();
         self.sandboxed |= listed.is_some_and(|l| l.sandboxed);
         let here = listed.is_some_and(|l| l.sandbox.is_some());
         self.set_sandbox(cx, listed.and_then(|l| l.sandbox.as_ref()));
@@ -35,9 +35,9 @@ impl Worker {
     /// Restores, once, the state that only an earlier agent's pod status records.
     fn restore(&mut self, cx: &Context<'_>, seed: &PodStatus) {
         self.start_time = seed.start_time.as_ref().map(Wall::of);
-        self.shown_address = seed.pod_ip.as_deref().and_then(|ip| ip.parse().ok());
+        self.restored_address = seed.pod_ip.as_deref().and_then(|ip| ip.parse().ok());
         // The pod may have files on disk even if nothing is running.
-        self.touched |= seed.start_time.is_some();
+        self.has_runtime_state |= seed.start_time.is_some();
         let lists = [&seed.container_statuses, &seed.init_container_statuses, &seed.ephemeral_container_statuses];
         for status in lists.into_iter().flatten().flatten() {
             if let Some(slot) = self.slot_mut(&status.name) {
@@ -94,7 +94,7 @@ fn lost_run(slot: &ContainerSlot, status: &ContainerStatus, id: String, attempt:
     let at = state.finished_at.as_ref().map_or(now.mono, |t| mono_of(Wall::of(t), now));
     Run {
         id,
-        here: false,
+        in_sandbox: false,
         image_id: status.image_id.clone(),
         end: Some(RunEnd { state, at }),
         ..failed_run(&slot.container, attempt, String::new(), now)

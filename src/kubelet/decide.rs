@@ -28,12 +28,12 @@ impl Worker {
     pub fn check_active_deadline(&mut self, cx: &mut Context<'_>) {
         let start = *self.start_time.get_or_insert(cx.now.wall);
         let Some(secs) = self.spec().and_then(|s| s.active_deadline_seconds) else { return };
-        if self.over || self.verdict.is_some() || self.has_ended(cx.now) {
+        if self.terminal || self.failure.is_some() || self.has_ended(cx.now) {
             return;
         }
         let end = start + Duration::from_secs(u64::try_from(secs).unwrap_or_default());
         if cx.now.wall >= end {
-            self.verdict = Some(("DeadlineExceeded", DEADLINE_EXCEEDED.into()));
+            self.failure = Some(("DeadlineExceeded", DEADLINE_EXCEEDED.into()));
             self.note(cx, Normal, "DeadlineExceeded", DEADLINE_EXCEEDED);
         } else {
             self.wake(cx.now.mono + until(end, cx.now));
@@ -44,7 +44,7 @@ impl Worker {
     pub fn decide(&mut self, cx: &mut Context<'_>) -> NextStep {
         let pod = Arc::clone(self.object.as_ref()?);
         let spec = pod.spec.as_ref()?;
-        if self.over || self.halted || self.verdict.is_some() || self.has_ended(cx.now) {
+        if self.terminal || self.halted || self.failure.is_some() || self.has_ended(cx.now) {
             self.schedule_kill_all(cx.now.mono + self.grace(), RestartMode::ByPolicy);
             return self.kill_next(cx).or_else(|| self.remove_garbage()).or_else(|| self.remove_sandbox());
         }
@@ -84,7 +84,7 @@ impl Worker {
 
     /// Returns whether the init containers have completed in the current sandbox.
     pub fn initialized(&self) -> bool {
-        self.slots.iter().any(|s| s.role == Role::Main && s.run.as_ref().is_some_and(|run| run.here))
+        self.slots.iter().any(|s| s.role == Role::Main && s.run.as_ref().is_some_and(|run| run.in_sandbox))
             || self.slots.iter().all(|s| match s.role {
                 Role::Init => s.completed(),
                 Role::Sidecar => s.started(),
@@ -99,11 +99,11 @@ impl Worker {
     }
 
     /// Marks all running containers to be killed. Returns whether any was newly marked.
-    pub(super) fn schedule_kill_all(&mut self, deadline: Mono, revive: RestartMode) -> bool {
+    pub(super) fn schedule_kill_all(&mut self, deadline: Mono, restart: RestartMode) -> bool {
         let mut any = false;
         for slot in &mut self.slots {
             if slot.running().is_some() && slot.kill.is_none() {
-                slot.kill = Some(Kill { deadline, revive });
+                slot.kill = Some(Kill { deadline, restart });
                 any = true;
             }
         }
@@ -116,7 +116,7 @@ impl Worker {
             let slot = &mut self.slots[i];
             let other = slot.running().is_some_and(|run| !run.hash.is_empty() && run.hash != slot.hash);
             if other && slot.kill.is_none() {
-                slot.kill = Some(Kill { deadline, revive: RestartMode::Immediate });
+                slot.kill = Some(Kill { deadline, restart: RestartMode::Immediate });
                 let name = slot.name().to_owned();
                 let message = format!("Container {name} definition changed, will be restarted");
                 self.note_on(cx, &name, Normal, "Killing", message);
@@ -147,11 +147,11 @@ impl Worker {
     /// reused afterwards.
     fn remove_sandbox(&self) -> NextStep {
         let runs = self.slots.iter().any(|s| s.running().is_some());
-        if self.over && self.evicted && !self.halted && self.touched && !runs {
+        if self.terminal && self.evicted && !self.halted && self.has_runtime_state && !runs {
             // Remove an evicted pod's containers too, to reclaim their disk space.
             return Some((PendingStep::RemovePod { deadline: Mono::default() }, PodStep::RemovePod { grace: Duration::ZERO }));
         }
-        (self.over && self.sandboxed && !runs).then_some((PendingStep::RemoveSandbox, PodStep::RemoveSandbox))
+        (self.terminal && self.sandboxed && !runs).then_some((PendingStep::RemoveSandbox, PodStep::RemoveSandbox))
     }
 
     fn create_sandbox(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> NextStep {
@@ -179,12 +179,12 @@ impl Worker {
     /// Resolves the pod's persistent volumes. `FailedMount` is emitted only from the second try, since a new claim
     /// takes a moment to bind.
     fn find_persistent(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
-        if self.volumes.are_taken {
+        if self.volumes.in_use {
             self.wake(cx.now.mono + Duration::from_millis(100));
             return None;
         }
         let found = lasting::find(cx.view, &cx.config.node, pod);
-        let has_waited = std::mem::replace(&mut self.volumes.are_awaited, found.is_err());
+        let has_waited = std::mem::replace(&mut self.volumes.waiting, found.is_err());
         if let Err(message) = &found {
             if has_waited {
                 self.note(cx, Warning, "FailedMount", message);
@@ -295,9 +295,9 @@ impl Worker {
         }
         let (name, attempt) = (slot.name().to_owned(), slot.next_attempt());
         let user = slot.puller.user();
-        let built = self.pid_namespace_target(pod, slot).and_then(|processes| {
+        let built = self.pid_namespace_target(pod, slot).and_then(|pid_namespace_of| {
             let built = container_spec(cx.view, &self.downward_api(cx, pod), spec, &slot.container, attempt, user)?;
-            Ok(ContainerSpec { held: self.slot.is_some(), processes, devices: slot.devices.clone(), ..built })
+            Ok(ContainerSpec { held: self.slot.is_some(), pid_namespace_of, devices: slot.devices.clone(), ..built })
         });
         match built {
             Ok(spec) => {

@@ -25,7 +25,7 @@ const MIN_VICTIM_BYTES: u64 = 32 << 20;
 /// A resource that is below its eviction threshold. Amounts are in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shortage {
-    pub least: u64,
+    pub threshold: u64,
     pub available: u64,
 }
 
@@ -39,7 +39,7 @@ impl Worker {
     /// Evicts the pod: marks it failed and kills any container still running at `deadline`.
     pub fn evict(&mut self, cx: &mut Context<'_>, reason: &'static str, message: String, deadline: Mono) {
         self.note(cx, Warning, reason, &message);
-        self.verdict = Some((reason, message));
+        self.failure = Some((reason, message));
         (self.evicted, self.dirty) = (true, true);
         self.schedule_kill_all(deadline, RestartMode::ByPolicy);
     }
@@ -53,7 +53,7 @@ pub(super) fn victim(
     used: &BTreeMap<Uid, u64>,
     workers: &BTreeMap<Uid, Worker>,
 ) -> Option<(Uid, String)> {
-    if workers.values().any(|worker| worker.evicted && worker.touched) {
+    if workers.values().any(|worker| worker.evicted && worker.has_runtime_state) {
         return None;
     }
     let candidates = used.iter().filter(|(_, used)| **used >= MIN_VICTIM_BYTES).filter_map(|(uid, used)| {
@@ -64,7 +64,7 @@ pub(super) fn victim(
         (over > Quantity::ZERO).then_some((spec.priority.unwrap_or_default(), Reverse(over), *uid, requested))
     });
     let (.., uid, requested) = candidates.min()?;
-    let [least, available, used] = [lack.least, lack.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
+    let [least, available, used] = [lack.threshold, lack.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
     let message = format!(
         "The node was low on resource: {resource}. Threshold quantity: {least}, available: {available}. \
          The pod was using {used}, request is {requested}."

@@ -68,7 +68,7 @@ impl Worker {
     /// Lists the IDs of containers that may be running. After an agent restart they are known only from the pod's
     /// status.
     fn container_ids(&self) -> BTreeSet<String> {
-        let lists = self.shown.iter().flat_map(|status| {
+        let lists = self.published.iter().flat_map(|status| {
             [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
         });
         let shown = lists.flatten().flatten().filter_map(|container| container.container_id.as_deref().map(raw_id));

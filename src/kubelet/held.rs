@@ -24,7 +24,7 @@ pub struct SlotClaim {
     /// The pod.
     pub pod: Uid,
     /// Whether any container of the pod may be running or starting.
-    pub there: bool,
+    pub active: bool,
 }
 
 /// The slot claims of all at-most-once pods that this node runs or is waiting to start.
@@ -81,7 +81,7 @@ impl Kubelet {
     /// Returns the run-lease expiry of each at-most-once pod, or time zero for a pod without a lease. Omits pods that
     /// have finished and been cleaned up.
     pub fn deadlines(&self) -> BTreeMap<Uid, Mono> {
-        let left = |worker: &&Worker| !worker.over || worker.sandboxed;
+        let left = |worker: &&Worker| !worker.terminal || worker.sandboxed;
         let held = self.workers.values().filter(|worker| worker.slot.is_some() && worker.leased).filter(left);
         held.map(|worker| (worker.pod.uid, worker.lease.unwrap_or_default())).collect()
     }
@@ -96,9 +96,9 @@ impl Worker {
 
     fn claim(&self) -> Option<SlotClaim> {
         let slot = self.slot.clone()?;
-        let there = (self.touched || self.under_way.is_some()) && !self.over;
-        let wanted = self.object.is_some() && self.teardown.is_none() && !self.over && self.verdict.is_none();
-        (there || wanted).then_some(SlotClaim { slot, pod: self.pod.uid, there })
+        let active = (self.has_runtime_state || self.in_flight.is_some()) && !self.terminal;
+        let wanted = self.object.is_some() && self.teardown.is_none() && !self.terminal && self.failure.is_none();
+        (active || wanted).then_some(SlotClaim { slot, pod: self.pod.uid, active })
     }
 
     fn set_lease(&mut self, now: Now, lease: Option<Mono>) {

@@ -93,8 +93,8 @@ impl Worker {
         }
         if let ProbeOutcome::Restart(own) = verdict {
             let grace = own.and_then(|secs| u64::try_from(secs).ok()).map_or(pod_grace, Duration::from_secs);
-            let revive = self.restart_mode();
-            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, revive });
+            let restart = self.restart_mode();
+            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, restart });
             self.dirty = true;
             let probe = kind_name(kind).to_lowercase();
             let message = format!("Container {name} failed {probe} probe, will be restarted");
@@ -138,7 +138,7 @@ impl Worker {
         let Some(run) = slot.running_mut() else { return };
         run.post_start = Hook::Done;
         if !ok {
-            slot.kill = Some(Kill { deadline, revive: RestartMode::ByPolicy });
+            slot.kill = Some(Kill { deadline, restart: RestartMode::ByPolicy });
             self.dirty = true;
             self.note_on(cx, &name, Warning, "FailedPostStartHook", "PostStartHook failed");
         }

@@ -177,12 +177,12 @@ impl Finder<'_> {
     }
 
     /// Builds the volume spec. `owned` selects whether the pod's `fsGroup` owns the volume.
-    fn spec(&self, place: PersistentSource, owned: bool) -> VolumeSpec {
+    fn spec(&self, source: PersistentSource, owned: bool) -> VolumeSpec {
         let context = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let trusts_root =
             context.and_then(|context| context.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
         let group = fs_group(self.pod).filter(|_| owned && !is_read_only(self.volume));
-        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Persistent { place, trusts_root }, group }
+        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Persistent { source, trusts_root }, group }
     }
 
     fn csi(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {

@@ -56,8 +56,8 @@ pub(super) fn container_spec(
         env: env.variables(),
         devices: Vec::new(),
         held: false,
-        sees_data: may_mount_data_dir(view, subject.pod),
-        processes: None,
+        may_mount_data_dir: may_mount_data_dir(view, subject.pod),
+        pid_namespace_of: None,
     })
 }
 

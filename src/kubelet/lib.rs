@@ -112,9 +112,9 @@ pub struct Options {
     /// Host devices that pods may request.
     pub devices: Vec<devices::Device>,
     /// Eviction threshold for available memory, in bytes.
-    pub least_memory: u64,
+    pub min_free_memory: u64,
     /// Eviction threshold for free disk space, in bytes. `None` derives it from the disk's size.
-    pub least_disk: Option<u64>,
+    pub min_free_disk: Option<u64>,
     /// Whether scheduling on this node waits until a cloud controller manager has initialized it.
     pub external_cloud: bool,
 }
@@ -369,7 +369,7 @@ impl Kubelet {
 
     /// Runs admission on each pod that is not yet admitted, one at a time.
     fn admit(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
-        let waiting = |w: &&Worker| !w.admitted && w.dirty && !w.over && w.verdict.is_none() && w.teardown.is_none();
+        let waiting = |w: &&Worker| !w.admitted && w.dirty && !w.terminal && w.failure.is_none() && w.teardown.is_none();
         for uid in self.workers.values().filter(waiting).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let Some(pod) = self.workers[&uid].object.clone() else { continue };
             let refusal = admission::refusal(view, &self.config, &self.workers, &pod);
@@ -382,7 +382,7 @@ impl Kubelet {
 
     /// Runs resize admission on each pod whose requested resources differ from its allocation.
     fn resize(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
-        let asking = |w: &&Worker| w.resize.asked && w.under_way.is_none() && w.holds_resources();
+        let asking = |w: &&Worker| w.resize.requested && w.in_flight.is_none() && w.holds_resources();
         for uid in self.workers.values().filter(asking).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let refusal = admission::resize_refusal(self.capacity, &self.workers, uid);
             let Some(worker) = self.workers.get_mut(&uid) else { continue };
@@ -395,10 +395,10 @@ impl Kubelet {
 
     /// Blocks pods whose claims a force-deleted pod may still be writing to.
     fn block_claims_in_use(&mut self) {
-        let former = self.workers.values().filter(|w| w.object.is_none() && w.touched);
+        let former = self.workers.values().filter(|w| w.object.is_none() && w.has_runtime_state);
         let former: Vec<_> = former.map(|w| (w.pod.namespace.clone(), w.known, w.volumes.claims.clone())).collect();
         for Worker { pod, volumes, .. } in self.workers.values_mut() {
-            volumes.are_taken = former.iter().any(|(namespace, known, theirs)| {
+            volumes.in_use = former.iter().any(|(namespace, known, theirs)| {
                 *namespace == pod.namespace && volumes.claims.iter().any(|claim| !known || theirs.contains(claim))
             });
         }

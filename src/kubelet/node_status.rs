@@ -72,7 +72,7 @@ pub(super) struct NodeReport {
 #[derive(Debug, Default, PartialEq)]
 struct Gauged {
     /// Whether there is memory pressure and disk pressure, in that order.
-    short: (bool, bool),
+    pressure: (bool, bool),
     /// The size of the disk.
     storage: Option<Quantity>,
     images: Vec<ContainerImage>,
@@ -86,7 +86,7 @@ impl NodeReport {
     }
 
     /// Records the host's gauges and whether there is memory and disk pressure.
-    pub fn set_gauges(&mut self, mut gauges: Gauges, short: (bool, bool)) {
+    pub fn set_gauges(&mut self, mut gauges: Gauges, pressure: (bool, bool)) {
         gauges.images.sort_by(|a, b| (b.size, &b.id).cmp(&(a.size, &a.id)));
         let images =
             gauges.images.into_iter().filter(|image| !image.names.is_empty()).take(IMAGE_LIST_LIMITS.0).map(|mut image| {
@@ -97,7 +97,7 @@ impl NodeReport {
         // change is persisted.
         let rounded = |kib: u64| kib & (u64::MAX << kib.max(1).ilog2().saturating_sub(8));
         let storage = gauges.volumes.map(|space| Quantity(format!("{}Ki", rounded(space.capacity / 1024))));
-        let gauged = Gauged { short, storage, images: images.collect() };
+        let gauged = Gauged { pressure, storage, images: images.collect() };
         self.stale |= gauged != self.gauged;
         self.gauged = gauged;
     }
@@ -207,12 +207,12 @@ impl NodeReport {
         };
         let pressure = match &self.disk.error {
             Some(why) => ("DiskPressure", "True", LOG_UNWRITABLE, why.clone()),
-            None if self.gauged.short.1 => {
+            None if self.gauged.pressure.1 => {
                 ("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure".into())
             }
             None => ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure".into()),
         };
-        let memory = match self.gauged.short.0 {
+        let memory = match self.gauged.pressure.0 {
             true => (
                 "MemoryPressure",
                 "True",

@@ -92,7 +92,7 @@ impl Worker {
     pub fn set_sandbox(&mut self, cx: &mut Context<'_>, sandbox: Option<&ListedSandbox>) {
         let id = |s: Option<&ListedSandbox>| s.map(|s| s.id.clone());
         if sandbox.is_some() && id(sandbox) != id(self.sandbox.as_ref()) {
-            self.slots.iter_mut().filter_map(|s| s.run.as_mut()).for_each(|run| run.here = false);
+            self.slots.iter_mut().filter_map(|s| s.run.as_mut()).for_each(|run| run.in_sandbox = false);
         }
         if let Some(address) = sandbox.and_then(|s| s.address) {
             cx.addresses.reserve(address, self.pod.uid);
@@ -170,7 +170,7 @@ impl Worker {
             resources: slot.container.resources.clone(),
             started,
             end: None,
-            here: true,
+            in_sandbox: true,
             probes: Probes::begin(&slot.container, since, false, false),
             post_start: Hook::Idle,
             pre_stop: Hook::Idle,
@@ -213,9 +213,9 @@ impl Worker {
     fn container_exited(&mut self, cx: &mut Context<'_>, name: &str, id: &str, exit: Exit) {
         self.complete_step(|d| matches!(d, PendingStep::Stop { id: stopped, .. } if stopped == id));
         let starting = self
-            .under_way
+            .in_flight
             .as_ref()
-            .is_some_and(|u| matches!(&u.doing, PendingStep::Start { container, .. } if container == name));
+            .is_some_and(|u| matches!(&u.pending, PendingStep::Start { container, .. } if container == name));
         let Some(slot) = self.slot_mut(name) else { return };
         if slot.running().is_some_and(|run| run.id == id) {
             slot.end(slot::terminated(&exit, id), cx.now.mono);
@@ -240,7 +240,7 @@ impl Worker {
         cx.addresses.release(self.pod.uid);
         self.sandbox = None;
         self.address = None;
-        (self.touched, self.sandboxed) = (false, false);
+        (self.has_runtime_state, self.sandboxed) = (false, false);
         self.early = None;
         self.volumes.written = None;
         for slot in &mut self.slots {

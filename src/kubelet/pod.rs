@@ -64,12 +64,12 @@ pub(super) struct Worker {
     pub sandbox: Option<ListedSandbox>,
     pub address: Option<Ipv4Addr>,
     /// The pod IP from an earlier agent's status.
-    pub shown_address: Option<Ipv4Addr>,
+    pub restored_address: Option<Ipv4Addr>,
     /// Whether the runtime may hold any state of the pod.
-    pub touched: bool,
+    pub has_runtime_state: bool,
     /// Whether that state may include a sandbox (even a dead one) or volumes, besides containers.
     pub sandboxed: bool,
-    pub under_way: Option<InFlight>,
+    pub in_flight: Option<InFlight>,
     /// A container exit that arrived before the container's `ContainerStarted` event.
     pub early: Option<(String, Exit)>,
     pub volumes: Volumes,
@@ -82,7 +82,7 @@ pub(super) struct Worker {
     pub start_time: Option<Wall>,
     pub transitions: Transitions,
     /// Reason and message, if the pod as a whole has failed.
-    pub verdict: Option<(&'static str, String)>,
+    pub failure: Option<(&'static str, String)>,
     /// Whether the failure is an eviction by the node.
     pub evicted: bool,
     /// Whether the pod is being stopped for a node shutdown.
@@ -90,7 +90,7 @@ pub(super) struct Worker {
     /// Whether the pod's processes were killed without the runtime.
     pub is_fenced: bool,
     /// Whether the pod has reached a terminal phase, so that its status is final.
-    pub over: bool,
+    pub terminal: bool,
     /// Whether the pod has passed kubelet admission.
     pub admitted: bool,
     /// The pod's slot, if it is an at-most-once pod.
@@ -101,8 +101,8 @@ pub(super) struct Worker {
     pub leased: bool,
     /// Expiry of the pod's run-lease.
     pub lease: Option<Mono>,
-    pub shown: Option<PodStatus>,
-    pub shown_at: Mono,
+    pub published: Option<PodStatus>,
+    pub published_at: Mono,
     /// Whether anything changed since the worker last ran.
     pub dirty: bool,
     /// The worker's next timer deadline.
@@ -112,7 +112,7 @@ pub(super) struct Worker {
 /// A step that is awaiting the runtime's response.
 #[derive(Clone, Debug)]
 pub(super) struct InFlight {
-    pub doing: PendingStep,
+    pub pending: PendingStep,
     /// The time at which the step is considered lost.
     until: Mono,
 }
@@ -143,9 +143,9 @@ pub(super) struct Volumes {
     /// Names of the pod's PersistentVolumeClaims.
     pub claims: Box<[String]>,
     /// Whether the pod is waiting for a persistent volume.
-    pub are_awaited: bool,
+    pub waiting: bool,
     /// Whether a force-deleted pod may still be writing to one of the claims.
-    pub are_taken: bool,
+    pub in_use: bool,
 }
 
 impl Worker {
@@ -160,10 +160,10 @@ impl Worker {
             slots: Vec::new(),
             sandbox: None,
             address: None,
-            shown_address: None,
-            touched: false,
+            restored_address: None,
+            has_runtime_state: false,
             sandboxed: false,
-            under_way: None,
+            in_flight: None,
             early: None,
             volumes: Volumes::default(),
             sandbox_retry: Retry::new(Duration::from_secs(2), Duration::from_secs(60)),
@@ -172,18 +172,18 @@ impl Worker {
             seed: None,
             start_time: None,
             transitions: Transitions::default(),
-            verdict: None,
+            failure: None,
             evicted: false,
             halted: false,
             is_fenced: false,
-            over: false,
+            terminal: false,
             admitted: false,
             slot: None,
             known: false,
             leased: false,
             lease: None,
-            shown: None,
-            shown_at: Mono::default(),
+            published: None,
+            published_at: Mono::default(),
             dirty: true,
             due: None,
         }
@@ -217,8 +217,8 @@ impl Worker {
 
     /// Wakes a waiting pod whose claims have become mountable.
     pub fn check_claims(&mut self, view: &Snapshot, node: &str) {
-        if self.volumes.are_awaited && self.object.as_ref().is_some_and(|pod| lasting::find(view, node, pod).is_ok()) {
-            (self.dirty, self.volumes.are_awaited) = (true, false);
+        if self.volumes.waiting && self.object.as_ref().is_some_and(|pod| lasting::find(view, node, pod).is_ok()) {
+            (self.dirty, self.volumes.waiting) = (true, false);
             self.sandbox_retry.retry_now();
         }
     }
@@ -230,7 +230,7 @@ impl Worker {
             self.seed(status.clone());
         }
         if status.phase.as_deref() == Some("Failed") && self.holds_resources() {
-            self.verdict = Some(("Failed", "A client has set the pod's phase to Failed".into()));
+            self.failure = Some(("Failed", "A client has set the pod's phase to Failed".into()));
             self.dirty = true;
         }
         self.check_published(now, &status);
@@ -258,18 +258,18 @@ impl Worker {
     fn seed(&mut self, status: PodStatus) {
         self.transitions = Transitions::of(&status);
         if status.phase.is_some() {
-            self.shown = Some(status.clone());
+            self.published = Some(status.clone());
         }
-        self.over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+        self.terminal = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         self.seed = Some(status);
     }
 
     /// Republishes the status if the snapshot still differs long after the write, which may have been lost.
     fn check_published(&mut self, now: Now, status: &PodStatus) {
         const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-        let settled = now.mono.since(self.shown_at) > STATUS_WRITE_TIMEOUT;
-        if self.shown_at != Mono::default() && settled && !self.is_published(status) {
-            self.shown = None;
+        let settled = now.mono.since(self.published_at) > STATUS_WRITE_TIMEOUT;
+        if self.published_at != Mono::default() && settled && !self.is_published(status) {
+            self.published = None;
             self.dirty = true;
         }
     }
@@ -308,13 +308,13 @@ impl Worker {
 
     /// Returns whether the pod is deleted, failed or finished and so needs no capacity, whether or not it was admitted.
     pub fn is_inactive(&self) -> bool {
-        let phase = self.shown.as_ref().and_then(|status| status.phase.as_deref());
-        self.object.is_none() || self.over || self.verdict.is_some() || matches!(phase, Some("Succeeded" | "Failed"))
+        let phase = self.published.as_ref().and_then(|status| status.phase.as_deref());
+        self.object.is_none() || self.terminal || self.failure.is_some() || matches!(phase, Some("Succeeded" | "Failed"))
     }
 
     /// Returns whether the worker has finished and can be dropped.
     pub fn is_done(&self) -> bool {
-        self.object.is_none() && !self.touched && self.under_way.is_none()
+        self.object.is_none() && !self.has_runtime_state && self.in_flight.is_none()
     }
 
     pub fn spec(&self) -> Option<&PodSpec> {
@@ -347,11 +347,11 @@ impl Worker {
 
     /// Applies the admission result. A pod that has already started on this node is always admitted.
     pub fn admit(&mut self, cx: &mut Context<'_>, refusal: Option<Refusal>) {
-        let begun = self.touched || self.slots.iter().any(|s| s.run.is_some());
+        let begun = self.has_runtime_state || self.slots.iter().any(|s| s.run.is_some());
         match refusal.filter(|_| !begun) {
             None => self.admitted = true,
             Some((reason, message)) => {
-                self.verdict = Some((reason, format!("Pod was rejected: {message}")));
+                self.failure = Some((reason, format!("Pod was rejected: {message}")));
                 self.note(cx, NoteType::Warning, reason, message);
             }
         }
@@ -361,15 +361,15 @@ impl Worker {
     pub fn advance(&mut self, cx: &mut Context<'_>) {
         self.dirty = false;
         self.due = None;
-        if self.under_way.as_ref().is_some_and(|u| u.until <= cx.now.mono) {
-            self.under_way = None;
+        if self.in_flight.as_ref().is_some_and(|u| u.until <= cx.now.mono) {
+            self.in_flight = None;
         }
         self.publish_unmounted(cx);
         if self.teardown.is_some() {
             self.advance_teardown(cx);
         } else {
             self.check_active_deadline(cx);
-            if self.under_way.is_none()
+            if self.in_flight.is_none()
                 && let Some((doing, step)) = self.decide(cx)
             {
                 self.begin(cx, doing, step);
@@ -377,7 +377,7 @@ impl Worker {
             self.probe(cx);
         }
         self.publish(cx);
-        if let Some(under_way) = &self.under_way {
+        if let Some(under_way) = &self.in_flight {
             self.wake(under_way.until);
         }
     }
@@ -398,7 +398,7 @@ impl Worker {
     }
 
     /// Sends a step to the runtime.
-    pub fn begin(&mut self, cx: &mut Context<'_>, doing: PendingStep, step: PodStep) {
+    pub fn begin(&mut self, cx: &mut Context<'_>, pending: PendingStep, step: PodStep) {
         let timeout = match &step {
             PodStep::StopContainer { grace, .. } | PodStep::RemovePod { grace } => *grace + STEP_TIMEOUT,
             // A pull can take arbitrarily long.
@@ -406,9 +406,9 @@ impl Worker {
             _ => STEP_TIMEOUT,
         };
         if matches!(step, PodStep::CreateSandbox(_)) {
-            (self.touched, self.sandboxed) = (true, true);
+            (self.has_runtime_state, self.sandboxed) = (true, true);
         }
-        self.under_way = Some(InFlight { doing, until: cx.now.mono + timeout });
+        self.in_flight = Some(InFlight { pending, until: cx.now.mono + timeout });
         self.send(cx, step);
     }
 
@@ -418,9 +418,9 @@ impl Worker {
 
     /// Completes and returns the in-flight step if it matches `is`.
     pub fn complete_step(&mut self, is: impl Fn(&PendingStep) -> bool) -> Option<PendingStep> {
-        let under_way = self.under_way.take_if(|u| is(&u.doing))?;
+        let under_way = self.in_flight.take_if(|u| is(&u.pending))?;
         self.dirty = true;
-        Some(under_way.doing)
+        Some(under_way.pending)
     }
 
     /// Schedules the worker to run no later than `at`.

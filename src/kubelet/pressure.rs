@@ -41,24 +41,24 @@ pub(super) struct Pressure {
 /// An eviction signal for one resource.
 #[derive(Debug, Default)]
 struct Signal {
-    lack: Option<Shortage>,
+    shortage: Option<Shortage>,
     /// Whether the pressure condition is set. It clears at 10% above the threshold, to avoid flapping.
-    shown: bool,
+    active: bool,
     /// The condition stays set at least until this time.
-    wary: Mono,
+    hold_until: Mono,
 }
 
 impl Signal {
-    fn read(&mut self, now: Mono, least: u64, available: u64) {
-        self.lack = (available < least).then_some(Shortage { least, available });
-        self.shown = self.lack.is_some() || now < self.wary || self.shown && available < least + least / 10;
+    fn read(&mut self, now: Mono, threshold: u64, available: u64) {
+        self.shortage = (available < threshold).then_some(Shortage { threshold, available });
+        self.active = self.shortage.is_some() || now < self.hold_until || self.active && available < threshold + threshold / 10;
     }
 }
 
 impl Pressure {
     /// Returns whether to report memory pressure and disk pressure, in that order.
     pub fn conditions(&self) -> (bool, bool) {
-        (self.memory.shown, self.disks.iter().any(|disk| disk.shown))
+        (self.memory.active, self.disks.iter().any(|disk| disk.active))
     }
 
     /// Updates the signals from `gauges` and returns the host actions to take.
@@ -69,14 +69,14 @@ impl Pressure {
         gauges: &Gauges,
         workers: &BTreeMap<Uid, Worker>,
     ) -> Vec<HostAction> {
-        self.memory.read(now.mono, options.least_memory, gauges.memory.unwrap_or(u64::MAX));
+        self.memory.read(now.mono, options.min_free_memory, gauges.memory.unwrap_or(u64::MAX));
         for (signal, space) in self.disks.iter_mut().zip([gauges.volumes, gauges.containers]) {
             let (least, available) = space.map_or((0, 0), |space| (disk_threshold(options, space), space.available));
             signal.read(now.mono, least, available);
         }
         let running = || workers.values().filter(|worker| worker.is_alive() && worker.holds_resources());
         let mut actions = Vec::new();
-        if self.memory.lack.is_some() && now.mono >= self.next[0] {
+        if self.memory.shortage.is_some() && now.mono >= self.next[0] {
             self.next[0] = now.mono + MEASURE_TIMEOUT;
             actions.push(HostAction::MeasureMemory(running().map(|worker| worker.pod.clone()).collect()));
         }
@@ -84,7 +84,7 @@ impl Pressure {
         if !images.is_empty() {
             actions.push(HostAction::RemoveImages(images));
         } else if now.mono >= self.next[1] {
-            let short = self.disks.iter().any(|disk| disk.lack.is_some());
+            let short = self.disks.iter().any(|disk| disk.shortage.is_some());
             let weighed = running().filter(|worker| short || worker.spec().is_some_and(eviction::has_storage_limit));
             let pods: Vec<_> = weighed.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
@@ -134,7 +134,7 @@ impl Pressure {
             return over;
         }
         // Count only the usage on disks that are under pressure.
-        let short = self.disks.each_ref().map(|disk| disk.lack.is_some());
+        let short = self.disks.each_ref().map(|disk| disk.shortage.is_some());
         let used = files.iter().map(|(uid, files)| {
             let parts = [&files.volumes, &files.containers].into_iter().zip(short).filter(|(_, short)| *short);
             (*uid, parts.flat_map(|(sizes, _)| sizes.values()).sum())
@@ -152,13 +152,13 @@ impl Signal {
         used: &BTreeMap<Uid, u64>,
         workers: &BTreeMap<Uid, Worker>,
     ) -> Option<(Uid, String)> {
-        let victim = eviction::victim(resource, self.lack?, used, workers)?;
-        self.wary = now + TRANSITION_PERIOD;
+        let victim = eviction::victim(resource, self.shortage?, used, workers)?;
+        self.hold_until = now + TRANSITION_PERIOD;
         Some(victim)
     }
 }
 
 /// Returns a disk's eviction threshold in bytes. Upstream's 10% would evict all pods from a 2 TB disk with 199 GB free.
 fn disk_threshold(options: &Options, space: FsStats) -> u64 {
-    options.least_disk.unwrap_or((space.capacity / 20).min(1 << 30))
+    options.min_free_disk.unwrap_or((space.capacity / 20).min(1 << 30))
 }

@@ -23,7 +23,7 @@ pub(super) struct Probes {
     /// Whether the readiness probe passes, or there is none.
     pub ready: bool,
     /// Whether a probe has failed this run, which stops all probing.
-    condemned: bool,
+    failed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -32,9 +32,9 @@ struct Prober {
     probe: Probe,
     next: Mono,
     /// Deadline of the in-flight probe, if there is one.
-    asked: Option<Mono>,
+    deadline: Option<Mono>,
     /// Number of consecutive equal results.
-    run: i32,
+    streak: i32,
     last: Option<bool>,
 }
 
@@ -60,38 +60,38 @@ impl Probes {
         ] {
             if let Some(probe) = probe {
                 let next = since + secs(probe.initial_delay_seconds, 0);
-                probers.push(Prober { kind, probe: probe.clone(), next, asked: None, run: 0, last: None });
+                probers.push(Prober { kind, probe: probe.clone(), next, deadline: None, streak: 0, last: None });
             }
         }
         let started = started || container.startup_probe.is_none();
         let ready = started && (ready || container.readiness_probe.is_none());
-        Self { probers, running_since: since, started, ready, condemned: false }
+        Self { probers, running_since: since, started, ready, failed: false }
     }
 
     /// Returns the time of the next probe or probe deadline. Exec probes count only if the runtime is `up`.
     pub fn due(&self, up: bool) -> Option<Mono> {
         let waits = |p: &&Prober| self.active(p.kind) && (up || !p.needs_runtime());
-        self.probers.iter().filter(waits).map(|p| p.asked.unwrap_or(p.next)).min()
+        self.probers.iter().filter(waits).map(|p| p.deadline.unwrap_or(p.next)).min()
     }
 
     fn active(&self, kind: ProbeKind) -> bool {
-        !self.condemned && (kind == ProbeKind::Startup) != self.started
+        !self.failed && (kind == ProbeKind::Startup) != self.started
     }
 
     /// Returns the probes that are due at `now`, with an error for each that cannot be built.
     pub fn take_due(&mut self, now: Mono, asked: &ProbeTarget<'_>) -> Vec<Result<ProbeSpec, (ProbeKind, String)>> {
         let mut out = Vec::new();
-        let (started, condemned) = (self.started, self.condemned);
+        let (started, condemned) = (self.started, self.failed);
         for p in &mut self.probers {
             let active = !condemned && (p.kind == ProbeKind::Startup) != started;
-            if !active || p.asked.is_some() || p.next > now || !asked.up && p.needs_runtime() {
+            if !active || p.deadline.is_some() || p.next > now || !asked.up && p.needs_runtime() {
                 continue;
             }
             let timeout = secs(p.probe.timeout_seconds, 1);
             p.next = now + secs(p.probe.period_seconds, 10);
             out.push(match handler(&p.probe, asked.container, asked.address) {
                 Ok(handler) => {
-                    p.asked = Some(now + timeout + RESULT_GRACE);
+                    p.deadline = Some(now + timeout + RESULT_GRACE);
                     let id = ProbeId { container: asked.container.name.clone(), attempt: asked.attempt, probe: p.kind };
                     Ok(ProbeSpec { id, container: asked.id.to_owned(), handler, timeout })
                 }
@@ -103,12 +103,12 @@ impl Probes {
 
     /// Returns the kinds of probe whose result is overdue.
     pub fn overdue(&self, now: Mono) -> Vec<ProbeKind> {
-        self.probers.iter().filter(|p| p.asked.is_some_and(|at| at <= now)).map(|p| p.kind).collect()
+        self.probers.iter().filter(|p| p.deadline.is_some_and(|at| at <= now)).map(|p| p.kind).collect()
     }
 
     /// Returns whether a probe of this kind is in flight.
     pub fn is_in_flight(&self, kind: ProbeKind) -> bool {
-        self.probers.iter().any(|p| p.kind == kind && p.asked.is_some())
+        self.probers.iter().any(|p| p.kind == kind && p.deadline.is_some())
     }
 
     /// Returns whether the probe of this kind is an HTTP probe.
@@ -121,21 +121,21 @@ impl Probes {
     pub fn record(&mut self, now: Mono, kind: ProbeKind, ok: bool, up: bool) -> ProbeOutcome {
         let active = self.active(kind);
         let Some(p) = self.probers.iter_mut().find(|p| p.kind == kind) else { return ProbeOutcome::Nothing };
-        if p.asked.take().is_none() || !active {
+        if p.deadline.take().is_none() || !active {
             return ProbeOutcome::Nothing;
         }
-        p.run = if p.last == Some(ok) { p.run.saturating_add(1) } else { 1 };
+        p.streak = if p.last == Some(ok) { p.streak.saturating_add(1) } else { 1 };
         p.last = Some(ok);
         let threshold =
             if ok { p.probe.success_threshold.unwrap_or(1) } else { p.probe.failure_threshold.unwrap_or(3) };
-        if p.run < threshold {
+        if p.streak < threshold {
             return ProbeOutcome::Nothing;
         }
         let grace = p.probe.termination_grace_period_seconds;
         match (kind, ok) {
             (ProbeKind::Startup, true) => self.mark_started(now),
             (ProbeKind::Startup | ProbeKind::Liveness, false) if up => {
-                self.condemned = true;
+                self.failed = true;
                 ProbeOutcome::Restart(grace)
             }
             (ProbeKind::Readiness, ok) if ok != self.ready => {
@@ -158,14 +158,14 @@ impl Probes {
     /// Drops all in-flight probes, whose results will never arrive.
     pub fn cancel_all(&mut self) {
         for p in &mut self.probers {
-            p.asked = None;
+            p.deadline = None;
         }
     }
 
     /// Drops in-flight exec probes, which a runtime that is down will not answer.
     pub fn cancel_exec(&mut self) {
         for p in self.probers.iter_mut().filter(|p| p.needs_runtime()) {
-            p.asked = None;
+            p.deadline = None;
         }
     }
 }

@@ -24,7 +24,7 @@ use super::slot::{Kill, RestartMode, ContainerSlot};
 #[derive(Debug)]
 pub(super) struct Resize {
     /// Whether the spec's resources differ from the allocated ones.
-    pub asked: bool,
+    pub requested: bool,
     /// The reason that the node cannot allocate the requested resources.
     pub pending: Option<Refusal>,
     /// The runtime's error from applying the allocated resources.
@@ -35,14 +35,14 @@ pub(super) struct Resize {
 impl Default for Resize {
     fn default() -> Self {
         let retry = Retry::new(Duration::from_secs(2), Duration::from_secs(60));
-        Self { asked: false, pending: None, error: None, retry }
+        Self { requested: false, pending: None, error: None, retry }
     }
 }
 
 impl Worker {
     /// Returns the pod's spec with the resources that the node has allocated.
     pub fn allocated(&self) -> Option<Cow<'_, PodSpec>> {
-        if !self.resize.asked {
+        if !self.resize.requested {
             return self.spec().map(Cow::Borrowed);
         }
         let mut spec = self.spec()?.clone();
@@ -54,9 +54,9 @@ impl Worker {
     /// Records whether the spec's resources differ from the allocated ones.
     pub fn check_resize(&mut self) {
         let asked = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
-        self.resize.asked =
+        self.resize.requested =
             asked.zip(&self.slots).any(|(asked, slot)| differences(asked, &slot.container).next().is_some());
-        self.resize.pending.take_if(|_| !self.resize.asked);
+        self.resize.pending.take_if(|_| !self.resize.requested);
     }
 
     /// Applies the result of resize admission.
@@ -90,7 +90,7 @@ impl Worker {
                 "Killing",
                 format!("Container {} resize requires restart", slot.name()),
             );
-            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + self.grace(), revive: RestartMode::Immediate });
+            self.slots[i].kill = Some(Kill { deadline: cx.now.mono + self.grace(), restart: RestartMode::Immediate });
             return self.kill_next(cx);
         }
         if let Some(at) = self.resize.retry.pending(cx.now.mono) {

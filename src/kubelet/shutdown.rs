@@ -48,7 +48,7 @@ impl Shutdown {
 impl Worker {
     /// Returns whether a container of the pod is running or starting.
     pub fn runs(&self) -> bool {
-        let starting = matches!(self.under_way.as_ref().map(|u| &u.doing), Some(PendingStep::Start { .. }));
+        let starting = matches!(self.in_flight.as_ref().map(|u| &u.pending), Some(PendingStep::Start { .. }));
         starting || self.slots.iter().any(|s| s.running().is_some())
     }
 

@@ -57,7 +57,7 @@ pub(super) struct ContainerSlot {
     /// Set if the current run must be stopped.
     pub kill: Option<Kill>,
     /// The restart mode for the next start, which may override the restart policy.
-    pub revive: RestartMode,
+    pub restart: RestartMode,
     /// The attempt for which the `BackOff` Event was emitted.
     pub backoff_reported: Option<u32>,
     /// Containers that occupy the next run's name and must be removed before it starts.
@@ -80,7 +80,7 @@ pub(super) struct Run {
     pub started: Wall,
     pub end: Option<RunEnd>,
     /// Whether the run belongs to the pod's current sandbox.
-    pub here: bool,
+    pub in_sandbox: bool,
     pub probes: Probes,
     pub post_start: Hook,
     pub pre_stop: Hook,
@@ -105,7 +105,7 @@ pub(super) struct PastRun {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Kill {
     pub deadline: Mono,
-    pub revive: RestartMode,
+    pub restart: RestartMode,
 }
 
 /// The restart behavior of a container that the kubelet stopped.
@@ -160,7 +160,7 @@ impl ContainerSlot {
             problem: None,
             retry: Retry::kubernetes(),
             kill: None,
-            revive: RestartMode::ByPolicy,
+            restart: RestartMode::ByPolicy,
             backoff_reported: None,
             blockers: Vec::new(),
             garbage: Vec::new(),
@@ -223,7 +223,7 @@ impl ContainerSlot {
 
     /// Returns whether an init container has succeeded in the current sandbox.
     pub fn completed(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| run.here) && self.ended().is_some_and(|end| end.state.exit_code == 0)
+        self.run.as_ref().is_some_and(|run| run.in_sandbox) && self.ended().is_some_and(|end| end.state.exit_code == 0)
     }
 
     /// Returns whether the container has passed its startup probe and finished its `postStart` hook.
@@ -247,11 +247,11 @@ impl ContainerSlot {
             None => NextStart::Now,
             Some(Run { end: None, .. }) => NextStart::Never,
             Some(_) if self.role == Role::Ephemeral => NextStart::Never,
-            Some(Run { end: Some(end), here, .. }) => {
-                let again = self.role == Role::Init && !here;
+            Some(Run { end: Some(end), in_sandbox, .. }) => {
+                let again = self.role == Role::Init && !in_sandbox;
                 let at = self.crash.next(end.at);
                 let by_policy = self.policy(pod).restarts(end.state.exit_code);
-                match (by_policy || again, self.revive) {
+                match (by_policy || again, self.restart) {
                     (_, RestartMode::Immediate) => NextStart::Now,
                     (false, RestartMode::ByPolicy) => NextStart::Never,
                     _ if at > now => NextStart::At(at),
@@ -276,7 +276,7 @@ impl ContainerSlot {
         }
         self.run = Some(run);
         self.kill = None;
-        self.revive = RestartMode::ByPolicy;
+        self.restart = RestartMode::ByPolicy;
         self.problem = None;
         self.retry.succeed();
         self.puller.forget();
@@ -284,10 +284,10 @@ impl ContainerSlot {
 
     /// Records the exit of the latest run.
     pub fn end(&mut self, state: ContainerStateTerminated, at: Mono) {
-        let revive = self.kill.take().map(|kill| kill.revive).unwrap_or_default();
+        let revive = self.kill.take().map(|kill| kill.restart).unwrap_or_default();
         if let Some(run) = self.running_mut() {
             run.end = Some(RunEnd { state, at });
-            self.revive = revive;
+            self.restart = revive;
         }
     }
 
@@ -347,7 +347,7 @@ fn ids<'a>(containers: impl Iterator<Item = &'a &'a ListedContainer>) -> Vec<Str
     containers.map(|c| c.id.clone()).collect()
 }
 
-fn run_of(listed: &ListedContainer, container: &Container, here: bool, now: Now) -> Run {
+fn run_of(listed: &ListedContainer, container: &Container, in_sandbox: bool, now: Now) -> Run {
     let started = match &listed.state {
         ContainerState::Running { started } => *started,
         ContainerState::Exited(exit) => exit.started,
@@ -362,7 +362,7 @@ fn run_of(listed: &ListedContainer, container: &Container, here: bool, now: Now)
         resources: container.resources.clone(),
         started,
         end: None,
-        here,
+        in_sandbox,
         probes: Probes::begin(container, mono_of(started, now), false, false),
         post_start: Hook::Done,
         pre_stop: Hook::Idle,
@@ -425,7 +425,7 @@ pub(super) fn failed_run(container: &Container, attempt: u32, hash: String, now:
         resources: None,
         started: now.wall,
         end: None,
-        here: true,
+        in_sandbox: true,
         probes: Probes::default(),
         post_start: Hook::Done,
         pre_stop: Hook::Done,

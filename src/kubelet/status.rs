@@ -37,20 +37,20 @@ impl Worker {
     /// Publishes the pod's status if it has changed.
     pub fn publish(&mut self, cx: &mut Context<'_>) {
         let Some(pod) = self.object.clone() else { return };
-        if self.over || self.teardown.is_some_and(|t| t.finished.is_some()) {
+        if self.terminal || self.teardown.is_some_and(|t| t.finished.is_some()) {
             return;
         }
         let status = self.status(cx, &pod);
-        self.over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) && self.teardown.is_none();
+        self.terminal = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) && self.teardown.is_none();
         // Run again to remove the sandbox once the terminal phase is published.
-        self.dirty |= self.over;
+        self.dirty |= self.terminal;
         if !self.is_published(&status)
             && let Ok(status) = serde_json::to_value(&status)
         {
-            self.shown_at = cx.now.mono;
+            self.published_at = cx.now.mono;
             cx.out.push(Output::Status { key: self.key.clone(), uid: self.pod.uid, status });
         }
-        self.shown = Some(status);
+        self.published = Some(status);
     }
 
     /// Clears `PodReadyToStartContainers` of a finished pod once its volumes are unmounted. The rest of its status is final.
@@ -61,27 +61,27 @@ impl Worker {
                 && status.conditions.iter().flatten().any(is_set)
         };
         let Some(pod) = self.object.as_ref().filter(|_| !self.sandboxed) else { return };
-        let Some(mut status) = self.shown.as_ref().or(pod.status.as_ref()).filter(is_stale).cloned() else { return };
+        let Some(mut status) = self.published.as_ref().or(pod.status.as_ref()).filter(is_stale).cloned() else { return };
         for condition in status.conditions.iter_mut().flatten().filter(|c| is_set(c)) {
             *condition = self.condition(cx, OWN_CONDITIONS[0], false, None);
         }
         if let Ok(status) = serde_json::to_value(&status) {
-            self.shown_at = cx.now.mono;
+            self.published_at = cx.now.mono;
             cx.out.push(Output::Status { key: self.key.clone(), uid: self.pod.uid, status });
         }
-        self.shown = Some(status);
+        self.published = Some(status);
     }
 
     /// Returns whether `status` equals the last published one. JSON drops fractional seconds, so it decides equality.
     /// This runs twice per probe, so only statuses that differ as structs are serialized.
     pub fn is_published(&self, status: &PodStatus) -> bool {
         let json = |status| serde_json::to_value(status).ok();
-        self.shown.as_ref().is_some_and(|shown| shown == status || json(shown) == json(status))
+        self.published.as_ref().is_some_and(|shown| shown == status || json(shown) == json(status))
     }
 
     fn status(&mut self, cx: &Context<'_>, pod: &Pod) -> PodStatus {
         let start_time = *self.start_time.get_or_insert(cx.now.wall);
-        if let Some((reason, message)) = self.verdict.as_ref().filter(|_| !self.admitted) {
+        if let Some((reason, message)) = self.failure.as_ref().filter(|_| !self.admitted) {
             return refused(pod, start_time, reason, message);
         }
         let (mut init, mut main, mut looking) = (Vec::new(), Vec::new(), Vec::new());
@@ -100,7 +100,7 @@ impl Worker {
             (true, _) => Some(cx.config.host_address.to_string()),
             (false, Some(address)) => Some(address.to_string()).filter(|_| seen),
             // The sandbox may have been removed before the terminal status was persisted.
-            (false, None) => self.shown_address.filter(|_| ended).map(|a| a.to_string()),
+            (false, None) => self.restored_address.filter(|_| ended).map(|a| a.to_string()),
         };
         let host_ip = cx.config.host_address.to_string();
         PodStatus {
@@ -110,8 +110,8 @@ impl Worker {
             ephemeral_container_statuses: Some(looking).filter(|list| !list.is_empty()),
             host_ip: Some(host_ip.clone()),
             host_ips: Some(vec![HostIP { ip: host_ip }]),
-            message: self.verdict.as_ref().map(|(_, message)| message.clone()),
-            reason: self.verdict.as_ref().map(|(reason, _)| (*reason).to_owned()),
+            message: self.failure.as_ref().map(|(_, message)| message.clone()),
+            reason: self.failure.as_ref().map(|(reason, _)| (*reason).to_owned()),
             phase: Some(phase.into()),
             pod_ips: pod_ip.clone().map(|ip| vec![PodIP { ip }]),
             pod_ip,
@@ -128,7 +128,7 @@ impl Worker {
         let ran = mains().any(|s| s.run.is_some());
         let failed = |s: &ContainerSlot| s.ended().is_some_and(|end| end.state.exit_code != 0);
         if !self.runs() {
-            if self.verdict.is_some() {
+            if self.failure.is_some() {
                 return "Failed";
             }
             let leaving = self.teardown.is_some() && ran;
@@ -143,7 +143,7 @@ impl Worker {
 
     fn container_status(&mut self, cx: &Context<'_>, i: usize) -> ContainerStatus {
         let policy = self.policy();
-        let stops = self.over || self.verdict.is_some() || self.teardown.is_some() || self.has_ended(cx.now);
+        let stops = self.terminal || self.failure.is_some() || self.teardown.is_some() || self.has_ended(cx.now);
         let has_init = self.slots.iter().any(|s| matches!(s.role, Role::Init | Role::Sidecar));
         let leaving = self.is_stopping();
         let pod = self.full_name();
@@ -230,7 +230,7 @@ impl Worker {
             let why = self.resize.error.clone().map(|error| ("Error".into(), Some(error)));
             out.push(self.condition(cx, OWN_CONDITIONS[6], true, why));
         }
-        if let Some((_, message)) = self.verdict.clone().filter(|_| self.evicted) {
+        if let Some((_, message)) = self.failure.clone().filter(|_| self.evicted) {
             out.push(self.condition(cx, TARGET, true, Some(("TerminationByKubelet".into(), Some(message)))));
         }
         self.transitions.keep(|name| out.iter().any(|condition| condition.type_ == name));

@@ -67,12 +67,12 @@ impl Worker {
         if let Some(finished) = teardown.finished {
             return self.resend_finished(cx, finished);
         }
-        if !self.touched && self.under_way.is_none() {
+        if !self.has_runtime_state && self.in_flight.is_none() {
             return self.finish(cx);
         }
         self.report_stopping(cx);
         let forced = self.object.is_none();
-        let wait = match self.under_way.as_ref().map(|u| &u.doing) {
+        let wait = match self.in_flight.as_ref().map(|u| &u.pending) {
             None | Some(PendingStep::Image { .. }) => false,
             Some(PendingStep::Stop { deadline, .. }) => !forced && *deadline <= teardown.deadline,
             Some(PendingStep::RemovePod { deadline }) => *deadline <= teardown.deadline,
@@ -84,7 +84,7 @@ impl Worker {
         if wait || !settled {
             return;
         }
-        if !forced && self.under_way.is_none() && self.stop_before_sidecars(cx, teardown.deadline) {
+        if !forced && self.in_flight.is_none() && self.stop_before_sidecars(cx, teardown.deadline) {
             return;
         }
         let least = if hooked { MIN_GRACE_AFTER_HOOK } else { MIN_GRACE };

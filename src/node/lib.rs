@@ -134,7 +134,7 @@ pub struct Node {
     host: Host,
     slice: Slice,
     /// Whether the last iteration left work undone.
-    left: bool,
+    has_backlog: bool,
     /// The last store revision that was dispatched to the modules.
     seen: Revision,
 }
@@ -150,13 +150,13 @@ impl Node {
         cluster.read_members();
         let is_worker = cluster.peers.members.current_or_removed(&config.store.node).is_some_and(|me| me.role == Role::Worker);
         let guard = Guard::new(config.store.key.clone(), config.store.seed, run);
-        let (_, keys) = keys_in(cluster.leading.registers(), &config.store.key);
+        let (_, keys) = keys_in(cluster.leadership.registers(), &config.store.key);
         let (leader_tasks, machine) = (LeaderTasks::new(&config), Machine::new(&config));
         let host = Host::new(machine, run, config.leases, config.ca_certificate, config.kubelet, config.routing);
         let (store, report) = Store::open_with(config.store, keys, is_worker, records, now);
         let seen = store.snapshot().revision();
         let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);
-        let mut node = Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), left: false, seen };
+        let mut node = Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), has_backlog: false, seen };
         node.reload_trust_state(now);
         node.cluster.reload_watermark(now, &mut node.ledger);
         node.cluster.publish_all_leases(now, &mut node.ledger);
@@ -265,11 +265,11 @@ impl Node {
             self.cluster.update_rejoin_barrier(now);
             let events = self.fresh_events();
             self.dispatch(now, &events);
-            self.left = false;
+            self.has_backlog = false;
             if let Some(acting_as) = self.may_act(now) {
                 self.leader_tasks.place_pods(now, &mut self.ledger, &mut self.cluster, &mut self.slice, acting_as);
                 self.run_work(now, acting_as);
-                self.left = self.leader_tasks.is_due(now);
+                self.has_backlog = self.leader_tasks.is_due(now);
             }
             self.ledger.report_lost_edits(now);
             self.host.refresh_traffic(now, &mut self.ledger, self.seen);
@@ -313,7 +313,7 @@ impl Node {
     /// Returns whether more work was due than fit into the last iteration. If so, the caller should run the next one as
     /// soon as it is idle.
     pub fn has_work(&self) -> bool {
-        self.left
+        self.has_backlog
     }
 
     /// Returns the watch events since the last call, oldest first.

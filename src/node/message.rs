@@ -43,7 +43,7 @@ pub enum Message {
     /// precede it.
     Progress {
         /// The report.
-        said: ProgressReport,
+        report: ProgressReport,
         /// Whether the sender wants the receiver's report in return.
         ask: bool,
     },
@@ -357,7 +357,7 @@ impl Message {
             Self::Leased { term, run, number, leased } => (LEASED, run_leases::encode_leases(*term, *run, *number, leased)),
             Self::Vouch { term, at } => (VOUCH, run_leases::encode_vouch(*term, *at)),
             Self::Vouched { term, at } => (VOUCHED, run_leases::encode_vouch(*term, *at)),
-            Self::Progress { said, ask } => (PROGRESS, encode_progress(*said, *ask)),
+            Self::Progress { report, ask } => (PROGRESS, encode_progress(*report, *ask)),
             Self::LeaseRequest { id, write } => (LEASE_ASK, record::encode_request(*id, write)),
             Self::LeaseResponse { id, answer } => (LEASE_ANSWER, record::encode_response(*id, answer)),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
@@ -398,8 +398,8 @@ impl Message {
                 Self::Members(records.into_iter().map(Vec::from).collect())
             }
             PROGRESS => {
-                let (said, ask) = decode_progress(bytes).map_err(bad)?;
-                Self::Progress { said, ask }
+                let (report, ask) = decode_progress(bytes).map_err(bad)?;
+                Self::Progress { report, ask }
             }
             LEASE_ASK => {
                 let (id, write) = record::decode_request(bytes).map_err(bad)?;
@@ -461,14 +461,14 @@ struct ProgressBody {
 }
 
 fn encode_progress(said: ProgressReport, ask: bool) -> Vec<u8> {
-    let ProgressReport { standing: WatermarkProgress { acked, floor, cleared }, blank } = said;
+    let ProgressReport { progress: WatermarkProgress { acked, floor, cleared }, blank } = said;
     let body = ProgressBody { acked, floor, cleared, blank, ask };
     minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }
 
 fn decode_progress(bytes: &[u8]) -> Result<(ProgressReport, bool), minicbor::decode::Error> {
     let ProgressBody { acked, floor, cleared, blank, ask } = minicbor::decode(bytes)?;
-    Ok((ProgressReport { standing: WatermarkProgress { acked, floor, cleared }, blank }, ask))
+    Ok((ProgressReport { progress: WatermarkProgress { acked, floor, cleared }, blank }, ask))
 }
 
 /// Encodes the CBOR array `[bytes, bytes]`.

@@ -77,7 +77,7 @@ fn one_of_each() -> Vec<Message> {
         Message::ElectionOf(1 << 24, election::Message::Newer { term: Term(3) }),
         Message::Recovery(vec![1, 2, 3]),
         Message::Progress {
-            said: ProgressReport { standing: WatermarkProgress { acked: 9, floor: 8, cleared: 7 }, blank: true },
+            report: ProgressReport { progress: WatermarkProgress { acked: 9, floor: 8, cleared: 7 }, blank: true },
             ask: true,
         },
         Message::Request { id: u64::MAX, ask: LeaderRequest::Join(request) },

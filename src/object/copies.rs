@@ -22,16 +22,16 @@ pub struct ReplicaPolicy {
     /// Number of replicas on other nodes, 0 to 4.
     pub replicas: usize,
     /// Interval between syncs.
-    pub every: Duration,
+    pub sync_interval: Duration,
     /// Selector for the nodes that may hold a replica.
-    pub on: Selector,
+    pub node_selector: Selector,
     /// Delay between losing the primary node and promoting a replica; `None` means manual promotion only.
     pub promote_after: Option<Duration>,
 }
 
 impl Default for ReplicaPolicy {
     fn default() -> Self {
-        Self { replicas: 0, every: Duration::from_secs(30), on: Selector::everything(), promote_after: None }
+        Self { replicas: 0, sync_interval: Duration::from_secs(30), node_selector: Selector::everything(), promote_after: None }
     }
 }
 
@@ -55,8 +55,8 @@ impl ReplicaPolicy {
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), &'static str> {
         match name {
             "copies" => self.replicas = text.parse().ok().filter(|n| *n <= 4).ok_or("must be a number from 0 to 4")?,
-            "copy-every" => self.every = parse_interval(text).ok_or("must be a duration of 1s or more, such as 30s or 1h")?,
-            "copies-on" => self.on = text.parse().map_err(|_| "must be a label selector, such as site=shop-12")?,
+            "copy-every" => self.sync_interval = parse_interval(text).ok_or("must be a duration of 1s or more, such as 30s or 1h")?,
+            "copies-on" => self.node_selector = text.parse().map_err(|_| "must be a label selector, such as site=shop-12")?,
             "when-lost" if text == "wait" => self.promote_after = None,
             "when-lost" => {
                 let after = text.strip_prefix("promote-after=").and_then(parse_interval);

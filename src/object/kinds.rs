@@ -37,7 +37,7 @@ pub struct Kind {
     /// The stored kind, if this kind is a view.
     pub view_of: Option<&'static Kind>,
     /// Whether DELETE returns the deleted object instead of a Status.
-    pub is_shown_when_deleted: bool,
+    pub returns_deleted_object: bool,
     /// Whether objects are meant to have an effect but no controller implements it yet. Creating one returns a warning.
     pub is_inert: bool,
     /// The feature level that introduced the kind. Older builds cannot read its records.

@@ -66,13 +66,13 @@ impl Pool {
 /// A request for a load balancer address.
 #[derive(Debug, Default)]
 pub(super) struct AddressRequest {
-    pub who: String,
+    pub owner: String,
     /// The requested ports, expressed as node ports.
     pub ports: Vec<Listen>,
     /// The specific address requested, if any.
-    pub asked: Option<String>,
+    pub requested: Option<String>,
     /// The allocation currently in the object's status.
-    pub has: Option<Allocation>,
+    pub current: Option<Allocation>,
     /// Sharing key. Requests with the same key share an address if their ports differ.
     pub sharing: Option<String>,
     /// The pods that must run on the announcing node. Requests that need different pods cannot share an address.
@@ -84,7 +84,7 @@ pub(super) struct AddressRequest {
 impl AddressRequest {
     /// Returns whether the address of `member` satisfies the request.
     pub fn accepts(&self, member: &Member) -> bool {
-        self.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(member.address))
+        self.requested.as_ref().is_none_or(|asked| asked.parse() == Ok(member.address))
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) enum Allocation {
 
 /// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
 pub(super) fn allocate(wishes: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, String>> {
-    let mut ledger = Allocator { pool: Pool::of(members), members, given: BTreeMap::new() };
+    let mut ledger = Allocator { pool: Pool::of(members), members, assigned: BTreeMap::new() };
     let mut answers = vec![Ok(Allocation::Nodes); wishes.len()];
     let mut rest = Vec::new();
     for (request, answer) in wishes.iter().zip(&mut answers) {
@@ -106,7 +106,7 @@ pub(super) fn allocate(wishes: &[AddressRequest], members: &[Member]) -> Vec<Res
         }
     }
     // Serve requests for a specific address first.
-    rest.sort_by_key(|(request, _)| request.asked.is_none());
+    rest.sort_by_key(|(request, _)| request.requested.is_none());
     for (request, answer) in rest {
         *answer = ledger.find(request).map(|found| ledger.assign(request, found));
     }
@@ -116,27 +116,27 @@ pub(super) fn allocate(wishes: &[AddressRequest], members: &[Member]) -> Vec<Res
 struct Allocator<'a> {
     pool: Pool,
     members: &'a [Member],
-    given: BTreeMap<Allocation, Vec<&'a AddressRequest>>,
+    assigned: BTreeMap<Allocation, Vec<&'a AddressRequest>>,
 }
 
 impl<'a> Allocator<'a> {
     fn assign(&mut self, request: &'a AddressRequest, place: Allocation) -> Allocation {
-        self.given.entry(place).or_default().push(request);
+        self.assigned.entry(place).or_default().push(request);
         place
     }
 
     fn reusable(&self, request: &AddressRequest) -> Option<Allocation> {
-        let is_right = match request.has? {
-            Allocation::Nodes => self.pool.0.is_empty() && request.asked.is_none(),
+        let is_right = match request.current? {
+            Allocation::Nodes => self.pool.0.is_empty() && request.requested.is_none(),
             Allocation::Lan(has) => {
-                self.is_usable(has) && request.asked.as_ref().is_none_or(|asked| asked.parse() == Ok(has))
+                self.is_usable(has) && request.requested.as_ref().is_none_or(|asked| asked.parse() == Ok(has))
             }
         };
-        self.fits(request, request.has?).ok().filter(|_| is_right)
+        self.fits(request, request.current?).ok().filter(|_| is_right)
     }
 
     fn find(&self, request: &AddressRequest) -> Result<Allocation, String> {
-        if let Some(asked) = &request.asked {
+        if let Some(asked) = &request.requested {
             return match asked.parse() {
                 Ok(address) if self.is_usable(address) => self.fits(request, Allocation::Lan(address)),
                 Ok(address) if self.is_node(address) => self.fits(request, Allocation::Nodes),
@@ -148,11 +148,11 @@ impl<'a> Allocator<'a> {
             return self.fits(request, Allocation::Nodes);
         }
         let shared = self
-            .given
+            .assigned
             .iter()
             .filter(|(_, all)| request.sharing.is_some() && all.iter().any(|o| o.sharing == request.sharing));
         let free =
-            self.pool.iter().filter(|a| self.is_usable(*a)).map(Allocation::Lan).filter(|a| !self.given.contains_key(a));
+            self.pool.iter().filter(|a| self.is_usable(*a)).map(Allocation::Lan).filter(|a| !self.assigned.contains_key(a));
         let found = shared.map(|(place, _)| *place).chain(free).find_map(|place| self.fits(request, place).ok());
         found.ok_or_else(|| "all addresses in --lan-addresses are taken".to_owned())
     }
@@ -166,20 +166,20 @@ impl<'a> Allocator<'a> {
     }
 
     fn fits(&self, request: &AddressRequest, place: Allocation) -> Result<Allocation, String> {
-        for other in self.given.get(&place).into_iter().flatten() {
+        for other in self.assigned.get(&place).into_iter().flatten() {
             let at = match place {
                 Allocation::Nodes if request.is_web || other.is_web => continue,
                 Allocation::Nodes => "the nodes' addresses".to_owned(),
                 Allocation::Lan(address) => address.to_string(),
             };
             if let Some(port) = request.ports.iter().find(|port| other.ports.contains(port)) {
-                return Err(format!("{port} of {at} is taken by {}", other.who));
+                return Err(format!("{port} of {at} is taken by {}", other.owner));
             }
             if place != Allocation::Nodes && request.needs_pods != other.needs_pods {
                 return Err(format!(
                     "{at} is taken by {}: with externalTrafficPolicy Local, only Services that select the same \
                      pods can share an address",
-                    other.who
+                    other.owner
                 ));
             }
         }

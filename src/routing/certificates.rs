@@ -188,7 +188,7 @@ impl OrderState {
 
 /// Returns all managed certificates.
 pub fn orders(reader: &Reader) -> Vec<Order> {
-    plan(reader, http::compile(reader).1.needs).0
+    plan(reader, http::compile(reader).1.cert_requests).0
 }
 
 /// Returns all managed certificates, and warnings for those that cannot be issued.

@@ -54,7 +54,7 @@ struct WatchedPod {
     /// Time at which the agent stopped listing the pod.
     unlisted_since: Option<Duration>,
     #[serde(skip)]
-    is_cut_off: bool,
+    is_fenced: bool,
 }
 
 /// A data path's query to a trusted member. Exchanged between versions, so fields may only be added.
@@ -153,9 +153,9 @@ impl Fence {
         let mut query = Query::default();
         let recent = || self.pods.iter().filter(|pod| pod.is_recent(now));
         query.volumes = recent().flat_map(|pod| pod.writer.volumes.keys().cloned()).collect();
-        query.fenced = recent().filter(|pod| pod.is_cut_off).flat_map(|pod| pod.superseded()).collect();
+        query.fenced = recent().filter(|pod| pod.is_fenced).flat_map(|pod| pod.superseded()).collect();
         // Several pods may share a volume.
-        for (volume, _) in recent().filter(|pod| !pod.is_cut_off).flat_map(|pod| pod.superseded()) {
+        for (volume, _) in recent().filter(|pod| !pod.is_fenced).flat_map(|pod| pod.superseded()) {
             query.fenced.remove(&volume);
         }
         if agent_away.is_some_and(|away| (COMPARE_ROUTES_AFTER..ROUTES_EXPIRE_AFTER).contains(&away)) {
@@ -182,7 +182,7 @@ impl Fence {
     /// Records which pods have actually been fenced. Only those are reported in [`Query::fenced`].
     pub fn set_fenced(&mut self, pods: &BTreeSet<Uid>) {
         for pod in &mut self.pods {
-            pod.is_cut_off = pods.contains(&pod.writer.uid);
+            pod.is_fenced = pods.contains(&pod.writer.uid);
         }
     }
 
@@ -203,7 +203,7 @@ impl Fence {
 
 impl WatchedPod {
     fn new(writer: Writer) -> Self {
-        Self { writer, newest: BTreeMap::new(), unlisted_since: None, is_cut_off: false }
+        Self { writer, newest: BTreeMap::new(), unlisted_since: None, is_fenced: false }
     }
 
     /// Updates the pod but keeps volumes that the agent no longer lists. The agent drops a volume when it moves, which

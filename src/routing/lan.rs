@@ -41,7 +41,7 @@ pub type MacAddress = [u8; 6];
 /// A measure of how well this node would serve an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fitness {
-    company: u16,
+    visible_nodes: u16,
     missing: u16,
     /// Whether the agent is connected. Without it, the node cannot know that it is fitter.
     may_take_over: bool,
@@ -51,10 +51,10 @@ impl Fitness {
     /// Creates a fitness from the values described at [`Claim::visible_nodes`] and [`Claim::missing`].
     pub fn new(company: usize, missing: usize, freshness: Freshness) -> Self {
         if freshness == Freshness::Outdated {
-            return Self { company: 0, missing: OUTDATED, may_take_over: false };
+            return Self { visible_nodes: 0, missing: OUTDATED, may_take_over: false };
         }
         Self {
-            company: company.try_into().unwrap_or(u16::MAX),
+            visible_nodes: company.try_into().unwrap_or(u16::MAX),
             missing: missing.try_into().unwrap_or(OUTDATED).min(OUTDATED - 1),
             may_take_over: freshness == Freshness::Current,
         }
@@ -78,11 +78,13 @@ pub enum LanEvent {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Claim {
     /// Number of nodes that the holder can reach. A partitioned holder has not been serving clients.
-    pub company: u16,
+    #[serde(rename = "company")]
+pub visible_nodes: u16,
     /// The previous holder's term plus one.
     pub term: u32,
     /// Tie-breaker.
-    pub lot: u32,
+    #[serde(rename = "lot")]
+pub priority: u32,
     /// Weighted count of the address's Services whose pods the holder cannot reach. Older builds send 0. This field is
     /// last because all builds must order claims identically.
     #[serde(default)]
@@ -105,7 +107,8 @@ pub enum LanAction {
 pub struct AddressElection {
     claim: Claim,
     /// Number of reachable nodes at the last tick.
-    company: u16,
+    #[serde(rename = "company")]
+visible_nodes: u16,
     stage: Stage,
     due: Duration,
     #[serde(skip)]
@@ -130,11 +133,11 @@ Probing,
 
 impl AddressElection {
     /// Creates the state. The first probe is due after a delay derived from `priority`.
-    pub fn new(now: Mono, lot: u32) -> Self {
-        let claim = Claim { lot, ..Claim::default() };
-        let (company, fitness, last_heartbeat, better_since, announce_until) = Default::default();
-        let due = now.0 + stagger(lot);
-        Self { claim, company, stage: Stage::Waiting, due, fitness, last_heartbeat, better_since, announce_until }
+    pub fn new(now: Mono, priority: u32) -> Self {
+        let claim = Claim { priority, ..Claim::default() };
+        let (visible_nodes, fitness, last_heartbeat, better_since, announce_until) = Default::default();
+        let due = now.0 + stagger(priority);
+        Self { claim, visible_nodes, stage: Stage::Waiting, due, fitness, last_heartbeat, better_since, announce_until }
     }
 
     /// Returns this node's claim if it holds the address.
@@ -149,8 +152,8 @@ impl AddressElection {
 
     /// Advances the timers and returns the frame to send, if any.
     pub fn tick(&mut self, now: Mono, fitness: Fitness) -> Option<LanAction> {
-        let Fitness { company, missing, .. } = fitness;
-        if company < std::mem::replace(&mut self.fitness, fitness).company {
+        let Fitness { visible_nodes, missing, .. } = fitness;
+        if visible_nodes < std::mem::replace(&mut self.fitness, fitness).visible_nodes {
             self.announce_until = now + REANNOUNCE_FOR;
         }
         if now.0 < self.due {
@@ -158,7 +161,7 @@ impl AddressElection {
         }
         // A returning node sees its peers before it hears the holder. Until then it must keep claiming its old, lower
         // count.
-        self.claim.company = company.min(std::mem::replace(&mut self.company, company));
+        self.claim.visible_nodes = visible_nodes.min(std::mem::replace(&mut self.visible_nodes, visible_nodes));
         self.claim.missing = missing;
         let announcements = match self.stage {
             Stage::Waiting => {
@@ -166,7 +169,7 @@ impl AddressElection {
                 return Some(LanAction::Probe);
             }
             Stage::Probing => {
-                self.claim = Claim { company, term: self.claim.term.wrapping_add(1), ..self.claim };
+                self.claim = Claim { visible_nodes, term: self.claim.term.wrapping_add(1), ..self.claim };
                 ANNOUNCEMENTS
             }
             Stage::Holding { announcements } => announcements,
@@ -198,14 +201,14 @@ impl AddressElection {
     }
 
     fn consider_takeover(&mut self, now: Mono, holder: Claim) {
-        let Fitness { company, missing, may_take_over } = self.fitness;
+        let Fitness { visible_nodes, missing, may_take_over } = self.fitness;
         // With fewer visible nodes, this node's claim would lose to the holder's.
-        let is_better = may_take_over && missing < holder.missing && company >= holder.company;
+        let is_better = may_take_over && missing < holder.missing && visible_nodes >= holder.visible_nodes;
         let was_heard = self.last_heartbeat.is_some_and(|(_, _, at)| now.since(at) < HOLDER_TIMEOUT);
         let since = self.better_since.filter(|_| was_heard).unwrap_or(now);
         self.better_since = Some(since).filter(|_| is_better && self.holds().is_none());
         if self.better_since.is_some() && (holder.missing == OUTDATED || now.since(since) >= TAKEOVER_DELAY) {
-            (self.stage, self.due, self.company, self.better_since) = (Stage::Probing, now.0, company, None);
+            (self.stage, self.due, self.visible_nodes, self.better_since) = (Stage::Probing, now.0, visible_nodes, None);
         }
     }
 
@@ -216,7 +219,7 @@ impl AddressElection {
             return;
         }
         self.claim.term = other.map_or(self.claim.term, |other| other.term);
-        (self.stage, self.due) = (Stage::Waiting, now.0 + HOLDER_TIMEOUT + stagger(self.claim.lot));
+        (self.stage, self.due) = (Stage::Waiting, now.0 + HOLDER_TIMEOUT + stagger(self.claim.priority));
     }
 }
 

@@ -3,7 +3,7 @@ use super::*;
 /// Simulated nodes on one LAN, and a client that can reach them all.
 struct Segment {
     now: Mono,
-    seats: Vec<AddressElection>,
+    elections: Vec<AddressElection>,
     /// Visible nodes and missing Services of each node.
     fitness: Vec<(usize, usize)>,
     freshness: Vec<Freshness>,
@@ -17,9 +17,9 @@ impl Segment {
     /// Creates a segment in which node 0 holds the address.
     fn new(nodes: usize) -> Self {
         let now = Mono::default();
-        let seats = [10, 130, 255].into_iter().take(nodes).map(|lot| AddressElection::new(now, lot)).collect();
+        let elections = [10, 130, 255].into_iter().take(nodes).map(|lot| AddressElection::new(now, lot)).collect();
         let (fitness, freshness) = (vec![(nodes, 0); nodes], vec![Freshness::Current; nodes]);
-        let mut segment = Self { now, seats, fitness, freshness, broken: Vec::new(), target: None, moves: 0 };
+        let mut segment = Self { now, elections, fitness, freshness, broken: Vec::new(), target: None, moves: 0 };
         segment.run(2_000);
         assert_eq!((segment.holders(), segment.target), (vec![0], Some(0)));
         segment.moves = 0;
@@ -29,9 +29,9 @@ impl Segment {
     fn run(&mut self, millis: u32) {
         for _ in 0..millis {
             self.now = self.now + Duration::from_millis(1);
-            for from in 0..self.seats.len() {
+            for from in 0..self.elections.len() {
                 let (company, missing) = self.fitness[from];
-                let said = self.seats[from].tick(self.now, Fitness::new(company, missing, self.freshness[from]));
+                let said = self.elections[from].tick(self.now, Fitness::new(company, missing, self.freshness[from]));
                 if matches!(said, Some(LanAction::Announce(_))) && self.target.replace(from) != Some(from) {
                     self.moves += 1;
                 }
@@ -39,7 +39,7 @@ impl Segment {
                     LanAction::Probe => LanEvent::Probe,
                     LanAction::Heartbeat(claim) | LanAction::Announce(claim) => LanEvent::Holder(claim),
                 });
-                heard.into_iter().for_each(|heard| (0..self.seats.len()).for_each(|to| self.send(from, to, heard)));
+                heard.into_iter().for_each(|heard| (0..self.elections.len()).for_each(|to| self.send(from, to, heard)));
             }
         }
     }
@@ -48,10 +48,10 @@ impl Segment {
         if from == to || self.broken.iter().any(|link| link.contains(&from) && link.contains(&to)) {
             return;
         }
-        if let (LanEvent::Probe, Some(claim)) = (heard, self.seats[to].holds()) {
+        if let (LanEvent::Probe, Some(claim)) = (heard, self.elections[to].holds()) {
             return self.send(to, from, LanEvent::Holder(claim));
         }
-        for (station, claim) in self.seats[to].receive(self.now, [from as u8; 6], heard) {
+        for (station, claim) in self.elections[to].receive(self.now, [from as u8; 6], heard) {
             self.send(to, station[0].into(), LanEvent::Relayed(claim));
         }
     }
@@ -62,7 +62,7 @@ impl Segment {
     }
 
     fn holders(&self) -> Vec<usize> {
-        (0..self.seats.len()).filter(|node| self.seats[*node].holds().is_some()).collect()
+        (0..self.elections.len()).filter(|node| self.elections[*node].holds().is_some()).collect()
     }
 }
 
@@ -159,5 +159,5 @@ fn a_seat_of_an_older_build_is_taken_over() {
     let old = r#"{"claim": {"company": 3, "term": 4, "lot": 9}, "company": 3,
         "stage": {"Holding": {"announcements": 0}}, "due": {"secs": 1, "nanos": 0}}"#;
     let seat: AddressElection = serde_json::from_str(old).unwrap();
-    assert_eq!(seat.holds(), Some(Claim { company: 3, term: 4, lot: 9, missing: 0 }));
+    assert_eq!(seat.holds(), Some(Claim { visible_nodes: 3, term: 4, priority: 9, missing: 0 }));
 }

@@ -32,7 +32,8 @@ pub struct Machine {
     /// The LAN addresses that this node may hold.
     pub pool: Pool,
     /// Number of reachable nodes, including this one.
-    pub company: usize,
+    #[serde(rename = "company")]
+pub visible_nodes: usize,
     /// Other nodes that accept tunnel connections, and whether each also accepts packets.
     pub peers: BTreeMap<String, bool>,
     /// The peers that answer fencing queries and accept reverse tunnels.
@@ -53,7 +54,7 @@ impl Machine {
             addresses: members.iter().map(|member| member.address).collect(),
             ports: reader.pods_on(node).iter().filter_map(|pod| host_ports(pod)).flatten().collect(),
             pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { Pool::of(&members) },
-            company: members.iter().filter(|member| member.answers).count(),
+            visible_nodes: members.iter().filter(|member| member.is_reachable).count(),
             is_log_unwritable: reader
                 .get(&kinds::NODE, "", node)
                 .is_some_and(|own| StorageNode::read(own).is_some_and(|disk| disk.log_failure().is_some())),
@@ -93,7 +94,7 @@ impl Routes {
         let is_served = |backends: &Backends| backends.inside.is_none() || !backends.endpoints.is_empty();
         let services = self.listeners.iter().map(|(listen, backends)| (listen, is_served(backends)));
         let mut all = BTreeMap::new();
-        for (listen, served) in services.chain(self.web.entrances.iter().map(|(listen, _)| (listen, true))) {
+        for (listen, served) in services.chain(self.web.ports.iter().map(|(listen, _)| (listen, true))) {
             if let Listen::Outer { address, .. } = listen
                 && self.machine.pool.contains(*address.ip())
             {
@@ -115,7 +116,7 @@ impl Routes {
                 all.entry(address).or_default().insert(backends.inside.unwrap_or(*listen));
             }
         }
-        for (listen, entrance) in &self.web.entrances {
+        for (listen, entrance) in &self.web.ports {
             if let Some(address) = in_pool(listen) {
                 all.entry(address).or_default().extend(self.web.services(entrance));
             }
@@ -125,7 +126,7 @@ impl Routes {
 
     /// Returns the pool addresses that this node may hold, with its fitness for each.
     pub fn lan_fitness(&self, freshness: Freshness) -> BTreeMap<Ipv4Addr, Fitness> {
-        let (usable, company) = (self.lan(), self.machine.company);
+        let (usable, company) = (self.lan(), self.machine.visible_nodes);
         let is_cut_off = company < 2 && self.machine.addresses.len() > 1;
         let fitness = |(address, services): (Ipv4Addr, BTreeSet<Listen>)| {
             let all = || services.iter().filter_map(|listen| self.listeners.get(listen));

@@ -37,7 +37,7 @@ pub struct Member {
     /// The host address.
     pub address: Ipv4Addr,
     /// Whether the node's agent is reachable, even if it is not Ready.
-    pub answers: bool,
+    pub is_reachable: bool,
     /// The port on which the node serves the API.
     pub api_port: Option<u16>,
     pub(super) pods: Option<Ipv4Net>,
@@ -76,7 +76,7 @@ impl Member {
         Some(Self {
             name: node.key.name.clone(),
             address: text(&address["address"]).parse().ok()?,
-            answers: items(&status.conditions).any(|c| c["type"] == "Ready" && c["status"] != "Unknown"),
+            is_reachable: items(&status.conditions).any(|c| c["type"] == "Ready" && c["status"] != "Unknown"),
             api_port: number(&status.daemon_endpoints["kubeletEndpoint"]["Port"]),
             pods: text(&spec["podCIDR"]).parse().ok(),
             excluded: node.labels.contains_key(EXCLUDED),
@@ -95,7 +95,7 @@ impl Member {
 
     /// Returns whether clients may be sent to this node.
     pub(super) fn serves(&self) -> bool {
-        self.answers && !self.excluded && self.annotation(DATA_PATH).is_some()
+        self.is_reachable && !self.excluded && self.annotation(DATA_PATH).is_some()
     }
 
     pub(super) fn cannot_open(&self, listen: Listen) -> bool {

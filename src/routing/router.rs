@@ -119,7 +119,7 @@ impl Router {
 
     /// Lists all objects that contribute to the routes now or did before.
     fn all(&self, view: &Snapshot) -> BTreeSet<Key> {
-        let known = self.listeners.places.keys().chain(self.names.places.keys()).map(|key| Key::clone(key));
+        let known = self.listeners.by_owner.keys().chain(self.names.by_owner.keys()).map(|key| Key::clone(key));
         let there =
             [&kinds::SERVICE, &kinds::NAMESPACE, &kinds::NODE].into_iter().flat_map(|kind| view.list(kind, None));
         known.chain(there.map(|entry| entry.key.clone())).collect()
@@ -163,12 +163,12 @@ fn changed(view: &Snapshot, seen: Revision) -> Option<BTreeSet<Key>> {
 struct Claims<P, V> {
     claims: BTreeMap<(P, Arc<Key>), Arc<V>>,
     /// The claims of each object.
-    places: BTreeMap<Arc<Key>, Vec<P>>,
+    by_owner: BTreeMap<Arc<Key>, Vec<P>>,
 }
 
 impl<P, V> Default for Claims<P, V> {
     fn default() -> Self {
-        Self { claims: BTreeMap::new(), places: BTreeMap::new() }
+        Self { claims: BTreeMap::new(), by_owner: BTreeMap::new() }
     }
 }
 
@@ -179,11 +179,11 @@ impl<P: Ord + Clone, V: PartialEq> Claims<P, V> {
         for (place, value) in new {
             wanted.entry(place).or_insert(value);
         }
-        let mut touched: Vec<P> = self.places.remove(by).unwrap_or_default();
+        let mut touched: Vec<P> = self.by_owner.remove(by).unwrap_or_default();
         touched.retain(|place| !wanted.contains_key(place));
         touched.iter().for_each(|place| drop(self.claims.remove(&(place.clone(), Arc::clone(by)))));
         if !wanted.is_empty() {
-            self.places.insert(Arc::clone(by), wanted.keys().cloned().collect());
+            self.by_owner.insert(Arc::clone(by), wanted.keys().cloned().collect());
         }
         for (place, value) in wanted {
             let claim = (place.clone(), Arc::clone(by));

@@ -60,7 +60,7 @@ impl Routes {
     pub fn listen_addresses(&self) -> impl Iterator<Item = Listen> {
         let services = self.listeners.iter().filter(|(_, backends)| backends.is_open()).map(|(listen, _)| *listen);
         let pods = self.machine.ports.iter().map(|(listen, _)| *listen);
-        let web = self.web.entrances.iter().map(|(listen, _)| *listen);
+        let web = self.web.ports.iter().map(|(listen, _)| *listen);
         services.chain(pods).chain(web).filter(|listen| !matches!(listen, Listen::Nowhere { .. }))
     }
 

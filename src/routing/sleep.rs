@@ -54,7 +54,7 @@ pub(super) fn plan(reader: &Reader, plan: &mut StatusPlan) {
             match until(&object) {
                 None => plan.changes.push(keep_awake(&entry, object, plan.now, idle)),
                 Some(until) if plan.now < until => {
-                    plan.again = Some(plan.again.map_or(until, |at| at.min(until)));
+                    plan.requeue_at = Some(plan.requeue_at.map_or(until, |at| at.min(until)));
                 }
                 Some(_) => {
                     let replicas = std::mem::replace(&mut object["spec"]["replicas"], 0.into());

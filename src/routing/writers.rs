@@ -105,9 +105,9 @@ fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
     } else {
         // A pod that is waiting for the volume to move here has not mounted it.
         let has_mounted = pod.phase.as_deref() == Some("Running") && binding.to != pod.node;
-        binding.generation.checked_sub(1).filter(|_| has_mounted && binding.given_by != pod.node)
+        binding.generation.checked_sub(1).filter(|_| has_mounted && binding.handed_over_by != pod.node)
     };
-    Some((volume.to_owned(), generation.filter(|_| binding.sort == VolumeKind::Local)?))
+    Some((volume.to_owned(), generation.filter(|_| binding.kind == VolumeKind::Local)?))
 }
 
 /// Lists the generations of the local volumes that have ever moved.

@@ -108,7 +108,7 @@ impl BackupDir {
         }
         let held = volume_dir.local_state()?;
         // A replica that the lost cluster left here is probably newer than the backup.
-        if !held.generations.is_empty() || held.replica.is_some_and(|copy| copy.is_whole && !copy.is_restored) {
+        if !held.generations.is_empty() || held.replica.is_some_and(|copy| copy.is_complete && !copy.is_restored) {
             return Err(Error::other(format!("{} already exists; move it away", volume_dir.0.display())));
         }
         from.recover()?;

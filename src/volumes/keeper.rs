@@ -44,9 +44,9 @@ pub struct VolumeManager {
     /// Semaphores that limit concurrent syncs, by destination node.
     pub(super) sync_permits: Mutex<BTreeMap<String, Arc<Semaphore>>>,
     /// Rate limiter state: the time by which the bytes sent so far fit the bandwidth limit.
-    pub(super) paid: Mutex<Instant>,
+    pub(super) throttled_until: Mutex<Instant>,
     /// Notified when claims, volumes or bindings change.
-    pub(super) news: watch::Sender<()>,
+    pub(super) changes: watch::Sender<()>,
     /// The volumes that cannot be used here, as last reported to the node.
     damaged: Mutex<BTreeSet<String>>,
 }
@@ -70,8 +70,8 @@ impl VolumeManager {
             clock,
             locks: Locks::default(),
             sync_permits: Mutex::default(),
-            paid: Mutex::new(Instant::now()),
-            news: watch::Sender::new(()),
+            throttled_until: Mutex::new(Instant::now()),
+            changes: watch::Sender::new(()),
             damaged: Mutex::default(),
         }
     }
@@ -88,7 +88,7 @@ impl VolumeManager {
         while views.changed().await.is_ok() {
             let view = views.borrow_and_update().clone();
             if has_storage_changes(&view, std::mem::replace(&mut seen, view.revision())) || view.has_unsaved() {
-                self.news.send_replace(());
+                self.changes.send_replace(());
             }
             drop(view);
             sleep(DEBOUNCE).await;
@@ -96,7 +96,7 @@ impl VolumeManager {
     }
 
     async fn supervise_workers(self: &Arc<Self>) {
-        let (mut news, mut tasks, mut tended) = (self.news.subscribe(), JoinSet::new(), BTreeMap::new());
+        let (mut news, mut tasks, mut tended) = (self.changes.subscribe(), JoinSet::new(), BTreeMap::new());
         loop {
             let Config { node, dir, .. } = &self.config;
             let place = dir.clone();

@@ -80,11 +80,11 @@ impl Replicator {
         }
         let mut next = Duration::MAX;
         for node in wanted {
-            if self.replicas.entry(node.clone()).or_default().wait(policy.every).is_zero() {
+            if self.replicas.entry(node.clone()).or_default().wait(policy.sync_interval).is_zero() {
                 // A failure is reported in the claim.
                 self.sync(volume_manager, volume_dir, binding, &node).await.ok();
             }
-            next = next.min(self.replicas[&node].wait(policy.every));
+            next = next.min(self.replicas[&node].wait(policy.sync_interval));
         }
         Ok(next)
     }
@@ -111,8 +111,8 @@ impl Replicator {
         let reported = report(volume_manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_reported =
-                    known(claim).is_some_and(|replica| replica.is_sound && replica.of.is_some_and(|of| now < of + REPORT_INTERVAL));
-                let of = Wall(now.0 - i64::try_from(done.of.elapsed().as_micros()).ok()?);
+                    known(claim).is_some_and(|replica| replica.is_healthy && replica.as_of.is_some_and(|of| now < of + REPORT_INTERVAL));
+                let of = Wall(now.0 - i64::try_from(done.as_of.elapsed().as_micros()).ok()?);
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
                 copies::synced(claim, node, of, &message).filter(|_| done.changed || !is_reported)
             }

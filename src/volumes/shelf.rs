@@ -74,8 +74,8 @@ impl VolumeDir {
     pub fn local_state(&self) -> io::Result<LocalState> {
         let generations = names(&self.0)?.iter().filter_map(|name| name.strip_prefix("data-")?.parse().ok()).collect();
         let replica = Some(self.replica()).filter(|replica| replica.0.exists()).map(|replica| LocalReplica {
-            of: fs::read_to_string(replica.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
-            is_whole: replica.state().is_some(),
+            volume_uid: fs::read_to_string(replica.0.join("of")).ok().and_then(|uid| uid.parse().ok()),
+            is_complete: replica.state().is_some(),
             is_restored: replica.0.join("restored").exists(),
         });
         Ok(LocalState { generations, replica, has_draft: self.0.join("new").exists(), may_be_foreign: false })

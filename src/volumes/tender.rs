@@ -58,7 +58,7 @@ impl VolumeWorker {
 
     /// Runs until there is nothing to do and the node holds no data of the volume.
     pub async fn run(mut self) {
-        let (mut news, mut pause) = (self.volume_manager.news.subscribe(), SHORT_POLL_INTERVAL);
+        let (mut news, mut pause) = (self.volume_manager.changes.subscribe(), SHORT_POLL_INTERVAL);
         loop {
             let grounds = self.input_revisions();
             match self.step().await {
@@ -154,9 +154,9 @@ impl VolumeWorker {
     async fn provision(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
         let view = self.volume_manager.handle.snapshot();
         let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
-        let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.sort));
+        let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.kind));
         drop(view);
-        if binding.sort == VolumeKind::Nfs {
+        if binding.kind == VolumeKind::Nfs {
             let (share, name) = (NfsShare::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
             run_detached(move || TempMount::new(&share)?.create(&name)).await?;
         } else if !self.volume_dir.data(0).exists() {
@@ -306,7 +306,7 @@ impl VolumeWorker {
     }
 
     async fn erase(&self, binding: &VolumeBinding, volume: &Volume) -> io::Result<()> {
-        if binding.sort == VolumeKind::Nfs {
+        if binding.kind == VolumeKind::Nfs {
             let (spec, name) = (&volume.object["spec"], self.name.clone());
             let share = NfsShare::of(&spec["nfs"], &spec["mountOptions"]);
             let above =

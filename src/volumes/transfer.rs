@@ -144,10 +144,10 @@ impl VolumeManager {
         }
         if state.is_none() {
             // Wake the manager to start a worker: without volumes it rarely polls.
-            self.news.send_replace(());
+            self.changes.send_replace(());
             let me = &self.config.node;
             let is_reported =
-                |claim: &Claim| storage::copies::known(claim).iter().any(|replica| replica.node == *me && replica.of.is_some());
+                |claim: &Claim| storage::copies::known(claim).iter().any(|replica| replica.node == *me && replica.as_of.is_some());
             self.write(|view| {
                 storage::copies::syncing(&Claim::by_uid(view, binding.claim?).filter(is_reported)?, me, (self.clock)())
             })
@@ -245,7 +245,7 @@ impl VolumeManager {
             }
             write_with_timeout(&piece[..length], &mut to, WRITE_TIMEOUT).await?;
             if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
-                let mut paid = self.paid.lock().await;
+                let mut paid = self.throttled_until.lock().await;
                 *paid = (*paid).max(Instant::now()) + Duration::from_nanos(nanos);
                 if *paid > Instant::now() + BURST {
                     sleep_until(*paid - BURST / 2).await;
@@ -256,7 +256,7 @@ impl VolumeManager {
 
     /// Waits until the volume's binding no longer satisfies `holds`.
     async fn wait_while(&self, binding: &VolumeBinding, holds: impl Fn(&VolumeBinding) -> bool) {
-        let mut news = self.news.subscribe();
+        let mut news = self.changes.subscribe();
         while self.holds(binding, &holds) && news.changed().await.is_ok() {}
     }
 

@@ -32,7 +32,7 @@ struct Server {
     address: SocketAddr,
     /// The server's certificate, encoded as a `caBundle`.
     ca_bundle: String,
-    asked: Arc<Mutex<Vec<Value>>>,
+    requests: Arc<Mutex<Vec<Value>>>,
 }
 
 impl Server {
@@ -49,8 +49,8 @@ impl Server {
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let heard = Arc::clone(&asked);
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let heard = Arc::clone(&requests);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (acceptor, heard) = (acceptor.clone(), Arc::clone(&heard));
@@ -64,7 +64,7 @@ impl Server {
                 });
             }
         });
-        Self { address, ca_bundle: STANDARD.encode(pair.cert.pem()), asked }
+        Self { address, ca_bundle: STANDARD.encode(pair.cert.pem()), requests }
     }
 
     /// Returns a webhook of this server for writes to ConfigMaps.
@@ -76,7 +76,7 @@ impl Server {
     }
 
     fn take_requests(&self) -> Vec<Value> {
-        std::mem::take(&mut *self.asked.lock().expect("the lock is not poisoned"))
+        std::mem::take(&mut *self.requests.lock().expect("the lock is not poisoned"))
     }
 }
 

@@ -94,7 +94,7 @@ fn start_agent(dir: &std::path::Path) -> (tokio::runtime::Runtime, Arc<Docker>, 
         node: "contract/n1".into(),
         bridge: "skbr0".into(),
         pod_range: POD_RANGE.parse().expect("a range"),
-        most_processes: None,
+        pids_limit: None,
     };
     let docker = {
         let _within = runtime.enter();

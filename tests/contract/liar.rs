@@ -147,7 +147,7 @@ fn observe(
         node: "contract/liar".into(),
         bridge: "skbr0".into(),
         pod_range: crate::driver::POD_RANGE.parse().expect("a range"),
-        most_processes: None,
+        pids_limit: None,
     };
     driver.block_on(async {
         let docker = Arc::new(Docker::new(config, out, shutdown.clone()));

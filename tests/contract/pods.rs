@@ -181,7 +181,7 @@ fn mounting_the_data_dir_needs_permission(driver: &mut DockerDriver) {
     }
     for (name, sees_data, file) in [("own", false, "/own/link"), ("link", true, "/link/pods")] {
         let mut spec = pod.container(name, 0, &Behaviour::Run);
-        (spec.mounts, spec.sees_data) = (mount(name, ""), sees_data);
+        (spec.mounts, spec.may_mount_data_dir) = (mount(name, ""), sees_data);
         let (id, _) = pod.start_spec(spec);
         let look = format!("[ -e {file} ] || [ -h {file} ] && echo there");
         assert_eq!(

@@ -264,9 +264,9 @@ fn what_members_tell_since_the_third_level_is_read() {
         let read = |name: &str| decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
         assert!(matches!(read("Level")[..], [Message::Level(7)]));
         assert!(matches!(read("Beat")[..], [Message::Heartbeat(heartbeat)] if (heartbeat.term, heartbeat.count) == (Term(3), 40)));
-        let Message::Progress { said, ask: true } = read("Standing")[0] else { panic!("a standing") };
-        let standing = said.standing;
-        assert_eq!((standing.acked, standing.floor, standing.cleared, said.blank), (3, 2, 1, false));
+        let Message::Progress { report, ask: true } = read("Standing")[0] else { panic!("a standing") };
+        let standing = report.progress;
+        assert_eq!((standing.acked, standing.floor, standing.cleared, report.blank), (3, 2, 1, false));
         let Message::Members(records) = &read("Members")[0] else { panic!("records") };
         assert_eq!(records.iter().filter(|raw| Member::read(raw).is_ok()).count(), 2);
     }

@@ -236,8 +236,8 @@ fn write_frames(to: &Path, genesis: &BootState) {
     messages.push(Message::Level(7));
     messages.push(Message::Heartbeat(Heartbeat { term: Term(3), count: 40 }));
     messages.push(Message::Clock(WALL));
-    let standing = WatermarkProgress { acked: 3, floor: 2, cleared: 1 };
-    messages.push(Message::Progress { said: ProgressReport { standing, blank: false }, ask: true });
+    let progress = WatermarkProgress { acked: 3, floor: 2, cleared: 1 };
+    messages.push(Message::Progress { report: ProgressReport { progress, blank: false }, ask: true });
     let (number, about) = (8, NodeId([4; 32]));
     messages.push(Message::Membership(membership::Message::Ask { number, about }, numbers.clone()));
     messages.push(Message::Membership(membership::Message::Told { number, answers: true }, numbers));

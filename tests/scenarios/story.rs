@@ -31,7 +31,7 @@ pub struct Scenario {
     machine: Machine,
     names: Names,
     /// The last line recorded for each object.
-    said: BTreeMap<Key, String>,
+    last_lines: BTreeMap<Key, String>,
     /// The last revision recorded.
     seen: Revision,
     next: RequestId,
@@ -47,7 +47,7 @@ impl Scenario {
         let mut scenario = Self {
             machine,
             names: Names::default(),
-            said: BTreeMap::new(),
+            last_lines: BTreeMap::new(),
             seen: Revision(0),
             next: RequestId::default(),
             record: Vec::new(),
@@ -256,12 +256,12 @@ impl Scenario {
                 Some(entry) => {
                     self.names.register(entry);
                     let Some(line) = show::line(entry) else { continue };
-                    if self.said.insert(entry.key.clone(), line.clone()).as_ref() != Some(&line) {
+                    if self.last_lines.insert(entry.key.clone(), line.clone()).as_ref() != Some(&line) {
                         self.record_line(at, &line);
                     }
                 }
                 None => {
-                    if self.said.remove(event.key()).is_some()
+                    if self.last_lines.remove(event.key()).is_some()
                         && let Some(old) = &event.old
                     {
                         self.record_line(at, &format!("{}: gone", show::title(old)));
@@ -274,14 +274,14 @@ impl Scenario {
     /// Records how the cluster differs from the last recorded state.
     fn compare(&mut self, at: Duration, view: &Snapshot) {
         self.seen = view.revision();
-        let mut before = std::mem::take(&mut self.said);
+        let mut before = std::mem::take(&mut self.last_lines);
         for entry in view.all() {
             self.names.register(entry);
             let Some(line) = show::line(entry) else { continue };
             if before.remove(&entry.key).as_ref() != Some(&line) {
                 self.record_line(at, &line);
             }
-            self.said.insert(entry.key.clone(), line);
+            self.last_lines.insert(entry.key.clone(), line);
         }
         for key in before.keys() {
             self.record_line(at, &format!("{key}: gone"));

@@ -26,8 +26,8 @@ const ALONE: SimConfig = SimConfig { nodes: Some(1), bug: None, watermark: None,
 fn every_seed_keeps_every_promise() {
     seeds::check_all_seeds("SKEIN_NODES=1 ", SEEDS, COUNTED, |seed| {
         let mut world = World::new(seed, ALONE);
-        let kept = world.run();
-        Outcome { kept, counts: world.counts(), node_seconds: world.node_seconds() }
+        let result = world.run();
+        Outcome { result, counts: world.counts(), node_seconds: world.node_seconds() }
     });
 }
 

@@ -18,10 +18,10 @@ impl World {
         if self.plan.bug == Some(Bug::TidyUser) {
             self.tidy_up()?;
         }
-        if !self.storm || self.idle {
+        if !self.faults_enabled || self.idle {
             return Ok(());
         }
-        let (pause, alone) = (self.random_delay(50, self.leisure), self.is_single_node());
+        let (pause, alone) = (self.random_delay(50, self.max_request_interval_ms), self.is_single_node());
         self.schedule(pause, SimEvent::User);
         let index = self.random.random_range(0..self.hosts.len());
         let host = &mut self.hosts[index];
@@ -31,7 +31,7 @@ impl World {
         let deletes = self.random.random_bool(0.1);
         // Writing the same objects on every node only matters with several nodes.
         let everywhere = !alone && self.random.random_bool(0.3);
-        let users = if everywhere { &mut host.crowd } else { &mut host.users };
+        let users = if everywhere { &mut host.shared_users } else { &mut host.users };
         let asked = if deletes {
             users.delete_pod(&mut self.random, &host.view)
         } else {
@@ -39,8 +39,8 @@ impl World {
         };
         let Some((id, request, what)) = asked else { return Ok(()) };
         match &request.change {
-            Change::Create { .. } => drop(self.ledger_makes.insert((index, id))),
-            Change::Delete { options, .. } => self.ledger.asked_to_go.extend(options.when.uid),
+            Change::Create { .. } => drop(self.pending_creates.insert((index, id))),
+            Change::Delete { options, .. } => self.ledger.delete_requested.extend(options.when.uid),
             _ => {}
         }
         if let (true, Change::Delete { key, .. }) = (deletes, &request.change) {

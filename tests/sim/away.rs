@@ -18,7 +18,7 @@ use crate::world::{SimConfig, World};
 /// The scenario.
 struct Absence {
     world: World,
-    asked: u64,
+    last_request: u64,
 }
 
 fn key(name: &str) -> Key {
@@ -33,8 +33,8 @@ impl Absence {
     fn of(seed: u64, plan: SimConfig) -> Self {
         let mut world = World::new(3 * seed, plan);
         // No users, and no faults except those below.
-        world.storm = false;
-        Self { world, asked: 1 << 40 }
+        world.faults_enabled = false;
+        Self { world, last_request: 1 << 40 }
     }
 
     fn run(&mut self, seconds: u64) {
@@ -43,9 +43,9 @@ impl Absence {
     }
 
     fn submit(&mut self, host: usize, change: Change) {
-        self.asked += 1;
+        self.last_request += 1;
         let request = Request { change, dry_run: false, user: None };
-        self.world.deliver(host, Input::Request { id: RequestId(self.asked), request }).expect("invariants hold");
+        self.world.deliver(host, Input::Request { id: RequestId(self.last_request), request }).expect("invariants hold");
     }
 
     fn create(&mut self, host: usize, name: &str) {

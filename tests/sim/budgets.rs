@@ -30,10 +30,10 @@ fn submit(world: &mut World, host: usize, changes: impl IntoIterator<Item = Chan
         let request = Request { change, dry_run: false, user: None };
         world.deliver(host, Input::Request { id: RequestId(SCENARIO_REQUEST_BASE + count as u64), request }).expect("no invariant breaks");
     }
-    while world.heard.len() < count {
+    while world.responses.len() < count {
         world.run_until(world.now + Duration::from_millis(50)).expect("no invariant breaks");
     }
-    world.heard.drain(..).filter_map(|(.., result)| result.err()).collect()
+    world.responses.drain(..).filter_map(|(.., result)| result.err()).collect()
 }
 
 fn create(key: Key, mut object: Value) -> Change {
@@ -226,7 +226,7 @@ fn a_flood_of_certificates_delays_no_order_and_leaves_room_for_other_users() {
 #[test]
 fn below_level_8_the_registers_stay_within_what_an_old_build_takes() {
     let mut world = World::of(1, SimConfig::default(), 1);
-    (world.storm, world.hosts[0].level) = (false, 7);
+    (world.faults_enabled, world.hosts[0].level) = (false, 7);
     pass(&mut world, 20);
     let refused = submit(&mut world, 0, (0..1_100).map(|n| binding(n, None)));
     assert!(refused.iter().all(|refusal| matches!(refusal, Rejected::NoSpace { .. })));
@@ -308,7 +308,7 @@ fn long_two_hundred_workers_and_as_many_removals_fit_beside_full_budgets() {
 fn bindings_survive(count: usize) {
     let started = Instant::now();
     let mut world = World::of(1, SimConfig::default(), 4);
-    world.storm = false;
+    world.faults_enabled = false;
     pass(&mut world, 20);
     // The non-voting member misses all bindings, and later replaces the first leader as a voter.
     let absent = (0..4).find(|host| !world.hosts[0].disk.ballot.voters.members.contains(&world.hosts[*host].id()));

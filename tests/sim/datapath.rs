@@ -37,9 +37,9 @@ struct DataPath {
     routes: Routes,
     standby: Standby,
     fence: Fence,
-    seat: Option<AddressElection>,
+    election: Option<AddressElection>,
     /// The last time that its agent updated it.
-    fed: Duration,
+    last_update: Duration,
 }
 
 /// The data paths of all hosts, and a client on the LAN that reaches them all.
@@ -56,8 +56,8 @@ impl DataPaths {
             routes: Routes::default(),
             standby: Standby::new(routing::Config::of(name)),
             fence: Fence::default(),
-            seat: None,
-            fed: world.now,
+            election: None,
+            last_update: world.now,
         };
         Self { paths: world.hosts.iter().map(|host| path(host.name())).collect(), bug, holder: None }
     }
@@ -94,7 +94,7 @@ impl DataPaths {
     }
 
     fn agent_away(&self, world: &World, host: usize) -> Option<Duration> {
-        (!has_agent(world, host)).then(|| world.now - self.paths[host].fed)
+        (!has_agent(world, host)).then(|| world.now - self.paths[host].last_update)
     }
 
     fn update_routes(&mut self, world: &World, index: usize) {
@@ -111,17 +111,17 @@ impl DataPaths {
             others.filter(|_| self.bug != Some(Bug::NoStandby)).map(|other| world.hosts[other].name().into()).collect();
         path.standby.apply(&mut routes, &host.view, &connected);
         path.fence.on_routes(Mono(world.now), &routes);
-        (path.routes, path.fed) = (routes, world.now);
+        (path.routes, path.last_update) = (routes, world.now);
     }
 
     fn elect(&mut self, world: &World, host: usize) {
         let (now, away) = (Mono(world.now), self.agent_away(world, host));
         let path = &mut self.paths[host];
         let Some(fitness) = path.routes.lan_fitness(path.fence.freshness(away)).remove(LAN.ip()) else {
-            path.seat = None;
+            path.election = None;
             return;
         };
-        let said = path.seat.get_or_insert_with(|| AddressElection::new(now, 100 * host as u32)).tick(now, fitness);
+        let said = path.election.get_or_insert_with(|| AddressElection::new(now, 100 * host as u32)).tick(now, fitness);
         let heard = match said {
             None => return,
             Some(LanAction::Probe) => LanEvent::Probe,
@@ -135,7 +135,7 @@ impl DataPaths {
     }
 
     fn send(&mut self, world: &World, from: usize, to: usize, heard: LanEvent) {
-        let Some(seat) = self.paths[to].seat.as_mut().filter(|_| linked(world, from, to)) else { return };
+        let Some(seat) = self.paths[to].election.as_mut().filter(|_| linked(world, from, to)) else { return };
         if let (LanEvent::Probe, Some(claim)) = (heard, seat.holds()) {
             return self.send(world, to, from, LanEvent::Holder(claim));
         }

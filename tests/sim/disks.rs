@@ -40,7 +40,7 @@ fn an_idle_cluster_writes_nothing() {
 #[test]
 fn what_waits_for_a_full_disk_is_bounded_and_all_is_there_in_the_end() {
     let mut world = World::new(0, SimConfig::default());
-    world.storm = false;
+    world.faults_enabled = false;
     pass(&mut world, Duration::from_secs(30));
     world.fill_disk(2, true).expect("invariants hold");
     let key = |n: u64| Key::new(&kinds::CONFIG_MAP, "default", format!("large-{n}"));

@@ -49,14 +49,14 @@ impl World {
             match effect {
                 Effect::Persist { id, records, urgent } => self.persist(index, id, records, urgent),
                 Effect::Publish(view) => self.publish(index, view, leads.is_some())?,
-                Effect::Answer { id, result } if id.0 >= SCENARIO_REQUEST_BASE => self.heard.push((index, id, result)),
+                Effect::Answer { id, result } if id.0 >= SCENARIO_REQUEST_BASE => self.responses.push((index, id, result)),
                 Effect::Answer { id, result } => {
-                    if let (true, Ok(committed)) = (self.ledger_makes.remove(&(index, id)), &result) {
+                    if let (true, Ok(committed)) = (self.pending_creates.remove(&(index, id)), &result) {
                         let entry = &committed.entry;
-                        self.ledger.made.insert(entry.uid, entry.key.clone());
+                        self.ledger.created.insert(entry.uid, entry.key.clone());
                     }
                     let host = &mut self.hosts[index];
-                    let outcome = host.users.on_response(id, &result).or_else(|| host.crowd.on_response(id, &result));
+                    let outcome = host.users.on_response(id, &result).or_else(|| host.shared_users.on_response(id, &result));
                     if let Some(outcome) = outcome {
                         self.line(format!("n{} answers {id}: {}", index + 1, result.is_ok()));
                         self.note_answer(index, result.is_ok());
@@ -125,12 +125,12 @@ impl World {
 
     fn publish(&mut self, index: usize, view: Snapshot, leads: bool) -> Result<(), String> {
         for pod in view.list(&kinds::POD, None) {
-            if !self.ledger.born.contains_key(&pod.uid)
+            if !self.ledger.first_seen.contains_key(&pod.uid)
                 && let Some(slot) = hold::slot(&pod.value())
             {
                 self.ledger.slots.insert(pod.uid, slot);
             }
-            if !self.ledger.born.contains_key(&pod.uid) && self.ledger.record_new_pod(self.now, pod) {
+            if !self.ledger.first_seen.contains_key(&pod.uid) && self.ledger.record_new_pod(self.now, pod) {
                 self.trace.count("pods dated wrongly");
                 if self.plan.bug == Some(Bug::WrongClock) {
                     self.ledger.misdated.clear();

@@ -50,7 +50,7 @@ fn data(world: &World, host: usize) -> Value {
 #[test]
 fn a_long_history_is_cut_and_a_quiet_cluster_cuts_nothing() {
     let mut world = World::new(0, SimConfig::default());
-    world.storm = false;
+    world.faults_enabled = false;
     world.hosts.iter_mut().for_each(|host| host.level = LEVEL);
     pass(&mut world, Duration::from_secs(20));
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "busy", "namespace": "default"},

@@ -17,10 +17,10 @@ use crate::world::{Bug, SimEvent, World};
 impl World {
     /// Injects a random fault and schedules the next one.
     pub fn fault(&mut self) -> Result<(), String> {
-        if !self.storm {
+        if !self.faults_enabled {
             return Ok(());
         }
-        let pause = self.random_delay(300, self.respite);
+        let pause = self.random_delay(300, self.max_fault_interval_ms);
         self.schedule(pause, SimEvent::Fault);
         let host = self.random.random_range(0..self.hosts.len());
         if self.plan.bug == Some(Bug::IdleFencer) {
@@ -116,7 +116,7 @@ impl World {
         if what == "frames lost" {
             self.network.loss = chance;
         } else {
-            self.network.twice = chance;
+            self.network.duplication = chance;
         }
         let pause = self.random_delay(500, 10_000);
         self.schedule(pause, SimEvent::EndLoss);
@@ -142,7 +142,7 @@ impl World {
     /// the other nodes cannot know whether they have stopped.
     pub fn lose_power(&mut self, index: usize) -> Result<(), String> {
         self.crash(index)?;
-        self.hosts[index].dark = true;
+        self.hosts[index].powered_off = true;
         self.trace.count("hosts without power");
         Ok(())
     }
@@ -177,7 +177,7 @@ impl World {
         host.disk.busy_until = now;
         host.disk.saving_until = now;
         host.users.agent_died();
-        host.crowd.agent_died();
+        host.shared_users.agent_died();
         let clock = host.clock(now);
         host.docker.kill_agent(clock);
         let pause = self.outage(10, 15_000);
@@ -223,7 +223,7 @@ impl World {
     /// Sets a random host's wall clock, either correctly or off by a second to a week. Wrong clocks stay wrong after
     /// faults stop.
     pub fn set_random_clock(&mut self) {
-        let Some(mut random) = self.clocks.take().filter(|_| self.storm) else { return };
+        let Some(mut random) = self.clocks.take().filter(|_| self.faults_enabled) else { return };
         let index = random.random_range(0..self.hosts.len());
         let pause = Duration::from_millis(random.random_range(500..10_000));
         let by = 10_f64.powf(random.random_range(6.0..11.8));
@@ -324,7 +324,7 @@ impl World {
     /// Stops all faults and restarts everything that is down.
     pub fn stop_faults(&mut self) -> Result<(), String> {
         self.line("-- calm --");
-        self.storm = false;
+        self.faults_enabled = false;
         self.network.heal_all();
         for index in 0..self.hosts.len() {
             self.wake(index)?;

@@ -29,14 +29,14 @@ impl World {
         }
         let Some(connection) = self.network.connection((index, to)) else { return };
         let host = &mut self.hosts[index];
-        host.longest_silence = host.longest_silence.max(self.now - host.said);
-        host.said = self.now;
-        let frame = Frame { way: (index, to), connection, number: self.sequence, messages };
+        host.longest_silence = host.longest_silence.max(self.now - host.last_sent);
+        host.last_sent = self.now;
+        let frame = Frame { direction: (index, to), connection, number: self.sequence, messages };
         if self.random.random_range(0..1_000) < self.network.loss {
             self.trace.count("frames lost");
             return;
         }
-        if self.random.random_range(0..1_000) < self.network.twice {
+        if self.random.random_range(0..1_000) < self.network.duplication {
             self.trace.count("frames doubled");
             let delay = Duration::from_micros(self.random.random_range(200..20_000));
             self.schedule(delay, SimEvent::Frame(Box::new(frame.clone())));
@@ -51,29 +51,29 @@ impl World {
             return Ok(());
         }
         for message in &mut frame.messages {
-            if let (true, Message::LeaseRequest { write, .. }) = (self.agreeable, &mut *message) {
-                crate::leases::bypass_version_check(write, &self.hosts[frame.way.1].disk.registers);
+            if let (true, Message::LeaseRequest { write, .. }) = (self.skip_version_check, &mut *message) {
+                crate::leases::bypass_version_check(write, &self.hosts[frame.direction.1].disk.registers);
             }
             if let Message::Gossip(message) = message {
                 *message = self.decode(message)?;
             }
         }
-        let from = self.hosts[frame.way.0].id();
-        self.deliver(frame.way.1, Input::Received { from, messages: frame.messages })
+        let from = self.hosts[frame.direction.0].id();
+        self.deliver(frame.direction.1, Input::Received { from, messages: frame.messages })
     }
 
     /// Decodes a gossip message as the mesh does, which verifies its records. That dominates the run time, so a message
     /// sent to several nodes is decoded once.
     fn decode(&mut self, said: &gossip::Message) -> Result<gossip::Message, String> {
         let bytes = said.to_bytes();
-        if let Some(known) = self.heard_already.get(&bytes) {
+        if let Some(known) = self.decoded.get(&bytes) {
             return Ok(known.clone());
         }
         let message = gossip::Message::of_bytes(&bytes).map_err(|error| error.to_string())?;
-        if self.heard_already.len() >= MAX_CACHED_MESSAGES {
-            self.heard_already.clear();
+        if self.decoded.len() >= MAX_CACHED_MESSAGES {
+            self.decoded.clear();
         }
-        self.heard_already.insert(bytes, message.clone());
+        self.decoded.insert(bytes, message.clone());
         Ok(message)
     }
 
@@ -90,7 +90,7 @@ impl World {
     /// A host whose agent is dead refuses connections. A host without power does not respond.
     fn refuse(&mut self) -> Result<(), String> {
         let hosts = &self.hosts;
-        let dead = |b: &usize| hosts[*b].node.is_none() && !hosts[*b].dark;
+        let dead = |b: &usize| hosts[*b].node.is_none() && !hosts[*b].powered_off;
         let ways = (0..hosts.len()).filter(dead).flat_map(|b| (0..hosts.len()).map(move |a| (a, b)));
         let ways: Vec<_> = ways.filter(|(a, b)| hosts[*a].peers.contains(&hosts[*b].id())).collect();
         for (a, b) in ways {

@@ -31,9 +31,9 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Cost {
     /// Pods created although there were enough.
-    made: usize,
+    created: usize,
     /// Pods from before the partition that were stopped although still wanted.
-    ended: usize,
+    stopped: usize,
     /// Longest time until the replica counts were exact.
     exact: Duration,
 }
@@ -102,7 +102,7 @@ fn wanted(world: &World, app: &str) -> usize {
 /// Creates a cluster of `count` hosts without faults.
 fn calm(seed: u64, count: usize) -> World {
     let mut world = World::of(seed, SimConfig::default(), count);
-    world.storm = false;
+    world.faults_enabled = false;
     world.hosts.iter_mut().for_each(|host| host.docker.tune(Knobs::default()));
     pass(&mut world, 20);
     world
@@ -161,10 +161,10 @@ fn heal(seed: u64) -> Cost {
         let of = |apps: &Apps| apps.get(app).cloned().unwrap_or_default();
         let (wanted, there, after) = (wanted(&world, app), of(&there), of(&after));
         let made = seen.iter().filter(|(uid, of)| *of == app && !at_heal.contains_key(*uid)).count();
-        cost.made += made.saturating_sub(wanted.saturating_sub(there.len()));
+        cost.created += made.saturating_sub(wanted.saturating_sub(there.len()));
         // After a scale-down, the choice of stopped pods is arbitrary.
         if wanted >= there.values().collect::<BTreeSet<_>>().len() {
-            cost.ended += of(&before).keys().filter(|pod| there.contains_key(pod) && !after.contains_key(pod)).count();
+            cost.stopped += of(&before).keys().filter(|pod| there.contains_key(pod) && !after.contains_key(pod)).count();
         }
     }
     cost
@@ -176,15 +176,15 @@ fn a_heal_makes_no_pod_that_is_not_needed_and_ends_none_that_is() {
     let mut total = Cost::default();
     for seed in number("SKEIN_SEED").map_or(0..seeds, |seed| seed..seed + 1) {
         let cost = heal(seed);
-        if (cost.made, cost.ended) != (0, 0) || cost.exact > CONVERGENCE_TIMEOUT {
+        if (cost.created, cost.stopped) != (0, 0) || cost.exact > CONVERGENCE_TIMEOUT {
             println!("seed {seed}: {cost:?}");
         }
-        total.made += cost.made;
-        total.ended += cost.ended;
+        total.created += cost.created;
+        total.stopped += cost.stopped;
         total.exact = total.exact.max(cost.exact);
     }
     println!("{seeds} heals: {total:?}");
-    assert_eq!((total.made, total.ended), (0, 0));
+    assert_eq!((total.created, total.stopped), (0, 0));
     assert!(total.exact <= CONVERGENCE_TIMEOUT);
 }
 

@@ -17,7 +17,7 @@ use crate::world::{SimConfig, World};
 /// Creates a fault-free cluster of `hosts` running hosts with a Deployment `db` that uses run-leases.
 fn world(hosts: usize, replicas: u32) -> World {
     let mut world = World::of(1, SimConfig::default(), hosts);
-    world.storm = false;
+    world.faults_enabled = false;
     pass(&mut world, 20);
     let object = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",

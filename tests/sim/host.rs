@@ -36,7 +36,7 @@ pub struct Host {
     /// Users whose objects are written only on this host.
     pub users: Users,
     /// Users whose objects are written on all hosts.
-    pub crowd: Users,
+    pub shared_users: Users,
     /// The last published snapshot.
     pub view: Snapshot,
     /// The highest revision ever published.
@@ -60,7 +60,7 @@ pub struct Host {
     /// The inputs queued while the agent is stalled.
     pub stalled: Option<Vec<Input>>,
     /// Time of the last message sent, and the longest gap between messages.
-    pub said: Duration,
+    pub last_sent: Duration,
     pub longest_silence: Duration,
     /// Whether the host is a witness, which runs no pods.
     pub witness: bool,
@@ -69,7 +69,7 @@ pub struct Host {
     /// The result of the last admin command submitted here.
     pub done: Option<node::OrderResult>,
     /// Whether the host has no power and responds to nothing.
-    pub dark: bool,
+    pub powered_off: bool,
     /// Whether restarts of the agent are suppressed.
     pub kept_down: bool,
 }
@@ -118,7 +118,7 @@ impl Host {
             docker,
             docker_up: true,
             users: Users { prefix: format!("n{number}-"), ..Users::default() },
-            crowd: Users { prefix: "all-".into(), next: RequestId(1 << 32), ..Users::default() },
+            shared_users: Users { prefix: "all-".into(), next: RequestId(1 << 32), ..Users::default() },
             view: Snapshot::default(),
             newest: Revision(0),
             routes: Arc::default(),
@@ -130,12 +130,12 @@ impl Host {
             level: skein_base::features::LEVEL,
             deadlines: BTreeMap::new(),
             stalled: None,
-            said: Duration::ZERO,
+            last_sent: Duration::ZERO,
             longest_silence: Duration::ZERO,
             witness: false,
             role: Role::Voter,
             done: None,
-            dark: false,
+            powered_off: false,
             kept_down: false,
         }
     }

@@ -54,11 +54,11 @@ struct Candidate {
     /// The last observed spec, and when it was first observed.
     observed: Option<(Value, Duration)>,
     /// Time until which the candidate is certain to hold the Lease.
-    sure: Duration,
+    held_until: Duration,
     /// The host and result of the candidate's last successful write.
     own: Option<(usize, Committed)>,
     /// The pending request, its send time, and whether it is a release.
-    asked: Option<(RequestId, Duration, bool)>,
+    pending: Option<(RequestId, Duration, bool)>,
     next: Duration,
 }
 
@@ -67,7 +67,7 @@ struct Contest {
     world: World,
     random: StdRng,
     candidates: Vec<Candidate>,
-    asks: u64,
+    last_request: u64,
     holder: Option<usize>,
     counts: BTreeMap<&'static str, u64>,
 }
@@ -81,16 +81,16 @@ impl Contest {
             name: format!("candidate-{n}"),
             host: n % world.hosts.len(),
             observed: None,
-            sure: Duration::ZERO,
+            held_until: Duration::ZERO,
             own: None,
-            asked: None,
+            pending: None,
             next: RETRY_PERIOD,
         };
         Self {
             candidates: (0..5).map(candidate).collect(),
             world,
             random: StdRng::seed_from_u64(seed),
-            asks: SCENARIO_REQUEST_BASE,
+            last_request: SCENARIO_REQUEST_BASE,
             holder: None,
             counts: BTreeMap::new(),
         }
@@ -105,7 +105,7 @@ impl Contest {
         let end = self.world.now + time;
         while self.world.now < end {
             self.world.run_until(self.world.now + POLL_INTERVAL)?;
-            for (host, id, result) in std::mem::take(&mut self.world.heard) {
+            for (host, id, result) in std::mem::take(&mut self.world.responses) {
                 self.on_response(host, id, result)?;
             }
             for n in 0..self.candidates.len() {
@@ -118,10 +118,10 @@ impl Contest {
     fn act(&mut self, n: usize) -> Result<(), String> {
         let now = self.world.now;
         let candidate = &mut self.candidates[n];
-        if candidate.asked.is_some_and(|(_, sent, _)| now >= sent + REQUEST_TIMEOUT) {
-            candidate.asked = None;
+        if candidate.pending.is_some_and(|(_, sent, _)| now >= sent + REQUEST_TIMEOUT) {
+            candidate.pending = None;
         }
-        if candidate.asked.is_some() || now < candidate.next {
+        if candidate.pending.is_some() || now < candidate.next {
             return Ok(());
         }
         // All candidates act at the same moments, so that they often conflict.
@@ -137,16 +137,16 @@ impl Contest {
             return Ok(());
         }
         let Some((change, releases)) = self.next_write(n) else { return Ok(()) };
-        self.asks += 1;
-        let id = RequestId(self.asks);
+        self.last_request += 1;
+        let id = RequestId(self.last_request);
         let candidate = &mut self.candidates[n];
-        candidate.asked = Some((id, now, releases));
+        candidate.pending = Some((id, now, releases));
         if releases {
-            candidate.sure = Duration::ZERO;
+            candidate.held_until = Duration::ZERO;
         }
         let host = candidate.host;
         self.world.deliver(host, Input::Request { id, request: Request { change, dry_run: false, user: None } })?;
-        for (host, id, result) in std::mem::take(&mut self.world.heard) {
+        for (host, id, result) in std::mem::take(&mut self.world.responses) {
             self.on_response(host, id, result)?;
         }
         Ok(())
@@ -162,7 +162,7 @@ impl Contest {
             json!({"holderIdentity": candidate.name, "leaseDurationSeconds": LEASE_DURATION.as_secs(), "renewTime": time,
                 "acquireTime": acquired, "leaseTransitions": transitions})
         };
-        let holds = now < candidate.sure;
+        let holds = now < candidate.held_until;
         let own = candidate.own.as_ref().filter(|(host, _)| holds && *host == candidate.host);
         if let Some((_, committed)) = own {
             // Fast path: renew without reading first.
@@ -204,10 +204,10 @@ impl Contest {
 
     fn on_response(&mut self, host: usize, id: RequestId, result: Result<Committed, Rejected>) -> Result<(), String> {
         let now = self.world.now;
-        let Some(n) = self.candidates.iter().position(|c| c.asked.is_some_and(|(asked, ..)| asked == id)) else {
+        let Some(n) = self.candidates.iter().position(|c| c.pending.is_some_and(|(asked, ..)| asked == id)) else {
             return Ok(());
         };
-        let (_, sent, releases) = self.candidates[n].asked.take().expect("it was found by it");
+        let (_, sent, releases) = self.candidates[n].pending.take().expect("it was found by it");
         match result {
             Ok(_) if releases => self.count("releases"),
             Ok(committed) => self.holds(n, host, sent, committed)?,
@@ -217,7 +217,7 @@ impl Contest {
             Err(Rejected::NoNamespace { .. } | Rejected::Unavailable { .. }) => self.count("not ready"),
             Err(other) => return Err(format!("a write of a Lease is refused: {other}")),
         }
-        if self.candidates[n].sure <= now {
+        if self.candidates[n].held_until <= now {
             self.candidates[n].own = None;
         }
         Ok(())
@@ -233,14 +233,14 @@ impl Contest {
         }
         candidate.observed = Some((spec, now));
         candidate.own = Some((host, committed));
-        candidate.sure = candidate.sure.max(sent + RENEW_DEADLINE);
-        if candidate.sure <= now {
+        candidate.held_until = candidate.held_until.max(sent + RENEW_DEADLINE);
+        if candidate.held_until <= now {
             return Ok(());
         }
-        let other = self.candidates.iter().enumerate().find(|(m, other)| *m != n && now < other.sure);
+        let other = self.candidates.iter().enumerate().find(|(m, other)| *m != n && now < other.held_until);
         if let Some((_, other)) = other {
             let name = &self.candidates[n].name;
-            return Err(format!("two holders at {now:?}: {name}, and {} until {:?}", other.name, other.sure));
+            return Err(format!("two holders at {now:?}: {name}, and {} until {:?}", other.name, other.held_until));
         }
         match self.holder.replace(n) {
             Some(before) if before == n => self.count("renewals"),
@@ -253,7 +253,7 @@ impl Contest {
 /// Runs a fault phase and then a fault-free phase, in which some candidate must acquire and keep renewing the Lease.
 fn contest(seed: u64, agreeable: bool) -> Result<BTreeMap<&'static str, u64>, String> {
     let mut contest = Contest::new(seed);
-    contest.world.agreeable = agreeable;
+    contest.world.skip_version_check = agreeable;
     contest.run(Duration::from_secs(60))?;
     contest.world.stop_faults()?;
     contest.run(Duration::from_secs(45))?;
@@ -305,15 +305,15 @@ fn a_leader_that_compares_nothing_is_caught() {
 /// A cluster of three running hosts, without faults or users.
 struct QuietCluster {
     world: World,
-    asks: u64,
+    last_request: u64,
 }
 
 impl QuietCluster {
     fn new(level: u32) -> Self {
         let mut world = World::of(1, SimConfig::default(), 3);
-        world.storm = false;
+        world.faults_enabled = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
-        let mut calm = Self { world, asks: SCENARIO_REQUEST_BASE };
+        let mut calm = Self { world, last_request: SCENARIO_REQUEST_BASE };
         calm.pass(20);
         calm
     }
@@ -324,13 +324,13 @@ impl QuietCluster {
 
     /// Submits a change to a host and waits for the response.
     fn submit(&mut self, host: usize, change: Change) -> Result<Committed, Rejected> {
-        self.asks += 1;
-        let id = RequestId(self.asks);
+        self.last_request += 1;
+        let id = RequestId(self.last_request);
         let request = Request { change, dry_run: false, user: None };
         self.world.deliver(host, Input::Request { id, request }).expect("invariants hold");
         for _ in 0..100 {
-            if let Some(at) = self.world.heard.iter().position(|(_, heard, _)| *heard == id) {
-                return self.world.heard.remove(at).2;
+            if let Some(at) = self.world.responses.iter().position(|(_, heard, _)| *heard == id) {
+                return self.world.responses.remove(at).2;
             }
             self.world.run_until(self.world.now + POLL_INTERVAL).expect("invariants hold");
         }
@@ -423,7 +423,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
         calm.world.deliver(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request }).expect("it goes on");
     }
     calm.pass(3);
-    let heard = std::mem::take(&mut calm.world.heard);
+    let heard = std::mem::take(&mut calm.world.responses);
     let made: Vec<_> = heard.iter().filter(|(_, _, result)| result.is_ok()).collect();
     assert_eq!((heard.len(), made.len()), (3, 1));
     let refused = heard.iter().filter(|(_, _, result)| matches!(result, Err(Rejected::Stale { .. })));

@@ -27,15 +27,15 @@ pub struct Ledger {
     /// The nodes to which each pod was bound in each term.
     pub bound: BTreeMap<(Uid, u64), BTreeSet<String>>,
     /// Deleted objects, and the hosts that have their tombstone on disk.
-    pub buried: BTreeMap<Uid, BTreeSet<usize>>,
+    pub tombstones: BTreeMap<Uid, BTreeSet<usize>>,
     /// The deleted objects that were displaced by an older one of the same name, with their keys.
     pub displaced: BTreeMap<Uid, Key>,
     /// Objects whose creation was acknowledged to a user.
-    pub made: BTreeMap<Uid, Key>,
+    pub created: BTreeMap<Uid, Key>,
     /// Objects that users asked to delete, whether or not that was acknowledged.
-    pub asked_to_go: BTreeSet<Uid>,
+    pub delete_requested: BTreeSet<Uid>,
     /// Time at which each pod was first published.
-    pub born: BTreeMap<Uid, Duration>,
+    pub first_seen: BTreeMap<Uid, Duration>,
     /// Pods whose creationTimestamp is wrong.
     pub misdated: BTreeSet<Uid>,
     /// Time since which each pod has been ready.
@@ -90,7 +90,7 @@ impl Ledger {
 
     /// Records the first publication of a pod. Returns whether its creationTimestamp is far from that time.
     pub fn record_new_pod(&mut self, now: Duration, pod: &Entry) -> bool {
-        self.born.insert(pod.uid, now);
+        self.first_seen.insert(pod.uid, now);
         let dated = pod.typed::<Pod>().and_then(|pod| pod.metadata.creation_timestamp);
         let wrong = dated.is_none_or(|at| !TIMESTAMP_TOLERANCE.contains(&(Wall::of(&at).0 - (WALL + now).0)));
         wrong && self.misdated.insert(pod.uid)
@@ -100,7 +100,7 @@ impl Ledger {
     pub fn durable<'a>(&mut self, host: usize, records: impl Iterator<Item = &'a Vec<u8>>) {
         for raw in records {
             if let Ok(Body::Tombstone { uid, birth, displaced }) = Record::read(raw.as_slice()).map(|r| r.body) {
-                self.buried.entry(uid).or_default().insert(host);
+                self.tombstones.entry(uid).or_default().insert(host);
                 if displaced {
                     self.displaced.insert(uid, birth.key);
                 }

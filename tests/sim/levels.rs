@@ -9,7 +9,7 @@ use crate::world::{SimConfig, World};
 /// Creates a cluster of three hosts with these levels, without faults or users.
 fn world(levels: [u32; 3]) -> World {
     let mut world = World::new(0, SimConfig::default());
-    world.storm = false;
+    world.faults_enabled = false;
     for (host, level) in world.hosts.iter_mut().zip(levels) {
         host.level = level;
     }

@@ -72,9 +72,9 @@ fn every_seed_keeps_every_promise() {
     let mut slowest = 0.0_f64;
     seeds::check_all_seeds("", SEEDS, rare::NAMES, |seed| {
         let mut world = World::new(seed, SimConfig::default());
-        let kept = world.run();
+        let result = world.run();
         slowest = slowest.max(world.seconds_since_faults());
-        Outcome { kept, counts: world.counts(), node_seconds: world.node_seconds() }
+        Outcome { result, counts: world.counts(), node_seconds: world.node_seconds() }
     });
     println!("converged at most {slowest:.0} s after faults stopped");
 }

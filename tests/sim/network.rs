@@ -20,7 +20,7 @@ pub type Direction = (usize, usize);
 /// A frame in flight.
 #[derive(Clone)]
 pub struct Frame {
-    pub way: Direction,
+    pub direction: Direction,
     /// The connection on which it was sent.
     pub connection: u64,
     /// Sequence number in send order.
@@ -39,15 +39,15 @@ pub enum LinkEvent {
 /// The network.
 #[derive(Default)]
 pub struct Network {
-    cuts: BTreeMap<u64, BTreeSet<Direction>>,
+    partitions: BTreeMap<u64, BTreeSet<Direction>>,
     links: BTreeMap<Direction, Link>,
     /// Time at which each host without an agent was last dialled.
     refusals: BTreeMap<Direction, Duration>,
-    made: u64,
+    last_id: u64,
     /// Frames lost per thousand.
     pub loss: u32,
     /// Frames duplicated per thousand.
-    pub twice: u32,
+    pub duplication: u32,
 }
 
 /// The connection between two hosts, keyed with the lower index first.
@@ -57,7 +57,7 @@ struct Link {
     /// Whether each end considers the connection up.
     up: [bool; 2],
     /// Time since which the link has been broken in either direction, and the timeout for detecting that.
-    dark: Option<(Duration, Duration)>,
+    broken: Option<(Duration, Duration)>,
     /// Time at which the connection is re-established.
     dial: Option<Duration>,
 }
@@ -65,25 +65,25 @@ struct Link {
 impl Network {
     /// Blocks these directions until the partition is healed. Returns the partition's id.
     pub fn partition(&mut self, ways: BTreeSet<Direction>) -> u64 {
-        self.made += 1;
-        self.cuts.insert(self.made, ways);
-        self.made
+        self.last_id += 1;
+        self.partitions.insert(self.last_id, ways);
+        self.last_id
     }
 
     /// Heals one partition. Returns whether it existed.
     pub fn heal(&mut self, cut: u64) -> bool {
-        self.cuts.remove(&cut).is_some()
+        self.partitions.remove(&cut).is_some()
     }
 
     /// Heals all partitions, and stops loss and duplication.
     pub fn heal_all(&mut self) {
-        self.cuts.clear();
-        (self.loss, self.twice) = (0, 0);
+        self.partitions.clear();
+        (self.loss, self.duplication) = (0, 0);
     }
 
     /// Returns the number of active partitions.
     pub fn partition_count(&self) -> usize {
-        self.cuts.len()
+        self.partitions.len()
     }
 
     /// Returns whether two hosts can reach each other in both directions.
@@ -97,7 +97,7 @@ impl Network {
     }
 
     fn carries(&self, way: Direction) -> bool {
-        !self.cuts.values().any(|ways| ways.contains(&way))
+        !self.partitions.values().any(|ways| ways.contains(&way))
     }
 
     /// Returns the connection that the sender considers up, if any.
@@ -108,8 +108,8 @@ impl Network {
 
     /// Returns whether `frame` arrives.
     pub fn delivers(&self, frame: &Frame) -> bool {
-        let (from, to) = frame.way;
-        self.carries(frame.way) && self.connection((to, from)) == Some(frame.connection)
+        let (from, to) = frame.direction;
+        self.carries(frame.direction) && self.connection((to, from)) == Some(frame.connection)
     }
 
     /// Handles an agent crash: reachable peers see a reset immediately.
@@ -153,23 +153,23 @@ impl Network {
             let open = self.carries(way) && self.carries(back);
             let link = self.links.entry(way).or_default();
             match link.up {
-                [true, true] if open => link.dark = None,
+                [true, true] if open => link.broken = None,
                 [false, false] => {
-                    link.dark = None;
+                    link.broken = None;
                     if !(open && wanted(way)) {
                         link.dial = None;
                         continue;
                     }
                     let wait = Duration::from_millis(random.random_range(10..900));
                     if now >= *link.dial.get_or_insert(now + wait) {
-                        self.made += 1;
-                        *link = Link { connection: self.made, up: [true, true], ..Link::default() };
+                        self.last_id += 1;
+                        *link = Link { connection: self.last_id, up: [true, true], ..Link::default() };
                         changes.extend([LinkEvent::Connected(way), LinkEvent::Connected(back)]);
                     }
                 }
                 up => {
                     let timeout = Duration::from_millis(random.random_range(2_000..2_500));
-                    let (since, timeout) = *link.dark.get_or_insert((now, timeout));
+                    let (since, timeout) = *link.broken.get_or_insert((now, timeout));
                     if now >= since + timeout {
                         *link = Link::default();
                         let ends = [way, back].into_iter().zip(up).filter(|(_, up)| *up);

@@ -15,7 +15,7 @@ use crate::world::{SimConfig, World};
 /// Creates a cluster of `count` hosts at `level`, without faults or users, and waits until the voters are chosen.
 fn world(count: usize, level: u32) -> World {
     let mut world = World::of(0, SimConfig::default(), count);
-    world.storm = false;
+    world.faults_enabled = false;
     for host in &mut world.hosts {
         host.level = level;
     }

@@ -24,7 +24,7 @@ pub type Pods = BTreeMap<Uid, Option<String>>;
 /// Creates a cluster of `count` hosts that runs an app with a Service and two ready replicas per host.
 pub fn with_pods(seed: u64, count: usize) -> World {
     let mut world = World::of(seed, SimConfig::default(), count);
-    world.storm = false;
+    world.faults_enabled = false;
     for host in &mut world.hosts {
         host.docker.tune(Knobs::default());
     }
@@ -125,7 +125,7 @@ pub fn cut_power(world: &mut World, host: usize) {
     world.kill(host).expect("invariants hold");
     world.keep_down(host);
     let machine = &mut world.hosts[host];
-    machine.dark = true;
+    machine.powered_off = true;
     let now = machine.clock(world.now);
     machine.docker.stop_daemon(now, false);
     machine.docker_up = false;

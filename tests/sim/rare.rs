@@ -98,7 +98,7 @@ pub struct Rare {
     /// The last caretaker that bound a pod, and when.
     bound: Option<(usize, Duration)>,
     /// The highest frame number delivered in each direction.
-    came: BTreeMap<(usize, usize), u64>,
+    delivered: BTreeMap<(usize, usize), u64>,
 }
 
 fn leads(host: &Host) -> bool {
@@ -219,7 +219,7 @@ impl World {
         if !self.network.delivers(frame) {
             return;
         }
-        let last = self.rare.came.entry(frame.way).or_default();
+        let last = self.rare.delivered.entry(frame.direction).or_default();
         if frame.number < *last {
             self.trace.count("frames overtaken");
         }

@@ -79,7 +79,7 @@ fn voters(world: &World) -> Vec<usize> {
 #[test]
 fn one_that_is_left_goes_on_and_who_comes_back_follows() {
     let mut world = World::of(2, SimConfig::default(), 4);
-    world.storm = false;
+    world.faults_enabled = false;
     pass(&mut world, 20);
     let voters = voters(&world);
     let (left, gone) = (voters[0], [voters[1], voters[2]]);
@@ -117,7 +117,7 @@ fn one_that_is_left_goes_on_and_who_comes_back_follows() {
 #[test]
 fn of_five_voters_two_go_on_without_the_others() {
     let mut world = World::of(3, SimConfig::default(), 5);
-    world.storm = false;
+    world.faults_enabled = false;
     pass(&mut world, 20);
     assert_eq!(voters(&world).len(), 5);
     apply(&mut world, 0, 3);
@@ -140,7 +140,7 @@ fn of_five_voters_two_go_on_without_the_others() {
 #[test]
 fn by_force_a_cluster_with_a_majority_is_recovered_too() {
     let mut world = World::of(4, SimConfig::default(), 3);
-    world.storm = false;
+    world.faults_enabled = false;
     pass(&mut world, 20);
     let other = (leaders(&world)[0] + 1) % 3;
     recover(&mut world, other, true);
@@ -151,7 +151,7 @@ fn by_force_a_cluster_with_a_majority_is_recovered_too() {
 #[test]
 fn an_older_build_would_not_understand_it() {
     let mut world = World::of(5, SimConfig::default(), 3);
-    world.storm = false;
+    world.faults_enabled = false;
     world.hosts.iter_mut().for_each(|host| host.level = 3);
     pass(&mut world, 20);
     lose(&mut world, [1, 2]);

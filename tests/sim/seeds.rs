@@ -9,7 +9,7 @@ const MAX_SEEDS_PER_BUG: u64 = 40;
 /// The result of one seed's run.
 pub struct Outcome {
     /// The violated invariant, if any.
-    pub kept: Result<(), String>,
+    pub result: Result<(), String>,
     /// Event counters.
     pub counts: BTreeMap<&'static str, u64>,
     /// Simulated time, summed over all nodes.
@@ -25,7 +25,7 @@ pub fn check_all_seeds(settings: &str, gate: u64, counted: &[&str], mut run: imp
     let (mut simulated, before) = (0.0, cpu_seconds());
     for seed in 0..seeds {
         let outcome = run(seed);
-        if let Err(broken) = outcome.kept {
+        if let Err(broken) = outcome.result {
             panic!(
                 "seed {seed}: {broken}\nreplay: {settings}SKEIN_SEED={seed} cargo test --test flock replay -- --nocapture"
             );

@@ -14,7 +14,7 @@ use crate::world::{SimConfig, World};
 /// Creates a cluster of `hosts` running hosts, without faults or users.
 pub fn world(hosts: usize) -> World {
     let mut world = World::of(1, SimConfig::default(), hosts);
-    world.storm = false;
+    world.faults_enabled = false;
     pass(&mut world, 20);
     assert!(world.hosts.iter().all(|host| host.node.is_some()));
     world

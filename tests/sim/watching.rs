@@ -108,19 +108,19 @@ struct Scenario {
     /// Randomness for the clients. What they read does not affect the simulation.
     random: StdRng,
     bug: Option<Bug>,
-    seats: Vec<HostApi>,
-    asks: u64,
+    apis: Vec<HostApi>,
+    last_request: u64,
     counts: BTreeMap<&'static str, u64>,
 }
 
 impl Scenario {
     fn new(seed: u64, bug: Option<Bug>) -> Self {
         let mut world = World::of(seed, SimConfig::default(), 3 + seed as usize % 3);
-        world.storm = false;
-        world.shown = Some(Vec::new());
+        world.faults_enabled = false;
+        world.published = Some(Vec::new());
         let seat = |_| HostApi { api: None, truth: Oracle::default(), watchers: SCOPES.map(Watcher::new).into() };
-        let seats = (0..world.hosts.len()).map(seat).collect();
-        Self { world, random: StdRng::seed_from_u64(seed), bug, seats, asks: SCENARIO_REQUEST_BASE, counts: BTreeMap::new() }
+        let apis = (0..world.hosts.len()).map(seat).collect();
+        Self { world, random: StdRng::seed_from_u64(seed), bug, apis, last_request: SCENARIO_REQUEST_BASE, counts: BTreeMap::new() }
     }
 
     async fn run(&mut self) -> Result<(), Violation> {
@@ -172,7 +172,7 @@ impl Scenario {
 
     /// Stalls the event loop of random hosts.
     fn slow_down(&mut self) {
-        for host in 0..self.seats.len() {
+        for host in 0..self.apis.len() {
             if self.random.random_bool(0.1) {
                 let stall = Duration::from_millis(self.random.random_range(100..2_000));
                 self.world.stall(host, stall);
@@ -182,11 +182,11 @@ impl Scenario {
 
     /// Writes or deletes a random object through a random node.
     fn write(&mut self) -> Result<(), Violation> {
-        let host = self.random.random_range(0..self.seats.len());
+        let host = self.random.random_range(0..self.apis.len());
         let namespace = if self.random.random_bool(0.7) { "default" } else { "kube-public" };
         let key = Key::new(&kinds::CONFIG_MAP, namespace, format!("c{}", self.random.random_range(0..4)));
         let app = if self.random.random_bool(0.7) { "x" } else { "y" };
-        let (data, labels) = (json!({"n": self.asks.to_string()}), json!({"app": app}));
+        let (data, labels) = (json!({"n": self.last_request.to_string()}), json!({"app": app}));
         let change = match self.world.hosts[host].view.get(&key) {
             Some(_) if self.random.random_bool(0.3) => Change::Delete { key, options: DeleteOptions::default() },
             Some(entry) => {
@@ -202,35 +202,35 @@ impl Scenario {
                 Change::Create { key, object: written.object }
             }
         };
-        self.asks += 1;
+        self.last_request += 1;
         let request = Request { change, dry_run: false, user: None };
-        self.world.deliver(host, Input::Request { id: RequestId(self.asks), request })
+        self.world.deliver(host, Input::Request { id: RequestId(self.last_request), request })
     }
 
     /// Advances time and delivers the published snapshots to the watchers.
     async fn pass(&mut self, time: Duration) -> Result<(), Violation> {
         self.world.run_until(self.world.now + time)?;
-        for (host, incarnation, view) in self.world.shown.replace(Vec::new()).into_iter().flatten() {
-            self.seats[host].publish(incarnation, view)?;
+        for (host, incarnation, view) in self.world.published.replace(Vec::new()).into_iter().flatten() {
+            self.apis[host].publish(incarnation, view)?;
             // Occasionally read between two snapshots.
             if self.random.random_bool(0.2) {
                 self.read(host).await?;
             }
         }
         // An acknowledged write must have been published by now.
-        for (host, _, answer) in std::mem::take(&mut self.world.heard) {
+        for (host, _, answer) in std::mem::take(&mut self.world.responses) {
             match answer {
                 Ok(committed) if committed.removed => self.count("deletions"),
                 Ok(committed) => {
                     self.count("writes");
-                    self.seats[host].truth.observe(&committed.entry.value())?;
+                    self.apis[host].truth.observe(&committed.entry.value())?;
                 }
                 Err(_) => self.count("refused writes"),
             }
         }
-        for host in 0..self.seats.len() {
+        for host in 0..self.apis.len() {
             if self.world.hosts[host].node.is_none() {
-                self.seats[host].close();
+                self.apis[host].close();
             }
             self.read(host).await?;
         }
@@ -242,7 +242,7 @@ impl Scenario {
         for _ in 0..YIELDS {
             tokio::task::yield_now().await;
         }
-        let HostApi { truth, watchers, .. } = &mut self.seats[host];
+        let HostApi { truth, watchers, .. } = &mut self.apis[host];
         for watcher in watchers {
             if watcher.asleep > 0 {
                 watcher.asleep -= 1;
@@ -263,9 +263,9 @@ impl Scenario {
 
     /// Randomly closes or pauses watches, and starts or resumes others.
     async fn watch(&mut self) -> Result<(), Violation> {
-        for host in 0..self.seats.len() {
+        for host in 0..self.apis.len() {
             for which in 0..SCOPES.len() {
-                let watcher = &mut self.seats[host].watchers[which];
+                let watcher = &mut self.apis[host].watchers[which];
                 if !watcher.is_watching() {
                     if self.random.random_bool(0.2) {
                         self.begin(host, which).await?;
@@ -282,10 +282,10 @@ impl Scenario {
 
     /// Lists, or resumes a watch from its last version.
     async fn begin(&mut self, host: usize, which: usize) -> Result<(), Violation> {
-        let other = self.random.random_range(0..self.seats.len());
-        let elsewhere = self.seats[other].watchers[which].at();
+        let other = self.random.random_range(0..self.apis.len());
+        let elsewhere = self.apis[other].watchers[which].at();
         let (moves, limit) = (self.random.random_bool(0.1), self.random.random_range(0..4));
-        let HostApi { api: Some((_, _, api)), truth, watchers } = &mut self.seats[host] else { return Ok(()) };
+        let HostApi { api: Some((_, _, api)), truth, watchers } = &mut self.apis[host] else { return Ok(()) };
         let watcher = &mut watchers[which];
         if watcher.unlisted && limit == 0 {
             watcher.watch_list(api).await?;
@@ -322,16 +322,16 @@ impl Scenario {
     async fn agree(&mut self) -> Result<(), Violation> {
         // A watcher that must relist needs three rounds, and more if it switches nodes.
         for _ in 0..20 {
-            for host in 0..self.seats.len() {
+            for host in 0..self.apis.len() {
                 for which in 0..SCOPES.len() {
-                    self.seats[host].watchers[which].asleep = 0;
-                    if !self.seats[host].watchers[which].is_watching() {
+                    self.apis[host].watchers[which].asleep = 0;
+                    if !self.apis[host].watchers[which].is_watching() {
                         self.begin(host, which).await?;
                     }
                 }
             }
             self.pass(CLIENT_INTERVAL).await?;
-            if self.seats.iter().flat_map(|seat| &seat.watchers).all(Watcher::is_watching) {
+            if self.apis.iter().flat_map(|seat| &seat.watchers).all(Watcher::is_watching) {
                 return Ok(());
             }
         }

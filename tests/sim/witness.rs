@@ -20,7 +20,7 @@ fn pass(world: &mut World, seconds: u64) {
 /// Creates three hosts, one of which is a witness.
 fn world() -> World {
     let mut world = World::of(6, SimConfig::default(), 3);
-    world.storm = false;
+    world.faults_enabled = false;
     world.hosts[WITNESS].witness = true;
     pass(&mut world, 20);
     world

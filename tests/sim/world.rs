@@ -123,26 +123,26 @@ pub struct World {
     pub network: Network,
     pub ledger: Ledger,
     /// Create requests that have no response yet.
-    pub ledger_makes: std::collections::BTreeSet<(usize, RequestId)>,
+    pub pending_creates: std::collections::BTreeSet<(usize, RequestId)>,
     pub trace: Trace,
     pub rare: Rare,
-    pub storm: bool,
+    pub faults_enabled: bool,
     /// Maximum interval between two faults, in milliseconds.
-    pub respite: u64,
+    pub max_fault_interval_ms: u64,
     /// Maximum interval between two user requests, in milliseconds.
-    pub leisure: u64,
+    pub max_request_interval_ms: u64,
     /// Responses to requests with ids from [`SCENARIO_REQUEST_BASE`] on.
-    pub heard: Vec<(usize, RequestId, Result<skein_state::store::Committed, skein_state::store::Rejected>)>,
+    pub responses: Vec<(usize, RequestId, Result<skein_state::store::Committed, skein_state::store::Rejected>)>,
     /// Snapshots published since they were last taken, with host and incarnation. `None` disables recording.
-    pub shown: Option<Vec<(usize, u64, Snapshot)>>,
+    pub published: Option<Vec<(usize, u64, Snapshot)>>,
     /// Whether users are idle while faults continue.
     pub idle: bool,
     /// Randomness for clock faults, if enabled. It is separate so that everything else matches a run with good clocks.
     pub clocks: Option<StdRng>,
     /// Cache of recently decoded gossip messages.
-    pub heard_already: BTreeMap<Vec<u8>, gossip::Message>,
+    pub decoded: BTreeMap<Vec<u8>, gossip::Message>,
     /// Injected bug: Lease writes sent to the leader always pass its version check.
-    pub agreeable: bool,
+    pub skip_version_check: bool,
     /// The webhooks' verdict on a change, or `None` if they do not answer.
     pub webhook: fn(Change) -> Option<Result<Change, String>>,
 }
@@ -158,7 +158,7 @@ impl World {
             world.enable_clock_faults(seed);
         }
         if world.is_single_node() {
-            (world.respite, world.leisure) = (15_000, 2_500);
+            (world.max_fault_interval_ms, world.max_request_interval_ms) = (15_000, 2_500);
         }
         if plan.bug == Some(Bug::ForgottenCeiling) {
             world.hosts.iter_mut().for_each(|host| host.drift.1 = -1_000_000);
@@ -185,18 +185,18 @@ impl World {
             hosts,
             network: Network::default(),
             ledger: Ledger::default(),
-            ledger_makes: std::collections::BTreeSet::new(),
+            pending_creates: std::collections::BTreeSet::new(),
             trace: Trace::new(plan.print),
             rare: Rare::default(),
-            storm: true,
-            respite: if seed % 4 == 3 { 1_500 } else { 5_000 },
-            leisure: 1_500,
-            heard: Vec::new(),
-            shown: None,
+            faults_enabled: true,
+            max_fault_interval_ms: if seed % 4 == 3 { 1_500 } else { 5_000 },
+            max_request_interval_ms: 1_500,
+            responses: Vec::new(),
+            published: None,
             idle: false,
             clocks: None,
-            heard_already: BTreeMap::new(),
-            agreeable: false,
+            decoded: BTreeMap::new(),
+            skip_version_check: false,
             load: 0,
             webhook: |change| Some(Ok(change)),
         };
@@ -378,12 +378,12 @@ impl World {
                     return self.deliver(host, Input::Reviewed { id: review.id, result });
                 }
             }
-            SimEvent::Measured(host, MetricsRequest { questions, rivals, .. }) => {
+            SimEvent::Measured(host, MetricsRequest { queries, conflicts, .. }) => {
                 let answer = Ok(vec![(String::new(), Quantity::units(self.load))]);
-                let answers = questions.into_iter().map(|question| (question, answer.clone())).collect();
-                return self.deliver(host, Input::Measured(CollectedMetrics { answers, rivals, ..CollectedMetrics::default() }));
+                let responses = queries.into_iter().map(|question| (question, answer.clone())).collect();
+                return self.deliver(host, Input::Measured(CollectedMetrics { responses, conflicts, ..CollectedMetrics::default() }));
             }
-            SimEvent::EndLoss => (self.network.loss, self.network.twice) = (0, 0),
+            SimEvent::EndLoss => (self.network.loss, self.network.duplication) = (0, 0),
         }
         Ok(())
     }
@@ -420,7 +420,7 @@ impl World {
     /// Records a host's current snapshot, if recording is enabled.
     pub fn record_published(&mut self, index: usize) {
         let host = &self.hosts[index];
-        if let Some(shown) = &mut self.shown {
+        if let Some(shown) = &mut self.published {
             shown.push((index, host.incarnation, host.view.clone()));
         }
     }
@@ -456,13 +456,13 @@ impl World {
         if host.node.is_some() || host.member.is_none() || host.kept_down {
             return Ok(());
         }
-        host.dark = false;
+        host.powered_off = false;
         if self.plan.bug == Some(Bug::WrongClock) {
             host.ahead -= 3_600_000_000;
         }
         if self.plan.bug == Some(Bug::OldDisk) {
             // Only pod tombstones: for users' objects, other invariants would fail first.
-            let buries_pod = |record: Record| matches!(record.body, Body::Tombstone { uid, .. } if self.ledger.born.contains_key(&uid));
+            let buries_pod = |record: Record| matches!(record.body, Body::Tombstone { uid, .. } if self.ledger.first_seen.contains_key(&uid));
             host.disk.durable.retain(|raw| !Record::read(raw.as_slice()).is_ok_and(buries_pod));
         }
         let mut config = host.config(seed);

@@ -75,7 +75,7 @@ fn the_table_does_not_grow_with_the_services_but_keeps_what_only_it_can_do() {
         let way = DnatTarget { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
         let places =
             (1..=1_000).map(|port| tcp(vip(1, port))).chain([Listen::Node { protocol: Protocol::Tcp, port: 30_080 }]);
-        let rules = Rules { shortcuts: places.map(|place| (place, way.clone())).collect(), ..Rules::default() };
+        let rules = Rules { dnat: places.map(|place| (place, way.clone())).collect(), ..Rules::default() };
         firewall().apply(rules).await.expect("nft takes it");
         let places = run("nft list chain inet test places");
         assert_eq!((places.matches("goto").count(), places.contains("30080")), (257, true));
@@ -97,7 +97,7 @@ fn no_service_makes_a_table_that_is_refused() {
                 Listen::Outer { protocol: Protocol::Tcp, address: vip(1, 80) },
                 Listen::Node { protocol: Protocol::Udp, port: 80 },
             ];
-            let rules = Rules { shortcuts: places.map(|place| (place, way.clone())).into(), ..Rules::default() };
+            let rules = Rules { dnat: places.map(|place| (place, way.clone())).into(), ..Rules::default() };
             assert_eq!(firewall().apply(rules).await, Ok(()), "{ranges}");
         }
     });

@@ -311,7 +311,7 @@ pub struct Mesh {
     pub members: BTreeMap<&'static str, Duration>,
     pub calls: Arc<AtomicUsize>,
     /// Cancelled to abort all streams.
-    pub cut: CancellationToken,
+    pub abort: CancellationToken,
 }
 
 impl Mesh {
@@ -336,7 +336,7 @@ impl Calls for Mesh {
             other => other,
         };
         let (ours, theirs) = tokio::io::duplex(100_000);
-        let (own_pods, cut) = ("10.240.0.0/16".parse().expect("a range"), self.cut.clone());
+        let (own_pods, cut) = ("10.240.0.0/16".parse().expect("a range"), self.abort.clone());
         let exit = Exit::new(Config { own_pods, ..Config::default() });
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;

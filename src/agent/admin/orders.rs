@@ -109,7 +109,7 @@ pub(crate) struct AdminServer {
     /// This node's name.
     pub node: String,
     pub handle: Handle,
-    pub keyholder: CaProvider,
+    pub ca_provider: CaProvider,
     pub calls: Arc<dyn Calls>,
     pub upgrader: Arc<Upgrader>,
     pub feed: Arc<RouteFeed>,
@@ -135,7 +135,7 @@ impl AdminServer {
 
     async fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
         let (command, trust_state) = (wire::read(&mut stream).await?, self.handle.trust_state());
-        let succession = || self.keyholder.prepare_rotation().map_err(|error| error.to_string());
+        let succession = || self.ca_provider.prepare_rotation().map_err(|error| error.to_string());
         let answer = match command {
             AdminCommand::Upgrade(member) => return self.forward_upgrade(&member, stream).await,
             AdminCommand::AwaitFence { node, volume } => {
@@ -188,8 +188,8 @@ impl AdminServer {
             let leaves = matches!(&order, Order::Remove { node, .. } if *node == self.node);
             match self.handle.order(order).await {
                 // A node that leaves is disconnected before the leader's response arrives.
-                Err(_) if leaves && self.keyholder.is_removed() => return Ok(format!("node {} is removed", self.node)),
-                Err(Declined { passing: true, .. }) if Instant::now() < end => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(_) if leaves && self.ca_provider.is_removed() => return Ok(format!("node {} is removed", self.node)),
+                Err(Declined { retryable: true, .. }) if Instant::now() < end => tokio::time::sleep(RETRY_INTERVAL).await,
                 done => return done.map_err(|declined| declined.reason),
             }
         }

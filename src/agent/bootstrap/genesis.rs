@@ -48,7 +48,7 @@ pub struct BootState {
     /// Whether this start created the cluster.
     pub fresh: bool,
     /// Whether `vote` still has to be made durable, because the disk is not writable.
-    pub owed: bool,
+    pub vote_unsaved: bool,
 }
 
 impl BootState {
@@ -209,7 +209,7 @@ pub fn load_with_recovery(
         registry = traces(id_of(&key)).map(|traces| sole_voter_registry(&identity, id_of(&key), &traces));
     }
     let vote = next_vote(files, registry.as_ref(), id_of(&key), wall)?;
-    let owed = !save_vote(files, &vote)?;
+    let vote_unsaved = !save_vote(files, &vote)?;
     Ok(BootState {
         cluster: cluster_of(&identity)?,
         settings: ClusterSettings { pods: identity.pods.unwrap_or(config.pods), services: identity.service_range },
@@ -218,7 +218,7 @@ pub fn load_with_recovery(
         key,
         vote,
         fresh,
-        owed,
+        vote_unsaved,
     })
 }
 

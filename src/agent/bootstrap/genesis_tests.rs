@@ -64,14 +64,14 @@ fn a_founder_is_a_member_and_the_only_voter() {
 fn a_start_on_a_full_disk_runs_on_what_is_there_and_owes_its_vote() {
     let mut files = MemoryFiles::default();
     let first = start(&mut files, "n1");
-    assert!(!first.owed);
+    assert!(!first.vote_unsaved);
     files.fail_after(0);
     let second = start(&mut files, "n1");
-    assert!(second.owed && second.vote.incarnation > first.vote.incarnation);
+    assert!(second.vote_unsaved && second.vote.incarnation > first.vote.incarnation);
     assert_eq!((second.node_id(), second.vote.ballot), (first.node_id(), first.vote.ballot.clone()));
     files.repair();
     let third = start(&mut files, "n1");
-    assert!(!third.owed && third.vote.incarnation > first.vote.incarnation);
+    assert!(!third.vote_unsaved && third.vote.incarnation > first.vote.incarnation);
     let nothing = MemoryFiles::default();
     nothing.fail_after(0);
     assert!(load(&mut nothing.clone(), &config("n1"), WALL).is_err(), "no cluster is created on a full disk");

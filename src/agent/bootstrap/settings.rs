@@ -104,7 +104,7 @@ pub(crate) fn docker_config(config: &Config, genesis: &BootState) -> docker::Con
         node: hex::encode(genesis.node_id().0),
         bridge: format!("{}b{}", checks::OWN_LINK_PREFIX, tag(genesis)),
         pod_range: genesis.identity.pod_range,
-        most_processes: config.pids_limit.or_else(machine::default_pids_limit),
+        pids_limit: config.pids_limit.or_else(machine::default_pids_limit),
     }
 }
 

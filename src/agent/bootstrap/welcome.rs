@@ -217,8 +217,8 @@ impl JoinClient<'_> {
         wire::write(&mut stream, &Application { protocol: PROTOCOL, token, name, level }).await?;
         match wire::read(&mut stream).await? {
             JoinResponse::Admitted(admitted) => Ok(*admitted),
-            JoinResponse::Refused(Declined { reason, passing: true }) => Err(JoinError::Transient(reason)),
-            JoinResponse::Refused(Declined { reason, passing: false }) => Err(JoinError::Permanent(reason)),
+            JoinResponse::Refused(Declined { reason, retryable: true }) => Err(JoinError::Transient(reason)),
+            JoinResponse::Refused(Declined { reason, retryable: false }) => Err(JoinError::Permanent(reason)),
         }
     }
 }

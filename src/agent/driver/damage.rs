@@ -28,7 +28,7 @@ pub struct DamageReport {
     lines: Vec<String>,
     /// Whether the file is up to date. On a full disk it may be missing, which must not count as accepting the loss.
     written: bool,
-    looked: Mono,
+    last_check: Mono,
 }
 
 impl DamageReport {
@@ -50,7 +50,7 @@ impl DamageReport {
         let new: Vec<String> = fresh.iter().filter(|line| !known(line)).map(|line| format!("{now} {line}")).collect();
         lines.extend(new);
         lines.truncate(MAX_LINES);
-        let mut damage = Self { path, lines, written: true, looked: Mono::default() };
+        let mut damage = Self { path, lines, written: true, last_check: Mono::default() };
         if !fresh.is_empty() {
             damage.write();
         }
@@ -65,10 +65,10 @@ impl DamageReport {
     /// Returns whether the operator has accepted the loss by deleting the file. Checks at most once per
     /// `POLL_INTERVAL`.
     pub fn is_loss_accepted(&mut self, now: Mono) -> bool {
-        if self.lines.is_empty() || now.since(self.looked) < POLL_INTERVAL {
+        if self.lines.is_empty() || now.since(self.last_check) < POLL_INTERVAL {
             return false;
         }
-        self.looked = now;
+        self.last_check = now;
         if !self.written {
             self.write();
             return false;

@@ -139,7 +139,7 @@ impl FairQueue {
 /// Decodes frames, and warns about undecodable ones once per peer.
 #[derive(Default)]
 struct Reader {
-    complained: BTreeSet<NodeId>,
+    warned: BTreeSet<NodeId>,
 }
 
 impl Reader {
@@ -147,7 +147,7 @@ impl Reader {
         match decode_catching_panics(lane, frame) {
             Ok(messages) => Some(Input::Received { from, messages }),
             Err(error) => {
-                if self.complained.insert(from) {
+                if self.warned.insert(from) {
                     tracing::warn!(?from, %error, "failed to decode a member's message; its agent may be a different version");
                 }
                 None

@@ -75,7 +75,7 @@ pub struct Driver {
     /// Where actions go.
     pub runtime: Arc<dyn Runtime>,
     /// Where the deadlines of pods go that must never run twice.
-    pub board: DeadlineFile,
+    pub deadlines: DeadlineFile,
     /// Where frames go.
     pub mesh: Mesh,
     /// What members say that is small and urgent, and who comes and goes.
@@ -106,21 +106,21 @@ pub struct Driver {
 #[derive(Clone, Debug, Default)]
 pub struct ShutdownSignals {
     /// Says that the machine is being shut down.
-    pub halting: CancellationToken,
+    pub host_shutdown: CancellationToken,
     /// How long its pods may take to stop then.
     pub grace: Duration,
     /// Says that they have.
-    pub halted: CancellationToken,
+    pub pods_stopped: CancellationToken,
     /// Says that it is a member no more, and then that nothing is left of its pods.
     pub removed: CancellationToken,
     /// See there.
     pub retired: CancellationToken,
     /// Says that another build is to be tried.
-    pub trying: CancellationToken,
+    pub upgrade_trial: CancellationToken,
     /// Says that it is about to stop.
-    pub asked: CancellationToken,
+    pub stop_requested: CancellationToken,
     /// Says that others do not wait for it.
-    pub done: CancellationToken,
+    pub stepped_down: CancellationToken,
 }
 
 impl Driver {
@@ -149,11 +149,11 @@ impl Driver {
                            biased;
                            Some(letter) = std::future::ready(asked) => callers.on_request(letter),
                            () = shutdown.cancelled() => break,
-                           () = signals.halting.cancelled(), if !halting => {
+                           () = signals.host_shutdown.cancelled(), if !halting => {
                                halting = true;
                                Input::Shutdown(signals.grace)
                            }
-                           () = signals.asked.cancelled(), if !leaving => {
+                           () = signals.stop_requested.cancelled(), if !leaving => {
                                leaving = true;
                                Input::Leave
                            }
@@ -203,7 +203,7 @@ impl Driver {
             self.node.record_iteration(took);
             self.execute(outputs, &mut callers);
             if self.node.has_shut_down() {
-                signals.halted.cancel();
+                signals.pods_stopped.cancel();
             }
             if self.node.is_removed() {
                 signals.removed.cancel();
@@ -212,7 +212,7 @@ impl Driver {
                 }
             }
             if leaving && !self.node.can_transfer_leadership() {
-                signals.done.cancel();
+                signals.stepped_down.cancel();
             }
             self.check_damage(now);
             if self.node.has_work() || self.node.is_busy() {
@@ -288,7 +288,7 @@ impl Driver {
                 Effect::Persist { id, records, urgent } => self.writer.write(WalJob::Append { id, records, urgent }),
                 Effect::Displaced { name, text } => self.displaced_files.save(name, text),
                 Effect::Save { id, ballot, registers } => self.votes.save(id, ballot, registers),
-                Effect::Deadlines(deadlines) => self.board.write(&deadlines),
+                Effect::Deadlines(deadlines) => self.deadlines.write(&deadlines),
                 Effect::Send { to, lane, messages } => {
                     for frame in frames(&messages) {
                         self.mesh.send(to, lane, Bytes::from(frame));

@@ -48,7 +48,7 @@ fn run(iterations: &AtomicU64, shutdown: &CancellationToken) {
         notify(NotifyState::WatchdogUsec(u32::try_from(SYSTEMD_WATCHDOG_TIMEOUT.as_micros()).unwrap_or(u32::MAX)));
         SYSTEMD_WATCHDOG_TIMEOUT
     });
-    let mut count = StallDetector { every: checks_in(period / 4), ..StallDetector::default() };
+    let mut count = StallDetector { ping_every: checks_in(period / 4), ..StallDetector::default() };
     while !shutdown.is_cancelled() {
         match count.check(iterations.load(Ordering::Relaxed)) {
             CheckOutcome::Ping => notify(NotifyState::Watchdog),
@@ -95,24 +95,24 @@ enum CheckOutcome {
 #[derive(Default)]
 struct StallDetector {
     /// Number of checks between systemd pings.
-    every: u32,
-    untold: u32,
+    ping_every: u32,
+    since_ping: u32,
     iterations: u64,
-    still: u32,
+    stalled_checks: u32,
 }
 
 impl StallDetector {
     fn check(&mut self, iterations: u64) -> CheckOutcome {
-        self.untold += 1;
+        self.since_ping += 1;
         if iterations == self.iterations {
-            self.still += 1;
-            return if self.still >= MAX_STALLED_CHECKS { CheckOutcome::Stuck } else { CheckOutcome::Wait };
+            self.stalled_checks += 1;
+            return if self.stalled_checks >= MAX_STALLED_CHECKS { CheckOutcome::Stuck } else { CheckOutcome::Wait };
         }
-        (self.iterations, self.still) = (iterations, 0);
-        if self.untold < self.every {
+        (self.iterations, self.stalled_checks) = (iterations, 0);
+        if self.since_ping < self.ping_every {
             return CheckOutcome::Wait;
         }
-        self.untold = 0;
+        self.since_ping = 0;
         CheckOutcome::Ping
     }
 }
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_turn_of_ten_seconds_is_no_reason_and_one_of_a_minute_is() {
-        let mut count = StallDetector { every: 15, ..StallDetector::default() };
+        let mut count = StallDetector { ping_every: 15, ..StallDetector::default() };
         let pings = |count: &mut StallDetector, iterations: u64| (0..60).filter(|n| count.check(iterations + n) == CheckOutcome::Ping).count();
         assert_eq!(pings(&mut count, 1), 4);
         assert!((0..10).all(|_| count.check(60) == CheckOutcome::Wait), "no ping while the loop is stalled");

@@ -29,7 +29,7 @@ pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
         _ = term.recv() => is_system_stopping().await,
         _ = int.recv() => false,
         _ = power.recv() => true,
-        () = stop_signals.trying.cancelled() => {
+        () = stop_signals.upgrade_trial.cancelled() => {
             tracing::info!("starting the trial of another build; pods keep running");
             return Ok(());
         }
@@ -45,8 +45,8 @@ pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
         return Ok(());
     }
     tracing::info!("the machine is shutting down; its pods have {:?} to stop", stop_signals.grace);
-    stop_signals.halting.cancel();
-    if timeout(stop_signals.grace + COMMAND_TIMEOUT, stop_signals.halted.cancelled()).await.is_err() {
+    stop_signals.host_shutdown.cancel();
+    if timeout(stop_signals.grace + COMMAND_TIMEOUT, stop_signals.pods_stopped.cancelled()).await.is_err() {
         tracing::warn!("some pods did not stop in time");
     }
     tokio::time::sleep(STATUS_PROPAGATION_DELAY).await;

@@ -25,7 +25,7 @@ const STEP_THRESHOLD: Duration = Duration::from_secs(2);
 
 struct Guess {
     /// The wall time of boot, in microseconds. A change means that something else, such as NTP, has set the clock.
-    zero: i64,
+    boot_time: i64,
     until: Option<Mono>,
 }
 
@@ -53,7 +53,7 @@ pub fn guess_to_join() {
 }
 
 fn guess(time: Wall) {
-    *GUESS.lock().unwrap_or_else(PoisonError::into_inner) = Some(Guess { zero: set(time), until: None });
+    *GUESS.lock().unwrap_or_else(PoisonError::into_inner) = Some(Guess { boot_time: set(time), until: None });
 }
 
 /// Handles a time reported by a trusted member. While the local clock is an estimate it adopts the latest time, since
@@ -62,10 +62,10 @@ pub fn on_peer_time(reported: Wall) {
     let (mut guess, now) = (GUESS.lock().unwrap_or_else(PoisonError::into_inner), now());
     guess.take_if(|guess| {
         now.mono > *guess.until.get_or_insert(now.mono + SYNC_WINDOW)
-            || Duration::from_micros(guess.zero.abs_diff(boot_time())) > STEP_THRESHOLD
+            || Duration::from_micros(guess.boot_time.abs_diff(boot_time())) > STEP_THRESHOLD
     });
     if let Some(guess) = guess.as_mut().filter(|_| reported > now.wall + STEP_THRESHOLD) {
-        guess.zero = set(reported);
+        guess.boot_time = set(reported);
         tracing::info!("set the clock to {reported}, as reported by a member");
     }
 }

@@ -45,7 +45,7 @@ pub fn start_trimming() {
                 // SAFETY: `malloc_trim` is thread-safe.
                 unsafe { nix::libc::malloc_trim(0) };
                 wait = CHECK_INTERVAL.max(began.elapsed() * WAIT_TO_TRIM_RATIO);
-                rounds.least = resident();
+                rounds.baseline = resident();
             }
         }
     };
@@ -57,19 +57,19 @@ pub fn start_trimming() {
 #[derive(Default)]
 struct TrimSchedule {
     /// Resident pages after the last trim.
-    least: usize,
+    baseline: usize,
     /// Number of follow-up trims remaining.
-    more: u32,
+    follow_ups: u32,
     /// Number of checks since the last trim.
-    rested: u32,
+    idle_checks: u32,
 }
 
 impl TrimSchedule {
     fn is_due(&mut self, resident: usize) -> bool {
-        let grown = resident > self.least + GROWTH_THRESHOLD_PAGES;
-        let due = grown || self.more > 0 || self.rested == MAX_IDLE_CHECKS;
-        self.more = if grown { FOLLOW_UP_TRIMS } else { self.more.saturating_sub(1) };
-        self.rested = if due { 0 } else { self.rested + 1 };
+        let grown = resident > self.baseline + GROWTH_THRESHOLD_PAGES;
+        let due = grown || self.follow_ups > 0 || self.idle_checks == MAX_IDLE_CHECKS;
+        self.follow_ups = if grown { FOLLOW_UP_TRIMS } else { self.follow_ups.saturating_sub(1) };
+        self.idle_checks = if due { 0 } else { self.idle_checks + 1 };
         due
     }
 }
@@ -86,10 +86,10 @@ mod tests {
 
     #[test]
     fn there_are_rounds_while_it_grows_and_for_a_while_and_seldom_at_rest() {
-        let mut rounds = TrimSchedule { least: 5_000, ..TrimSchedule::default() };
+        let mut rounds = TrimSchedule { baseline: 5_000, ..TrimSchedule::default() };
         assert!(!rounds.is_due(5_100));
         assert!(rounds.is_due(9_000));
-        rounds.least = 6_000;
+        rounds.baseline = 6_000;
         let due: Vec<bool> = (0..60).map(|_| rounds.is_due(6_100)).collect();
         assert!(due[..12].iter().all(|due| *due));
         let later: Vec<usize> = (12..60).filter(|at| due[*at]).collect();

@@ -64,7 +64,7 @@ struct Inner {
     containers: Arc<dyn Containers>,
     volume_manager: Option<Arc<VolumeManager>>,
     sync_permits: Arc<Semaphore>,
-    keyholder: CaProvider,
+    ca_provider: CaProvider,
     handle: Handle,
     api: Option<RelayServer>,
     upgrader: Arc<Upgrader>,
@@ -84,7 +84,7 @@ impl CallServer {
     /// CA key.
     pub fn new(
         LocalServices { exit, containers, volume_manager, handle, api, upgrader }: LocalServices,
-        keyholder: CaProvider,
+        ca_provider: CaProvider,
         join_server: JoinServer,
         places: watch::Receiver<AddressBook>,
         tasks: TaskTracker,
@@ -97,7 +97,7 @@ impl CallServer {
             containers,
             volume_manager,
             sync_permits: permits(MAX_VOLUME_SYNCS),
-            keyholder,
+            ca_provider,
             handle,
             api,
             upgrader,
@@ -148,7 +148,7 @@ impl CallServer {
                 timeout(CALL_TIMEOUT, meters::serve(&*inner.containers, stream)).await?
             }),
             Call::Sign => self.spawn(&self.0.other_permits, async move {
-                timeout(CALL_TIMEOUT, certificates::serve(inner.keyholder.signer().as_deref(), &from, stream)).await?
+                timeout(CALL_TIMEOUT, certificates::serve(inner.ca_provider.signer().as_deref(), &from, stream)).await?
             }),
             Call::Api => self.spawn(&self.0.relay_permits, async move {
                 let worker = inner.handle.trust_state().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();

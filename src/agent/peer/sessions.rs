@@ -92,12 +92,12 @@ async fn forward_frames<T: AsyncRead + AsyncWrite>(
     let hearing = async {
         while let Some(frame) = reader.next().await {
             // A side that has stopped reading may still have output to send.
-            let _ = talk.say.send(decode(frame?)?).await;
+            let _ = talk.tx.send(decode(frame?)?).await;
         }
         Ok(())
     };
     let saying = async {
-        while let Some(frame) = talk.hear.recv().await {
+        while let Some(frame) = talk.rx.recv().await {
             for part in split_frame(frame) {
                 writer.send(encode(part)).await?;
             }
@@ -192,14 +192,14 @@ mod tests {
                 }
                 let (here, mut there) = session_pair();
                 tokio::spawn(async move {
-                    while let Some(frame) = there.hear.recv().await {
+                    while let Some(frame) = there.rx.recv().await {
                         let answer = match frame {
                             Frame::Input(bytes) if bytes == "vanish" => return,
                             Frame::Input(bytes) => Frame::Output(bytes),
                             Frame::Resize(columns, rows) => Frame::Error(format!("{columns}x{rows}").into()),
                             _ => Frame::Ended(SessionEnd::Exit(-3)),
                         };
-                        let _ = there.say.send(answer).await;
+                        let _ = there.tx.send(answer).await;
                     }
                 });
                 Ok(here)
@@ -239,11 +239,11 @@ mod tests {
         for node in ["n1", "n2"] {
             let mut talk = begin_on(node, 80).await.unwrap();
             let big = Bytes::from(vec![7; 3 * MAX_CHUNK_BYTES + 1]);
-            talk.say.send(Frame::Input(big.clone())).await.unwrap();
-            talk.say.send(Frame::Resize(80, 24)).await.unwrap();
-            talk.say.send(Frame::InputEnd).await.unwrap();
+            talk.tx.send(Frame::Input(big.clone())).await.unwrap();
+            talk.tx.send(Frame::Resize(80, 24)).await.unwrap();
+            talk.tx.send(Frame::InputEnd).await.unwrap();
             let (mut out, mut rest) = (BytesMut::new(), Vec::new());
-            while let Some(frame) = talk.hear.recv().await {
+            while let Some(frame) = talk.rx.recv().await {
                 match frame {
                     Frame::Output(bytes) => out.extend_from_slice(&bytes),
                     Frame::Ended(ended) => {
@@ -269,8 +269,8 @@ mod tests {
     #[tokio::test]
     async fn a_side_that_has_gone_ends_the_session() {
         let mut talk = begin_on("n2", 80).await.unwrap();
-        talk.say.send(Frame::Input("vanish".into())).await.unwrap();
-        let end = timeout(Duration::from_secs(5), talk.hear.recv()).await;
+        talk.tx.send(Frame::Input("vanish".into())).await.unwrap();
+        let end = timeout(Duration::from_secs(5), talk.rx.recv()).await;
         assert_eq!(end.expect("in time"), None, "an interrupted session has no final status");
     }
 

@@ -33,7 +33,7 @@ struct Inner {
     /// The CA certificate from the identity file, in PEM.
     first: String,
     /// The cached signing CA, with the serial number of the key ring it came from.
-    ready: Mutex<(u64, Option<Arc<Ca>>)>,
+    cached: Mutex<(u64, Option<Arc<Ca>>)>,
 }
 
 impl CaProvider {
@@ -48,7 +48,7 @@ impl CaProvider {
         trust_states: watch::Receiver<Arc<TrustState>>,
     ) -> Result<Self, TrustError> {
         let own = key.map(|key| Ca::of_pem(authority, key)).transpose()?;
-        Ok(Self(Arc::new(Inner { me, trust_states, first: authority.into(), ready: Mutex::new((0, own.map(Arc::new))) })))
+        Ok(Self(Arc::new(Inner { me, trust_states, first: authority.into(), cached: Mutex::new((0, own.map(Arc::new))) })))
     }
 
     /// Returns the current trust state.
@@ -68,7 +68,7 @@ impl CaProvider {
 
     /// Returns the signing CA, if this node has its key.
     pub fn signer(&self) -> Option<Arc<Ca>> {
-        let (trust_state, mut ready) = (self.trust_state(), self.0.ready.lock().unwrap_or_else(PoisonError::into_inner));
+        let (trust_state, mut ready) = (self.trust_state(), self.0.cached.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some((ring, _)) =
             trust_state.ring.as_ref().filter(|(ring, _)| ring.authority.is_some() && ring.serial != ready.0)
         {

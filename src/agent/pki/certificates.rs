@@ -186,7 +186,7 @@ pub struct NodeCertManager {
     /// Publishes the admin certificate and the CA bundle for the kubeconfig.
     pub admin: watch::Sender<Option<(CertKeyPair, String)>>,
     /// Returns extra names and addresses for the server certificate.
-    pub more: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    pub extra_names: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     at_rest: AtRest,
     kept: Option<NodeCerts>,
 }
@@ -209,7 +209,7 @@ impl NodeCertManager {
         let kept = stored.and_then(|stored| stored.open(&at_rest));
         let (api, admin) = (api::Certificate::default(), watch::Sender::new(None));
         let mut certificates =
-            Self { node, keyholder, calls, directory, files, api, admin, more: Box::new(Vec::new), at_rest, kept };
+            Self { node, keyholder, calls, directory, files, api, admin, extra_names: Box::new(Vec::new), at_rest, kept };
         if is_in_other_form {
             certificates.store();
         }
@@ -260,7 +260,7 @@ impl NodeCertManager {
     fn wanted(&self, address: Ipv4Addr) -> (Vec<String>, Vec<IpAddr>) {
         let (mut names, mut addresses) = (names(&self.node.1), addresses(address, self.node.2));
         let most = if self.keyholder.signer().is_some() { MAX_NAMES } else { LEGACY_MAX_NAMES };
-        for name in (self.more)() {
+        for name in (self.extra_names)() {
             match name.parse() {
                 _ if names.len() + addresses.len() >= most => break,
                 Ok(address) if !addresses.contains(&address) => addresses.push(address),

@@ -51,8 +51,8 @@ pub struct RouteFeed {
     /// For each node, the volumes whose pods it has fenced.
     fenced: watch::Sender<BTreeMap<String, Generations>>,
     /// The number of requests to apply the current configuration, and the latest request that is complete.
-    asked: watch::Sender<u64>,
-    answered: watch::Sender<u64>,
+    flush_requested: watch::Sender<u64>,
+    flush_completed: watch::Sender<u64>,
 }
 
 impl RouteFeed {
@@ -72,8 +72,8 @@ impl RouteFeed {
             fenced: watch::Sender::default(),
             handle,
             members,
-            asked: watch::Sender::default(),
-            answered: watch::Sender::default(),
+            flush_requested: watch::Sender::default(),
+            flush_completed: watch::Sender::default(),
         }
     }
 
@@ -110,7 +110,7 @@ impl RouteFeed {
 
     async fn send_updates(&self, mut writer: WriteHalf<'_>, applied: &Notify) -> io::Result<()> {
         let (mut services, mut members, mut asked) =
-            (self.handle.routes(), self.members.clone(), self.asked.subscribe());
+            (self.handle.routes(), self.members.clone(), self.flush_requested.subscribe());
         let (mut web, mut policy, mut machine) =
             (self.web.value.clone(), self.policy.value.clone(), self.machine.value.clone());
         let (mut writers, mut generations) = (self.writers.value.clone(), self.generations.value.clone());
@@ -148,7 +148,7 @@ impl RouteFeed {
                     send(&mut writer, &AgentCommand::Routes(Box::new(delta))).await?;
                     applied.notified().await;
                 }
-                self.answered.send_replace(round);
+                self.flush_completed.send_replace(round);
             }
             drop(view);
             send(&mut writer, &AgentCommand::Heartbeat).await?;
@@ -199,9 +199,9 @@ impl Traffic for RouteFeed {
             self.policy.seen.clone().wait_for(|seen| *seen >= now).await.ok();
             // The pod may reuse the address of a fenced one.
             self.writers.seen.clone().wait_for(|seen| *seen >= now).await.ok();
-            self.asked.send_modify(|round| *round += 1);
-            let round = *self.asked.borrow();
-            self.answered.subscribe().wait_for(|answered| *answered >= round).await.ok();
+            self.flush_requested.send_modify(|round| *round += 1);
+            let round = *self.flush_requested.borrow();
+            self.flush_completed.subscribe().wait_for(|answered| *answered >= round).await.ok();
         };
         timeout(SETTLE_TIMEOUT, settled).map(drop).boxed()
     }

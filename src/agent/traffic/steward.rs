@@ -122,7 +122,7 @@ impl StatusWriter {
             let (duties, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
             let rest = began.elapsed() * 4;
             said.sync(&self.handle, duties.notes);
-            let due = duties.again.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
+            let due = duties.requeue_at.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
             let wait = if self.commit(duties.changes).await { due } else { RETRY_INTERVAL };
             sleep(rest).await;
             timeout(wait, self.handle.wait_until(|view| read.is_stale(view))).await.ok();

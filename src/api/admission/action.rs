@@ -26,7 +26,7 @@ impl Api {
         &self,
         action: Action,
         key: &Key,
-        who: &User,
+        user: &User,
         dry_run: bool,
         object: &Value,
     ) -> Result<Mutated, Status> {
@@ -35,7 +35,7 @@ impl Api {
             options["dryRun"] = json!(["All"]);
         }
         let (operation, action) = (Operation::Create, Some(action));
-        let asked = ProposedWrite { operation, key, part: Part::Spec, action, who, dry_run, options: &options };
+        let asked = ProposedWrite { operation, key, part: Part::Spec, action, user, dry_run, options: &options };
         self.mutate_and_validate(&asked, object).await
     }
 
@@ -49,7 +49,7 @@ impl Api {
         subresource: Subresource,
         path: &str,
         params: &Params,
-        who: &User,
+        user: &User,
     ) -> Result<Vec<String>, Status> {
         let Some((kind, mut object)) = connect_options(key, subresource, path, params) else { return Ok(Vec::new()) };
         (object["apiVersion"], object["kind"]) = ("v1".into(), kind.into());
@@ -61,7 +61,7 @@ impl Api {
             key: &key,
             part: Part::Spec,
             action: Some(Action { subresource: subresource_name(subresource), group: "", kind }),
-            who,
+            user,
             dry_run: false,
             options: &Value::Null,
         };

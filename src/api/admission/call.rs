@@ -38,7 +38,7 @@ pub async fn call(api: &Api, hook: &Hook, review: &Value) -> Result<Vec<u8>, Str
 
 fn target(hook: &Hook) -> Result<Target, String> {
     let timeout = format!("timeout={}s", hook.timeout.as_secs());
-    match &hook.at {
+    match &hook.target {
         WebhookTarget::Service { namespace, name, port, path } => {
             let path = if path.starts_with('/') { path.clone() } else { format!("/{path}") };
             Ok(Target { host: format!("{name}.{namespace}.svc"), port: *port, path: format!("{path}?{timeout}") })
@@ -68,7 +68,7 @@ async fn post(api: &Api, hook: &Hook, target: &Target, review: &Value) -> Result
 }
 
 async fn connect(api: &Api, hook: &Hook, target: &Target) -> Result<Stream, String> {
-    match &hook.at {
+    match &hook.target {
         WebhookTarget::Service { namespace, name, port, .. } => outbound::to_service(api, namespace, name, *port).await,
         WebhookTarget::Url(_) => {
             let host = target.host.trim_matches(['[', ']']);

@@ -33,14 +33,14 @@ impl Api {
     /// Returns whether the rules of any mutating webhook match the request, ignoring the object's content.
     pub(super) fn has_mutators(&self, asked: &ProposedWrite<'_>) -> bool {
         let hooks = self.hooks.current(&self.handle);
-        !asked.is_exempt() && hooks.mutating.iter().any(|hook| self.form(&hook.reach, asked).is_some())
+        !asked.is_exempt() && hooks.mutating.iter().any(|hook| self.form(&hook.matcher, asked).is_some())
     }
 
     /// Returns whether the rules of any validating webhook or policy match the request, ignoring the object's content.
     pub(super) fn has_validators(&self, asked: &ProposedWrite<'_>) -> bool {
         let hooks = self.hooks.current(&self.handle);
-        let policies = hooks.policies.iter().map(|(policy, _)| &policy.reach);
-        let mut all = hooks.validating.iter().map(|hook| &hook.reach).chain(policies);
+        let policies = hooks.policies.iter().map(|(policy, _)| &policy.matcher);
+        let mut all = hooks.validating.iter().map(|hook| &hook.matcher).chain(policies);
         !asked.is_exempt() && all.any(|reach| self.form(reach, asked).is_some())
     }
 
@@ -101,8 +101,8 @@ impl Api {
         asked: &ProposedWrite<'_>,
         objects: Objects<'_>,
     ) -> Result<Option<&'static Kind>, Status> {
-        let Some(form) = self.form(&hook.reach, asked) else { return Ok(None) };
-        match self.selects(&hook.reach, asked, objects, form) {
+        let Some(form) = self.form(&hook.matcher, asked) else { return Ok(None) };
+        match self.selects(&hook.matcher, asked, objects, form) {
             Ok(is_selected) => Ok(is_selected.then_some(form)),
             Err(MatchError::NoNamespace) => Err(Status::not_found(&asked.namespace())),
             Err(MatchError::Selector(_)) if hook.ignores_failure => Ok(None),
@@ -118,12 +118,12 @@ impl Api {
         &self,
         hook: &Hook,
         form: &'static Kind,
-        asked: &ProposedWrite<'_>,
+        proposed: &ProposedWrite<'_>,
         objects: Objects<'_>,
     ) -> Result<Option<review::Allowed>, Status> {
-        let [new, old] = asked.convert_objects(objects, form);
+        let [new, old] = proposed.convert_objects(objects, form);
         let uid = uid().map_err(Status::internal)?;
-        let review = Review { asked, form, new: &new, old: &old, uid: &uid };
+        let review = Review { proposed, form, new: &new, old: &old, uid: &uid };
         let question = review.request();
         match hook.conditions.evaluate(&question["request"]) {
             Ok(true) => {}
@@ -132,9 +132,9 @@ impl Api {
                 tracing::warn!(webhook = hook.name, why, "failed to evaluate the matchConditions of an admission webhook; skipping it");
                 return Ok(None);
             }
-            Err(why) => return Err(Status::forbidden(asked.key, &why)),
+            Err(why) => return Err(Status::forbidden(proposed.key, &why)),
         }
-        if asked.dry_run && !hook.dry_runs {
+        if proposed.dry_run && !hook.dry_runs {
             let why = format!("admission webhook {:?} does not support dry run", hook.name);
             return Err(Status::bad_request(why));
         }

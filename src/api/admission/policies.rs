@@ -24,37 +24,37 @@ impl Api {
     pub(super) fn validate_by_policies(
         &self,
         policies: &[(Policy, Vec<Binding>)],
-        asked: &ProposedWrite<'_>,
+        proposed: &ProposedWrite<'_>,
         objects: Objects<'_>,
     ) -> Result<Vec<String>, Status> {
         let mut warnings = Vec::new();
         for (policy, bindings) in policies {
-            let Some(form) = self.form(&policy.reach, asked) else { continue };
-            let by_policy = self.selects(&policy.reach, asked, objects, form);
+            let Some(form) = self.form(&policy.matcher, proposed) else { continue };
+            let by_policy = self.selects(&policy.matcher, proposed, objects, form);
             if by_policy == Ok(false) {
                 continue;
             }
-            let [new, old] = asked.convert_objects(objects, form);
-            let mut request = Review { asked, form, new: &new, old: &old, uid: "" }.request()["request"].take();
+            let [new, old] = proposed.convert_objects(objects, form);
+            let mut request = Review { proposed, form, new: &new, old: &old, uid: "" }.request()["request"].take();
             request.as_object_mut().map(|members| members.remove("uid"));
             let conditions = policy.conditions.evaluate(&request);
             if conditions == Ok(false) {
                 continue;
             }
-            let namespace = self.handle.snapshot().get(&asked.namespace()).map(|entry| entry.value());
+            let namespace = self.handle.snapshot().get(&proposed.namespace()).map(|entry| entry.value());
             let namespace = namespace.unwrap_or_default();
             for binding in bindings {
-                let denials = match (&by_policy, &self.binding_selects(binding, asked, objects, form), &conditions) {
+                let denials = match (&by_policy, &self.binding_selects(binding, proposed, objects, form), &conditions) {
                     (_, Ok(false), _) => continue,
                     (Err(MatchError::NoNamespace), ..) | (_, Err(MatchError::NoNamespace), _) => {
-                        return Err(Status::not_found(&asked.namespace()));
+                        return Err(Status::not_found(&proposed.namespace()));
                     }
                     (Err(MatchError::Selector(why)), ..) => {
                         failed(policy, format!("failed to configure policy: {why}"))
                     }
                     (_, Err(MatchError::Selector(why)), _) => misconfigured(policy, why),
                     (.., Err(why)) => failed(policy, why.clone()),
-                    _ => self.evaluate_binding(policy, binding, asked, &request, &namespace),
+                    _ => self.evaluate_binding(policy, binding, proposed, &request, &namespace),
                 };
                 for denied in denials {
                     let (by, through) = (&policy.name, &binding.name);
@@ -64,7 +64,7 @@ impl Api {
                     }
                     if binding.denies {
                         let text = format!("{said} denied request: {}", denied.message);
-                        return Err(Status::denied_by_policy(asked.key, &denied.reason, &text));
+                        return Err(Status::denied_by_policy(proposed.key, &denied.reason, &text));
                     }
                 }
             }
@@ -81,7 +81,7 @@ impl Api {
         objects: Objects<'_>,
         form: &'static Kind,
     ) -> Result<bool, MatchError> {
-        let Some(reach) = &binding.reach else { return Ok(true) };
+        let Some(reach) = &binding.matcher else { return Ok(true) };
         let form = if reach.has_no_rules() { Some(form) } else { self.form(reach, asked) };
         form.map_or(Ok(false), |form| self.selects(reach, asked, objects, form))
     }
@@ -106,7 +106,7 @@ impl Api {
             Err(why) => return failure(why),
         };
         if found.is_empty() {
-            return match wanted.missing {
+            return match wanted.not_found_action {
                 ParamNotFoundAction::Allow => Vec::new(),
                 ParamNotFoundAction::Deny => {
                     failure("no params found for policy binding with `Deny` parameterNotFoundAction".into())

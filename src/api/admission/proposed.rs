@@ -24,7 +24,7 @@ pub struct ProposedWrite<'a> {
     /// The subresource, if the request stores no object. Overrides `part`.
     pub action: Option<Action>,
     /// The requesting user.
-    pub who: &'a User,
+    pub user: &'a User,
     /// Whether this is a dry run.
     pub dry_run: bool,
     /// The request options, in `meta.k8s.io/v1` format.

@@ -15,7 +15,7 @@ use super::proposed::ProposedWrite;
 /// An AdmissionReview request.
 pub struct Review<'a> {
     /// The write under admission.
-    pub asked: &'a ProposedWrite<'a>,
+    pub proposed: &'a ProposedWrite<'a>,
     /// The version in which the webhook receives the object.
     pub form: &'static Kind,
     /// The new object, in the version `form`.
@@ -38,14 +38,14 @@ pub struct Allowed {
 impl Review<'_> {
     /// Builds the AdmissionReview to send.
     pub fn request(&self) -> Value {
-        let Self { asked, form, new, old, uid } = self;
-        let gvk = |kind: &Kind| match (asked.action, asked.part) {
+        let Self { proposed, form, new, old, uid } = self;
+        let gvk = |kind: &Kind| match (proposed.action, proposed.part) {
             (Some(action), _) => json!({"group": action.group, "version": "v1", "kind": action.kind}),
             (None, Part::Scale) => json!({"group": "autoscaling", "version": "v1", "kind": "Scale"}),
             _ => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
         };
         let gvr = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
-        let who = asked.who;
+        let who = proposed.user;
         let mut user = json!({"username": who.name, "groups": who.groups});
         if !who.uid.is_empty() {
             user["uid"] = json!(who.uid);
@@ -57,24 +57,24 @@ impl Review<'_> {
             "uid": uid,
             "kind": gvk(form),
             "resource": gvr(form),
-            "requestKind": gvk(asked.key.kind),
-            "requestResource": gvr(asked.key.kind),
-            "name": asked.key.name,
-            "operation": asked.operation.as_str(),
+            "requestKind": gvk(proposed.key.kind),
+            "requestResource": gvr(proposed.key.kind),
+            "name": proposed.key.name,
+            "operation": proposed.operation.as_str(),
             "userInfo": user,
             "object": new,
             "oldObject": old,
-            "dryRun": asked.dry_run,
-            "options": asked.options,
+            "dryRun": proposed.dry_run,
+            "options": proposed.options,
         });
-        if asked.key.kind.namespaced {
-            request["namespace"] = asked.key.namespace.clone().into();
-        } else if *asked.key.kind == skein_object::kinds::NAMESPACE {
-            request["namespace"] = asked.key.name.clone().into();
+        if proposed.key.kind.namespaced {
+            request["namespace"] = proposed.key.namespace.clone().into();
+        } else if *proposed.key.kind == skein_object::kinds::NAMESPACE {
+            request["namespace"] = proposed.key.name.clone().into();
         }
-        if !asked.subresource().is_empty() {
-            request["subResource"] = asked.subresource().into();
-            request["requestSubResource"] = asked.subresource().into();
+        if !proposed.subresource().is_empty() {
+            request["subResource"] = proposed.subresource().into();
+            request["requestSubResource"] = proposed.subresource().into();
         }
         json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": request})
     }

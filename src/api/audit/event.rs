@@ -23,11 +23,11 @@ const MAX_TEXT: usize = 256;
 #[derive(Debug, Default)]
 pub struct Trace {
     /// The request's verb and target.
-    pub asked: Option<RequestInfo>,
+    pub info: Option<RequestInfo>,
     /// The authenticated user.
     pub user: Option<User>,
     /// The impersonated user, if any.
-    pub other: Option<User>,
+    pub impersonated: Option<User>,
     /// The authorization reason, which names the binding that allowed the request.
     pub reason: String,
     /// Whether the request was authorized.
@@ -35,7 +35,7 @@ pub struct Trace {
     /// Whether the response is long-running.
     pub long: bool,
     /// Annotations added during admission.
-    pub notes: AuditAnnotations,
+    pub annotations: AuditAnnotations,
 }
 
 /// Audit annotations added while a request is handled. Stored in the request's extensions.
@@ -94,7 +94,7 @@ pub fn line(event: &Value) -> String {
 
 /// Builds the audit event of a request.
 pub fn event(outside: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
-    let asked = trace.asked.clone().unwrap_or_default();
+    let asked = trace.info.clone().unwrap_or_default();
     let nonce = [outside.received.0.to_be_bytes(), rand::random::<u64>().to_be_bytes()].concat();
     let mut event = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata",
@@ -109,7 +109,7 @@ pub fn event(outside: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
         "requestReceivedTimestamp": outside.received.micro_time(),
         "stageTimestamp": now.micro_time(),
     });
-    if let Some(other) = &trace.other {
+    if let Some(other) = &trace.impersonated {
         event["impersonatedUser"] = user(other);
     }
     if asked.path.is_none() && !asked.resource.is_empty() {
@@ -122,7 +122,7 @@ pub fn event(outside: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
             "authorization.k8s.io/reason": trace.reason,
         });
     }
-    for (name, text) in trace.notes.take() {
+    for (name, text) in trace.annotations.take() {
         event["annotations"][name] = text.into();
     }
     event
@@ -173,15 +173,15 @@ mod tests {
             ..RequestInfo::default()
         };
         let trace = Trace {
-            asked: Some(asked),
+            info: Some(asked),
             user: Some(jane.clone()),
-            other: Some(jane),
+            impersonated: Some(jane),
             reason: "RBAC: why".into(),
             allowed: true,
             long: true,
-            notes: AuditAnnotations::default(),
+            annotations: AuditAnnotations::default(),
         };
-        trace.notes.add(vec![("example.com/why", "because".into())]);
+        trace.annotations.add(vec![("example.com/why", "because".into())]);
         let event = event(&outside, &trace, 200, Wall::from_secs(2));
         assert_eq!((&event["level"], &event["stage"]), (&json!("Metadata"), &json!("ResponseStarted")));
         assert_eq!(event["user"], json!({"username": "jane", "groups": ["ops"]}));

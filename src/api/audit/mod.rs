@@ -70,8 +70,8 @@ impl Audit {
             refused: Arc::clone(&refused),
             unprivileged: Arc::clone(&unprivileged),
             file: None,
-            gathered: Vec::new(),
-            complained: false,
+            buffer: Vec::new(),
+            warned: false,
         };
         let writer = std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(&lines))?;
         Ok(Self {
@@ -152,7 +152,7 @@ impl<'a> Pending<'a> {
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        if let (Some((audit, outside)), Some(_)) = (&self.log, &self.trace.asked) {
+        if let (Some((audit, outside)), Some(_)) = (&self.log, &self.trace.info) {
             audit.record(outside, &self.trace, self.code, now());
         }
     }
@@ -168,8 +168,8 @@ struct Writer {
     refused: Arc<Mutex<Refused>>,
     unprivileged: Arc<Mutex<Unprivileged>>,
     file: Option<(File, u64)>,
-    gathered: Vec<u8>,
-    complained: bool,
+    buffer: Vec<u8>,
+    warned: bool,
 }
 
 impl Writer {
@@ -178,7 +178,7 @@ impl Writer {
             match lines.recv_timeout(FLUSH_INTERVAL) {
                 Ok(line) => {
                     self.take(&line);
-                    if self.gathered.len() < FLUSH_BYTES {
+                    if self.buffer.len() < FLUSH_BYTES {
                         // Wait up to `FLUSH_INTERVAL` for more lines, to write them together.
                         self.gather(lines);
                     }
@@ -197,13 +197,13 @@ impl Writer {
     }
 
     fn take(&mut self, line: &str) {
-        self.gathered.extend(line.as_bytes());
-        self.gathered.push(b'\n');
+        self.buffer.extend(line.as_bytes());
+        self.buffer.push(b'\n');
     }
 
     fn gather(&mut self, lines: &Receiver<String>) {
         let end = std::time::Instant::now() + FLUSH_INTERVAL;
-        while self.gathered.len() < FLUSH_BYTES {
+        while self.buffer.len() < FLUSH_BYTES {
             let left = end.saturating_duration_since(std::time::Instant::now());
             match lines.recv_timeout(left) {
                 Ok(line) => self.take(&line),
@@ -213,15 +213,15 @@ impl Writer {
     }
 
     fn flush(&mut self) {
-        if self.gathered.is_empty() {
+        if self.buffer.is_empty() {
             return;
         }
-        let gathered = std::mem::take(&mut self.gathered);
+        let gathered = std::mem::take(&mut self.buffer);
         match self.append(&gathered) {
-            Ok(()) => self.complained = false,
+            Ok(()) => self.warned = false,
             Err(error) => {
                 self.file = None;
-                if !std::mem::replace(&mut self.complained, true) {
+                if !std::mem::replace(&mut self.warned, true) {
                     tracing::warn!(path = %self.path.display(), %error, "failed to write the audit log");
                 }
             }
@@ -330,7 +330,7 @@ mod tests {
         let jane = User { name: "jane".into(), ..User::default() };
         for (user, times) in [(Some(jane), 1), (Some(User::anonymous()), 4_000), (None, 4_000)] {
             let code = if user.is_none() { 401 } else { 403 };
-            let trace = Trace { asked: Some(asked.clone()), user, ..Trace::default() };
+            let trace = Trace { info: Some(asked.clone()), user, ..Trace::default() };
             (0..times).for_each(|_| audit.record(&http_info("/api/v1/pods"), &trace, code, now()));
         }
         drop(audit);
@@ -348,7 +348,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(dir.path(), 100_000).unwrap();
         let asked = RequestInfo { resource: "pods", name: name.into(), ..RequestInfo::default() };
-        let trace = Trace { asked: Some(asked), allowed: true, ..Trace::default() };
+        let trace = Trace { info: Some(asked), allowed: true, ..Trace::default() };
         audit.record(&http_info("/api/v1/pods"), &trace, 200, now());
         drop(audit);
         let (text, events) = read(dir.path());

@@ -23,7 +23,7 @@ pub type Bucket = (String, bool);
 
 /// Returns the bucket of a request that needs no rights, or `None` for one that is always logged.
 pub fn bucket(trace: &Trace) -> Option<Bucket> {
-    let (asked, user) = (trace.asked.as_ref()?, trace.user.as_ref()?);
+    let (asked, user) = (trace.info.as_ref()?, trace.user.as_ref()?);
     let is_discovery = asked.path.is_some() && asked.verb == "get";
     let is_self_review = asked.resource.starts_with("selfsubject") && asked.group.ends_with(".k8s.io");
     (!trace.allowed || is_discovery || is_self_review).then(|| (user.name.clone(), trace.allowed))

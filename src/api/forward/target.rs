@@ -64,10 +64,10 @@ impl Target {
     ) -> Result<(), ForwardError> {
         let session = Session::Forward { container: self.container.clone(), port };
         let begun = self.containers.start_session(&self.node, session).await;
-        let SessionChannel { say, mut hear } = begun.map_err(|why| ForwardError::Unreached(self.failed(port, &why)))?;
+        let SessionChannel { tx, mut rx } = begun.map_err(|why| ForwardError::Unreached(self.failed(port, &why)))?;
         let up = async {
             while let Some(frame) = input.recv().await {
-                if say.send(frame).await.is_err() {
+                if tx.send(frame).await.is_err() {
                     // The pod closed the connection, but its last output may still be in transit.
                     std::future::pending::<()>().await;
                 }
@@ -75,7 +75,7 @@ impl Target {
         };
         let down = async {
             loop {
-                let why = match hear.recv().await {
+                let why = match rx.recv().await {
                     Some(Frame::Output(bytes)) if out.send(wrap(&bytes)).await.is_err() => return Ok(()),
                     Some(Frame::Ended(SessionEnd::Exit(_))) => return Ok(()),
                     Some(Frame::Ended(SessionEnd::Failed(why))) => why,

@@ -21,17 +21,17 @@ pub fn from_session(mut talk: SessionChannel) -> Stream {
         let up = async {
             let mut piece = BytesMut::with_capacity(MAX_CHUNK_BYTES);
             while reader.read_buf(&mut piece).await.is_ok_and(|n| n > 0) {
-                if talk.say.send(Frame::Input(piece.split().freeze())).await.is_err() {
+                if talk.tx.send(Frame::Input(piece.split().freeze())).await.is_err() {
                     break;
                 }
                 piece.reserve(MAX_CHUNK_BYTES);
             }
-            let _ = talk.say.send(Frame::InputEnd).await;
+            let _ = talk.tx.send(Frame::InputEnd).await;
             // Half-close: the other side may keep sending.
             std::future::pending::<()>().await;
         };
         let down = async {
-            while let Some(frame) = talk.hear.recv().await {
+            while let Some(frame) = talk.rx.recv().await {
                 match frame {
                     Frame::Output(bytes) if writer.write_all(&bytes).await.is_err() => break,
                     Frame::Ended(_) => break,
@@ -115,9 +115,9 @@ mod tests {
         let (here, mut there) = session_pair();
         let mut stream = from_session(here);
         stream.write_all(b"question").await.unwrap();
-        assert_eq!(there.hear.recv().await, Some(Frame::Input("question".into())));
-        there.say.send(Frame::Output("answer".into())).await.unwrap();
-        there.say.send(Frame::Ended(SessionEnd::Exit(0))).await.unwrap();
+        assert_eq!(there.rx.recv().await, Some(Frame::Input("question".into())));
+        there.tx.send(Frame::Output("answer".into())).await.unwrap();
+        there.tx.send(Frame::Ended(SessionEnd::Exit(0))).await.unwrap();
         let mut heard = String::new();
         stream.read_to_string(&mut heard).await.unwrap();
         assert_eq!(heard, "answer");
@@ -128,8 +128,8 @@ mod tests {
         let (here, mut there) = session_pair();
         let mut stream = from_session(here);
         stream.shutdown().await.unwrap();
-        assert_eq!(there.hear.recv().await, Some(Frame::InputEnd));
-        there.say.send(Frame::Output("late".into())).await.unwrap();
+        assert_eq!(there.rx.recv().await, Some(Frame::InputEnd));
+        there.tx.send(Frame::Output("late".into())).await.unwrap();
         drop(there);
         let mut heard = String::new();
         stream.read_to_string(&mut heard).await.unwrap();

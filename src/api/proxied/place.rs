@@ -21,7 +21,7 @@ use super::carry::{from_session, tls_unverified};
 /// An HTTP backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backend {
-    way: Transport,
+    transport: Transport,
     /// The value of the `Host` header.
     pub host: String,
     tls: bool,
@@ -41,7 +41,7 @@ impl Backend {
     /// # Errors
     /// A message if the connection is refused or the node is unreachable.
     pub async fn connect(&self, containers: &Arc<dyn Containers>) -> Result<Stream, String> {
-        let stream: Stream = match &self.way {
+        let stream: Stream = match &self.transport {
             Transport::Pod { node, container, port } => {
                 let session = Session::Forward { container: container.clone(), port: *port };
                 from_session(containers.start_session(node, session).await?)
@@ -84,13 +84,13 @@ pub fn find(view: &Snapshot, key: &Key) -> Result<Backend, Status> {
     let SchemeNamePort { tls, name, port } = split_scheme_name_port(&key.name).ok_or_else(invalid)?;
     let key = Key::new(key.kind, &*key.namespace, name);
     let object = view.get(&key).ok_or_else(|| Status::not_found(&key))?.value();
-    let (way, host) = match key.kind {
+    let (transport, host) = match key.kind {
         kind if *kind == POD => pod(&key, &object, port)?,
         kind if *kind == SERVICE => service(view, &key, &object, port)?,
         kind if *kind == NODE => node(&object, port)?,
         _ => return Err(invalid()),
     };
-    Ok(Backend { way, host, tls })
+    Ok(Backend { transport, host, tls })
 }
 
 fn pod(key: &Key, pod: &Value, port: &str) -> Result<(Transport, String), Status> {
@@ -220,7 +220,7 @@ mod tests {
     fn pods_services_and_nodes_are_found() {
         let view = shop();
         let find =
-            |kind, name: &str| find(&view, &Key::new(kind, "shop", name)).map(|place| place.way).map_err(|s| s.message);
+            |kind, name: &str| find(&view, &Key::new(kind, "shop", name)).map(|place| place.transport).map_err(|s| s.message);
         assert_eq!(find(&POD, "web"), Ok(pod_way(8080)), "its first port");
         assert_eq!(find(&POD, "web:9"), Ok(pod_way(9)));
         for name in ["web", "web:80", "web:http", "http:web:http"] {
@@ -230,6 +230,6 @@ mod tests {
         assert_eq!(find(&SERVICE, "web:x").unwrap_err(), "no service port \"x\" found for service \"web\"");
         assert_eq!(find(&POD, "none:80").unwrap_err(), "pods \"none\" not found");
         let node = super::find(&view, &Key::cluster(&NODE, "n1:9100")).unwrap();
-        assert_eq!((node.way, &*node.host), (Transport::Address("192.0.2.7:9100".parse().unwrap()), "192.0.2.7:9100"));
+        assert_eq!((node.transport, &*node.host), (Transport::Address("192.0.2.7:9100".parse().unwrap()), "192.0.2.7:9100"));
     }
 }

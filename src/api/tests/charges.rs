@@ -97,7 +97,7 @@ async fn create_pod(nodes: &[Node; 2], at: usize, number: u8) -> bool {
     let (key, uid) = (Key::new(&POD, "shop", format!("p{number}")), Uid::random([number; 16]));
     let pod = json!({"metadata": {"name": key.name, "uid": uid}, "spec": {"containers": [{"name": "a"}]}});
     let cost = Cost::of(&POD, &pod);
-    let quota_request = QuotaRequest { key: key.clone(), uid, by_key: false, more: cost.takes.clone(), cost, grows: false };
+    let quota_request = QuotaRequest { key: key.clone(), uid, by_key: false, increase: cost.usage.clone(), cost, grows: false };
     if let Err(status) = nodes[at].charges.charge(&nodes[at].handle, quota_request).await {
         assert_eq!(status.code, 403, "{status:?}");
         return false;

@@ -38,21 +38,21 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<S
         let (here, mut there) = session_pair();
         tokio::spawn(async move {
             if let Some(said) = first {
-                there.say.send(Frame::Output(said.into())).await?;
-                there.say.send(Frame::Error("warning".into())).await?;
+                there.tx.send(Frame::Output(said.into())).await?;
+                there.tx.send(Frame::Error("warning".into())).await?;
             }
-            while let Some(frame) = there.hear.recv().await {
+            while let Some(frame) = there.rx.recv().await {
                 match frame {
-                    Frame::Input(bytes) => there.say.send(Frame::Output(bytes)).await?,
+                    Frame::Input(bytes) => there.tx.send(Frame::Output(bytes)).await?,
                     Frame::Resize(columns, rows) => {
-                        there.say.send(Frame::Output(format!("{columns}x{rows}").into())).await?;
+                        there.tx.send(Frame::Output(format!("{columns}x{rows}").into())).await?;
                     }
                     _ => break,
                 }
             }
             // Without an exit code, simulate a lost node.
             match code {
-                Some(code) => there.say.send(Frame::Ended(SessionEnd::Exit(code))).await,
+                Some(code) => there.tx.send(Frame::Ended(SessionEnd::Exit(code))).await,
                 None => Ok(()),
             }
         });
@@ -64,8 +64,8 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<S
 fn resets() -> SessionChannel {
     let (here, mut there) = session_pair();
     tokio::spawn(async move {
-        there.hear.recv().await;
-        let _ = there.say.send(Frame::Ended(SessionEnd::Failed("Connection reset by peer".into()))).await;
+        there.rx.recv().await;
+        let _ = there.tx.send(Frame::Ended(SessionEnd::Failed("Connection reset by peer".into()))).await;
     });
     here
 }

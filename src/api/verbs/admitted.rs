@@ -25,29 +25,29 @@ pub struct Request<'a> {
     /// The API state.
     pub api: &'a Api,
     /// The kind and version that the client uses.
-    pub lens: &'a Renderer,
+    pub renderer: &'a Renderer,
     /// The requesting user.
-    pub who: &'a User,
+    pub user: &'a User,
     /// The request's options.
     pub options: &'a Options,
     /// The options as sent to webhooks.
-    pub shown_options: &'a Value,
+    pub admission_options: &'a Value,
     /// The request's audit annotations.
-    pub notes: Option<&'a AuditAnnotations>,
+    pub annotations: Option<&'a AuditAnnotations>,
 }
 
 impl Request<'_> {
     fn proposed<'b>(&'b self, operation: Operation, key: &'b Key, part: Part) -> ProposedWrite<'b> {
-        let (dry_run, options) = (self.options.dry_run, self.shown_options);
-        ProposedWrite { operation, key, part, action: None, who: self.who, dry_run, options }
+        let (dry_run, options) = (self.options.dry_run, self.admission_options);
+        ProposedWrite { operation, key, part, action: None, user: self.user, dry_run, options }
     }
 
     /// Converts an object to the request's version, or to a Scale for that subresource.
     fn to_request_version(&self, part: Part, object: &Value) -> Value {
         match part {
             _ if object.is_null() => Value::Null,
-            Part::Scale => self.lens.rules().scale(object),
-            _ => view::from_stored(self.lens.kind(), object.clone()),
+            Part::Scale => self.renderer.rules().scale(object),
+            _ => view::from_stored(self.renderer.kind(), object.clone()),
         }
     }
 
@@ -56,7 +56,7 @@ impl Request<'_> {
     /// # Errors
     /// A validation error or an admission denial.
     pub async fn admit_create(&self, namespace: &str, body: &[u8], media: &str, suffix: &str) -> Result<Written, Status> {
-        let (kind, rules, validation) = (self.lens.kind(), self.lens.rules(), self.options.validation);
+        let (kind, rules, validation) = (self.renderer.kind(), self.renderer.rules(), self.options.validation);
         let unnamed = Key::new(kind, namespace, "");
         let refuse = |e| refusals::of_write(e, &unnamed);
         let named = |written: &Written| {
@@ -92,7 +92,7 @@ impl Request<'_> {
         current: &Value,
         compute: impl Fn(Rules<'_>, &Value) -> Result<Written, WriteError>,
     ) -> Result<Written, Status> {
-        let rules = self.lens.rules();
+        let rules = self.renderer.rules();
         let asked = self.proposed(Operation::Update, key, part);
         let mutated = self.may_be_mutated(&asked);
         let first = if mutated { rules.lenient() } else { rules };
@@ -121,7 +121,7 @@ impl Request<'_> {
         body: &[u8],
         how: ApplyOptions<'_>,
     ) -> Result<Written, Status> {
-        let rules = self.lens.rules();
+        let rules = self.renderer.rules();
         let operation = if current.is_some() { Operation::Update } else { Operation::Create };
         let asked = self.proposed(operation, key, how.part);
         let mutated = self.may_be_mutated(&asked);
@@ -174,7 +174,7 @@ impl Request<'_> {
     /// Runs validating admission. Quota comes last, so that only objects that will be created are charged.
     async fn validate(&self, asked: &ProposedWrite<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
         self.api.check_limits(asked, Objects { new: &written.object, old: current })?;
-        let warnings = self.api.check_pod_security(asked, Objects { new: &written.object, old: current }, self.notes)?;
+        let warnings = self.api.check_pod_security(asked, Objects { new: &written.object, old: current }, self.annotations)?;
         written.warnings.extend(warnings);
         self.api.check_default_class(asked, &written.object)?;
         self.api.check_growth(asked, &written.object, current)?;
@@ -196,13 +196,13 @@ impl Request<'_> {
 pub async fn admit_delete(
     api: &Api,
     key: &Key,
-    who: &User,
+    user: &User,
     dry_run: bool,
     object: &Value,
 ) -> Result<Option<Vec<String>>, Status> {
     let options = admission_options("DeleteOptions", dry_run, None);
     let asked =
-        ProposedWrite { operation: Operation::Delete, key, part: Part::Spec, action: None, who, dry_run, options: &options };
+        ProposedWrite { operation: Operation::Delete, key, part: Part::Spec, action: None, user, dry_run, options: &options };
     let objects = Objects { new: &Value::Null, old: object };
     if !api.has_mutators(&asked) && !api.has_validators(&asked) {
         return Ok(None);

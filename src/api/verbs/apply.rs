@@ -33,8 +33,8 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
     let how = ApplyOptions { part, validation: options.validation, by: options.by(part), force: params.flag("force") };
     let bytes = body::read(headers, call.body).await?;
     let shown_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
-    let notes = call.head.extensions.get();
-    let request = Request { api, lens: &lens, who: &call.who, options: &options, shown_options: &shown_options, notes };
+    let annotations = call.head.extensions.get();
+    let request = Request { api, renderer: &lens, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
     let mut snapshots = api.handle.snapshots();
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
@@ -46,10 +46,10 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         if current.is_none() {
             check_creatable(&lens)?;
             // An apply that creates the object needs the create permission.
-            api.authorize(&call.who, &RequestInfo::of_key("create", key))?;
+            api.authorize(&call.identity, &RequestInfo::of_key("create", key))?;
         }
         let written = request.admit_apply(key, current.as_ref(), &bytes, how).await?;
-        api.may_grant(&call.who, key, current.as_ref(), &written.object)?;
+        api.may_grant(&call.identity, key, current.as_ref(), &written.object)?;
         if let (Some(entry), Some(revision)) = (entry, written.revision)
             && revision != entry.revision
         {

@@ -149,7 +149,7 @@ pub async fn delete(
     let lens = api.renderer(key.kind, headers, params)?;
     let options = Options::parse(headers, params, bytes)?;
     let (committed, warnings) = commit(api, &key.stored(), &options, who).await?;
-    if committed.removed && !key.kind.is_shown_when_deleted {
+    if committed.removed && !key.kind.returns_deleted_object {
         let details = Details { uid: committed.entry.uid.to_string(), ..Details::of(key) };
         return Ok(warn(answer::document(lens.form(), StatusCode::OK, status::success(&details)), &warnings));
     }

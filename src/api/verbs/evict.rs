@@ -40,7 +40,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
     let bytes = body::read(&call.head.headers, call.body).await?;
     let eviction = read(key, &bytes, &body::media_type(&call.head.headers))?;
     let dry_run = delete::Options::of(&eviction["deleteOptions"], &call.params)?.dry_run;
-    let admitted = api.admit_action(EVICTION, key, &call.who, dry_run, &eviction).await?;
+    let admitted = api.admit_action(EVICTION, key, &call.identity, dry_run, &eviction).await?;
     let mut options = delete::Options::of(&admitted.object["deleteOptions"], &call.params)?;
     options.dry_run = dry_run;
     let mut snapshots = api.handle.snapshots();
@@ -56,7 +56,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
             Ok(()) => {
                 let marked = if options.dry_run { None } else { mark_disrupted(api, pod).await? };
                 let options = marked.map_or_else(|| options.clone(), |marked| options.after(&marked));
-                let (_, warnings) = delete::commit(api, key, &options, &call.who).await?;
+                let (_, warnings) = delete::commit(api, key, &options, &call.identity).await?;
                 let created = answer::with_type(StatusCode::CREATED, "application/json", status::created());
                 return Ok(answer::warn(created, &[admitted.warnings, warnings].concat()));
             }

@@ -39,7 +39,7 @@ pub async fn create(
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
     let shape = schema::definition(review.definition).expect("every review is in the schema; a test checks this");
     let target = Target { group: review.group, version: review.version, kind: review.kind, shape };
-    let user = call.who.clone();
+    let user = call.identity.clone();
     let decoded = read(&target, &options, call).await?;
     let mut object = decoded.object;
     object["status"] = evaluate(api, &user, review, namespace.as_deref(), &object)?;
@@ -63,7 +63,7 @@ pub(super) async fn read(target: &Target, options: &Options, call: Call) -> Resu
 
 fn evaluate(api: &Api, user: &User, review: &Review, namespace: Option<&str>, object: &Value) -> Result<Value, Status> {
     let spec = &object["spec"];
-    match review.question {
+    match review.review_type {
         ReviewType::SelfSubject => Ok(json!({"userInfo": info(user)})),
         ReviewType::Token => review_token(api, spec),
         ReviewType::Rules => Ok(review_rules(api, user, spec["namespace"].as_str().unwrap_or_default())),

@@ -42,7 +42,7 @@ async fn reviewed(api: &Api, review: Review) -> Result<Change, Status> {
         key: &key,
         part: Part::Spec,
         action: None,
-        who: &who,
+        user: &who,
         dry_run: false,
         options: &options,
     };

@@ -38,7 +38,7 @@ pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, 
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
     let shape = schema::definition("io.k8s.api.authentication.v1.TokenRequest").expect("it is in the schema");
     let target = Target { group: GROUP, version: "v1", kind: KIND, shape };
-    let who = call.who.clone();
+    let who = call.identity.clone();
     let mut decoded = read(&target, &options, call).await?;
     if decoded.object["spec"]["expirationSeconds"].is_null() {
         decoded.object["spec"]["expirationSeconds"] = json!(DEFAULT_LIFETIME.as_secs());

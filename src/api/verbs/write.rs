@@ -37,15 +37,15 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
     let bytes = body::read(headers, call.body).await?;
     let media = body::media_type(headers);
     let shown_options = admission_options("CreateOptions", options.dry_run, params.text("fieldManager"));
-    let notes = call.head.extensions.get();
-    let request = Request { api, lens: &lens, who: &call.who, options: &options, shown_options: &shown_options, notes };
+    let annotations = call.head.extensions.get();
+    let request = Request { api, renderer: &lens, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
     for attempt in 1.. {
         let suffix = write::suffix(SysRng.try_next_u64().map_err(Status::internal)?);
         let mut written = request.admit_create(namespace, &bytes, &media, &suffix).await?;
         let name = written.object["metadata"]["name"].as_str().unwrap_or_default();
         let generated = attempt < MAX_NAME_ATTEMPTS && name.ends_with(&suffix);
         let key = Key::new(kind.stored(), namespace, name);
-        api.may_grant(&call.who, &key, None, &written.object)?;
+        api.may_grant(&call.identity, &key, None, &written.object)?;
         write::to_store(kind, &mut written.object);
         let change = Change::Create { key, object: written.object };
         match commit_new(api, &call.user, change, options.dry_run).await {
@@ -81,8 +81,8 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
     };
     let kind = if form.is_some() { "PatchOptions" } else { "UpdateOptions" };
     let shown_options = admission_options(kind, options.dry_run, params.text("fieldManager"));
-    let notes = call.head.extensions.get();
-    let request = Request { api, lens: &lens, who: &call.who, options: &options, shown_options: &shown_options, notes };
+    let annotations = call.head.extensions.get();
+    let request = Request { api, renderer: &lens, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
     let (committed, warnings) = modify(&request, key, part, compute).await?;
     Ok(warn(write_response(&lens, part, StatusCode::OK, &committed), &warnings))
 }
@@ -105,19 +105,19 @@ async fn modify(
     part: Part,
     compute: impl Fn(Rules<'_>, &Value) -> Result<Written, WriteError>,
 ) -> Result<(Committed, Vec<String>), Status> {
-    let Request { api, lens, who, options, .. } = request;
+    let Request { api, renderer, user, options, .. } = request;
     let mut snapshots = api.handle.snapshots();
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
-        let before = lens.value(entry);
+        let before = renderer.value(entry);
         let written = request.admit_update(key, part, &before, &compute).await?;
-        api.may_grant(who, key, Some(&before), &written.object)?;
+        api.may_grant(user, key, Some(&before), &written.object)?;
         if written.revision.is_some_and(|r| r != entry.revision) {
             break;
         }
         let change = change_of(key.stored(), part, entry, written.object);
-        match api.handle.commit_for(&who.name, change, options.dry_run).await {
+        match api.handle.commit_for(&user.name, change, options.dry_run).await {
             Ok(committed) => return Ok((committed, written.warnings)),
             // The conflicting change may be accepted but not yet durable, and so not visible. Wait briefly for it, then
             // retry.

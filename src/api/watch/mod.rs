@@ -58,7 +58,7 @@ pub fn watch(hub: &Hub, scope: Scope, options: Options, lens: Renderer, shutdown
 /// The response side of a watch. Pulls lines as fast as they can be sent.
 struct Reader {
     watcher: Arc<Watcher>,
-    lens: Renderer,
+    renderer: Renderer,
     shutdown: CancellationToken,
     bookmarks: bool,
     bookmark_every: Duration,
@@ -69,11 +69,11 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(hub: &Hub, scope: Scope, options: Options, lens: Renderer, shutdown: CancellationToken) -> Self {
+    fn new(hub: &Hub, scope: Scope, options: Options, renderer: Renderer, shutdown: CancellationToken) -> Self {
         let begin = Instant::now();
         Self {
             watcher: hub.begin(scope, options.start, options.mark_initial_end),
-            lens,
+            renderer,
             shutdown,
             bookmarks: options.bookmarks,
             bookmark_every: options.bookmark_every,
@@ -87,7 +87,7 @@ impl Reader {
     async fn frame(&mut self) -> Option<Bytes> {
         loop {
             let mut frame = Vec::new();
-            self.lens.set_time(now());
+            self.renderer.set_time(now());
             while frame.len() < MAX_BATCH_BYTES {
                 match self.watcher.next() {
                     Next::Line(line) => self.write(&mut frame, &line),
@@ -122,7 +122,7 @@ impl Reader {
     }
 
     fn write(&mut self, out: &mut Vec<u8>, line: &Line) {
-        line.write(out, &self.lens, !self.described);
+        line.write(out, &self.renderer, !self.described);
         self.described = true;
     }
 }

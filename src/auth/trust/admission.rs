@@ -80,18 +80,19 @@ pub struct Declined {
     /// The message for the user.
     pub reason: String,
     /// Whether a retry, on this node or another, may succeed.
-    pub passing: bool,
+    #[serde(rename = "passing")]
+pub retryable: bool,
 }
 
 impl Declined {
     /// Creates a refusal that may be retried.
     pub fn transient(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), passing: true }
+        Self { reason: reason.into(), retryable: true }
     }
 
     /// Creates a final refusal.
     pub fn permanent(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), passing: false }
+        Self { reason: reason.into(), retryable: false }
     }
 }
 

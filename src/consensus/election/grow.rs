@@ -21,7 +21,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 impl Election {
     /// Adds or removes one voter if the set should change and the current one is settled.
     pub(super) fn change_voters(&mut self) {
-        let RoleState::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         if !leader.established || !self.members.contains(&self.me) || !self.is_settled(leader) {
             return;
         }
@@ -43,7 +43,7 @@ impl Election {
     fn is_settled(&self, leader: &Leader) -> bool {
         let (term, id) = (self.ballot.term, self.ballot.voters.id());
         let durable = self.saver.durable();
-        let own = durable.term == term && durable.voters == id && durable.held == self.holding.stamp();
+        let own = durable.term == term && durable.voters == id && durable.held == self.registers.stamp();
         let settled = |voter: &NodeId| match self.voter(leader, voter) {
             Some(peer) => peer.voters == id && peer.seq(term) == leader.seq,
             None => *voter == self.me && own,
@@ -103,7 +103,7 @@ impl Election {
     }
 
     fn wanted(&self) -> usize {
-        let wanted = wanted(self.members.difference(&self.workers).count(), self.most);
+        let wanted = wanted(self.members.difference(&self.workers).count(), self.max_voters);
         if self.retiring { wanted.max(2) } else { wanted }
     }
 
@@ -129,22 +129,22 @@ impl Election {
     /// Asks a caught-up voter to take over: first the one heard from most recently and, if that fails, each in turn.
     pub(super) fn resign(&mut self) {
         let (now, term) = (self.now, self.ballot.term);
-        let RoleState::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         let heard = |voter: &NodeId| {
             let peer = leader.peers.get(voter).filter(|peer| self.is_ready(leader, peer))?;
             self.members.contains(voter).then_some((*voter, peer.heard))
         };
         let ready: BTreeMap<NodeId, Mono> = self.ballot.voters.members.iter().filter_map(heard).collect();
-        let next = match leader.asked {
+        let next = match leader.transfer_target {
             Some((last, at)) if ready.contains_key(&last) && now.since(at) < TRANSFER_TIMEOUT => Some(last),
             Some((last, _)) => ready.keys().find(|voter| **voter > last).or_else(|| ready.keys().next()).copied(),
             None => ready.iter().max_by_key(|(_, heard)| **heard).map(|(voter, _)| *voter),
         };
         let Some(next) = next.filter(|_| leader.established) else { return };
-        if let RoleState::Leader(leader) = &mut self.part
-            && leader.asked.is_none_or(|(last, at)| last != next || now.since(at) >= TRANSFER_TIMEOUT)
+        if let RoleState::Leader(leader) = &mut self.state
+            && leader.transfer_target.is_none_or(|(last, at)| last != next || now.since(at) >= TRANSFER_TIMEOUT)
         {
-            leader.asked = Some((next, now));
+            leader.transfer_target = Some((next, now));
         }
         self.send(next, Message::HandOver { term });
     }

@@ -30,7 +30,7 @@ pub(super) struct Leader {
     pub peers: BTreeMap<NodeId, Peer>,
     pub next_heartbeat: Mono,
     /// The target of a leadership transfer, and the time at which it was first asked.
-    pub asked: Option<(NodeId, Mono)>,
+    pub transfer_target: Option<(NodeId, Mono)>,
 }
 
 /// An uncommitted write, and the proposal that it came from.
@@ -90,7 +90,7 @@ impl Election {
     pub(super) fn become_leader(&mut self, granted: &BTreeMap<NodeId, Stamp>) {
         self.ballot.voters.term = self.ballot.term;
         self.saver.ballot_changed();
-        self.part = RoleState::Leader(Box::new(Leader {
+        self.state = RoleState::Leader(Box::new(Leader {
             established: false,
             base: 0,
             seq: 0,
@@ -98,10 +98,10 @@ impl Election {
             writes: BTreeMap::new(),
             peers: BTreeMap::new(),
             next_heartbeat: self.now,
-            asked: None,
+            transfer_target: None,
         }));
         self.sync_peers();
-        if let RoleState::Leader(leader) = &mut self.part {
+        if let RoleState::Leader(leader) = &mut self.state {
             for (voter, held) in granted {
                 if let Some(peer) = leader.peers.get_mut(voter) {
                     peer.held = Some(*held);
@@ -124,7 +124,7 @@ impl Election {
 
     /// Keeps exactly one peer entry for each member and voter.
     fn sync_peers(&mut self) {
-        let RoleState::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let all = self.members.union(&self.ballot.voters.members).copied().filter(|node| *node != self.me);
         let mut old = std::mem::take(&mut leader.peers);
         leader.peers = all.map(|node| (node, old.remove(&node).unwrap_or_else(|| Peer::new(self.now)))).collect();
@@ -138,11 +138,11 @@ impl Election {
     /// Runs the takeover: restamps the newest state among a majority with this term. Until this node has that state,
     /// requests it.
     fn take_over(&mut self) {
-        let RoleState::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         if leader.base > 0 {
             return;
         }
-        let mine = self.holding.stamp();
+        let mine = self.registers.stamp();
         let read = |voter: &NodeId| {
             *voter == self.me || self.voter(leader, voter).and_then(|peer| peer.held).is_some_and(|held| held <= mine)
         };
@@ -154,9 +154,9 @@ impl Election {
             }
             return;
         }
-        let writes = self.holding.restamp(self.ballot.term);
+        let writes = self.registers.restamp(self.ballot.term);
         self.saver.registers_changed();
-        let RoleState::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         leader.base = writes.len() as u64;
         leader.seq = leader.base;
         leader.writes =
@@ -169,20 +169,20 @@ impl Election {
     }
 
     pub(super) fn on_read(&mut self, from: NodeId, term: Term) {
-        let is_due = term == self.ballot.term && self.holding.stamp().term < term;
-        if is_due && !matches!(self.part, RoleState::Leader(_)) && self.may_send_state(from) {
-            self.send(from, Message::Held { term, registers: self.holding.all().clone() });
+        let is_due = term == self.ballot.term && self.registers.stamp().term < term;
+        if is_due && !matches!(self.state, RoleState::Leader(_)) && self.may_send_state(from) {
+            self.send(from, Message::Held { term, registers: self.registers.all().clone() });
         }
     }
 
     pub(super) fn on_held(&mut self, from: NodeId, term: Term, registers: Registers) {
-        let RoleState::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         let stamp = newest(&registers);
         let asked = leader.base == 0 && leader.peers.contains_key(&from) && self.ballot.voters.members.contains(&from);
-        if term != self.ballot.term || !asked || stamp.term >= term || stamp <= self.holding.stamp() {
+        if term != self.ballot.term || !asked || stamp.term >= term || stamp <= self.registers.stamp() {
             return;
         }
-        self.holding.replace(registers);
+        self.registers.replace(registers);
         self.saver.registers_changed();
         self.take_over();
         self.advance();
@@ -190,7 +190,7 @@ impl Election {
 
     /// Records the state that a voter held when it voted.
     pub(super) fn note_held(&mut self, from: NodeId, held: Stamp) {
-        let RoleState::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         if let Some(peer) = leader.peers.get_mut(&from) {
             peer.seat = Some(self.ballot.voters.seat(&from));
             peer.held = peer.held.max(Some(held));
@@ -199,7 +199,7 @@ impl Election {
     }
 
     pub(super) fn on_ack(&mut self, from: NodeId, term: Term, voters: VotersId, held: Stamp, seat: u64) {
-        let RoleState::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let newest = Stamp { term, seq: leader.seq };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         if term != self.ballot.term || held > newest {
@@ -210,7 +210,7 @@ impl Election {
             *peer = Peer { seat: Some(seat), transfer: peer.transfer, ..Peer::new(self.now) };
         }
         if !std::mem::take(&mut peer.gone) {
-            self.pace.record_silence(self.now, self.now.since(peer.heard));
+            self.timeout.record_silence(self.now, self.now.since(peer.heard));
         }
         peer.heard = self.now;
         peer.voters = peer.voters.max(voters);
@@ -223,7 +223,7 @@ impl Election {
     /// Sends a member the writes that it lacks, unless they are in flight.
     fn replicate_to(&mut self, node: NodeId) {
         let (now, term) = (self.now, self.ballot.term);
-        let RoleState::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let Some(peer) = leader.peers.get(&node) else { return };
         let (acked, upto) = (peer.seq(term), leader.seq);
         let after = acked.max(peer.sent);
@@ -238,7 +238,7 @@ impl Election {
             let writes = leader.writes.range(after + 1..);
             writes.map(|(_, write)| (write.key.clone(), write.register.clone())).collect()
         } else {
-            self.holding.after(after)
+            self.registers.after(after)
         };
         let Some(peer) = leader.peers.get_mut(&node) else { return };
         peer.sent = upto;
@@ -250,10 +250,10 @@ impl Election {
         if let Err(undecided) = self.check_proposal(&key, &value) {
             return self.emit(Output::Decided { id, result: Err(undecided) });
         }
-        let RoleState::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         leader.seq += 1;
         let register = Register { stamp: Stamp { term: self.ballot.term, seq: leader.seq }, value };
-        self.holding.extend(Registers::from([(key.clone(), register.clone())]));
+        self.registers.extend(Registers::from([(key.clone(), register.clone())]));
         self.saver.registers_changed();
         leader.writes.insert(leader.seq, Write { key, register, proposal: Some(id) });
         let before = leader.seq - 1;
@@ -266,11 +266,11 @@ impl Election {
     }
 
     fn check_proposal(&self, key: &str, value: &[u8]) -> Result<(), ProposalError> {
-        match &self.part {
+        match &self.state {
             RoleState::Leader(leader) if leader.established => {}
             _ => return Err(ProposalError::NotLeader),
         }
-        let growth = match self.holding.all().get(key) {
+        let growth = match self.registers.all().get(key) {
             Some(old) => value.len().saturating_sub(old.value.len()),
             None => OVERHEAD + key.len() + value.len(),
         };
@@ -281,9 +281,9 @@ impl Election {
     /// Advances the commit index as far as a majority allows, and then changes the voters if that is due.
     pub(super) fn advance(&mut self) {
         let term = self.ballot.term;
-        let own = if self.obeys(Rule::OwnDisk) { self.saver.durable().held } else { self.holding.stamp() };
+        let own = if self.obeys(Rule::OwnDisk) { self.saver.durable().held } else { self.registers.stamp() };
         let own = if own.term == term { own.seq } else { 0 };
-        let RoleState::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         let seq = |voter: &NodeId| match self.voter(leader, voter) {
             Some(peer) if self.obeys(Rule::AcksOfTerm) => peer.seq(term),
             Some(peer) => peer.held.unwrap_or_default().seq,
@@ -299,7 +299,7 @@ impl Election {
 
     /// Commits the writes up to `seq`, answers their proposals and broadcasts the new commit index.
     fn commit_up_to(&mut self, seq: u64) {
-        let RoleState::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         leader.commit = seq;
         let later = leader.writes.split_off(&(seq + 1));
         let writes = std::mem::replace(&mut leader.writes, later);
@@ -308,7 +308,7 @@ impl Election {
         }
         let known = Stamp { term: self.ballot.term, seq };
         let in_order = writes.values().map(|write| (&*write.key, &write.register));
-        let learnt = self.holding.commit_writes(known, in_order);
+        let learnt = self.registers.commit_writes(known, in_order);
         self.emit_committed(learnt);
         for id in writes.into_values().filter_map(|write| write.proposal) {
             self.emit(Output::Decided { id, result: Ok(()) });
@@ -318,7 +318,7 @@ impl Election {
 
     /// Sends a heartbeat to every member.
     pub(super) fn send_heartbeats(&mut self) {
-        let RoleState::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         let heartbeat = Message::Heartbeat { term: self.ballot.term, voters: self.ballot.voters.clone(), commit: leader.commit };
         let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
         for node in peers {
@@ -331,7 +331,7 @@ impl Election {
     /// the leadership.
     pub(super) fn tick_leader(&mut self) {
         let timeout = self.election_timeout() + self.timing.election_timeout;
-        let RoleState::Leader(leader) = &self.part else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         let heard = |voter: &NodeId| {
             *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.heard) <= timeout)
         };
@@ -341,7 +341,7 @@ impl Election {
         if self.now < leader.next_heartbeat {
             return;
         }
-        let RoleState::Leader(leader) = &mut self.part else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         leader.next_heartbeat = self.now + self.timing.heartbeat;
         for peer in leader.peers.values_mut() {
             // Unacknowledged writes may be lost. The response to this heartbeat will show it.

@@ -36,13 +36,13 @@ pub struct Election {
     pub(super) me: NodeId,
     pub(super) timing: Timing,
     /// Maximum number of voters.
-    pub(super) most: usize,
+    pub(super) max_voters: usize,
     /// Whether this node could do a leader's work.
-    pub(super) able: bool,
+    pub(super) eligible: bool,
     pub(super) now: Mono,
-    pub(super) pace: AdaptiveTimeout,
+    pub(super) timeout: AdaptiveTimeout,
     pub(super) ballot: Ballot,
-    pub(super) holding: RegisterSet,
+    pub(super) registers: RegisterSet,
     /// Maximum total size of the registers, in bytes.
     pub(super) capacity: usize,
     /// Members that were sent a large state on request: the term, and the time until which it is not sent again.
@@ -54,13 +54,13 @@ pub struct Election {
     pub(super) workers: BTreeSet<NodeId>,
     /// Whether this node is the leader and must transfer leadership.
     pub(super) retiring: bool,
-    pub(super) part: RoleState,
+    pub(super) state: RoleState,
     pub(super) saver: Saver,
     pub(super) recall: Recall,
     /// The durable state that each peer has reported since this node started.
     pub(super) peer_acks: BTreeMap<NodeId, AckedState>,
     pub(super) rng: StdRng,
-    pub(super) shown: Role,
+    pub(super) reported_role: Role,
     pub(super) out: Vec<Output>,
     /// The rule that a test has disabled.
     #[cfg(test)]
@@ -114,13 +114,13 @@ impl Election {
         Self {
             me,
             timing,
-            most: LEGACY_MAX_VOTERS,
-            able: true,
+            max_voters: LEGACY_MAX_VOTERS,
+            eligible: true,
             now: Mono::default(),
-            pace: AdaptiveTimeout::default(),
-            shown: Role::Follower { term: ballot.term, leader: None },
+            timeout: AdaptiveTimeout::default(),
+            reported_role: Role::Follower { term: ballot.term, leader: None },
             ballot,
-            holding,
+            registers: holding,
             capacity: MAX_ALL,
             state_sent: BTreeMap::new(),
             members: BTreeSet::new(),
@@ -128,7 +128,7 @@ impl Election {
             witnesses: BTreeSet::new(),
             workers: BTreeSet::new(),
             retiring: false,
-            part: RoleState::Follower(Follower::default()),
+            state: RoleState::Follower(Follower::default()),
             saver: Saver::new(durable),
             recall: Recall::default(),
             peer_acks: BTreeMap::new(),
@@ -142,23 +142,23 @@ impl Election {
     /// Handles one input and returns the outputs to execute, in order.
     pub fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
         self.now = self.now.max(now);
-        let stood_still = self.pace.on_input(self.now);
+        let stood_still = self.timeout.on_input(self.now);
         self.discount_stall(stood_still);
         match input {
             Input::Received { from, message } => self.receive(from, message),
             Input::Saved(id) => self.saved(id),
             Input::Gone(peer) => self.gone(peer),
-            Input::Members { all, reachable, witnesses, most } => {
+            Input::Members { all, reachable, witnesses, max_voters } => {
                 self.witnesses = witnesses;
                 self.members = all;
-                self.most = most;
+                self.max_voters = max_voters;
                 self.peer_acks.retain(|node, _| self.members.contains(node));
                 self.reachable = reachable;
                 self.members_changed();
             }
-            Input::Retire => self.retiring = matches!(self.part, RoleState::Leader(_)),
+            Input::Retire => self.retiring = matches!(self.state, RoleState::Leader(_)),
             Input::Propose { id, key, value } => self.propose(id, key, value),
-            Input::Eligible(able) => self.able = able,
+            Input::Eligible(able) => self.eligible = able,
             Input::Resign => self.resign(),
             Input::NewTerm => self.campaign_again(),
             Input::Begin(generation) => self.begin_generation(generation),
@@ -180,23 +180,23 @@ impl Election {
 
     /// Returns all registers, including uncommitted writes.
     pub fn held(&self) -> &Registers {
-        self.holding.all()
+        self.registers.all()
     }
 
     /// Returns the total size of the registers in bytes, including uncommitted writes.
     pub fn state_bytes(&self) -> usize {
-        size(self.holding.all())
+        size(self.registers.all())
     }
 
     /// Returns the registers that this node knows to be committed. What was saved as committed survives a restart.
     /// Writes that are not known to be committed are excluded.
     pub fn committed(&self) -> &Registers {
-        self.holding.committed()
+        self.registers.committed()
     }
 
     /// Returns the stamp up to which all writes are known to be committed in this run.
     pub fn commit_stamp(&self) -> Stamp {
-        self.holding.known()
+        self.registers.known()
     }
 
     /// Returns the newest hard state, which may not be durable yet.
@@ -211,7 +211,7 @@ impl Election {
 
     /// Returns this node's role.
     pub fn role(&self) -> Role {
-        let leader = match &self.part {
+        let leader = match &self.state {
             RoleState::Leader(leader) if leader.established => return Role::Leader(self.ballot.term),
             RoleState::Follower(follower) => follower.leader,
             _ => None,
@@ -221,7 +221,7 @@ impl Election {
 
     /// Moves the deadlines forward by the time this node was stalled. Messages sent in that time are only arriving now.
     fn discount_stall(&mut self, time: Duration) {
-        match &mut self.part {
+        match &mut self.state {
             RoleState::Follower(follower) if !follower.gone => {
                 follower.heard = follower.heard.map(|heard| heard + time);
                 follower.deadline = follower.deadline.map(|deadline| deadline + time);
@@ -234,7 +234,7 @@ impl Election {
 
     /// Returns whether this node knows a leader other than `node`.
     fn is_led_by_another(&self, node: NodeId) -> bool {
-        match &self.part {
+        match &self.state {
             RoleState::Leader(_) => true,
             RoleState::Follower(follower) => follower.leader.is_some_and(|leader| leader != node),
             _ => false,
@@ -246,7 +246,7 @@ impl Election {
             return;
         }
         if self.is_led_by_another(from) {
-            self.pace.on_message(self.now, from);
+            self.timeout.on_message(self.now, from);
         }
         self.record_peer_ack(from, &message);
         match message {
@@ -291,7 +291,7 @@ impl Election {
             return;
         }
         // A node that only learns of the term can no longer vote in it, so a candidate requests its vote instead.
-        let asks = matches!(&self.part, RoleState::Candidate { granted, .. } if !granted.contains_key(&to));
+        let asks = matches!(&self.state, RoleState::Candidate { granted, .. } if !granted.contains_key(&to));
         let term = self.ballot.term;
         let voters = &self.ballot.voters;
         let answer = if asks && voters.members.contains(&to) {
@@ -312,10 +312,10 @@ impl Election {
     /// Runs the timers that are due.
     fn run_timers(&mut self) {
         self.send_recalls();
-        match &self.part {
+        match &self.state {
             RoleState::Follower(Follower { deadline: None, .. }) => {
                 let deadline = Some(self.now + self.follower_timeout(None));
-                self.part = RoleState::Follower(Follower { deadline, ..Follower::default() });
+                self.state = RoleState::Follower(Follower { deadline, ..Follower::default() });
                 self.tick_follower();
             }
             RoleState::Follower(_) => self.tick_follower(),
@@ -331,16 +331,16 @@ impl Election {
     /// stay queued.
     fn finish(&mut self) -> Vec<Output> {
         let role = self.role();
-        if role != self.shown {
-            self.shown = role;
+        if role != self.reported_role {
+            self.reported_role = role;
             self.out.push(Output::Role(role));
         }
-        let state = Durable { term: self.ballot.term, voters: self.ballot.voters.id(), held: self.holding.stamp() };
+        let state = Durable { term: self.ballot.term, voters: self.ballot.voters.id(), held: self.registers.stamp() };
         if let Some((id, ballot, registers)) = self.saver.begin(state) {
             self.out.push(Output::Save {
                 id,
                 ballot: ballot.then(|| self.ballot.clone()),
-                registers: registers.then(|| self.holding.to_disk()),
+                registers: registers.then(|| self.registers.to_disk()),
             });
         }
         std::mem::take(&mut self.out)
@@ -399,12 +399,12 @@ impl Election {
 
     /// Returns the current adaptive election timeout.
     pub(super) fn election_timeout(&self) -> Duration {
-        self.pace.get(self.timing.election_timeout)
+        self.timeout.get(self.timing.election_timeout)
     }
 
     /// Returns the extra delay of an ineligible node, which lets others campaign first.
     fn ineligible_delay(&self) -> Duration {
-        if self.able { Duration::ZERO } else { self.timing.election_timeout }
+        if self.eligible { Duration::ZERO } else { self.timing.election_timeout }
     }
 
     /// Returns the delay before campaigning when `leader` is known to be dead.
@@ -427,9 +427,9 @@ impl Election {
         self.ballot.term = term;
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
-        if let RoleState::Follower(follower) = &mut self.part {
+        if let RoleState::Follower(follower) = &mut self.state {
             if let (Some(leader), Some(heard), false) = (follower.leader, follower.heard, follower.gone) {
-                self.pace.on_leader_timeout(self.now, leader, heard);
+                self.timeout.on_leader_timeout(self.now, leader, heard);
             }
             follower.leader = None;
             follower.heard = None;

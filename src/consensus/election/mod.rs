@@ -110,7 +110,7 @@ pub enum Input {
         /// last choice otherwise.
         witnesses: BTreeSet<NodeId>,
         /// Maximum number of voters: [`MAX_VOTERS`], or the limit of the oldest build in the cluster.
-        most: usize,
+        max_voters: usize,
     },
     /// Transfers leadership because this node is about to be removed. A sole voter first adds a second one.
     Retire,

@@ -78,7 +78,7 @@ impl Election {
         let asked = |node: &&NodeId| **node != self.me && !self.recall.heard.contains(*node);
         let asked: Vec<NodeId> = self.reachable.iter().filter(asked).copied().collect();
         for node in asked {
-            self.send(node, Message::Recall { term: self.ballot.term, held: self.holding.stamp() });
+            self.send(node, Message::Recall { term: self.ballot.term, held: self.registers.stamp() });
         }
     }
 
@@ -105,11 +105,11 @@ impl Election {
 
     pub(super) fn on_recall(&mut self, from: NodeId, held: Stamp) {
         let acked = self.peer_acks.get(&from).copied();
-        let lacks = self.ballot.voters.only(&from) && held < self.holding.stamp();
+        let lacks = self.ballot.voters.only(&from) && held < self.registers.stamp();
         if lacks && !self.may_send_state(from) {
             return;
         }
-        let registers = if lacks { self.holding.all().clone() } else { Registers::new() };
+        let registers = if lacks { self.registers.all().clone() } else { Registers::new() };
         self.send(from, Message::Recalled { term: self.ballot.term, acked, registers });
     }
 
@@ -133,15 +133,15 @@ impl Election {
     /// Restores a sole voter's lost registers from another member, and then repeats the takeover.
     fn restore_registers(&mut self, registers: Registers) {
         let stamp = newest(&registers);
-        if !self.is_sole() || stamp <= self.holding.stamp() {
+        if !self.is_sole() || stamp <= self.registers.stamp() {
             return;
         }
         if stamp.term > self.ballot.term {
             self.adopt_term(stamp.term);
-        } else if !matches!(self.part, RoleState::Follower(_)) {
+        } else if !matches!(self.state, RoleState::Follower(_)) {
             self.step_down();
         }
-        self.holding.replace(registers);
+        self.registers.replace(registers);
         self.saver.registers_changed();
     }
 
@@ -151,7 +151,7 @@ impl Election {
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
         self.peer_acks.clear();
-        if !matches!(self.part, RoleState::Follower(_)) {
+        if !matches!(self.state, RoleState::Follower(_)) {
             self.step_down();
         }
         self.emit(Output::Unseated);

@@ -55,9 +55,9 @@ impl Election {
         self.peer_acks.clear();
         self.recall = Recall::default();
         if first != self.me {
-            self.holding.reset_stamps();
+            self.registers.reset_stamps();
         }
-        self.holding.insert_local(RECOVERY, proof);
+        self.registers.insert_local(RECOVERY, proof);
         self.saver.registers_changed();
         let mut voters = Voters { generation: number, term, version: 1, ..Voters::default() };
         voters.add(first, if first == self.me { self.ballot.seat } else { 0 });
@@ -66,6 +66,6 @@ impl Election {
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
         self.step_down();
-        self.pace.reset_leader();
+        self.timeout.reset_leader();
     }
 }

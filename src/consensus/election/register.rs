@@ -114,7 +114,7 @@ pub(super) struct CommitDelta {
     /// Registers whose committed value has changed. Dropped registers have empty values.
     pub new: Registers,
     /// Whether a register was added or dropped, and not just given a new value.
-    pub is_first: bool,
+    pub keys_changed: bool,
 }
 
 impl RegisterSet {
@@ -231,7 +231,7 @@ impl RegisterSet {
             return self.forget(register.stamp, learnt);
         }
         let before = self.committed.insert(key.to_owned(), register.clone());
-        learnt.is_first |= before.is_none();
+        learnt.keys_changed |= before.is_none();
         if before.is_none_or(|before| before.value != register.value) || learnt.new.contains_key(key) {
             learnt.new.insert(key.to_owned(), register.clone());
         }
@@ -241,7 +241,7 @@ impl RegisterSet {
     fn forget(&mut self, stamp: Stamp, learnt: &mut CommitDelta) {
         let all = &self.all;
         for (key, register) in self.committed.extract_if(.., |key, _| !all.contains_key(key)) {
-            learnt.is_first = true;
+            learnt.keys_changed = true;
             if !register.value.is_empty() {
                 learnt.new.insert(key, Register { stamp, value: Vec::new() });
             }

@@ -69,7 +69,7 @@ impl Election {
         if self.state_sent.contains_key(&to) {
             return false;
         }
-        let bytes = payload(self.holding.all());
+        let bytes = payload(self.registers.all());
         if bytes > LARGE_PAYLOAD {
             self.state_sent.insert(to, (term, now + first_timeout(bytes)));
         }

@@ -17,7 +17,7 @@ impl Election {
             return self.campaign();
         }
         let again = self.now + RESEND_INTERVAL + self.jitter();
-        self.part = RoleState::PreCandidate { granted: BTreeSet::from([self.me]), again };
+        self.state = RoleState::PreCandidate { granted: BTreeSet::from([self.me]), again };
         let question = Message::PreVote { term: self.ballot.term.next(), voters: self.ballot.voters.clone() };
         self.send_to_voters(&question);
     }
@@ -35,7 +35,7 @@ impl Election {
     /// Delays this node's own campaign after granting a pre-vote, to avoid a split vote.
     fn defer_campaign(&mut self) {
         let later = self.now + PRE_VOTE_HOLDOFF;
-        match &mut self.part {
+        match &mut self.state {
             RoleState::PreCandidate { again, .. } => *again = later.max(*again),
             RoleState::Follower(Follower { deadline: Some(deadline), .. }) => *deadline = later.max(*deadline),
             _ => {}
@@ -43,7 +43,7 @@ impl Election {
     }
 
     pub(super) fn on_pre_voted(&mut self, from: NodeId, term: Term) {
-        let RoleState::PreCandidate { granted, .. } = &mut self.part else { return };
+        let RoleState::PreCandidate { granted, .. } = &mut self.state else { return };
         if term != self.ballot.term.next() {
             return;
         }
@@ -59,13 +59,13 @@ impl Election {
         self.ballot.voted_for = Some(self.me);
         self.saver.ballot_changed();
         let deadline = self.now + self.follower_timeout(None).max(self.election_timeout());
-        self.part = RoleState::Candidate { granted: BTreeMap::new(), again: self.now, deadline };
+        self.state = RoleState::Candidate { granted: BTreeMap::new(), again: self.now, deadline };
         self.request_votes();
     }
 
     /// Steps down and campaigns in the next term, as a follower does after [`Message::HandOver`].
     pub(super) fn campaign_again(&mut self) {
-        if matches!(&self.part, RoleState::Leader(leader) if leader.established) && self.votes() {
+        if matches!(&self.state, RoleState::Leader(leader) if leader.established) && self.votes() {
             self.step_down();
             self.campaign();
         }
@@ -73,7 +73,7 @@ impl Election {
 
     /// Requests votes from the voters that have not responded.
     pub(super) fn request_votes(&mut self) {
-        let RoleState::Candidate { granted, again, .. } = &mut self.part else { return };
+        let RoleState::Candidate { granted, again, .. } = &mut self.state else { return };
         *again = self.now + RESEND_INTERVAL;
         let silent: Vec<NodeId> =
             self.ballot.voters.members.iter().filter(|v| **v != self.me && !granted.contains_key(v)).copied().collect();
@@ -96,20 +96,20 @@ impl Election {
         if term != self.ballot.term || !(again || fresh) || !self.may_vote(&from, voters) {
             return;
         }
-        let RoleState::Follower(Follower { .. }) = &self.part else { return };
+        let RoleState::Follower(Follower { .. }) = &self.state else { return };
         if !again {
             self.ballot.voted_for = Some(from);
             self.saver.ballot_changed();
             self.step_down();
         }
-        self.send(from, Message::Voted { term, held: self.holding.stamp(), seat: self.ballot.seat });
+        self.send(from, Message::Voted { term, held: self.registers.stamp(), seat: self.ballot.seat });
     }
 
     /// Shortens the election deadline when another candidate runs in the same term: a split vote is not worth a full
     /// timeout.
     fn on_rival(&mut self) {
         let soon = self.now + self.split_vote_timeout();
-        if let RoleState::Candidate { deadline, .. } = &mut self.part {
+        if let RoleState::Candidate { deadline, .. } = &mut self.state {
             *deadline = soon.min(*deadline);
         }
     }
@@ -133,7 +133,7 @@ impl Election {
         if term != self.ballot.term || held.term >= term || !seated {
             return;
         }
-        match &mut self.part {
+        match &mut self.state {
             RoleState::Candidate { granted, .. } => {
                 granted.insert(from, held);
                 self.tally();
@@ -146,7 +146,7 @@ impl Election {
 
     /// Becomes the leader if a majority has voted for this node, counting its own vote once that is durable.
     pub(super) fn tally(&mut self) {
-        let RoleState::Candidate { granted, .. } = &self.part else { return };
+        let RoleState::Candidate { granted, .. } = &self.state else { return };
         let own = self.saver.durable().term == self.ballot.term || !self.obeys(Rule::SaveFirst);
         let has = |voter: &NodeId| granted.contains_key(voter) || (own && *voter == self.me);
         if self.ballot.voters.has_majority(has) || (own && !self.obeys(Rule::VoteMajority)) {
@@ -158,8 +158,8 @@ impl Election {
     /// Handles a leadership transfer. Skips the pre-vote, which would fail because the other voters still hear the
     /// leader.
     pub(super) fn on_hand_over(&mut self, from: NodeId, term: Term) {
-        let led = matches!(&self.part, RoleState::Follower(follower) if follower.leader == Some(from));
-        if led && self.able && term == self.ballot.term && self.votes() && self.has_recalled() {
+        let led = matches!(&self.state, RoleState::Follower(follower) if follower.leader == Some(from));
+        if led && self.eligible && term == self.ballot.term && self.votes() && self.has_recalled() {
             self.campaign();
         }
     }

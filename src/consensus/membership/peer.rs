@@ -37,8 +37,8 @@ pub(super) struct Peer {
     /// The time of the last refused connection since the last ack.
     refused: Option<Mono>,
     /// The time of the last indirect probe, and the numbers of the last two.
-    asked: Option<Mono>,
-    asks: [u64; 2],
+    last_indirect: Option<Mono>,
+    indirect_numbers: [u64; 2],
     /// The helpers that reached the member, and when.
     vouchers: BTreeMap<NodeId, Mono>,
     /// The number of recent link failures, the time of the last, and whether the link is failing now.
@@ -56,8 +56,8 @@ impl Peer {
             waiting,
             silent_since,
             refused,
-            asked: None,
-            asks: [0; 2],
+            last_indirect: None,
+            indirect_numbers: [0; 2],
             vouchers,
             failures: Default::default(),
         }
@@ -114,19 +114,19 @@ impl Peer {
 
     /// Returns whether an indirect probe is due.
     pub fn needs_indirect_probe(&self, now: Mono) -> bool {
-        self.silence(now) >= INDIRECT_PROBE_DELAY && self.asked.is_none_or(|asked| now.since(asked) >= INDIRECT_PROBE_INTERVAL)
+        self.silence(now) >= INDIRECT_PROBE_DELAY && self.last_indirect.is_none_or(|asked| now.since(asked) >= INDIRECT_PROBE_INTERVAL)
     }
 
     /// Records a sent indirect probe.
     pub fn probed_indirectly(&mut self, now: Mono, number: u64) {
-        self.asked = Some(now);
-        self.asks = [number, self.asks[0]];
+        self.last_indirect = Some(now);
+        self.indirect_numbers = [number, self.indirect_numbers[0]];
         self.vouchers.retain(|_, at| now.since(*at) < VOUCH_TTL);
     }
 
     /// Returns whether `number` belongs to one of the last two indirect probes.
     pub fn awaits_indirect_ack(&self, number: u64) -> bool {
-        number != 0 && self.asks.contains(&number)
+        number != 0 && self.indirect_numbers.contains(&number)
     }
 
     /// Records that a helper reached the member.

@@ -24,18 +24,18 @@ pub(super) struct Relays {
 #[derive(Debug)]
 struct Relay {
     about: NodeId,
-    asker: NodeId,
+    requester: NodeId,
     number: u64,
     since: Mono,
 }
 
 impl Relays {
     /// Probes `about` for `requester`, using the probe number `probe`. Ignores the request if too many are in flight.
-    pub fn start(&mut self, now: Mono, asker: NodeId, number: u64, about: NodeId, probe: u64) -> Option<Output> {
+    pub fn start(&mut self, now: Mono, requester: NodeId, number: u64, about: NodeId, probe: u64) -> Option<Output> {
         if self.waiting.len() >= MAX_RELAYS {
             return None;
         }
-        self.waiting.insert(probe, Relay { about, asker, number, since: now });
+        self.waiting.insert(probe, Relay { about, requester, number, since: now });
         Some(Output::Send { to: about, message: Message::Probe(probe) })
     }
 
@@ -66,6 +66,6 @@ impl Relays {
 
 impl Relay {
     fn reply(&self, answers: bool) -> Output {
-        Output::Send { to: self.asker, message: Message::Told { number: self.number, answers } }
+        Output::Send { to: self.requester, message: Message::Told { number: self.number, answers } }
     }
 }

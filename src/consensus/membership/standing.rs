@@ -28,7 +28,7 @@ pub(super) struct MemberRecord {
     /// The time at which its host last refused a connection from this node, in this incarnation.
     refused: Option<Mono>,
     /// The time of the last change to this record.
-    news: Option<Mono>,
+    updated: Option<Mono>,
 }
 
 impl MemberRecord {
@@ -41,7 +41,7 @@ impl MemberRecord {
             accused: None,
             unreachable: None,
             refused: None,
-            news: None,
+            updated: None,
         }
     }
 
@@ -84,7 +84,7 @@ impl MemberRecord {
         }
         let new = newer || self.accusers.len() > before;
         if new {
-            self.news = Some(now);
+            self.updated = Some(now);
         }
         new
     }
@@ -93,7 +93,7 @@ impl MemberRecord {
     pub fn accuse(&mut self, now: Mono, accuser: NodeId) -> bool {
         let new = self.add(now, accuser);
         if new {
-            self.news = Some(now);
+            self.updated = Some(now);
         }
         new
     }
@@ -153,7 +153,7 @@ impl MemberRecord {
     /// Returns the time of the last change if the record should be gossiped: while the member is suspected, and for
     /// `ttl` after the last change.
     pub fn gossip_time(&self, now: Mono, most: Duration) -> Option<Mono> {
-        let news = self.news.or(self.accused)?;
+        let news = self.updated.or(self.accused)?;
         (!self.is_unsuspected() || now.since(news) < most).then_some(news)
     }
 

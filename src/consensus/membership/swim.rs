@@ -45,16 +45,16 @@ pub(super) struct Swim {
     incarnation: u64,
     refuted: Option<Mono>,
     /// Lifeguard's local health score. 0 is healthy, and a higher score lengthens this node's probe timeouts.
-    illness: u32,
+    health_score: u32,
     local_health: bool,
-    standings: BTreeMap<NodeId, MemberRecord>,
+    records: BTreeMap<NodeId, MemberRecord>,
     workers: BTreeSet<NodeId>,
     /// Members to probe out of turn, oldest first, because an untrusted rumor contradicts their record.
     questioned: VecDeque<NodeId>,
     /// The members still to probe in this round, the next one last.
     order: Vec<NodeId>,
     next: Mono,
-    trials: Vec<PendingProbe>,
+    probes: Vec<PendingProbe>,
 }
 
 /// A probe in flight.
@@ -65,7 +65,7 @@ struct PendingProbe {
     sent: Mono,
     /// The helpers that have not replied, and the time at which they were asked.
     helpers: BTreeSet<NodeId>,
-    asked: Option<Mono>,
+    indirect_sent: Option<Mono>,
 }
 
 impl Swim {
@@ -76,25 +76,25 @@ impl Swim {
             random: StdRng::seed_from_u64(seed),
             incarnation: 0,
             refuted: None,
-            illness: 0,
+            health_score: 0,
             local_health,
-            standings: BTreeMap::new(),
+            records: BTreeMap::new(),
             workers: BTreeSet::new(),
             questioned: VecDeque::new(),
             order: Vec::new(),
             next: Mono::default(),
-            trials: Vec::new(),
+            probes: Vec::new(),
         }
     }
 
     /// Sets the other members. The given records are used only for new ones.
     pub fn set_members(&mut self, members: BTreeMap<NodeId, MemberRecord>) {
-        self.standings.retain(|id, _| members.contains_key(id));
+        self.records.retain(|id, _| members.contains_key(id));
         for (id, standing) in members {
-            self.standings.entry(id).or_insert(standing);
+            self.records.entry(id).or_insert(standing);
         }
-        self.trials.retain(|trial| self.standings.contains_key(&trial.peer));
-        self.questioned.retain(|peer| self.standings.contains_key(peer));
+        self.probes.retain(|trial| self.records.contains_key(&trial.peer));
+        self.questioned.retain(|peer| self.records.contains_key(peer));
         self.order.clear();
     }
 
@@ -105,7 +105,7 @@ impl Swim {
 
     /// Returns the state of `peer`, if it is a member.
     pub fn state(&self, peer: &NodeId) -> Option<State> {
-        self.standings.get(peer).map(|standing| standing.state)
+        self.records.get(peer).map(|standing| standing.state)
     }
 
     /// Sends the due direct and indirect probes, and applies the suspicion timeouts. `number` allocates probe numbers.
@@ -121,18 +121,18 @@ impl Swim {
         for _ in 0..MAX_PROBE_BURST {
             let Some(peer) = self.questioned.pop_front() else { break };
             // An older probe may have been lost, and takes seconds to time out while the local health is poor.
-            if !self.trials.iter().any(|trial| trial.peer == peer && now.since(trial.sent) < ACK_TIMEOUT + INDIRECT_TIMEOUT) {
+            if !self.probes.iter().any(|trial| trial.peer == peer && now.since(trial.sent) < ACK_TIMEOUT + INDIRECT_TIMEOUT) {
                 self.probe(now, peer, number(), &mut out);
             }
         }
-        for (id, standing) in &mut self.standings {
+        for (id, standing) in &mut self.records {
             out.extend(standing.update_state(now, config).map(|state| Output::Changed { peer: *id, state }));
         }
         out
     }
 
     fn probe(&mut self, now: Mono, peer: NodeId, number: u64, out: &mut Vec<Output>) {
-        self.trials.push(PendingProbe { peer, number, sent: now, helpers: BTreeSet::new(), asked: None });
+        self.probes.push(PendingProbe { peer, number, sent: now, helpers: BTreeSet::new(), indirect_sent: None });
         out.push(Output::Send { to: peer, message: Message::Probe(number) });
         out.extend(self.piggyback_for(now, peer));
     }
@@ -140,13 +140,13 @@ impl Swim {
     /// Returns the next member to probe: round-robin in a new random order each round, skipping those with a probe in
     /// flight.
     fn next_peer(&mut self) -> Option<NodeId> {
-        for _ in 0..=self.standings.len() {
+        for _ in 0..=self.records.len() {
             if self.order.is_empty() {
-                self.order = self.standings.keys().copied().collect();
+                self.order = self.records.keys().copied().collect();
                 self.order.shuffle(&mut self.random);
             }
             let peer = self.order.pop()?;
-            if !self.trials.iter().any(|trial| trial.peer == peer) {
+            if !self.probes.iter().any(|trial| trial.peer == peer) {
                 return Some(peer);
             }
         }
@@ -154,13 +154,13 @@ impl Swim {
     }
 
     fn expire_probes(&mut self, now: Mono, out: &mut Vec<Output>) {
-        let multiplier = 1 + self.illness;
+        let multiplier = 1 + self.health_score;
         let (mut failed, mut lone) = (Vec::new(), false);
-        for mut trial in std::mem::take(&mut self.trials) {
-            match trial.asked {
+        for mut trial in std::mem::take(&mut self.probes) {
+            match trial.indirect_sent {
                 None if now.since(trial.sent) >= ACK_TIMEOUT * multiplier => {
                     trial.helpers = self.sample_unsuspected(&[trial.peer], HELPERS).into_iter().collect();
-                    trial.asked = Some(now);
+                    trial.indirect_sent = Some(now);
                     let message = Message::Ask { number: trial.number, about: trial.peer };
                     out.extend(trial.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
                 }
@@ -172,7 +172,7 @@ impl Swim {
                 }
                 _ => {}
             }
-            self.trials.push(trial);
+            self.probes.push(trial);
         }
         if lone {
             self.degrade_health();
@@ -184,7 +184,7 @@ impl Swim {
 
     /// Samples `count` unsuspected members.
     fn sample_unsuspected(&mut self, but: &[NodeId], count: usize) -> Vec<NodeId> {
-        let well = self.standings.iter().filter(|(id, s)| s.is_unsuspected() && !but.contains(id));
+        let well = self.records.iter().filter(|(id, s)| s.is_unsuspected() && !but.contains(id));
         well.map(|(id, _)| *id).sample(&mut self.random, count)
     }
 
@@ -193,7 +193,7 @@ impl Swim {
         if self.workers.is_empty() {
             return self.sample_unsuspected(but, FANOUT);
         }
-        let well = self.standings.iter().filter(|(id, s)| s.is_unsuspected() && !but.contains(id)).map(|(id, _)| *id);
+        let well = self.records.iter().filter(|(id, s)| s.is_unsuspected() && !but.contains(id)).map(|(id, _)| *id);
         let (workers, trusted): (Vec<_>, Vec<_>) = well.partition(|id| self.workers.contains(id));
         let share = (SOURCES_PER_WORKER * workers.len()).div_ceil(trusted.len() + 1);
         let count = if self.workers.contains(&self.me) { FANOUT } else { share.max(FANOUT) };
@@ -204,23 +204,23 @@ impl Swim {
 
     fn accuse(&mut self, now: Mono, peer: NodeId, out: &mut Vec<Output>) {
         let me = self.me;
-        if self.standings.get_mut(&peer).is_some_and(|standing| standing.accuse(now, me)) {
+        if self.records.get_mut(&peer).is_some_and(|standing| standing.accuse(now, me)) {
             self.gossip(peer, &[], out);
         }
     }
 
     /// Handles an ack. Returns whether it matches a probe from this node.
     pub fn answered(&mut self, from: NodeId, number: u64) -> bool {
-        let answered = self.trials.iter().any(|trial| trial.number == number && trial.peer == from);
+        let answered = self.probes.iter().any(|trial| trial.number == number && trial.peer == from);
         if answered {
             // Earlier probes to this member that were lost no longer matter.
-            self.trials.retain(|trial| trial.peer != from || trial.number > number);
-            self.illness = self.illness.saturating_sub(1);
+            self.probes.retain(|trial| trial.peer != from || trial.number > number);
+            self.health_score = self.health_score.saturating_sub(1);
             let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
-            self.standings.entry(from).and_modify(MemberRecord::clear_suspicion);
+            self.records.entry(from).and_modify(MemberRecord::clear_suspicion);
             if was_away && !self.workers.is_empty() && self.questioned.is_empty() {
                 // A partition may have healed, and no refutation will clear suspicions that only workers raised.
-                self.questioned.extend(self.standings.iter().filter(|(_, s)| !s.is_unsuspected()).map(|(id, _)| *id));
+                self.questioned.extend(self.records.iter().filter(|(_, s)| !s.is_unsuspected()).map(|(id, _)| *id));
             }
         }
         answered
@@ -229,22 +229,22 @@ impl Swim {
     /// Records that a member's host refused a connection. That alone does not make an unsuspected member unreachable:
     /// it may have moved to another address. Returns the state change, if any.
     pub fn refused(&mut self, now: Mono, peer: NodeId, config: &Config) -> Option<Output> {
-        let standing = self.standings.get_mut(&peer)?;
+        let standing = self.records.get_mut(&peer)?;
         standing.refused(now);
         standing.update_state(now, config).map(|state| Output::Changed { peer, state })
     }
 
     /// Handles a helper's result of an indirect probe.
     pub fn on_indirect_ack(&mut self, now: Mono, from: NodeId, number: u64, answers: bool, out: &mut Vec<Output>) {
-        let Some(at) = self.trials.iter().position(|trial| trial.number == number) else { return };
-        if !self.trials[at].helpers.remove(&from) {
+        let Some(at) = self.probes.iter().position(|trial| trial.number == number) else { return };
+        if !self.probes[at].helpers.remove(&from) {
             return;
         }
-        let all_replied = self.trials[at].helpers.is_empty();
+        let all_replied = self.probes[at].helpers.is_empty();
         if answers {
-            self.trials.swap_remove(at);
+            self.probes.swap_remove(at);
         } else if all_replied {
-            let trial = self.trials.swap_remove(at);
+            let trial = self.probes.swap_remove(at);
             self.accuse(now, trial.peer, out);
         }
     }
@@ -269,7 +269,7 @@ impl Swim {
                 }
                 continue;
             }
-            let Some(standing) = self.standings.get_mut(&about) else { continue };
+            let Some(standing) = self.records.get_mut(&about) else { continue };
             if standing.is_stale(&rumour) {
                 stale.push(standing.rumour(about));
                 continue;
@@ -315,7 +315,7 @@ impl Swim {
 
     fn degrade_health(&mut self) {
         if self.local_health {
-            self.illness = (self.illness + 1).min(MAX_HEALTH_SCORE);
+            self.health_score = (self.health_score + 1).min(MAX_HEALTH_SCORE);
         }
     }
 
@@ -324,7 +324,7 @@ impl Swim {
     }
 
     fn gossip(&mut self, about: NodeId, but: &[NodeId], out: &mut Vec<Output>) {
-        let Some(rumour) = self.standings.get(&about).map(|standing| standing.rumour(about)) else { return };
+        let Some(rumour) = self.records.get(&about).map(|standing| standing.rumour(about)) else { return };
         let mut to = self.gossip_targets(but);
         // Notify the suspect too, which is best placed to refute (Lifeguard's buddy system).
         if self.local_health && !rumour.accusers.is_empty() {
@@ -340,7 +340,7 @@ impl Swim {
     /// Returns the rumors to piggyback on a probe or an ack, if there are any: those about the recipient first, then
     /// the newest.
     pub fn piggyback_for(&self, now: Mono, to: NodeId) -> Option<Output> {
-        let standings = self.standings.iter();
+        let standings = self.records.iter();
         let mut news: Vec<_> = standings.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
         news.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
         let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own());
@@ -352,10 +352,10 @@ impl Swim {
     /// Moves all timers forward by `missed`, the time for which this node was stalled, and worsens its health score.
     pub fn shift(&mut self, missed: Duration) {
         self.degrade_health();
-        for trial in &mut self.trials {
+        for trial in &mut self.probes {
             trial.sent = trial.sent + missed;
-            trial.asked = trial.asked.map(|asked| asked + missed);
+            trial.indirect_sent = trial.indirect_sent.map(|asked| asked + missed);
         }
-        self.standings.values_mut().for_each(|standing| standing.shift(missed));
+        self.records.values_mut().for_each(|standing| standing.shift(missed));
     }
 }

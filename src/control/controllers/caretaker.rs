@@ -39,6 +39,6 @@ pub fn reconcile_as_caretaker(controller: Controller, view: &Snapshot, key: &Key
         CaretakerPolicy::Filtered(may) => (row.reconcile)(view, key, now).restrict(|change| may(view, change)),
         CaretakerPolicy::Custom(look_after) => look_after(view, key, now),
         // The requeue delay still applies.
-        CaretakerPolicy::Nothing => Plan { again: (row.reconcile)(view, key, now).again, ..Plan::default() },
+        CaretakerPolicy::Nothing => Plan { requeue: (row.reconcile)(view, key, now).requeue, ..Plan::default() },
     }
 }

@@ -93,7 +93,7 @@ pub struct Plan {
     /// Events to record.
     pub notes: Vec<Note>,
     /// Delay after which to reconcile the key again even if nothing changes.
-    pub again: Option<Duration>,
+    pub requeue: Option<Duration>,
     /// A Secret that needs a token. Only I/O code can sign one.
     pub unsigned: Option<Unsigned>,
 }
@@ -101,7 +101,7 @@ pub struct Plan {
 impl Plan {
     /// Requests another reconcile after `wait`, unless an earlier one is already requested.
     fn requeue_after(&mut self, wait: Duration) {
-        self.again = Some(self.again.map_or(wait, |w| w.min(wait)));
+        self.requeue = Some(self.requeue.map_or(wait, |w| w.min(wait)));
     }
 
     /// Keeps only the changes that `allowed` accepts, and drops the token request because a caretaker signs no tokens.

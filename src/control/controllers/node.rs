@@ -42,7 +42,7 @@ pub enum NodeCertainty {
 
 #[derive(Debug)]
 struct CachedNode {
-    standing: NodeCertainty,
+    certainty: NodeCertainty,
     /// The taint that makes its pods lost.
     lost: Option<Taint>,
 }
@@ -68,7 +68,7 @@ impl<'a> Nodes<'a> {
 
     /// Returns the state of the pod's node. An unscheduled pod is `Settled`.
     pub fn certainty(&mut self, pod: &Entry) -> NodeCertainty {
-        self.known(pod).map_or(NodeCertainty::Settled, |known| known.standing)
+        self.known(pod).map_or(NodeCertainty::Settled, |known| known.certainty)
     }
 
     /// Returns whether any node is rejoining and may hold state that the snapshot does not show yet.
@@ -89,15 +89,15 @@ impl<'a> Nodes<'a> {
 
 impl CachedNode {
     fn of(taints: Option<&[Taint]>) -> Self {
-        let Some(taints) = taints else { return Self { standing: NodeCertainty::Doubtful, lost: None } };
+        let Some(taints) = taints else { return Self { certainty: NodeCertainty::Doubtful, lost: None } };
         let has = |key: &str| taints.iter().any(|t| t.key == key);
         let lost = taints.iter().find(|t| t.key == UNREACHABLE && t.effect == NO_EXECUTE).cloned();
-        let standing = match () {
+        let certainty = match () {
             () if has(RETURNING) => NodeCertainty::Returning,
             () if has(UNREACHABLE) && lost.is_none() => NodeCertainty::Doubtful,
             () => NodeCertainty::Settled,
         };
-        Self { standing, lost }
+        Self { certainty, lost }
     }
 }
 

@@ -57,7 +57,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
         let account = view.get(&account_of(secret)?)?;
         Some(Unsigned { secret: Arc::clone(secret), account: Arc::clone(account) })
     });
-    Plan { again: unsigned.as_ref().map(|_| RETRY_INTERVAL), unsigned, ..Plan::default() }
+    Plan { requeue: unsigned.as_ref().map(|_| RETRY_INTERVAL), unsigned, ..Plan::default() }
 }
 
 /// Returns whether `entry` is a token Secret. Avoids parsing, since `type` is the last field in the JSON and most

@@ -30,11 +30,11 @@ impl<'a> Domains<'a> {
 pub(super) struct Affinity<'a> {
     /// Required topology keys, each with the domains that contain a matching pod. `None` if the pod is the first of its
     /// group and may go anywhere.
-    beside: Vec<(String, Option<BTreeSet<String>>)>,
+    affinity: Vec<(String, Option<BTreeSet<String>>)>,
     /// Domains that contain a pod matching this pod's anti-affinity.
-    apart: Domains<'a>,
+    anti_affinity: Domains<'a>,
     /// Domains that contain a pod whose anti-affinity matches this pod.
-    refused: Domains<'a>,
+    existing_anti_affinity: Domains<'a>,
 }
 
 impl<'a> Affinity<'a> {
@@ -45,9 +45,9 @@ impl<'a> Affinity<'a> {
         let beside = affinity.and_then(|a| a.pod_affinity.as_ref());
         let beside = beside.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_deref());
         Self {
-            beside: affinity_domains(view, &own, beside.unwrap_or_default()),
-            apart: anti_affinity_domains(view, &own, &own.anti_affinity),
-            refused: existing_anti_affinity_domains(view, &own),
+            affinity: affinity_domains(view, &own, beside.unwrap_or_default()),
+            anti_affinity: anti_affinity_domains(view, &own, &own.anti_affinity),
+            existing_anti_affinity: existing_anti_affinity_domains(view, &own),
         }
     }
 
@@ -56,11 +56,11 @@ impl<'a> Affinity<'a> {
         let is_beside = |(key, domains): &(String, Option<BTreeSet<String>>)| {
             node.label(key).is_some_and(|domain| domains.as_ref().is_none_or(|d| d.contains(domain)))
         };
-        if !self.beside.iter().all(is_beside) {
+        if !self.affinity.iter().all(is_beside) {
             Some(AFFINITY_MISMATCH)
-        } else if self.apart.have(node) {
+        } else if self.anti_affinity.have(node) {
             Some("node(s) didn't match pod anti-affinity rules")
-        } else if self.refused.have(node) {
+        } else if self.existing_anti_affinity.have(node) {
             Some("node(s) didn't satisfy existing pods anti-affinity rules")
         } else {
             None

@@ -17,7 +17,7 @@ pub(super) struct Filter<'a> {
     requirements: PodRequirements<'a>,
     spread: Spread<'a>,
     affinity: Affinity<'a>,
-    kept: Vec<Reservation<'a>>,
+    reserved: Vec<Reservation<'a>>,
     is_privileged: bool,
     pub volumes: VolumeFilter,
 }
@@ -31,7 +31,7 @@ impl<'a> Filter<'a> {
             requirements: PodRequirements::of(pod),
             spread,
             affinity,
-            kept: view.reservations_against(pod),
+            reserved: view.reservations_against(pod),
             is_privileged: view.workers.is_privileged(pod),
             volumes: VolumeFilter::of(view, pod),
         }
@@ -68,7 +68,7 @@ impl<'a> Filter<'a> {
 
     /// Checks the pod against the node and its usage, including resources reserved for nominated pods.
     fn shortages(&self, node: &NodeView) -> Vec<Misfit> {
-        let mut kept = self.kept.iter().filter(|kept| kept.node == node.name).peekable();
+        let mut kept = self.reserved.iter().filter(|kept| kept.node == node.name).peekable();
         let misfits = if node.is_open { PodRequirements::misfits_if_open } else { PodRequirements::misfits };
         if kept.peek().is_none() {
             return misfits(&self.requirements, &node.node, &node.allocatable, &node.usage);

@@ -36,13 +36,13 @@ pub struct View {
     /// Node names by label.
     domains: ByLabel<String>,
     /// Pods with required anti-affinity, indexed by the labels that their terms select.
-    shy: ByLabel<Uid>,
+    anti_affinity_index: ByLabel<Uid>,
     /// Number of non-terminating pods per controller and node.
     siblings: BTreeMap<Uid, BTreeMap<String, i64>>,
     /// The nominated node and the requests of each preemptor.
     nominated: BTreeMap<Uid, Placement>,
     /// Pods removed during a preemption dry run.
-    away: BTreeSet<Uid>,
+    removed: BTreeSet<Uid>,
     /// Nodes and pods to reread at the next refresh.
     stale: (BTreeSet<String>, BTreeSet<Uid>),
     /// Whether pods without requests are filtered by their default scoring requests.
@@ -213,19 +213,19 @@ impl View {
     /// Removes a pod for a preemption dry run. Pass the result to [`View::restore`] to undo that.
     pub(super) fn remove_pod(&mut self, uid: Uid) -> Option<Placement> {
         let lifted = self.count_out(uid)?;
-        self.away.insert(uid);
+        self.removed.insert(uid);
         Some(lifted)
     }
 
     /// Restores a pod removed by [`View::remove_pod`].
     pub(super) fn restore(&mut self, uid: Uid, lifted: Placement) {
-        self.away.remove(&uid);
+        self.removed.remove(&uid);
         self.count_in(uid, lifted);
     }
 
     fn count_out(&mut self, uid: Uid) -> Option<Placement> {
         let (node, taken) = self.taken.remove(&uid)?;
-        taken.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.shy.remove(label, &uid));
+        taken.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.anti_affinity_index.remove(label, &uid));
         if let Some(controller) = taken.controller {
             self.count_sibling(controller, &node, -1);
         }
@@ -248,7 +248,7 @@ impl View {
             node.usage.add(&taken.requests, &taken.ports);
             node.scored = (node.scored.0.saturating_add(taken.scored.0), node.scored.1.saturating_add(taken.scored.1));
         }
-        taken.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.shy.add(label, uid));
+        taken.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.anti_affinity_index.add(label, uid));
         if let Some(controller) = taken.controller {
             self.count_sibling(controller, &name, 1);
         }
@@ -377,7 +377,7 @@ impl View {
 
     fn placed<'a>(&self, entry: &'a Entry) -> Option<(&NodeView, &'a Entry)> {
         let node = self.nodes.get(entry.node.as_ref()?)?;
-        Some((node, entry)).filter(|_| !is_finished(entry) && !self.away.contains(&entry.uid))
+        Some((node, entry)).filter(|_| !is_finished(entry) && !self.removed.contains(&entry.uid))
     }
 
     /// Returns the node, namespace and terms of each pod whose anti-affinity may match `labels`.
@@ -385,7 +385,7 @@ impl View {
         &self,
         labels: Option<&BTreeMap<String, String>>,
     ) -> impl Iterator<Item = (&NodeView, &str, &[PodAffinityTerm])> {
-        pairs(labels).chain([ANY]).flat_map(|label| self.shy.with(label)).filter_map(|uid| {
+        pairs(labels).chain([ANY]).flat_map(|label| self.anti_affinity_index.with(label)).filter_map(|uid| {
             let (node, taken) = self.taken.get(uid)?;
             Some((self.nodes.get(node)?, &*taken.namespace, &*taken.anti_affinity))
         })

@@ -72,7 +72,7 @@ impl VolumeFilter {
         let binding = VolumeBinding::of_claim(cluster, claim.entry.uid);
         let volume = claim.volume(cluster).or_else(|| Volume::named(cluster, &binding.as_ref()?.volume));
         match (binding, volume) {
-            (Some(binding), _) if binding.sort == VolumeKind::Local => self.add_local(view, &claim, binding),
+            (Some(binding), _) if binding.kind == VolumeKind::Local => self.add_local(view, &claim, binding),
             (_, Some(volume)) => self.bound.push(volume),
             (Some(_), None) => {}
             (None, None) => {
@@ -112,7 +112,7 @@ impl VolumeFilter {
                 // All failing nodes rank the same, so that each gets a chance when the pod is rescheduled.
                 return None;
             }
-            Some(there().filter(|copy| copy.of.is_some() && !copy.is_missing).count())
+            Some(there().filter(|copy| copy.as_of.is_some() && !copy.is_missing).count())
         };
         let best = nodes.iter().map(|node| rank(node)).max();
         nodes.retain(|node| Some(rank(node)) == best);

@@ -35,7 +35,7 @@ fn tails(longest: usize, thorough: bool) -> Vec<Tail> {
 /// The outcome of a workload: the last record acknowledged and the last one submitted.
 struct Run {
     acknowledged: u64,
-    handed_in: u64,
+    submitted: u64,
 }
 
 /// Appends batches of several sizes, rolls segments and compacts twice. Retries after a failure, as the writer thread
@@ -43,7 +43,7 @@ struct Run {
 fn workload(files: &MemoryFiles) -> Run {
     let seen = Rc::new(RefCell::new(Vec::new()));
     let into = Rc::clone(&seen);
-    let Ok((mut log, _)) = Wal::open(files.clone()) else { return Run { acknowledged: 0, handed_in: 0 } };
+    let Ok((mut log, _)) = Wal::open(files.clone()) else { return Run { acknowledged: 0, submitted: 0 } };
     log.roll_at(1_500);
     let mut writer = WriterState::new(log, move |report| into.borrow_mut().push(report));
     let mut next = 0;
@@ -62,7 +62,7 @@ fn workload(files: &MemoryFiles) -> Run {
     }
     let acknowledged =
         seen.borrow().iter().filter_map(|r| if let DiskReport::Persisted(id) = r { Some(id.0) } else { None }).max();
-    Run { acknowledged: acknowledged.unwrap_or_default(), handed_in: next }
+    Run { acknowledged: acknowledged.unwrap_or_default(), submitted: next }
 }
 
 /// Reopens the WAL twice, with a write in between, and checks its contents.
@@ -72,7 +72,7 @@ fn check(files: &MemoryFiles, run: &Run, what: &str) {
         assert!(recovered.records.contains(&record(n)), "{what}: record {n} of {} is lost", run.acknowledged);
     }
     for found in &recovered.records {
-        assert!((1..=run.handed_in).any(|n| record(n) == *found), "{what}: an invented record");
+        assert!((1..=run.submitted).any(|n| record(n) == *found), "{what}: an invented record");
     }
     assert_eq!(recovered.damage, [], "{what}");
     let last = b"written afterwards".to_vec();
@@ -107,7 +107,7 @@ fn every_crash(files: &MemoryFiles, run: &Run, what: &str, thorough: bool) -> us
 fn operations() -> u64 {
     let files = MemoryFiles::default();
     let run = workload(&files);
-    assert!(run.acknowledged == run.handed_in, "{} of {}", run.acknowledged, run.handed_in);
+    assert!(run.acknowledged == run.submitted, "{} of {}", run.acknowledged, run.submitted);
     files.operations()
 }
 

@@ -35,7 +35,7 @@ pub struct FakeRuntime {
     daemon: Daemon,
     up: bool,
     /// Whether an agent is running.
-    heard: bool,
+    agent_alive: bool,
     /// In-flight and queued steps of the current agent.
     queues: BTreeMap<Uid, Queue>,
     /// Scheduled events, ordered by time and sequence number.
@@ -102,7 +102,7 @@ impl FakeRuntime {
             images: BTreeMap::new(),
             daemon: Daemon::default(),
             up: true,
-            heard: true,
+            agent_alive: true,
             queues: BTreeMap::new(),
             due: BTreeMap::new(),
             seq: 0,
@@ -244,10 +244,10 @@ impl FakeRuntime {
                 self.fault("sandbox died");
                 self.sandbox_dies(pod, &id);
             }
-            Scheduled::List if self.up && self.heard => {
+            Scheduled::List if self.up && self.agent_alive => {
                 self.ready.push_back(Observation::Listed { pods: self.daemon.list(), info: Self::info() });
             }
-            Scheduled::Lost if !self.up && self.heard => {
+            Scheduled::Lost if !self.up && self.agent_alive => {
                 let message = "Cannot connect to the Docker daemon at unix:///var/run/docker.sock".into();
                 self.ready.push_back(Observation::Down { message });
             }
@@ -264,7 +264,7 @@ impl FakeRuntime {
     /// Reports an unsolicited event if the daemon and the agent are up.
     fn report_unsolicited(&mut self, pod: PodRef, event: PodEvent) {
         // Events of a pod that is being removed are suppressed.
-        if self.up && self.heard && !matches!(self.in_flight(pod.uid), Some(PodStep::RemovePod { .. })) {
+        if self.up && self.agent_alive && !matches!(self.in_flight(pod.uid), Some(PodStep::RemovePod { .. })) {
             self.report(pod, event);
         }
     }

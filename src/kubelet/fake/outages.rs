@@ -22,16 +22,16 @@ impl FakeRuntime {
         }
         self.ready.clear();
         self.due.retain(|_, due| !due.is_agents());
-        self.heard = false;
+        self.agent_alive = false;
     }
 
     /// Starts a new agent, after killing the old one if needed. The new agent receives a listing.
     pub fn restart_agent(&mut self, now: Now) {
-        if self.heard {
+        if self.agent_alive {
             self.kill_agent(now);
         }
         self.now = now;
-        self.heard = true;
+        self.agent_alive = true;
         let due = if self.up { Scheduled::List } else { Scheduled::Lost };
         let at = self.soon(self.knobs.quick);
         self.at(at, due);

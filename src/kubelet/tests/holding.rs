@@ -40,11 +40,11 @@ fn without_a_lease_nothing_starts_and_the_status_says_why() {
     assert_eq!(drive.steps(), [] as [&PodStep; 0]);
     assert_eq!(drive.container("db")["state"]["waiting"]["reason"], "WaitingForRunLease");
     let slot = Slot("default/db".into());
-    assert_eq!(claims(&drive), [SlotClaim { slot, pod: world::uid(&key("db")), there: false }], "the slot is still claimed");
+    assert_eq!(claims(&drive), [SlotClaim { slot, pod: world::uid(&key("db")), active: false }], "the slot is still claimed");
     lease(&mut drive, "db", 60);
     drive.secs(3);
     assert_eq!(drive.status("db")["phase"], "Running");
-    assert!(claims(&drive)[0].there);
+    assert!(claims(&drive)[0].active);
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn what_runs_is_stopped_when_its_lease_is_over_and_starts_again_with_the_next() 
     assert_eq!(drive.fake.running().count(), 1);
     drive.secs(4);
     assert_eq!(drive.fake.running().count(), 0);
-    assert!(claims(&drive)[0].there, "the pod still has runtime state");
+    assert!(claims(&drive)[0].active, "the pod still has runtime state");
     drive.secs(30);
     assert_eq!(drive.fake.running().count(), 0);
     lease(&mut drive, "db", 60);
@@ -84,7 +84,7 @@ fn nothing_is_concluded_while_a_pod_is_ended_that_nobody_knows() {
     drive.secs(3);
     drive.force("db");
     let claims = drive.kubelet.claims().expect("the runtime has listed");
-    assert!(claims.complete && claims.claims[0].there, "its slot is known");
+    assert!(claims.complete && claims.claims[0].active, "its slot is known");
     drive.crash(Duration::from_millis(10));
     assert_eq!(drive.kubelet.claims(), None, "the runtime has not listed");
     let mut seen = Vec::new();

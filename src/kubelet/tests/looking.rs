@@ -31,7 +31,7 @@ fn one_that_is_added_runs_beside_and_counts_for_nothing() {
     assert_eq!(drive.condition("web", "Ready")["status"], "True");
     let web = drive.id("web");
     let processes = drive.actions.iter().find_map(|(_, action)| match &action.step {
-        PodStep::StartContainer(spec) if spec.name == "look" => spec.processes.clone(),
+        PodStep::StartContainer(spec) if spec.name == "look" => spec.pid_namespace_of.clone(),
         _ => None,
     });
     assert_eq!(processes, Some(web), "it joins the target's PID namespace");

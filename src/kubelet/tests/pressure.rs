@@ -27,7 +27,7 @@ fn written(name: &str, container: u64, volume: u64) -> Observation {
 #[test]
 fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
     let mut drive = Harness::new();
-    drive.kubelet.config.options.least_memory = 100 * MI;
+    drive.kubelet.config.options.min_free_memory = 100 * MI;
     // Name, priority, request and use.
     let pods = [
         ("modest", -5, 900, 800),

@@ -46,8 +46,10 @@ pub(super) enum HandoverReply {
     #[serde(rename = "Bequeathed")]
 Granted {
         tunnel: bool,
-        places: Vec<Listen>,
-        seats: BTreeMap<Ipv4Addr, AddressElection>,
+        #[serde(rename = "places")]
+listeners: Vec<Listen>,
+        #[serde(rename = "seats")]
+elections: BTreeMap<Ipv4Addr, AddressElection>,
         #[serde(default)]
         fence: Fence,
     },
@@ -62,9 +64,9 @@ impl HostResources {
                 Ok(Ok(HandoverReply::Refused)) => {
                     return Err(io::Error::other(NamespaceError::RangeTaken(setup.namespace.service_range)));
                 }
-                Ok(Ok(HandoverReply::Granted { tunnel, places, seats, fence })) => {
+                Ok(Ok(HandoverReply::Granted { tunnel, listeners, elections, fence })) => {
                     return Ok((
-                        Self::inherit(setup, &other, tunnel, places, Lan::of(seats), fence).await?,
+                        Self::inherit(setup, &other, tunnel, listeners, Lan::of(elections), fence).await?,
                         Some(other),
                     ));
                 }
@@ -107,9 +109,9 @@ impl HostResources {
     /// Hands everything over. Returns once the successor is serving, and fails if it exits first.
     pub async fn hand_over(&self, mut heir: UnixStream) -> io::Result<()> {
         let sockets = self.sockets.all();
-        let (tunnel, places) = (self.tunnel.is_some(), sockets.keys().copied().collect());
+        let (tunnel, listeners) = (self.tunnel.is_some(), sockets.keys().copied().collect());
         let fence = self.fencer.state().clone();
-        send(&mut heir, &HandoverReply::Granted { tunnel, places, seats: self.lan.elections(), fence }).await?;
+        send(&mut heir, &HandoverReply::Granted { tunnel, listeners, elections: self.lan.elections(), fence }).await?;
         send_file(&heir, &self.control).await?;
         send_file(&heir, &self.namespace.file().await?).await?;
         if let Some(tunnel) = &self.tunnel {

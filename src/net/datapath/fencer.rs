@@ -109,7 +109,7 @@ impl Fencer {
                 for volume in new.fenced.keys().filter(|volume| !query.borrow().fenced.contains_key(*volume)) {
                     tracing::info!(%volume, "volume has moved to another node; fenced its local pods");
                 }
-                session.voice.send(Report::Fenced(own_name.clone(), new.fenced.clone()));
+                session.reporter.send(Report::Fenced(own_name.clone(), new.fenced.clone()));
             }
             let mut members = if new == Query::default() { BTreeSet::new() } else { session.trusted_names() };
             members.retain(|member| routes.machine.fencing_peers.contains(member));
@@ -231,7 +231,7 @@ async fn answer(session: &Session, member: &str, mut link: Link) -> io::Result<(
         let mut fenced = query.fenced.clone();
         fenced.retain(|volume, _| current.generations.contains_key(volume));
         if fenced != reported {
-            session.voice.send(Report::Fenced(member.to_owned(), fenced.clone()));
+            session.reporter.send(Report::Fenced(member.to_owned(), fenced.clone()));
             reported = fenced;
         }
         if is_new_query {

@@ -39,7 +39,7 @@ const RETIRE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 struct Process {
     setup: Setup,
     session: Arc<Session>,
-    ways: Arc<NodeDialer>,
+    dialer: Arc<NodeDialer>,
     exit: Exit,
     /// Cancelled once the first routes have arrived.
     serving: CancellationToken,
@@ -68,12 +68,12 @@ pub async fn run(setup: Setup, voice: Reporter) -> io::Result<()> {
     Ok(())
 }
 
-async fn start(setup: Setup, voice: Reporter) -> io::Result<(Arc<Process>, Arc<HostResources>)> {
+async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Arc<HostResources>)> {
     let (host_resources, predecessor) = HostResources::acquire(&setup).await?;
     let tunnel_conns = Arc::new(TunnelConns::new(&setup.key.into())?);
-    let ways = Arc::new(NodeDialer { tunnel_conns: Arc::clone(&tunnel_conns), agent: Arc::new(setup.agent_socket()) });
+    let dialer = Arc::new(NodeDialer { tunnel_conns: Arc::clone(&tunnel_conns), agent: Arc::new(setup.agent_socket()) });
     let (routes, mut first) = watch::channel(Arc::default());
-    let proxy = Proxy::new(setup.proxy.clone(), host_resources.namespace.clone(), routes.subscribe(), ways.clone());
+    let proxy = Proxy::new(setup.proxy.clone(), host_resources.namespace.clone(), routes.subscribe(), dialer.clone());
     let proxy = proxy.with_host(Firewall::new(setup.firewall.clone()), Arc::clone(&host_resources.sockets)).await;
     let address = SocketAddrV4::new(setup.firewall.dns, 53);
     let reserve = |protocol| host_resources.sockets.reserve(&host_resources.namespace, Listen::Virtual { protocol, address });
@@ -82,19 +82,19 @@ async fn start(setup: Setup, voice: Reporter) -> io::Result<(Arc<Process>, Arc<H
         TcpListener::from_std(reserve(Protocol::Tcp).await?.into())?,
     );
     let session = Arc::new(Session {
-        voice,
+        reporter,
         tunnel_conns,
         routes,
         applied: proxy.applied(),
         takes_packets: host_resources.tunnel.is_some(),
         fencer: Arc::clone(&host_resources.fencer),
         trusted: watch::Sender::new(BTreeSet::new()),
-        last_order: watch::Sender::new(tokio::time::Instant::now()),
+        last_command: watch::Sender::new(tokio::time::Instant::now()),
         detached: Notify::new(),
     });
     let (serving, retired, tasks) = Default::default();
     let both =
-        (Arc::new(Process { setup, session, ways, exit: proxy.exit(), serving, retired, tasks }), Arc::new(host_resources));
+        (Arc::new(Process { setup, session, dialer, exit: proxy.exit(), serving, retired, tasks }), Arc::new(host_resources));
     let (process, host_resources) = both.clone();
     tokio::spawn(async move {
         // Wait for routes: without them, the process would deny all names and remove all policies.
@@ -117,11 +117,11 @@ impl Process {
             routes.clone(),
         );
         self.tasks.spawn(names.run(udp, tcp, self.retired.clone()));
-        let voice = self.session.voice.clone();
+        let voice = self.session.reporter.clone();
         tokio::spawn(proxy.demand().map(move |services| voice.send(Report::Demand(services))).collect::<()>());
         let (fencer, name) = (Arc::clone(&host_resources.fencer), self.setup.proxy.node.clone());
         let blocked = proxy.fence(fencer.addresses.subscribe());
-        let fencing = fencer.run(Arc::clone(&self.session), Arc::clone(&self.ways), blocked, name);
+        let fencing = fencer.run(Arc::clone(&self.session), Arc::clone(&self.dialer), blocked, name);
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(fencing));
         let offering = Arc::clone(self).offer_tunnel_conns(Arc::downgrade(&host_resources));
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(offering));
@@ -130,7 +130,7 @@ impl Process {
         self.until_retired("ARP responder failed; LAN addresses are not announced", async move {
             lan.lan.run(watched, || lan.fencer.freshness(&process.session)).await
         });
-        let ways = Arc::clone(&self.ways);
+        let ways = Arc::clone(&self.dialer);
         self.until_retired("packet tunnel failed", async move {
             let Some(tunnel) = &host_resources.tunnel else { return Ok(()) };
             tokio::try_join!(tunnel.route(routes.clone()), tunnel.send(routes, ways)).map(drop)
@@ -161,7 +161,7 @@ impl Process {
     async fn offer(self: Arc<Self>, node: String, released: CancellationToken, host_resources: Weak<HostResources>) {
         let callee = |from, call: Call, stream| self.dispatch_call(&host_resources, from, &call, stream);
         // Errors are not logged: one per second would push everything else out of the report queue for the agent.
-        self.ways.tunnel_conns.offer(&node, &self.retired, &released, callee).await.ok();
+        self.dialer.tunnel_conns.offer(&node, &self.retired, &released, callee).await.ok();
         released.cancel();
     }
 
@@ -192,7 +192,7 @@ impl Process {
                     process.serving.cancelled().await;
                     process.dispatch_call(&weak, from, &call, Box::new(stream));
                 })),
-                Hello::TakeOver(_) if self.session.voice.is_attached() => drop(send(&mut stream, &HandoverReply::Refused).await),
+                Hello::TakeOver(_) if self.session.reporter.is_attached() => drop(send(&mut stream, &HandoverReply::Refused).await),
                 Hello::TakeOver(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
                     if host_resources.hand_over(stream).await.is_ok() {
                         return Ok(true);
@@ -211,7 +211,7 @@ impl Process {
     }
 
     async fn is_wanted(&self, host_resources: &HostResources) -> bool {
-        if self.session.voice.is_attached() {
+        if self.session.reporter.is_attached() {
             return host_resources.namespace.is_linked().await;
         }
         if !host_resources.namespace.is_linked().await {
@@ -232,7 +232,7 @@ impl Process {
         let socket = TcpStream::from_std(receive_file(&agent).await?.into())?;
         drop(agent);
         self.serving.cancelled().await;
-        self.ways
+        self.dialer
             .tunnel_conns
             .serve(socket, &self.retired, |from, call, stream| self.dispatch_call(&host_resources, from, &call, stream))
             .await
@@ -245,9 +245,9 @@ impl Process {
             return self.session.fencer.serve(Arc::clone(&self.session), from, stream, retired);
         }
         if *call != Call::Packets {
-            return self.exit.serve_from(self.ways.tunnel_conns.name_of(from).as_deref(), call, stream);
+            return self.exit.serve_from(self.dialer.tunnel_conns.name_of(from).as_deref(), call, stream);
         }
-        let (Some(resources), Some(node)) = (resources.upgrade(), self.ways.tunnel_conns.name_of(from)) else { return };
+        let (Some(resources), Some(node)) = (resources.upgrade(), self.dialer.tunnel_conns.name_of(from)) else { return };
         let routes = self.session.routes.subscribe();
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(async move {
             if let Some(tunnel) = &resources.tunnel {

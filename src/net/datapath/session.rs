@@ -28,25 +28,25 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Queues reports for the agent. Bytes written to it go to the agent's log.
 #[derive(Clone)]
 pub struct Reporter {
-    said: mpsc::Sender<Report>,
+    sender: mpsc::Sender<Report>,
     /// Locked while an agent is attached.
-    heard: Arc<Mutex<mpsc::Receiver<Report>>>,
+    receiver: Arc<Mutex<mpsc::Receiver<Report>>>,
 }
 
 impl Default for Reporter {
     fn default() -> Self {
-        let (said, heard) = mpsc::channel(MAX_QUEUED_REPORTS);
-        Self { said, heard: Arc::new(Mutex::new(heard)) }
+        let (sender, heard) = mpsc::channel(MAX_QUEUED_REPORTS);
+        Self { sender, receiver: Arc::new(Mutex::new(heard)) }
     }
 }
 
 impl Reporter {
     pub(super) fn send(&self, report: Report) {
-        self.said.try_send(report).ok();
+        self.sender.try_send(report).ok();
     }
 
     pub(super) fn is_attached(&self) -> bool {
-        self.heard.try_lock().is_err()
+        self.receiver.try_lock().is_err()
     }
 }
 
@@ -62,7 +62,7 @@ impl io::Write for Reporter {
 }
 
 pub(super) struct Session {
-    pub voice: Reporter,
+    pub reporter: Reporter,
     pub tunnel_conns: Arc<TunnelConns>,
     pub routes: watch::Sender<Arc<Routes>>,
     pub applied: watch::Receiver<(Arc<Routes>, ApplyErrors)>,
@@ -70,7 +70,7 @@ pub(super) struct Session {
     pub takes_packets: bool,
     pub fencer: Arc<Fencer>,
     pub trusted: watch::Sender<BTreeSet<NodeId>>,
-    pub last_order: watch::Sender<Instant>,
+    pub last_command: watch::Sender<Instant>,
     /// Notified when the agent disconnects.
     pub detached: Notify,
 }
@@ -78,7 +78,7 @@ pub(super) struct Session {
 impl Session {
     /// Returns how long the agent has been dead or stalled, or `None` if it is healthy.
     pub fn agent_away(&self) -> Option<Duration> {
-        Some(self.last_order.borrow().elapsed()).filter(|silence| !self.voice.is_attached() || *silence > STALL_TIMEOUT)
+        Some(self.last_command.borrow().elapsed()).filter(|silence| !self.reporter.is_attached() || *silence > STALL_TIMEOUT)
     }
 
     /// Returns the names of the other members that are not workers.
@@ -94,7 +94,7 @@ impl Session {
     }
 
     async fn serve(&self, mut agent: UnixStream) -> io::Result<()> {
-        let mut reports = self.voice.heard.lock().await;
+        let mut reports = self.reporter.receiver.lock().await;
         send(&mut agent, &true).await?;
         send(&mut agent, &Report::Tunnel(self.takes_packets)).await?;
         let (mut reader, mut writer) = agent.split();
@@ -102,7 +102,7 @@ impl Session {
             let mut routes = Routes::default();
             loop {
                 let order: AgentCommand = receive(&mut reader).await?;
-                self.last_order.send_replace(Instant::now());
+                self.last_command.send_replace(Instant::now());
                 match order {
                     AgentCommand::Heartbeat => {}
                     AgentCommand::Trusted(members) => drop(self.trusted.send_replace(members)),
@@ -117,7 +117,7 @@ impl Session {
                             .wait_for(|(applied, _)| Arc::ptr_eq(applied, &new))
                             .await
                             .map_err(io::Error::other)?;
-                        self.voice.said.send(Report::Applied).await.ok();
+                        self.reporter.sender.send(Report::Applied).await.ok();
                     }
                 }
             }

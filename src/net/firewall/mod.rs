@@ -50,7 +50,7 @@ impl Firewall {
     /// Returns a message if they could not be applied. Pods keep outbound access through an iptables fallback.
     pub async fn apply(&mut self, mut rules: Rules) -> Result<(), String> {
         let mut count = 0;
-        rules.shortcuts.retain(|listen, _| {
+        rules.dnat.retain(|listen, _| {
             count += usize::from(matches!(listen, Listen::Virtual { .. }));
             count <= MAX_KERNEL_VIPS || !matches!(listen, Listen::Virtual { .. })
         });
@@ -68,7 +68,7 @@ impl Firewall {
         }
         if outcome.is_ok() {
             let before = before.filter(|(_, last)| last.is_ok()).map(|(rules, _)| rules).unwrap_or_default();
-            flows::delete_stale(&before.shortcuts, &rules.shortcuts).await;
+            flows::delete_stale(&before.dnat, &rules.dnat).await;
         }
         self.last = Some((rules, outcome.clone()));
         outcome

@@ -40,7 +40,7 @@ pub struct Config {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Listeners whose traffic the kernel forwards.
-    pub shortcuts: BTreeMap<Listen, DnatTarget>,
+    pub dnat: BTreeMap<Listen, DnatTarget>,
     /// Addresses of load balancers.
     pub lan: Vec<Ipv4Addr>,
     /// Addresses of all nodes.
@@ -48,7 +48,7 @@ pub struct Rules {
     /// The compiled NetworkPolicies.
     pub policy: Arc<Policy>,
     /// Services to drop early for pods that the proxy would accept only to reset.
-    pub shut: BlockedServices,
+    pub blocked_services: BlockedServices,
     /// Fenced pods, which may neither send nor receive any packet.
     pub fenced: BTreeSet<Ipv4Addr>,
 }
@@ -84,7 +84,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
     ];
     parts.extend(
         rules
-            .shortcuts
+            .dnat
             .iter()
             .enumerate()
             .map(|(n, (listen, way))| chain(&format!("place{n}"), dnat_rules(*listen, way))),
@@ -108,7 +108,7 @@ fn set<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
 fn sources(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Config, rules: &Rules) -> Vec<String> {
     let (stand_ins, first) =
         (format!("{}/{}", stand_in(pods.network()), pods.prefix_len().max(8)), pods.network().octets()[0]);
-    let ends: BTreeSet<_> = rules.shortcuts.values().flat_map(|way| &way.to).map(SocketAddrV4::ip).collect();
+    let ends: BTreeSet<_> = rules.dnat.values().flat_map(|way| &way.to).map(SocketAddrV4::ip).collect();
     // Hairpin traffic: without masquerading, a pod sent to itself would reply from the wrong address.
     let itself =
         set(ends.iter().map(|pod| format!("{pod} . {pod}"))).map(|set| format!("ip saddr . ip daddr {set} masquerade"));
@@ -127,7 +127,7 @@ fn sources(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Confi
 
 fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
     let (mut certain, mut any) = (BTreeMap::new(), Vec::new());
-    for (n, (protocol, at)) in rules.shortcuts.keys().map(|listen| listen.parts()).enumerate() {
+    for (n, (protocol, at)) in rules.dnat.keys().map(|listen| listen.parts()).enumerate() {
         let rest = format!("{} . {} : goto place{n}", protocol.number(), at.port());
         if at.ip().is_unspecified() {
             any.push(rest);
@@ -202,7 +202,7 @@ fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
     lines
 }
 
-fn policy_chains(Config { link, dns, own_pods, .. }: &Config, Rules { policy, shut, .. }: &Rules) -> Vec<String> {
+fn policy_chains(Config { link, dns, own_pods, .. }: &Config, Rules { policy, blocked_services, .. }: &Rules) -> Vec<String> {
     if policy.guarded.is_none() {
         return Vec::new();
     }
@@ -216,7 +216,7 @@ fn policy_chains(Config { link, dns, own_pods, .. }: &Config, Rules { policy, sh
         parts.push(format!("set peers{n} {{ type ipv4_addr; flags interval; {elements} }}\n"));
     }
     let mut jumps = Vec::new();
-    for (n, (pods, places)) in shut.iter().enumerate() {
+    for (n, (pods, places)) in blocked_services.iter().enumerate() {
         parts.push(chain(&format!("shut{n}"), set(pods.iter()).map(|pods| format!("ip saddr {pods} counter drop"))));
         jumps.extend(places.iter().map(|at| format!("{} . {} : jump shut{n}", at.ip(), at.port())));
     }

@@ -23,7 +23,7 @@ pub(super) struct Dialer {
 struct DialState {
     last: Option<Instant>,
     dialling: Option<ConnectionId>,
-    found: VecDeque<SocketAddrV4>,
+    discovered: VecDeque<SocketAddrV4>,
 }
 
 impl Dialer {
@@ -43,9 +43,9 @@ impl Dialer {
     /// Records an address discovered on the local network. Unknown peers are ignored.
     pub(super) fn add_discovered(&mut self, node: NodeId, address: SocketAddrV4) {
         let Some(entry) = self.tries.get_mut(&node) else { return };
-        if !entry.found.contains(&address) {
-            entry.found.push_front(address);
-            entry.found.truncate(limits::MAX_DISCOVERED_ADDRESSES);
+        if !entry.discovered.contains(&address) {
+            entry.discovered.push_front(address);
+            entry.discovered.truncate(limits::MAX_DISCOVERED_ADDRESSES);
         }
     }
 
@@ -58,7 +58,7 @@ impl Dialer {
                 continue;
             }
             let listed = self.directory.get(id).map_or(&[][..], |p| &p.addresses);
-            let mut addresses: Vec<_> = entry.found.iter().copied().collect();
+            let mut addresses: Vec<_> = entry.discovered.iter().copied().collect();
             for address in listed {
                 if addresses.len() < limits::MAX_ADDRESSES && !addresses.contains(address) {
                     addresses.push(*address);

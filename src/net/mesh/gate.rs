@@ -48,7 +48,7 @@ pub(super) struct Gate {
     direct_dials: BTreeMap<ConnectionId, DialReply>,
     closing: VecDeque<(PeerId, ConnectionId)>,
     waker: Option<Waker>,
-    looked: Instant,
+    last_check: Instant,
 }
 
 impl Gate {
@@ -69,7 +69,7 @@ impl Gate {
             direct_dials: BTreeMap::new(),
             closing: VecDeque::new(),
             waker: None,
-            looked: Instant::now(),
+            last_check: Instant::now(),
         }
     }
 
@@ -95,8 +95,8 @@ impl Gate {
 
     /// Closes connections that have been silent, and unknown peers that have stayed too long.
     pub(super) fn check_timeouts(&mut self, now: Instant, silence: std::time::Duration) {
-        let stalled = now.duration_since(self.looked) > limits::STALL_THRESHOLD;
-        self.looked = now;
+        let stalled = now.duration_since(self.last_check) > limits::STALL_THRESHOLD;
+        self.last_check = now;
         for link in self.links.values().cloned().collect::<Vec<_>>() {
             let member = link.member.load().is_some();
             if stalled {

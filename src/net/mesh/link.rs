@@ -66,9 +66,9 @@ pub(super) struct Link {
     pub(super) ended: CancellationToken,
     opens: mpsc::Sender<OpenRequest>,
     /// The time of the last received data, in milliseconds after `since`.
-    heard: AtomicU64,
+    last_activity: AtomicU64,
     /// Number of readers blocked on this node's own event loop. Silence during that time is not the peer's fault.
-    held_up: AtomicUsize,
+    blocked_readers: AtomicUsize,
     calls_in: Arc<AtomicUsize>,
     calls_out: Arc<AtomicUsize>,
 }
@@ -93,8 +93,8 @@ impl Link {
             member: ArcSwapOption::empty(),
             ended,
             opens,
-            heard: AtomicU64::new(0),
-            held_up: AtomicUsize::new(0),
+            last_activity: AtomicU64::new(0),
+            blocked_readers: AtomicUsize::new(0),
             calls_in: Arc::default(),
             calls_out: Arc::default(),
         };
@@ -118,20 +118,20 @@ impl Link {
     /// Records that data was received.
     pub(super) fn record_activity(&self) {
         let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.heard.store(now, Ordering::Relaxed);
+        self.last_activity.store(now, Ordering::Relaxed);
     }
 
     /// Returns the time since the last received data, or zero while a reader is blocked on this node.
     pub(super) fn silent_for(&self) -> Duration {
-        if self.held_up.load(Ordering::Relaxed) > 0 {
+        if self.blocked_readers.load(Ordering::Relaxed) > 0 {
             return Duration::ZERO;
         }
-        self.since.elapsed().saturating_sub(Duration::from_millis(self.heard.load(Ordering::Relaxed)))
+        self.since.elapsed().saturating_sub(Duration::from_millis(self.last_activity.load(Ordering::Relaxed)))
     }
 
     /// Marks a reader as blocked on this node until the guard is dropped.
     pub(super) fn mark_blocked(&self) -> BlockedReader<'_> {
-        self.held_up.fetch_add(1, Ordering::Relaxed);
+        self.blocked_readers.fetch_add(1, Ordering::Relaxed);
         BlockedReader(self)
     }
 
@@ -153,7 +153,7 @@ pub(super) struct BlockedReader<'a>(&'a Link);
 impl Drop for BlockedReader<'_> {
     fn drop(&mut self) {
         self.0.record_activity();
-        self.0.held_up.fetch_sub(1, Ordering::Relaxed);
+        self.0.blocked_readers.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -243,8 +243,8 @@ impl Mesh {
         call: &Call,
     ) -> Result<(NodeId, Stream), String> {
         let stopping = || "the mesh is shutting down".to_owned();
-        let (reached, link) = oneshot::channel();
-        let request = DialRequest { address, expected, reached };
+        let (reply, link) = oneshot::channel();
+        let request = DialRequest { address, expected, reply };
         self.shared.dial_requests.send(request).await.map_err(|_| stopping())?;
         let link = link.await.map_err(|_| stopping())??;
         let stream = calls::open(&link, call).await.map_err(|e| format!("connected, but failed to open the call: {e}"))?;

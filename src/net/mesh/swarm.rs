@@ -27,7 +27,7 @@ use super::{Config, Directory, Event, MeshError, Roster, Shared, identity, limit
 pub(super) struct DialRequest {
     pub(super) address: SocketAddrV4,
     pub(super) expected: Option<NodeId>,
-    pub(super) reached: DialReply,
+    pub(super) reply: DialReply,
 }
 
 /// The combined libp2p behaviour.
@@ -158,12 +158,12 @@ impl SwarmTask {
                 .allocate_new_port()
                 .build(),
             Some(None) => {
-                let _ = request.reached.send(Err("the expected node's id is not a valid key".into()));
+                let _ = request.reply.send(Err("the expected node's id is not a valid key".into()));
                 return;
             }
         };
         // A dial that fails immediately is reported to the gate like any other.
-        self.swarm.behaviour_mut().gate.expect(options.connection_id(), request.reached);
+        self.swarm.behaviour_mut().gate.expect(options.connection_id(), request.reply);
         if let Err(error) = self.swarm.dial(options) {
             debug!(address = %request.address, reason = dial::reason(&error), "failed to dial a peer by address");
         }

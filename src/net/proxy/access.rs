@@ -22,7 +22,7 @@ pub(super) struct Client {
     /// The address that the client dialled.
     pub to: SocketAddrV4,
     /// The address by which policies identify the client.
-    pub who: Ipv4Addr,
+    pub identity: Ipv4Addr,
 }
 
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Access {
         let is_host = address.is_loopback()
             || [Some(*to.ip()), self.link, self.own_pods.hosts().next(), self.watched.borrow().machine.address]
                 .contains(&Some(address));
-        Client { from, to, who: if is_host { self.own_pods.network() } else { address } }
+        Client { from, to, identity: if is_host { self.own_pods.network() } else { address } }
     }
 
     pub fn check(&self, protocol: Protocol, who: Ipv4Addr, to: SocketAddrV4) -> io::Result<()> {

@@ -44,19 +44,19 @@ const RELAYED: u8 = 1;
 /// This node's election state for all LAN addresses.
 #[derive(Default)]
 pub struct Lan {
-    seats: Mutex<BTreeMap<Ipv4Addr, AddressElection>>,
+    elections: Mutex<BTreeMap<Ipv4Addr, AddressElection>>,
     complaints: LogLimiter,
 }
 
 impl Lan {
     /// Resumes from the state of a predecessor process.
     pub fn of(seats: BTreeMap<Ipv4Addr, AddressElection>) -> Self {
-        Self { seats: Mutex::new(seats), ..Self::default() }
+        Self { elections: Mutex::new(seats), ..Self::default() }
     }
 
     /// Returns the state to hand over to a successor process.
     pub fn elections(&self) -> BTreeMap<Ipv4Addr, AddressElection> {
-        lock(&self.seats).clone()
+        lock(&self.elections).clone()
     }
 
     /// Runs until the routes channel closes. `freshness` decides whether the addresses are left to other nodes.
@@ -78,8 +78,8 @@ impl Lan {
                 let link_to = |address: &Ipv4Addr| {
                     links.iter().find(|(net, _)| net.contains(address)).map(|(_, link)| (*address, *link))
                 };
-                let places = fitness.keys().filter_map(link_to).collect();
-                let wire = ArpSender { socket: &socket, places, fitness };
+                let interfaces = fitness.keys().filter_map(link_to).collect();
+                let wire = ArpSender { socket: &socket, interfaces, fitness };
                 tokio::time::timeout(RESCAN_INTERVAL, self.serve(&wire)).await.ok();
                 if all.is_empty() {
                     break;
@@ -90,7 +90,7 @@ impl Lan {
     }
 
     async fn serve(&self, wire: &ArpSender<'_>) {
-        lock(&self.seats).retain(|address, _| wire.places.contains_key(address));
+        lock(&self.elections).retain(|address, _| wire.interfaces.contains_key(address));
         let mut bytes = [0; 64];
         loop {
             let wait = self.tick(wire);
@@ -107,8 +107,8 @@ impl Lan {
 
     /// Sends all due frames and returns the time until the next one.
     fn tick(&self, wire: &ArpSender) -> Duration {
-        let (mut seats, now) = (lock(&self.seats), now());
-        for &address in wire.places.keys() {
+        let (mut seats, now) = (lock(&self.elections), now());
+        for &address in wire.interfaces.keys() {
             let seat = seats.entry(address).or_insert_with(|| AddressElection::new(now, rand::random()));
             let held = seat.holds().is_some();
             match seat.tick(now, wire.fitness[&address]) {
@@ -125,11 +125,11 @@ impl Lan {
     }
 
     fn on_frame(&self, wire: &ArpSender, frame: &Frame, by: usize) {
-        let mut seats = lock(&self.seats);
+        let mut seats = lock(&self.elections);
         let is_here = |address| {
-            wire.places.get(&address).is_some_and(|link| link.ifindex() == by && link.addr() != Some(frame.mac))
+            wire.interfaces.get(&address).is_some_and(|link| link.ifindex() == by && link.addr() != Some(frame.mac))
         };
-        let claimed = if frame.claim.is_some() && frame.asks { frame.target } else { frame.sender };
+        let claimed = if frame.claim.is_some() && frame.is_request { frame.target } else { frame.sender };
         if let Some(seat) = seats.get_mut(&claimed).filter(|_| is_here(claimed)) {
             let by_node = if frame.is_relayed { LanEvent::Relayed } else { LanEvent::Holder };
             wire.relay(claimed, &seat.receive(now(), frame.mac, frame.claim.map_or(LanEvent::Device, by_node)));
@@ -137,7 +137,7 @@ impl Lan {
                 let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
                 self.complaints.log("device", say);
             }
-        } else if let Some(seat) = seats.get_mut(&frame.target).filter(|_| frame.asks && is_here(frame.target)) {
+        } else if let Some(seat) = seats.get_mut(&frame.target).filter(|_| frame.is_request && is_here(frame.target)) {
             if let Some(claim) = seat.holds() {
                 wire.send(frame.target, frame.target, Some(frame), Some(claim));
             } else if frame.sender.is_unspecified() {
@@ -150,14 +150,14 @@ impl Lan {
 struct ArpSender<'a> {
     socket: &'a AsyncFd<File>,
     /// The interface of each address that this node may hold.
-    places: BTreeMap<Ipv4Addr, LinkAddr>,
+    interfaces: BTreeMap<Ipv4Addr, LinkAddr>,
     fitness: BTreeMap<Ipv4Addr, Fitness>,
 }
 
 impl ArpSender<'_> {
     /// Replies to `request` or, without one, broadcasts a request for `address`.
     fn send(&self, address: Ipv4Addr, sender: Ipv4Addr, question: Option<&Frame>, claim: Option<Claim>) {
-        let own = self.places[&address].addr().unwrap_or_default();
+        let own = self.interfaces[&address].addr().unwrap_or_default();
         let (to, operation, known, target) =
             question.map_or(([0xff; 6], REQUEST, [0; 6], address), |q| (q.mac, REPLY, q.mac, q.sender));
         let mut frame = [&to[..], &own, &HEAD, &[operation], &own, &sender.octets(), &known, &target.octets()].concat();
@@ -167,7 +167,7 @@ impl ArpSender<'_> {
 
     /// Relays other nodes' claims by unicast. They are formatted like heartbeats, which change no ARP cache.
     fn relay(&self, address: Ipv4Addr, claims: &[(Mac, Claim)]) {
-        let own = self.places[&address].addr().unwrap_or_default();
+        let own = self.interfaces[&address].addr().unwrap_or_default();
         for (to, claim) in claims {
             let request = [&to[..], &own, &HEAD, &[REQUEST], &own, &[0; 10], &address.octets()].concat();
             self.transmit(address, [request, padding(*claim), vec![RELAYED]].concat());
@@ -177,16 +177,16 @@ impl ArpSender<'_> {
     fn transmit(&self, address: Ipv4Addr, mut frame: Vec<u8>) {
         frame.resize(60, 0);
         // An interface that is down is noticed at the next rescan.
-        sendto(self.socket.as_raw_fd(), &frame, &self.places[&address], MsgFlags::empty()).ok();
+        sendto(self.socket.as_raw_fd(), &frame, &self.interfaces[&address], MsgFlags::empty()).ok();
     }
 }
 
-fn padding(Claim { company, term, lot, missing }: Claim) -> Vec<u8> {
-    [CLAIM_MAGIC, &company.to_be_bytes(), &term.to_be_bytes(), &lot.to_be_bytes(), &missing.to_be_bytes()].concat()
+fn padding(Claim { visible_nodes, term, priority, missing }: Claim) -> Vec<u8> {
+    [CLAIM_MAGIC, &visible_nodes.to_be_bytes(), &term.to_be_bytes(), &priority.to_be_bytes(), &missing.to_be_bytes()].concat()
 }
 
 struct Frame {
-    asks: bool,
+    is_request: bool,
     mac: Mac,
     sender: Ipv4Addr,
     target: Ipv4Addr,
@@ -200,12 +200,12 @@ impl Frame {
             bytes.get(at..)?.first_chunk().copied()
         }
         let claim = |rest| {
-            let (term, lot) = (u32::from_be_bytes(at(rest, 2)?), u32::from_be_bytes(at(rest, 6)?));
+            let (term, priority) = (u32::from_be_bytes(at(rest, 2)?), u32::from_be_bytes(at(rest, 6)?));
             let missing = at(rest, 10).map_or(0, u16::from_be_bytes);
-            Some(Claim { company: u16::from_be_bytes(at(rest, 0)?), term, lot, missing })
+            Some(Claim { visible_nodes: u16::from_be_bytes(at(rest, 0)?), term, priority, missing })
         };
         (at(bytes, 12)? == HEAD).then_some(Self {
-            asks: at(bytes, 21)? == [REQUEST],
+            is_request: at(bytes, 21)? == [REQUEST],
             mac: at(bytes, 22)?,
             sender: at::<4>(bytes, 28)?.into(),
             target: at::<4>(bytes, 38)?.into(),

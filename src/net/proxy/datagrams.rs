@@ -78,23 +78,23 @@ pub(super) async fn write(stream: &mut (impl AsyncWrite + Unpin), datagram: &[u8
 #[derive(Debug)]
 pub(super) struct IdleTimer {
     /// Time of the last activity, in milliseconds since boot.
-    heard: AtomicU64,
+    last_active: AtomicU64,
     idle: Duration,
 }
 
 impl IdleTimer {
     pub(super) fn new(idle: Duration) -> Self {
-        Self { heard: AtomicU64::new(millis()), idle }
+        Self { last_active: AtomicU64::new(millis()), idle }
     }
 
     /// Records activity.
     pub(super) fn touch(&self) {
-        self.heard.store(millis(), Ordering::Relaxed);
+        self.last_active.store(millis(), Ordering::Relaxed);
     }
 
     /// Returns the time of the last activity, in milliseconds since boot.
     pub(super) fn last_active(&self) -> u64 {
-        self.heard.load(Ordering::Relaxed)
+        self.last_active.load(Ordering::Relaxed)
     }
 
     /// Completes once the flow has reached its idle timeout.

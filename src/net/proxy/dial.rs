@@ -94,7 +94,7 @@ pub(super) async fn dial(
             }
             Err(error) => {
                 shared
-                    .complaints
+                    .log_limiter
                     .log("endpoints", || tracing::warn!(service = target.backends().service, "failed to connect to any endpoint"));
                 return Err(error);
             }
@@ -118,9 +118,9 @@ async fn race(
     shared: &Shared,
     mut first: Option<Pick>,
 ) -> io::Result<(Pick, Server)> {
-    let give_up = Instant::now() + shared.config.give_up;
+    let give_up = Instant::now() + shared.config.dial_timeout;
     // With session affinity, it is worth waiting for a retransmission.
-    let hedge_delay = target.backends().affinity_seconds.map_or(shared.config.hedge_delay, |_| shared.config.give_up / 2);
+    let hedge_delay = target.backends().affinity_seconds.map_or(shared.config.hedge_delay, |_| shared.config.dial_timeout / 2);
     let mut tried: Vec<SocketAddrV4> = Vec::new();
     let (mut attempts, mut last) = (FuturesUnordered::new(), io::Error::from(io::ErrorKind::NotFound));
     loop {
@@ -128,7 +128,7 @@ async fn race(
         let mut until = give_up;
         if let Some(pick) = next {
             tried.push(pick.address);
-            attempts.push(attempt(pick, client.who, shared));
+            attempts.push(attempt(pick, client.identity, shared));
             until = until.min(Instant::now() + hedge_delay);
         }
         tokio::select! {

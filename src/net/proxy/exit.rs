@@ -35,7 +35,7 @@ struct Inner {
     permits: Arc<Semaphore>,
     tasks: TaskTracker,
     /// Cancelled to abort all open connections.
-    cut: CancellationToken,
+    abort: CancellationToken,
     complaints: LogLimiter,
 }
 
@@ -53,7 +53,7 @@ impl Exit {
             access,
             permits,
             tasks,
-            cut: CancellationToken::new(),
+            abort: CancellationToken::new(),
             complaints: LogLimiter::default(),
         }))
     }
@@ -103,10 +103,10 @@ impl Exit {
     /// Waits for `shutdown`, drains connections for a while, and aborts the rest.
     pub async fn run(self, shutdown: CancellationToken) {
         shutdown.cancelled().await;
-        let Inner { tasks, cut, config, .. } = &*self.0;
+        let Inner { tasks, abort, config, .. } = &*self.0;
         tasks.close();
         if timeout(config.drain, tasks.wait()).await.is_err() {
-            cut.cancel();
+            abort.cancel();
             tasks.wait().await;
         }
     }
@@ -124,7 +124,7 @@ impl Inner {
         tokio::select! {
             ended = tunnel(&mut pod, stream) => return ended,
             true = forbidden, if client == GATEWAY => {}
-            () = self.cut.cancelled() => {}
+            () = self.abort.cancelled() => {}
         }
         reset(&pod);
         Ok(())
@@ -135,12 +135,12 @@ impl Inner {
         self.with_timeout(send_dialled(&mut stream)).await?;
         tokio::select! {
             ended = forward_datagrams(&pod, stream, self.config.udp_idle) => ended,
-            () = self.cut.cancelled() => Ok(()),
+            () = self.abort.cancelled() => Ok(()),
         }
     }
 
     async fn with_timeout<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        timeout(self.config.give_up, work).await?
+        timeout(self.config.dial_timeout, work).await?
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) fn is_sent(sent: &io::Result<usize>) -> bool {
 pub(super) struct ReplyPath {
     pub(super) client: Client,
     pub(super) listener: Arc<UdpSocket>,
-    pub(super) silence: Arc<IdleTimer>,
+    pub(super) idle_timer: Arc<IdleTimer>,
     pub(super) pick: Pick,
 }
 
@@ -61,17 +61,17 @@ impl LocalFlow {
     pub(super) async fn run(&self) {
         tokio::select! {
             () = self.forward_replies() => {}
-            () = self.answers.silence.expired() => {}
+            () = self.answers.idle_timer.expired() => {}
         }
     }
 
     async fn forward_replies(&self) {
-        let ReplyPath { client, listener, silence, pick } = &self.answers;
+        let ReplyPath { client, listener, idle_timer, pick } = &self.answers;
         while self.server.readable().await.is_ok() {
             let Ok(received) = datagrams::receive(&self.server) else { return pick.failed() };
             if let Some(datagram) = received {
                 pick.succeeded();
-                silence.touch();
+                idle_timer.touch();
                 datagrams::answer(listener, *client, &datagram).await;
             }
             tokio::task::consume_budget().await;
@@ -91,7 +91,7 @@ impl RemoteFlow {
     pub(super) async fn run(mut self) -> Vec<Vec<u8>> {
         let pick = &self.answers.pick;
         let node = pick.node.as_deref().unwrap_or_default();
-        let dialled = call(&self.shared, node, Protocol::Udp, self.answers.client.who, pick.address);
+        let dialled = call(&self.shared, node, Protocol::Udp, self.answers.client.identity, pick.address);
         let dialled = timeout(self.shared.config.hedge_delay, dialled).await.unwrap_or_else(|late| Err(late.into()));
         let Ok(stream) = dialled.inspect_err(|error| refused(pick, error)) else {
             return self.undelivered();
@@ -104,7 +104,7 @@ impl RemoteFlow {
                     answers.pick.failed();
                 }
             }
-            () = answers.silence.expired() => {}
+            () = answers.idle_timer.expired() => {}
         }
         Vec::new()
     }
@@ -127,7 +127,7 @@ async fn exchange(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: 
         loop {
             let datagram = datagrams::read(&mut reader).await?;
             answers.pick.succeeded();
-            answers.silence.touch();
+            answers.idle_timer.touch();
             datagrams::answer(&answers.listener, answers.client, &datagram).await;
         }
     };

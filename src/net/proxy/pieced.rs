@@ -10,21 +10,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::tunnel::ChunkDecoder;
 
 pub(super) struct ChunkedStream<S> {
-    far: S,
-    pieces: ChunkDecoder,
+    remote: S,
+    decoder: ChunkDecoder,
     /// The part of the last chunk that has not been written yet.
     unsent: Vec<u8>,
     finished: bool,
 }
 
 impl<S: AsyncWrite + Unpin> ChunkedStream<S> {
-    pub fn new(far: S) -> Self {
-        Self { far, pieces: ChunkDecoder::default(), unsent: Vec::new(), finished: false }
+    pub fn new(remote: S) -> Self {
+        Self { remote, decoder: ChunkDecoder::default(), unsent: Vec::new(), finished: false }
     }
 
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.unsent.is_empty() {
-            match ready!(Pin::new(&mut self.far).poll_write(cx, &self.unsent))? {
+            match ready!(Pin::new(&mut self.remote).poll_write(cx, &self.unsent))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => self.unsent = self.unsent.split_off(written),
             }
@@ -36,12 +36,12 @@ impl<S: AsyncWrite + Unpin> ChunkedStream<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for ChunkedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        while !self.pieces.ended && buffer.filled().len() == before && buffer.remaining() > 0 {
-            ready!(Pin::new(&mut self.far).poll_read(cx, buffer))?;
+        while !self.decoder.ended && buffer.filled().len() == before && buffer.remaining() > 0 {
+            ready!(Pin::new(&mut self.remote).poll_read(cx, buffer))?;
             if buffer.filled().len() == before {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
-            let length = self.pieces.unpack(&mut buffer.filled_mut()[before..]);
+            let length = self.decoder.unpack(&mut buffer.filled_mut()[before..]);
             buffer.set_filled(before + length);
         }
         Poll::Ready(Ok(()))
@@ -60,7 +60,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ChunkedStream<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.send(cx))?;
-        Pin::new(&mut self.far).poll_flush(cx)
+        Pin::new(&mut self.remote).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -68,6 +68,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ChunkedStream<S> {
             self.unsent.extend([0, 0]);
         }
         ready!(self.send(cx))?;
-        Pin::new(&mut self.far).poll_shutdown(cx)
+        Pin::new(&mut self.remote).poll_shutdown(cx)
     }
 }

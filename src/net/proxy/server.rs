@@ -222,15 +222,15 @@ impl Proxy {
     }
 
     async fn write_firewall(&mut self, routes: &Arc<Routes>) -> Result<(), String> {
-        let shortcuts =
+        let dnat =
             self.open.iter().filter_map(|(listen, open)| self.dnat_rule(routes, *listen, open.bound)).collect();
-        let shut = self.blocked_services(routes).await;
+        let blocked_services = self.blocked_services(routes).await;
         let fenced = self.fenced.borrow_and_update().clone();
         let Some(firewall) = &mut self.firewall else { return Ok(()) };
         // Leave remote pods out, or the table would be rewritten whenever one starts.
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.local_only()));
         let nodes = routes.machine.addresses.clone();
-        let outcome = firewall.apply(Rules { shortcuts, lan, nodes, policy, shut, fenced: fenced.clone() }).await;
+        let outcome = firewall.apply(Rules { dnat, lan, nodes, policy, blocked_services, fenced: fenced.clone() }).await;
         if outcome.is_ok() && *self.blocked.borrow() != fenced {
             self.blocked.send_replace(fenced);
         }
@@ -335,7 +335,7 @@ impl Proxy {
         let open = self.shared.tasks.len();
         if timeout(self.shared.config.drain, self.shared.tasks.wait()).await.is_err() {
             tracing::info!(open, left = self.shared.tasks.len(), "drain timed out; aborting connections");
-            self.shared.cut.cancel();
+            self.shared.abort.cancel();
             self.shared.tasks.wait().await;
         }
     }

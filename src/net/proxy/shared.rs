@@ -45,7 +45,8 @@ pub struct Config {
     #[serde(rename = "patience")]
 pub hedge_delay: Duration,
     /// Total time allowed for connecting a client to any endpoint.
-    pub give_up: Duration,
+    #[serde(rename = "give_up")]
+pub dial_timeout: Duration,
     /// Idle timeout of a UDP flow.
     pub udp_idle: Duration,
     /// Retry interval for a port that failed to open.
@@ -70,7 +71,7 @@ impl Default for Config {
             flows: 2_048,
             exits: 16_384,
             hedge_delay: Duration::from_millis(250),
-            give_up: Duration::from_secs(5),
+            dial_timeout: Duration::from_secs(5),
             udp_idle: Duration::from_secs(60),
             retry: Duration::from_secs(5),
             drain: Duration::from_secs(5),
@@ -89,10 +90,10 @@ pub(super) struct Shared {
     /// Open connections.
     pub(super) tasks: TaskTracker,
     /// Cancelled to abort all connections.
-    pub(super) cut: CancellationToken,
+    pub(super) abort: CancellationToken,
     /// Cancelled to close idle connections.
     pub(super) stopping: CancellationToken,
-    pub(super) complaints: LogLimiter,
+    pub(super) log_limiter: LogLimiter,
     pub(super) access: Arc<Access>,
     pub(super) gateway: Gateway,
     /// Notified when a scale-to-zero Service gets a client.
@@ -136,8 +137,8 @@ impl Shared {
             demand: Notify::new(),
             targets: Mutex::default(),
             tasks: TaskTracker::new(),
-            cut: CancellationToken::new(),
-            complaints: LogLimiter::default(),
+            abort: CancellationToken::new(),
+            log_limiter: LogLimiter::default(),
             connections: Arc::new(connections),
             clients: Arc::default(),
             flows: Arc::new(flows),
@@ -189,7 +190,7 @@ impl Shared {
         let most = self.config.connections - spare;
         let enough = spare > 0 && self.clients().get(&from).is_some_and(|count| *count >= most);
         if enough {
-            self.complaints.log("client", || tracing::warn!(%from, most, "one client has too many connections"));
+            self.log_limiter.log("client", || tracing::warn!(%from, most, "one client has too many connections"));
         }
         enough
     }
@@ -198,7 +199,7 @@ impl Shared {
     pub(super) async fn connection(&self, from: IpAddr, service: impl FnOnce() -> String) -> Option<ConnectionPermit> {
         if self.connections.available_permits() == 0 {
             let (service, limit) = (service(), self.config.connections);
-            self.complaints
+            self.log_limiter
                 .log("connections", || tracing::warn!(service, limit, "too many connections: clients have to wait"));
         }
         let permit = Arc::clone(&self.connections).acquire_owned().await.ok()?;
@@ -222,14 +223,14 @@ impl Shared {
 #[derive(Debug, Default)]
 pub(super) struct LogLimiter {
     /// The time until which each kind of message is suppressed.
-    quiet: Mutex<BTreeMap<&'static str, Mono>>,
+    muted_until: Mutex<BTreeMap<&'static str, Mono>>,
 }
 
 impl LogLimiter {
     /// Calls `log` unless a message of this `kind` was logged recently.
     pub(super) fn log(&self, kind: &'static str, complaint: impl FnOnce()) {
         let now = now();
-        let mut quiet = lock(&self.quiet);
+        let mut quiet = lock(&self.muted_until);
         let until = quiet.entry(kind).or_default();
         if *until <= now {
             *until = now + LOG_INTERVAL;

@@ -16,7 +16,7 @@ use skein_routing::routes::{Backends, Listen};
 #[derive(Debug)]
 pub(super) struct Target {
     pub(super) listen: Listen,
-    asked: AtomicBool,
+    requested: AtomicBool,
     backends: ArcSwap<Backends>,
     balancer: Mutex<Balancer>,
 }
@@ -25,7 +25,7 @@ impl Target {
     pub(super) fn new(listen: Listen, backends: Arc<Backends>) -> Self {
         Self {
             listen,
-            asked: AtomicBool::new(false),
+            requested: AtomicBool::new(false),
             backends: ArcSwap::new(backends),
             balancer: Mutex::new(Balancer::new(rand::random())),
         }
@@ -45,7 +45,7 @@ impl Target {
 
     /// Sets whether a client has requested this target, and returns the previous value.
     pub(super) fn set_requested(&self, asked: bool) -> bool {
-        self.asked.swap(asked, Ordering::Relaxed)
+        self.requested.swap(asked, Ordering::Relaxed)
     }
 
     pub(super) fn is_busy(&self) -> bool {

@@ -37,7 +37,7 @@ pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, sh
             Ok(accepted) => accepted,
             Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::InvalidInput => {
                 shared
-                    .complaints
+                    .log_limiter
                     .log("shortage", || tracing::warn!(place = name(), %error, "failed to accept a connection"));
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
@@ -77,7 +77,7 @@ async fn connection(
     let service = match listen.map(|listen| (listen, dispatch(shared, listen, client))) {
         Some((listen, Some(Disposition::Web(tls)))) => {
             return shared
-                .cut
+                .abort
                 .run_until_cancelled(Box::pin(http::serve(stream, client, listen, tls, shared)))
                 .await
                 .unwrap_or(Ok(()));
@@ -91,12 +91,12 @@ async fn connection(
             Some((target, client)) => {
                 dial(&target, client, shared, None).await.map(|(pick, server)| (Some(pick), server))?
             }
-            None if listen.is_none() => (None, to_pod(client.who, to, shared).await?),
+            None if listen.is_none() => (None, to_pod(client.identity, to, shared).await?),
             None => return Err(io::ErrorKind::PermissionDenied.into()),
         };
         server.forward(&mut stream).await
     };
-    let ended = shared.cut.run_until_cancelled(carried).await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()));
+    let ended = shared.abort.run_until_cancelled(carried).await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()));
     ended.inspect_err(|_| reset(&stream))
 }
 
@@ -105,7 +105,7 @@ async fn to_pod(who: std::net::Ipv4Addr, to: SocketAddrV4, shared: &Shared) -> i
     // Traffic for a local pod arrives here only while the bridge is missing. Dialling it would loop back here.
     let node = node.filter(|node| *node != shared.config.node && !shared.config.own_pods.contains(to.ip()));
     let node = node.ok_or_else(|| io::Error::other(format!("{to} is not a pod on another node")))?;
-    timeout(shared.config.give_up, call(shared, &node, Protocol::Tcp, who, to)).await?.map(Server::Remote)
+    timeout(shared.config.dial_timeout, call(shared, &node, Protocol::Tcp, who, to)).await?.map(Server::Remote)
 }
 
 /// Enables `TCP_NODELAY` and keepalive on a socket.

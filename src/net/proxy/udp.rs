@@ -72,8 +72,8 @@ struct Flow {
     number: u64,
     target: Arc<Target>,
     address: SocketAddrV4,
-    way: FlowSender,
-    silence: Arc<IdleTimer>,
+    sender: FlowSender,
+    idle_timer: Arc<IdleTimer>,
     task: AbortHandle,
     _permit: OwnedSemaphorePermit,
 }
@@ -94,11 +94,11 @@ impl Listener {
         if let Some(flow) = self.flows.get(&client) {
             if flow.target.backends().endpoints.iter().all(|endpoint| endpoint.address != flow.address) {
                 self.end(client);
-            } else if flow.way.send(datagram) {
-                return flow.silence.touch();
+            } else if flow.sender.send(datagram) {
+                return flow.idle_timer.touch();
             } else {
                 // The channel to a remote flow closes when the flow has just ended, which is not a failure.
-                if let FlowSender::Local(_) = flow.way {
+                if let FlowSender::Local(_) = flow.sender {
                     // An earlier datagram was answered with `port unreachable`.
                     flow.target.failed(flow.address);
                     tried.push(flow.address);
@@ -106,14 +106,14 @@ impl Listener {
                 self.end(client);
             }
         }
-        let Some(Disposition::Service(target, Client { who, .. })) = dispatch(&self.shared, self.listen, client) else { return };
+        let Some(Disposition::Service(target, Client { identity, .. })) = dispatch(&self.shared, self.listen, client) else { return };
         while let Some(pick) = target.pick(*client.from.ip(), &tried) {
             tried.push(pick.address);
             let Some(permit) = self.acquire_slot(client) else { return };
             if self.shared.remote_node(&pick).is_some() {
-                return self.start_remote((client, who), datagram, pick, tried, permit);
+                return self.start_remote((client, identity), datagram, pick, tried, permit);
             }
-            match self.shared.access.udp(who, pick.address).await {
+            match self.shared.access.udp(identity, pick.address).await {
                 Ok(server) if is_sent(&server.send(datagram).await) => {
                     return self.start_local(client, server, pick, permit);
                 }
@@ -130,11 +130,11 @@ impl Listener {
             return Some(permit);
         }
         let place = self.listen;
-        self.shared.complaints.log("flows", || tracing::warn!(%place, "too many UDP flows; evicting the oldest"));
+        self.shared.log_limiter.log("flows", || tracing::warn!(%place, "too many UDP flows; evicting the oldest"));
         let is_own = |client: &Client| client.from.ip() == new.from.ip();
         let has_most = self.flows.keys().filter(|client| is_own(client)).count() * 2 > self.flows.len();
         let spare = self.flows.iter().filter(|(client, _)| !has_most || is_own(client));
-        let oldest = spare.min_by_key(|(_, flow)| flow.silence.last_active());
+        let oldest = spare.min_by_key(|(_, flow)| flow.idle_timer.last_active());
         let client = oldest.map(|(client, _)| *client)?;
         self.end(client);
         self.shared.flow(0)
@@ -142,42 +142,42 @@ impl Listener {
 
     fn start_local(&mut self, client: Client, server: UdpSocket, pick: Pick, permit: OwnedSemaphorePermit) {
         let (address, server, answers) = (pick.address, Arc::new(server), self.reply_path(client, pick));
-        let (silence, target) = (Arc::clone(&answers.silence), Arc::clone(&answers.pick.target));
+        let (idle_timer, target) = (Arc::clone(&answers.idle_timer), Arc::clone(&answers.pick.target));
         let near = LocalFlow { server: Arc::clone(&server), answers };
         let number = self.number();
         let task = self.tasks.spawn(async move {
             near.run().await;
             FlowEnd { client, number, undelivered: Vec::new(), tried: Vec::new() }
         });
-        let flow = Flow { number, target, address, way: FlowSender::Local(server), silence, task, _permit: permit };
+        let flow = Flow { number, target, address, sender: FlowSender::Local(server), idle_timer, task, _permit: permit };
         self.flows.insert(client, flow);
     }
 
     fn start_remote(
         &mut self,
-        (client, who): (Client, std::net::Ipv4Addr),
+        (client, identity): (Client, std::net::Ipv4Addr),
         datagram: &[u8],
         pick: Pick,
         tried: Vec<SocketAddrV4>,
         permit: OwnedSemaphorePermit,
     ) {
         let (inbox_in, inbox) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
-        let way = FlowSender::Remote(inbox_in);
-        way.send(datagram);
-        let (address, answers) = (pick.address, self.reply_path(Client { who, ..client }, pick));
-        let (silence, target) = (Arc::clone(&answers.silence), Arc::clone(&answers.pick.target));
+        let sender = FlowSender::Remote(inbox_in);
+        sender.send(datagram);
+        let (address, answers) = (pick.address, self.reply_path(Client { identity, ..client }, pick));
+        let (idle_timer, target) = (Arc::clone(&answers.idle_timer), Arc::clone(&answers.pick.target));
         let far = RemoteFlow { shared: Arc::clone(&self.shared), inbox, answers };
         let number = self.number();
         let task = self.tasks.spawn(async move {
             let undelivered = far.run().await;
             FlowEnd { client, number, undelivered, tried }
         });
-        self.flows.insert(client, Flow { number, target, address, way, silence, task, _permit: permit });
+        self.flows.insert(client, Flow { number, target, address, sender, idle_timer, task, _permit: permit });
     }
 
     fn reply_path(&self, client: Client, pick: Pick) -> ReplyPath {
-        let silence = Arc::new(IdleTimer::new(self.shared.config.udp_idle));
-        ReplyPath { client, listener: Arc::clone(&self.socket), silence, pick }
+        let idle_timer = Arc::new(IdleTimer::new(self.shared.config.udp_idle));
+        ReplyPath { client, listener: Arc::clone(&self.socket), idle_timer, pick }
     }
 
     fn number(&mut self) -> u64 {

@@ -126,8 +126,8 @@ impl Cluster {
     pub fn merge_received(&mut self, now: Now, ledger: &mut Ledger, health: &mut DiskHealth) -> bool {
         let (mut spent, mut lacking, mut is_another) = (0, BTreeSet::new(), false);
         // The end of a delivery is free and must not wait for another iteration.
-        while spent < MERGE_BUDGET_MICROS || matches!(self.arrivals.queue.front(), Some(QueueItem::End(_))) {
-            match self.arrivals.queue.pop_front() {
+        while spent < MERGE_BUDGET_MICROS || matches!(self.merge_queue.queue.front(), Some(QueueItem::End(_))) {
+            match self.merge_queue.queue.pop_front() {
                 None => break,
                 // Some records of this session were dropped, so it does not count as complete.
                 Some(QueueItem::Exchanged { .. }) if health.must_shed(&ledger.store) => {}
@@ -135,19 +135,19 @@ impl Cluster {
                     is_another |= self.exchange_finished(now, ledger, peer, began);
                 }
                 Some(QueueItem::End(relay)) => {
-                    if let (false, Some(relay)) = (std::mem::take(&mut self.arrivals.any_rejected), relay) {
+                    if let (false, Some(relay)) = (std::mem::take(&mut self.merge_queue.any_rejected), relay) {
                         self.gossip(now, ledger, gossip::Input::Accepted(relay));
                     }
                 }
                 Some(QueueItem::Record { record, .. })
                     if needs_durability(&record) && health.must_drop(&ledger.store, record.record()) =>
                 {
-                    self.arrivals.any_rejected = true;
+                    self.merge_queue.any_rejected = true;
                 }
                 Some(QueueItem::Record { from, record, is_held }) => {
                     let cost = ledger.store.cost(&record);
                     if spent > 0 && spent + cost > MERGE_BUDGET_MICROS {
-                        self.arrivals.queue.push_front(QueueItem::Record { from, record, is_held });
+                        self.merge_queue.queue.push_front(QueueItem::Record { from, record, is_held });
                         break;
                     }
                     spent += cost;
@@ -155,7 +155,7 @@ impl Cluster {
                     match checked.unwrap_or_else(|| self.merge_record(now, ledger, from, *record)) {
                         Outcome::Accepted => {}
                         Outcome::Waiting => drop(lacking.insert(from)),
-                        Outcome::Rejected => self.arrivals.any_rejected = true,
+                        Outcome::Rejected => self.merge_queue.any_rejected = true,
                     }
                 }
             }
@@ -164,7 +164,7 @@ impl Cluster {
             self.gossip(now, ledger, gossip::Input::Refused(refused.id));
             self.report_rejected(now, ledger, &refused);
         }
-        if !self.arrivals.has_pending() {
+        if !self.merge_queue.has_pending() {
             self.reload_watermark(now, ledger);
         }
         for from in lacking {
@@ -190,7 +190,7 @@ impl Cluster {
             Ok(merged) => {
                 let is_away = author != ledger.store.node_id() && !self.peers.is_alive(&author);
                 if lasts && is_away && merged != Merged::Known {
-                    self.returns.note_return(now.mono);
+                    self.rejoin_barrier.note_return(now.mono);
                 }
                 if let (Some(act), true) = (act, merged != Merged::Known) {
                     self.partitions.note_effect(&ledger.store, act);
@@ -254,7 +254,7 @@ impl Cluster {
             verdict => verdict,
         };
         if from == author {
-            self.peers.conduct.charge(now.mono, author, 1);
+            self.peers.limiter.charge(now.mono, author, 1);
         }
         match verdict {
             RecordVerdict::Accepted => return None,
@@ -263,7 +263,7 @@ impl Cluster {
             RecordVerdict::Misplaced(why) if from == author => self.penalize(now, ledger, author, &why),
             RecordVerdict::Misplaced(_) => {}
             RecordVerdict::Forbidden(why) => {
-                self.peers.conduct.charge_violation(now.mono, author);
+                self.peers.limiter.charge_violation(now.mono, author);
                 ledger.store.refuse(record, &why);
             }
         }
@@ -272,7 +272,7 @@ impl Cluster {
 
     /// Records an Event about a rejected record, on the object or, if that is unknown, on the author's Node.
     fn report_rejected(&mut self, now: Now, ledger: &mut Ledger, refused: &Quarantined) {
-        if !self.arrivals.may_report(now.mono, refused.author) {
+        if !self.merge_queue.may_report(now.mono, refused.author) {
             return;
         }
         let author = self.peers.name_of(&refused.author);

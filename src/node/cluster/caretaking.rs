@@ -79,9 +79,9 @@ pub(super) struct CaretakerState {
     pub(super) pace: super::pace::Pace,
     newest: Heartbeat,
     /// Arrival time of the newest heartbeat, moved forward by the time this node was stalled since.
-    heard: Mono,
+    last_heartbeat: Mono,
     /// Time of the last leader liveness check.
-    looked: Mono,
+    last_check: Mono,
     /// The time at which this node became the caretaker, if it is one.
     acting_since: Option<Mono>,
     /// Name of the caretaker last published in the Lease.
@@ -95,8 +95,8 @@ impl CaretakerState {
         Self {
             pace: Default::default(),
             newest: Heartbeat::default(),
-            heard: now,
-            looked: now,
+            last_heartbeat: now,
+            last_check: now,
             acting_since: None,
             shown: None,
             unbound: BTreeMap::new(),
@@ -134,25 +134,25 @@ impl CaretakerState {
         // A leader cannot have bound a pinned pod to a different node.
         let is_tied =
             || pod.typed::<Pod>().and_then(|pod| pod.spec).is_some_and(|spec| fit::only_node(&spec).is_some());
-        is_made_by_caretaker(pod) || is_tied() || self.unbound.get(&pod.uid).is_some_and(|at| *at > self.heard + BIND_MARGIN)
+        is_made_by_caretaker(pod) || is_tied() || self.unbound.get(&pod.uid).is_some_and(|at| *at > self.last_heartbeat + BIND_MARGIN)
     }
 
     /// Excludes the time in which this node was stalled from the leader timeout.
     fn discount_stall(&mut self, now: Mono) {
-        let gap = now.since(self.looked);
-        self.looked = now;
+        let gap = now.since(self.last_check);
+        self.last_check = now;
         // Up to a second of each gap still counts, or a node that is always this slow would never time out.
-        self.heard = self.heard + gap.saturating_sub(STALL_THRESHOLD);
+        self.last_heartbeat = self.last_heartbeat + gap.saturating_sub(STALL_THRESHOLD);
     }
 
     fn has_leader(&self, now: Mono) -> bool {
-        now.since(self.heard) < self.pace.stretch(LEADER_TIMEOUT)
+        now.since(self.last_heartbeat) < self.pace.stretch(LEADER_TIMEOUT)
     }
 
     fn record_heartbeat(&mut self, heartbeat: Heartbeat, now: Mono) {
         if heartbeat > self.newest {
             self.newest = heartbeat;
-            self.heard = now;
+            self.last_heartbeat = now;
         }
     }
 }
@@ -171,36 +171,36 @@ pub(crate) fn mark_caretaker_pod(change: Change) -> Change {
 impl Cluster {
     /// Returns the role in which this node runs the leader tasks, if any.
     pub fn acting_as(&self) -> Option<ActingAs> {
-        if self.leading.is_leader() {
+        if self.leadership.is_leader() {
             return Some(ActingAs::Leader);
         }
-        self.caretaking.acting_since.map(|_| ActingAs::Caretaker)
+        self.caretaker.acting_since.map(|_| ActingAs::Caretaker)
     }
 
     /// Returns the time at which this node became the leader or the caretaker, if it is either.
     pub(super) fn acting_since(&self) -> Option<Mono> {
-        self.leading.since().or(self.caretaking.acting_since)
+        self.leadership.since().or(self.caretaker.acting_since)
     }
 
     /// Records a leader heartbeat relayed by a member.
     pub(super) fn on_leader_heartbeat(&mut self, now: Now, heartbeat: Heartbeat) {
-        self.caretaking.record_heartbeat(heartbeat, now.mono);
+        self.caretaker.record_heartbeat(heartbeat, now.mono);
     }
 
     /// Returns whether this node is a caretaker that has just learned of a leader. It makes no decisions until it has
     /// stepped down.
     pub fn must_yield(&self, now: Now, acting_as: ActingAs) -> bool {
-        acting_as == ActingAs::Caretaker && self.caretaking.has_leader(now.mono)
+        acting_as == ActingAs::Caretaker && self.caretaker.has_leader(now.mono)
     }
 
     /// Publishes the caretaker of this partition if it has changed.
     fn publish_caretaker(&mut self, now: Now, ledger: &mut Ledger, caretaker: Option<NodeId>) {
         let name = caretaker.map(|id| self.peers.name_of(&id));
-        if name != self.caretaking.shown {
+        if name != self.caretaker.shown {
             let spec = name.as_ref().map(|name| json!({"holderIdentity": name, "acquireTime": now.wall.micro_time()}));
             project_role_lease(now, &mut ledger.store, CARETAKER, spec);
             self.partitions.set_caretaker(name.as_deref());
-            self.caretaking.shown = name;
+            self.caretaker.shown = name;
         }
     }
 
@@ -208,7 +208,7 @@ impl Cluster {
     /// been bound in another partition, so the leader first completes anti-entropy with all reachable members.
     pub fn may_bind(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, pod: &Entry) -> bool {
         if acting_as == ActingAs::Caretaker {
-            return self.caretaking.may_bind(pod);
+            return self.caretaker.may_bind(pod);
         }
         if ledger.store.is_created_here(pod.uid) {
             return true;
@@ -216,7 +216,7 @@ impl Cluster {
         if !is_made_by_caretaker(pod) {
             return !self.is_anyone_returning();
         }
-        let turned_up = self.caretaking.unbound.get(&pod.uid).copied().unwrap_or_default();
+        let turned_up = self.caretaker.unbound.get(&pod.uid).copied().unwrap_or_default();
         let unheard = self.peers.unsynced_since(turned_up);
         unheard.iter().for_each(|peer| self.exchange_soon(now, ledger, *peer));
         unheard.is_empty()
@@ -225,7 +225,7 @@ impl Cluster {
     /// Returns whether an unreachable member must not be declared lost yet. `many` is true if this node reaches at
     /// least half of the members.
     pub(super) fn is_in_grace_period(&self, now: Now, peer: &NodeId, many: bool) -> bool {
-        if self.leading.is_leader() {
+        if self.leadership.is_leader() {
             return false;
         }
         let trusts_itself = many && self.peers.was_heard(peer);
@@ -238,25 +238,25 @@ impl Node {
     /// Starts following a leader. A caretaker steps down in this same iteration; otherwise it would replace the pods
     /// that the leader stops.
     pub(super) fn follow(&mut self, now: Now) {
-        self.cluster.caretaking.heard = now.mono;
+        self.cluster.caretaker.last_heartbeat = now.mono;
         self.poll_caretaker(now);
     }
 
     /// Increments the heartbeat on the leader. On other nodes, takes up or gives up the caretaker role.
     pub(crate) fn poll_caretaker(&mut self, now: Now) {
-        self.cluster.caretaking.discount_stall(now.mono);
+        self.cluster.caretaker.discount_stall(now.mono);
         if let Some(term) = self.leads() {
-            let Heartbeat { term: last, count } = self.cluster.caretaking.newest;
+            let Heartbeat { term: last, count } = self.cluster.caretaker.newest;
             let count = if last == term { count + 1 } else { 1 };
-            self.cluster.caretaking.record_heartbeat(Heartbeat { term, count }, now.mono);
+            self.cluster.caretaker.record_heartbeat(Heartbeat { term, count }, now.mono);
         }
-        let hears = self.cluster.caretaking.has_leader(now.mono);
+        let hears = self.cluster.caretaker.has_leader(now.mono);
         let caretaker = (!hears && self.may_use(Feature::Caretakers))
             .then(|| self.cluster.peers.lowest_reachable(&self.ledger.store))
             .flatten();
         let acts = caretaker.is_some_and(|least| least == self.ledger.store.node_id());
         self.cluster.publish_caretaker(now, &mut self.ledger, caretaker);
-        match (acts, self.cluster.caretaking.acting_since) {
+        match (acts, self.cluster.caretaker.acting_since) {
             (true, None) => self.become_caretaker(now),
             (false, Some(since)) => self.stop_caretaking(now, since, hears),
             // Members can become lost through the passage of time alone.
@@ -269,7 +269,7 @@ impl Node {
         let round = self.ledger.store.caretaker_round().saturating_add(1);
         let side = self.cluster.peers.side(&self.ledger.store);
         tracing::warn!(round, nodes = side, "no leader is reachable; this node is caretaker");
-        self.cluster.caretaking.acting_since = Some(now.mono);
+        self.cluster.caretaker.acting_since = Some(now.mono);
         self.ledger.round = round;
         self.leader_tasks.resync();
         self.cluster.refresh_reaches(now, &mut self.ledger);
@@ -278,7 +278,7 @@ impl Node {
     }
 
     fn stop_caretaking(&mut self, now: Now, since: Mono, hears: bool) {
-        self.cluster.caretaking.acting_since = None;
+        self.cluster.caretaker.acting_since = None;
         self.ledger.round = 0;
         self.step_down(now);
         let why = if hears { "A leader is reachable again" } else { "Another node is caretaker" };

@@ -44,20 +44,20 @@ pub(super) struct Clock {
     /// Offset of the local wall clock at the last check.
     own: i64,
     /// Time of the last check.
-    looked: Mono,
+    last_check: Mono,
     /// Deadline for the next check.
     next_check: Mono,
     /// Microseconds by which the local clock is ahead of the median if it is flagged as wrong, otherwise zero.
     ahead: i64,
     /// The value of `ahead` that was last reported.
-    shown: i64,
+    reported: i64,
 }
 
 /// Clock samples from one member.
 #[derive(Default)]
 struct ClockSamples {
     /// Arrival time and offset of each sample.
-    zeros: VecDeque<(Mono, i64)>,
+    offsets: VecDeque<(Mono, i64)>,
     last: Mono,
 }
 
@@ -72,15 +72,15 @@ impl Clock {
     pub fn record_sample(&mut self, from: NodeId, wall: Wall, now: Now) {
         let samples = self.peers.entry(from).or_default();
         let zero = zero(now, wall);
-        match samples.zeros.back_mut() {
+        match samples.offsets.back_mut() {
             Some((at, quickest)) if now.mono.since(*at) < SAMPLE_INTERVAL => *quickest = zero.max(*quickest),
-            _ => samples.zeros.push_back((now.mono, zero)),
+            _ => samples.offsets.push_back((now.mono, zero)),
         }
-        if samples.zeros.len() > MAX_SAMPLES {
-            samples.zeros.pop_front();
+        if samples.offsets.len() > MAX_SAMPLES {
+            samples.offsets.pop_front();
         }
         samples.last = now.mono;
-        self.next_check = self.next_check.min(Mono(self.looked.0.saturating_add(SAMPLE_INTERVAL)));
+        self.next_check = self.next_check.min(Mono(self.last_check.0.saturating_add(SAMPLE_INTERVAL)));
     }
 
     /// Returns the time to use, given the reading of the local clocks.
@@ -88,7 +88,7 @@ impl Clock {
         let own = zero(now, now.wall);
         if now.mono >= self.next_check || own.saturating_sub(self.own).saturating_abs() >= MIN_STEP_MICROS {
             self.own = own;
-            self.looked = now.mono;
+            self.last_check = now.mono;
             self.next_check = Mono(now.mono.0.saturating_add(CHECK_INTERVAL));
             self.peers.retain(|_, samples| now.mono.since(samples.last) < SAMPLE_TTL);
             let ahead = self.skew();
@@ -103,7 +103,7 @@ impl Clock {
         if self.peers.len() < MIN_PEERS {
             return 0;
         }
-        let quickest = self.peers.values().filter_map(|samples| samples.zeros.iter().map(|(_, zero)| *zero).max());
+        let quickest = self.peers.values().filter_map(|samples| samples.offsets.iter().map(|(_, zero)| *zero).max());
         let mut all: Vec<i64> = quickest.chain([self.own]).collect();
         all.sort_unstable();
         // With an even number of clocks, anything between the middle two counts as correct.
@@ -113,11 +113,11 @@ impl Clock {
 
     /// Returns the new skew warning if it has changed; `Some(None)` clears it.
     pub fn take_warning(&mut self) -> Option<Option<String>> {
-        let moved = self.ahead.saturating_sub(self.shown).saturating_abs();
-        if (self.ahead == 0) == (self.shown == 0) && moved < SKEW_THRESHOLD_MICROS {
+        let moved = self.ahead.saturating_sub(self.reported).saturating_abs();
+        if (self.ahead == 0) == (self.reported == 0) && moved < SKEW_THRESHOLD_MICROS {
             return None;
         }
-        self.shown = self.ahead;
+        self.reported = self.ahead;
         Some((self.ahead != 0).then(|| skew_warning(self.ahead)))
     }
 

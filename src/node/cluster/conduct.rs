@@ -31,14 +31,14 @@ const BAN_DURATION: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct WorkerLimiter {
     /// The time at which each worker's debt is repaid.
-    even: BTreeMap<NodeId, Mono>,
+    repaid_at: BTreeMap<NodeId, Mono>,
     /// Banned workers, and the end of each ban.
-    shunned: BTreeMap<NodeId, Mono>,
+    banned: BTreeMap<NodeId, Mono>,
 }
 
 impl WorkerLimiter {
     pub fn charge(&mut self, now: Mono, worker: NodeId, points: u32) {
-        let even = self.even.entry(worker).or_default();
+        let even = self.repaid_at.entry(worker).or_default();
         *even = now.max(*even) + Duration::from_millis(points.into());
     }
 
@@ -47,7 +47,7 @@ impl WorkerLimiter {
     }
 
     pub fn is_banned(&self, member: &NodeId) -> bool {
-        self.shunned.contains_key(member)
+        self.banned.contains_key(member)
     }
 }
 
@@ -117,7 +117,7 @@ fn validate_types(kind: &Kind, field: Option<&str>, json: &[u8]) -> RecordVerdic
 impl Cluster {
     /// Filters a message from a worker. Returns the part that may be processed.
     pub(super) fn filter_worker_message(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, message: Message) -> Option<Message> {
-        self.peers.conduct.charge(now.mono, from, 1);
+        self.peers.limiter.charge(now.mono, from, 1);
         let why = match message {
             // Membership treats a worker's rumors only as a reason to probe, and records are validated one by one.
             Message::Membership(..) | Message::Level(_) | Message::Gossip(_) | Message::Progress { .. } => {
@@ -155,7 +155,7 @@ impl Cluster {
     ) -> Option<election::Message> {
         use election::Message::{Ack, Newer, Recall, Recalled};
         // Any newer term would depose the leader.
-        let own = self.leading.term();
+        let own = self.leadership.term();
         match said {
             Ack { term, .. } => (term <= own).then_some(said),
             Recall { .. } => Some(said),
@@ -170,19 +170,19 @@ impl Cluster {
 
     /// Charges a member for a violation and records an Event on its Node.
     pub fn penalize(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
-        self.peers.conduct.charge_violation(now.mono, member);
+        self.peers.limiter.charge_violation(now.mono, member);
         self.report_refusal(now, ledger, member, why);
     }
 
     /// Reports a denied call from a worker. It costs only as much as a message, because an honest worker keeps calling
     /// for its volumes until it learns that they have moved.
     pub fn on_denied_call(&mut self, now: Now, ledger: &mut Ledger, worker: NodeId, what: &str) {
-        self.peers.conduct.charge(now.mono, worker, 1);
+        self.peers.limiter.charge(now.mono, worker, 1);
         self.report_refusal(now, ledger, worker, &format!("a worker may not {what}"));
     }
 
     fn report_refusal(&mut self, now: Now, ledger: &mut Ledger, member: NodeId, why: &str) {
-        if self.arrivals.may_report(now.mono, member) {
+        if self.merge_queue.may_report(now.mono, member) {
             self.warn_about(now, ledger, member, "MemberRefused", &format!("is refused: {why}"));
         }
     }
@@ -201,10 +201,10 @@ impl Cluster {
 impl Node {
     /// Bans workers that exceed their rate limit, and lifts expired bans.
     pub(crate) fn update_bans(&mut self, now: Now) {
-        let WorkerLimiter { even, shunned } = &mut self.cluster.peers.conduct;
-        let behind: Vec<_> = even.extract_if(.., |_, even| even.since(now.mono) > MAX_DEBT).map(|(id, _)| id).collect();
-        let pardoned = shunned.extract_if(.., |_, until| *until <= now.mono).count();
-        shunned.extend(behind.iter().map(|id| (*id, now.mono + BAN_DURATION)));
+        let WorkerLimiter { repaid_at, banned } = &mut self.cluster.peers.limiter;
+        let behind: Vec<_> = repaid_at.extract_if(.., |_, repaid_at| repaid_at.since(now.mono) > MAX_DEBT).map(|(id, _)| id).collect();
+        let pardoned = banned.extract_if(.., |_, until| *until <= now.mono).count();
+        banned.extend(behind.iter().map(|id| (*id, now.mono + BAN_DURATION)));
         for member in &behind {
             let what = format!("sends too many or forbidden messages: node {} cuts it off for a minute", self.ledger.name);
             self.cluster.warn_about(now, &mut self.ledger, *member, "MemberCutOff", &what);

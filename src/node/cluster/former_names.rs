@@ -158,7 +158,7 @@ mod tests {
         ] {
             let view = view(kind, "till", object);
             let refused = ask(&view, Role::Worker, "n2", false).unwrap_err();
-            assert!(!refused.passing && refused.reason.contains("till") && refused.reason.contains("--name n2"));
+            assert!(!refused.retryable && refused.reason.contains("till") && refused.reason.contains("--name n2"));
             assert_eq!(ask(&view, Role::Worker, "n2", true), Ok(()));
             assert_eq!(ask(&view, Role::Voter, "n2", false), Ok(()));
         }
@@ -179,6 +179,6 @@ mod tests {
     #[test]
     fn a_worker_waits_until_the_former_node_object_is_deleted() {
         let view = view(&kinds::NODE, "n2", json!({}));
-        assert!(ask(&view, Role::Worker, "n2", false).unwrap_err().passing);
+        assert!(ask(&view, Role::Worker, "n2", false).unwrap_err().retryable);
     }
 }

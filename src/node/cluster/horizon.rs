@@ -40,21 +40,21 @@ pub(crate) struct Watermarks {
     connected: BTreeSet<NodeId>,
     reported: BTreeMap<NodeId, PeerProgress>,
     /// The progress last broadcast by this node, and when.
-    said: (ProgressReport, Mono),
-    asked: BTreeMap<NodeId, Mono>,
+    sent: (ProgressReport, Mono),
+    queried: BTreeMap<NodeId, Mono>,
     /// The records that will replace the store's, while this node does a full resync.
     pub(super) shadow: Option<Shadow>,
     /// Files with objects that only this node held. They are written before anything else.
     displaced: Vec<Effect>,
     /// Whether the register may be ahead of the store.
-    pub(super) unlearned: bool,
+    pub(super) needs_reload: bool,
 }
 
 /// A member's report of its own watermark progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProgressReport {
     /// The member's progress.
-    pub standing: WatermarkProgress,
+    pub progress: WatermarkProgress,
     /// Whether the member is in a full resync and offers no records of its own.
     pub blank: bool,
 }
@@ -62,7 +62,7 @@ pub struct ProgressReport {
 /// The last report received from a member.
 #[derive(Clone, Copy, Debug)]
 struct PeerProgress {
-    said: ProgressReport,
+    report: ProgressReport,
     /// The time at which this report was first received.
     since: Mono,
     /// The watermark that the member had acked before this report.
@@ -72,12 +72,12 @@ struct PeerProgress {
 impl Watermarks {
     pub fn new() -> Self {
         // The registers on disk must be read first.
-        Self { unlearned: true, ..Self::default() }
+        Self { needs_reload: true, ..Self::default() }
     }
 
     /// Returns whether the register may be ahead of the store.
     pub fn may_be_behind(&self) -> bool {
-        self.unlearned
+        self.needs_reload
     }
 
     /// Queues a displaced file, to be written before this iteration's records.
@@ -92,14 +92,14 @@ impl Watermarks {
 
     /// Returns the progress that `peer` has reported.
     pub fn progress_of(&self, peer: &NodeId) -> WatermarkProgress {
-        self.reported.get(peer).map(|peer_state| peer_state.said.standing).unwrap_or_default()
+        self.reported.get(peer).map(|peer_state| peer_state.report.progress).unwrap_or_default()
     }
 
     /// Returns the watermark that `peer` had acked when an anti-entropy session `began`, or `None` if the peer is
     /// blank.
     fn acked_at(&self, peer: &NodeId, began: Mono) -> Option<u64> {
         let Some(peer_state) = self.reported.get(peer) else { return Some(0) };
-        (!peer_state.said.blank).then_some(if peer_state.since <= began { peer_state.said.standing.acked } else { peer_state.before })
+        (!peer_state.report.blank).then_some(if peer_state.since <= began { peer_state.report.progress.acked } else { peer_state.before })
     }
 
     /// Handles a lost connection. The member's next message may come from a new run.
@@ -107,38 +107,38 @@ impl Watermarks {
         self.connected.remove(&peer);
         if let Some(peer_state) = self.reported.get_mut(&peer) {
             // Its ack stays valid for the leader's count, but it must report again before its records are accepted.
-            peer_state.said.blank = true;
+            peer_state.report.blank = true;
         }
     }
 
     fn own_report(&self, store: &Store) -> ProgressReport {
-        ProgressReport { standing: store.watermark_progress(), blank: self.shadow.is_some() }
+        ProgressReport { progress: store.watermark_progress(), blank: self.shadow.is_some() }
     }
 
     /// Broadcasts this node's progress if it has changed or is due to be sent again.
     pub fn broadcast_progress(&mut self, now: Now, ledger: &mut Ledger, anyway: bool) {
-        let said = self.own_report(&ledger.store);
-        let (before, at) = self.said;
-        let due = said.standing != WatermarkProgress::default() && now.mono.since(at) >= self.pace.stretch(RESEND_INTERVAL);
-        if !anyway && said == before && !due {
+        let report = self.own_report(&ledger.store);
+        let (before, at) = self.sent;
+        let due = report.progress != WatermarkProgress::default() && now.mono.since(at) >= self.pace.stretch(RESEND_INTERVAL);
+        if !anyway && report == before && !due {
             return;
         }
-        self.said = (said, now.mono);
+        self.sent = (report, now.mono);
         for peer in &self.connected {
-            ledger.out.send(*peer, Message::Progress { said, ask: false });
+            ledger.out.send(*peer, Message::Progress { report, ask: false });
         }
     }
 
     /// Handles a member's progress report.
-    pub(super) fn on_progress(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, said: ProgressReport, ask: bool) {
+    pub(super) fn on_progress(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, report: ProgressReport, ask: bool) {
         let known = self.reported.get(&from).copied();
         let peer_state = match known {
-            Some(known) if known.said == said => known,
-            _ => PeerProgress { said, since: now.mono, before: known.map_or(0, |known| known.said.standing.acked) },
+            Some(known) if known.report == report => known,
+            _ => PeerProgress { report, since: now.mono, before: known.map_or(0, |known| known.report.progress.acked) },
         };
         self.reported.insert(from, peer_state);
         if ask {
-            ledger.out.send(from, Message::Progress { said: self.own_report(&ledger.store), ask: false });
+            ledger.out.send(from, Message::Progress { report: self.own_report(&ledger.store), ask: false });
         }
     }
 
@@ -154,21 +154,21 @@ impl Watermarks {
         if own == WatermarkProgress::default() {
             return true;
         }
-        let peer_state = self.reported.get(&from).map(|peer_state| peer_state.said).unwrap_or_default();
-        let young = peer_state.standing.acked >= own.floor && peer_state.standing.cleared >= own.cleared;
+        let peer_state = self.reported.get(&from).map(|peer_state| peer_state.report).unwrap_or_default();
+        let young = peer_state.progress.acked >= own.floor && peer_state.progress.cleared >= own.cleared;
         let exchange = matches!(message, gossip::Message::Exchange { .. });
         let listens = match (self.shadow.is_some(), peer_state.blank) {
             (false, false) => young,
             // A blank peer only receives. Records that a peer sent before a disconnect may concern objects that this
             // node has collected since.
             (false, true) => exchange && !message.has_records(),
-            (true, false) => exchange && is_resync_source(peer_state.standing, own),
+            (true, false) => exchange && is_resync_source(peer_state.progress, own),
             (true, true) => false,
         };
-        let quiet = self.asked.get(&from).is_none_or(|at| now.mono.since(*at) >= QUERY_INTERVAL);
+        let quiet = self.queried.get(&from).is_none_or(|at| now.mono.since(*at) >= QUERY_INTERVAL);
         if !listens && quiet {
-            self.asked.insert(from, now.mono);
-            ledger.out.send(from, Message::Progress { said: self.own_report(&ledger.store), ask: true });
+            self.queried.insert(from, now.mono);
+            ledger.out.send(from, Message::Progress { report: self.own_report(&ledger.store), ask: true });
         }
         listens
     }
@@ -184,7 +184,7 @@ impl Cluster {
     /// Reloads the watermark from the registers if it may have changed. Call it only when the merge queue is empty: the
     /// queued records were accepted under the old watermark and may be invalid under the new one.
     pub fn reload_watermark(&mut self, now: Now, ledger: &mut Ledger) {
-        if !std::mem::take(&mut self.watermarks.unlearned) {
+        if !std::mem::take(&mut self.watermarks.needs_reload) {
             return;
         }
         let moved = self.registered_watermark().is_some_and(|watermark| ledger.store.set_watermark(now, watermark));
@@ -198,7 +198,7 @@ impl Cluster {
                 "tombstones collected"
             );
             // Batches kept for pulls may contain the creation records of collected objects.
-            self.telling.forget_batches();
+            self.dissemination.forget_batches();
         }
     }
 
@@ -212,7 +212,7 @@ impl Cluster {
     }
 
     pub(super) fn restart_gossip(&mut self, now: Now, ledger: &mut Ledger) {
-        self.telling.restart(ledger.store.incarnation());
+        self.dissemination.restart(ledger.store.incarnation());
         self.watermarks.broadcast_progress(now, ledger, true);
         for peer in self.watermarks.connected.clone() {
             self.gossip(now, ledger, gossip::Input::Connected(peer));
@@ -223,8 +223,8 @@ impl Cluster {
     pub fn connected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         self.watermarks.connected.insert(peer);
         self.set_connected(now, ledger, peer, Some(now.mono));
-        self.leading.send_members(&mut ledger.out, peer);
-        ledger.out.send(peer, Message::Progress { said: self.watermarks.own_report(&ledger.store), ask: false });
+        self.leadership.send_members(&mut ledger.out, peer);
+        ledger.out.send(peer, Message::Progress { report: self.watermarks.own_report(&ledger.store), ask: false });
         self.gossip(now, ledger, gossip::Input::Connected(peer));
     }
 
@@ -244,7 +244,7 @@ impl Cluster {
             None if nobody_is_too_old => 0,
             // A blank peer's actual state is unknown.
             None => {
-                ledger.out.send(peer, Message::Progress { said: self.watermarks.own_report(&ledger.store), ask: true });
+                ledger.out.send(peer, Message::Progress { report: self.watermarks.own_report(&ledger.store), ask: true });
                 return false;
             }
         };
@@ -283,6 +283,6 @@ impl Cluster {
 
     /// Returns the watermark in the quorum register, or `None` if there is none yet.
     pub fn registered_watermark(&self) -> Option<Watermark> {
-        Watermark::of_bytes(&self.leading.registers().get(REGISTER)?.value)
+        Watermark::of_bytes(&self.leadership.registers().get(REGISTER)?.value)
     }
 }

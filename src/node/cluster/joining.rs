@@ -43,13 +43,13 @@ pub(super) struct JoinQueue {
     queue: VecDeque<(JoinRequester, JoinRequest)>,
     deciding: Option<ProposalId>,
     /// Requests forwarded to the leader, with their deadlines.
-    asked: BTreeMap<u64, (RequestId, Mono)>,
-    asks: u64,
+    forwarded: BTreeMap<u64, (RequestId, Mono)>,
+    last_id: u64,
 }
 
 impl JoinQueue {
     pub fn new(key: SigningKey, settings: ClusterSettings) -> Self {
-        Self { key, settings, queue: VecDeque::new(), deciding: None, asked: BTreeMap::new(), asks: 0 }
+        Self { key, settings, queue: VecDeque::new(), deciding: None, forwarded: BTreeMap::new(), last_id: 0 }
     }
 
     /// Returns whether `id` is the proposal of the current join.
@@ -59,14 +59,14 @@ impl JoinQueue {
 
     /// Handles the leader's response to a forwarded request.
     pub fn on_response(&mut self, out: &mut Outbox, id: u64, result: JoinResponse) {
-        if let Some((request, _)) = self.asked.remove(&id) {
+        if let Some((request, _)) = self.forwarded.remove(&id) {
             respond(out, JoinRequester::Local(request), result);
         }
     }
 
     /// Fails the forwarded requests that have timed out.
     pub fn expire(&mut self, now: Mono, out: &mut Outbox) {
-        let late: Vec<u64> = self.asked.iter().filter(|(_, (_, until))| *until <= now).map(|(id, _)| *id).collect();
+        let late: Vec<u64> = self.forwarded.iter().filter(|(_, (_, until))| *until <= now).map(|(id, _)| *id).collect();
         for id in late {
             self.on_response(out, id, Err(Declined::transient("the leader does not answer: try again")));
         }
@@ -96,27 +96,27 @@ impl Cluster {
     /// was queued for [`Cluster::next_to_join`].
     pub fn on_join_request(&mut self, now: Now, ledger: &mut Ledger, asker: JoinRequester, request: JoinRequest) -> bool {
         let me = ledger.store.node_id();
-        match (asker, self.leading.leader(me)) {
+        match (asker, self.leadership.leader(me)) {
             (_, Some(leader)) if leader == me => {
-                let least = self.levels.required(self.leading.level());
+                let least = self.levels.required(self.leadership.level());
                 if request.level < least {
                     let reason = features::too_old(request.level, least);
                     let refused = Declined::permanent(format!("this machine cannot join: {reason}"));
                     respond(&mut ledger.out, asker, Err(refused));
                     return false;
                 }
-                if self.joining.queue.len() >= MAX_QUEUED_JOINS {
+                if self.joins.queue.len() >= MAX_QUEUED_JOINS {
                     let refused = Declined::transient("too many machines are joining at once: try again");
                     respond(&mut ledger.out, asker, Err(refused));
                     return false;
                 }
-                self.joining.queue.push_back((asker, request));
+                self.joins.queue.push_back((asker, request));
                 return true;
             }
             (JoinRequester::Local(id), Some(leader)) => {
-                self.joining.asks += 1;
-                let ask = self.joining.asks;
-                self.joining.asked.insert(ask, (id, now.mono + JOIN_TIMEOUT));
+                self.joins.last_id += 1;
+                let ask = self.joins.last_id;
+                self.joins.forwarded.insert(ask, (id, now.mono + JOIN_TIMEOUT));
                 ledger.out.send(leader, Message::Request { id: ask, ask: LeaderRequest::Join(request) });
             }
             _ => respond(&mut ledger.out, asker, Err(no_leader())),
@@ -127,7 +127,7 @@ impl Cluster {
     /// Handles a request forwarded by another member. Returns whether it was queued for [`Cluster::next_to_join`].
     pub(super) fn on_forwarded_join(&mut self, now: Now, ledger: &mut Ledger, from: NodeId, id: u64, ask: LeaderRequest) -> bool {
         let LeaderRequest::Join(request) = ask;
-        if self.leading.is_leader() {
+        if self.leadership.is_leader() {
             return self.on_join_request(now, ledger, JoinRequester::Remote(from, id), request);
         }
         respond(&mut ledger.out, JoinRequester::Remote(from, id), Err(no_leader()));
@@ -136,24 +136,24 @@ impl Cluster {
 
     /// Returns the proposal for the first queued request, unless one is in flight. Invalid requests are declined.
     pub(super) fn next_to_join(&mut self, now: Now, ledger: &mut Ledger) -> Option<election::Input> {
-        while self.joining.deciding.is_none() {
-            let (asker, request) = self.joining.queue.front().cloned()?;
+        while self.joins.deciding.is_none() {
+            let (asker, request) = self.joins.queue.front().cloned()?;
             let me = ledger.store.node_id();
             let members = &self.peers.members;
-            let admitted = members.admit(&self.joining.settings, &request, me, now.wall).map_err(Declined::from);
+            let admitted = members.admit(&self.joins.settings, &request, me, now.wall).map_err(Declined::from);
             let check =
                 |member| former_names::check(ledger.store.snapshot(), members, &request, &member).map(|()| member);
             match admitted.and_then(check) {
                 Err(declined) => {
-                    self.joining.queue.pop_front();
+                    self.joins.queue.pop_front();
                     respond(&mut ledger.out, asker, Err(declined));
                 }
                 Ok(member) if self.peers.members.get(&member.id) == Some(&member) => {
-                    self.joining.queue.pop_front();
+                    self.joins.queue.pop_front();
                     respond(&mut ledger.out, asker, self.admission(&member.id));
                 }
-                Ok(member) if member.role != Role::Voter && !self.leading.may_use(Feature::Guard) => {
-                    self.joining.queue.pop_front();
+                Ok(member) if member.role != Role::Voter && !self.leadership.may_use(Feature::Guard) => {
+                    self.joins.queue.pop_front();
                     let why = format!(
                         "a token with a role requires feature level {}: upgrade all members first",
                         Feature::Guard.level()
@@ -161,9 +161,9 @@ impl Cluster {
                     respond(&mut ledger.out, asker, Err(Declined::transient(why)));
                 }
                 Ok(member) => {
-                    let value = member.sign(&self.joining.key);
-                    let id = self.leading.next_proposal_id();
-                    self.joining.deciding = Some(id);
+                    let value = member.sign(&self.joins.key);
+                    let id = self.leadership.next_proposal_id();
+                    self.joins.deciding = Some(id);
                     return Some(election::Input::Propose { id, key: Member::register(&member.id), value });
                 }
             }
@@ -173,8 +173,8 @@ impl Cluster {
 
     /// Handles the outcome of the join proposal. Returns the requester and its response.
     pub(super) fn join_decided(&mut self, result: Result<(), ProposalError>) -> Option<(JoinRequester, JoinResponse)> {
-        self.joining.deciding = None;
-        let (asker, request) = self.joining.queue.pop_front()?;
+        self.joins.deciding = None;
+        let (asker, request) = self.joins.queue.pop_front()?;
         self.read_members();
         let answer = match result {
             Ok(()) => self.admission(&request.id),
@@ -187,12 +187,12 @@ impl Cluster {
     }
 
     fn admission(&self, id: &NodeId) -> JoinResponse {
-        let own = self.leading.registers().get(&Member::register(id));
+        let own = self.leadership.registers().get(&Member::register(id));
         let own = own.ok_or_else(|| Declined::transient("the membership record is not committed yet: try again"))?;
         Ok(Admission {
             member: own.value.clone(),
-            members: self.leading.member_records().cloned().collect(),
-            settings: self.joining.settings.clone(),
+            members: self.leadership.member_records().cloned().collect(),
+            settings: self.joins.settings.clone(),
         })
     }
 }

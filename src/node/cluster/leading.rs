@@ -42,7 +42,7 @@ pub(crate) struct Leadership {
     /// The time at which this node became the leader, while it leads.
     since: Option<Mono>,
     /// The newest term, and the time at which this node learned of it.
-    noticed: (Term, Wall),
+    term_seen: (Term, Wall),
     proposals: u64,
     pub(super) budget: Budget,
     pub(super) pace: Pace,
@@ -53,7 +53,7 @@ impl Leadership {
     pub fn new(me: NodeId, seed: u64, ballot: Ballot, registers: Registers) -> Self {
         let election = Election::new(me, seed, Timing::default(), ballot, registers);
         let (budget, pace, clock) = Default::default();
-        Self { election, recovering: None, since: None, noticed: (Term(0), Wall(0)), proposals: 0, budget, pace, clock }
+        Self { election, recovering: None, since: None, term_seen: (Term(0), Wall(0)), proposals: 0, budget, pace, clock }
     }
 
     /// Returns whether this node is the established leader.
@@ -81,10 +81,10 @@ impl Leadership {
 
     /// Records the newest term and returns the time at which this node learned of it. For display only.
     pub fn observe_term(&mut self, term: Term, now: Wall) -> Wall {
-        if self.noticed.0 != term {
-            self.noticed = (term, now);
+        if self.term_seen.0 != term {
+            self.term_seen = (term, now);
         }
-        self.noticed.1
+        self.term_seen.1
     }
 
     /// Allocates the next proposal ID, under which the proposal's outcome is reported.
@@ -185,9 +185,9 @@ impl Cluster {
         let me = store.node_id();
         let all: BTreeSet<NodeId> = self.peers.members.iter().map(|m| m.id).collect();
         let reachable = all.iter().filter(|id| **id == me || self.peers.is_alive(id)).copied().collect();
-        let most = if self.leading.may_use(Feature::FiveVoters) { MAX_VOTERS } else { LEGACY_MAX_VOTERS };
+        let max_voters = if self.leadership.may_use(Feature::FiveVoters) { MAX_VOTERS } else { LEGACY_MAX_VOTERS };
         let witnesses = self.witnesses(store.snapshot());
-        Input::Members { all, reachable, witnesses, most }
+        Input::Members { all, reachable, witnesses, max_voters }
     }
 
     /// Lists the members whose Node is labeled as a witness.
@@ -199,8 +199,8 @@ impl Cluster {
 
     /// Publishes the leader known to this node, and since when it leads, as a Lease next to the node Leases.
     pub fn publish_leader(&mut self, now: Now, ledger: &mut Ledger) {
-        let leader = self.leading.leader(ledger.store.node_id()).map(|id| self.peers.name_of(&id));
-        let acquired = self.leading.observe_term(ledger.term, now.wall);
+        let leader = self.leadership.leader(ledger.store.node_id()).map(|id| self.peers.name_of(&id));
+        let acquired = self.leadership.observe_term(ledger.term, now.wall);
         let spec = leader.map(|leader| {
             json!({"holderIdentity": leader, "leaseTransitions": ledger.term.0, "acquireTime": acquired.micro_time()})
         });

@@ -69,16 +69,16 @@ pub(super) use peers::MESH_ADDRESS;
 /// This node's knowledge of the cluster. The public fields expose the leader, the members and their progress; the rest
 /// is private to this module.
 pub(super) struct Cluster {
-    pub leading: Leadership,
+    pub leadership: Leadership,
     pub peers: Peers,
     pub watermarks: Watermarks,
-    pub returns: RejoinBarrier,
-    caretaking: CaretakerState,
+    pub rejoin_barrier: RejoinBarrier,
+    caretaker: CaretakerState,
     partitions: PartitionHistory,
-    telling: Dissemination,
-    joining: JoinQueue,
-    arrivals: MergeQueue,
-    review: RemovalReview,
+    dissemination: Dissemination,
+    joins: JoinQueue,
+    merge_queue: MergeQueue,
+    removal_review: RemovalReview,
     levels: Levels,
     leases: Leases,
     clock: Clock,
@@ -89,16 +89,16 @@ impl Cluster {
     pub fn new(config: &Config, seed: u64, now: Mono) -> Self {
         let (me, run) = (config.store.node, config.store.incarnation);
         Self {
-            leading: Leadership::new(me, seed, config.ballot.clone(), config.registers.clone()),
+            leadership: Leadership::new(me, seed, config.ballot.clone(), config.registers.clone()),
             peers: Peers::new(me, seed, config.cluster, config.seeds.clone()),
             watermarks: Watermarks::new(),
-            caretaking: CaretakerState::new(now),
+            caretaker: CaretakerState::new(now),
             partitions: PartitionHistory::default(),
-            returns: RejoinBarrier::new(now),
-            telling: Dissemination::new(Origin { node: me, incarnation: run }, seed),
-            joining: JoinQueue::new(config.store.key.clone(), config.settings.clone()),
-            arrivals: MergeQueue::default(),
-            review: RemovalReview::default(),
+            rejoin_barrier: RejoinBarrier::new(now),
+            dissemination: Dissemination::new(Origin { node: me, incarnation: run }, seed),
+            joins: JoinQueue::new(config.store.key.clone(), config.settings.clone()),
+            merge_queue: MergeQueue::default(),
+            removal_review: RemovalReview::default(),
             levels: Levels::new(config.level),
             leases: Leases::new(run),
             clock: Clock::default(),
@@ -107,25 +107,25 @@ impl Cluster {
 
     /// Returns whether peers' records wait to be merged.
     pub fn is_busy(&self) -> bool {
-        self.arrivals.has_pending()
+        self.merge_queue.has_pending()
     }
 
     /// Updates the partition history and the set of unscheduled pods from a watch event.
     pub fn on_event(&mut self, now: Now, store: &Store, event: &WatchEvent) {
-        self.caretaking.on_event(event, now.mono);
+        self.caretaker.on_event(event, now.mono);
         self.partitions.on_event(event);
-        self.returns.on_event(store, &self.peers, event);
+        self.rejoin_barrier.on_event(store, &self.peers, event);
     }
 
     /// Returns whether the cluster may be using `feature`. A node that has not heard from a leader yet does not know
     /// the cluster's level, and assumes its own.
     pub fn might_use(&self, feature: Feature) -> bool {
-        feature.is_enabled(self.levels.own) && !self.leading.has_leader_state() || self.leading.may_use(feature)
+        feature.is_enabled(self.levels.own) && !self.leadership.has_leader_state() || self.leadership.may_use(feature)
     }
 
     /// Returns whether the sender's feature level is high enough to accept its messages.
     fn is_compatible(&mut self, from: NodeId, messages: &[Message]) -> bool {
-        self.levels.is_compatible(self.leading.level(), &self.peers, from, messages)
+        self.levels.is_compatible(self.leadership.level(), &self.peers, from, messages)
     }
 
     /// Publishes changes to the partition history, and reports a partition that has healed.
@@ -135,12 +135,12 @@ impl Cluster {
 
     /// Returns whether no join request is queued on this node.
     pub fn no_join_pending(&self) -> bool {
-        self.joining.is_idle()
+        self.joins.is_idle()
     }
 
     /// Fails the forwarded join requests that have timed out.
     pub fn expire_joins(&mut self, now: Now, out: &mut Outbox) {
-        self.joining.expire(now.mono, out);
+        self.joins.expire(now.mono, out);
     }
 }
 
@@ -148,17 +148,17 @@ impl Cluster {
 impl Node {
     /// Returns the term in which this node is the established leader, if it is.
     pub fn leads(&self) -> Option<Term> {
-        self.cluster.leading.leads()
+        self.cluster.leadership.leads()
     }
 
     /// Returns the cluster's feature level.
     pub fn level(&self) -> u32 {
-        self.cluster.leading.level()
+        self.cluster.leadership.level()
     }
 
     /// Returns whether all current and future members support `feature`.
     pub fn may_use(&self, feature: Feature) -> bool {
-        self.cluster.leading.may_use(feature)
+        self.cluster.leadership.may_use(feature)
     }
 
     /// Returns the time that this node should use, and reports it when the local clock is wrong.
@@ -178,7 +178,7 @@ impl Node {
     pub(super) fn received(&mut self, now: Now, from: NodeId, messages: Vec<Message>) {
         let peers = &self.cluster.peers;
         if peers.members.get(&from).is_none()
-            || peers.conduct.is_banned(&from)
+            || peers.limiter.is_banned(&from)
             || !self.cluster.is_compatible(from, &messages)
         {
             return;
@@ -204,15 +204,15 @@ impl Node {
                         self.cluster.gossip(now, &mut self.ledger, gossip::Input::Received { from, message });
                     }
                 }
-                Message::Progress { said, ask } => {
-                    self.cluster.watermarks.on_progress(now, &mut self.ledger, from, said, ask);
+                Message::Progress { report: progress, ask } => {
+                    self.cluster.watermarks.on_progress(now, &mut self.ledger, from, progress, ask);
                 }
                 Message::Request { id, ask } => {
                     if self.cluster.on_forwarded_join(now, &mut self.ledger, from, id, ask) {
                         self.propose_next_join(now);
                     }
                 }
-                Message::Response { id, answer } => self.cluster.joining.on_response(&mut self.ledger.out, id, answer),
+                Message::Response { id, answer } => self.cluster.joins.on_response(&mut self.ledger.out, id, answer),
                 Message::LeaseRequest { id, write } => self.on_lease_request(now, from, id, write),
                 Message::LeaseResponse { id, answer } => self.on_lease_response(now, from, id, answer),
                 Message::Order { id, order } => self.on_peer_order(now, from, id, *order),
@@ -246,7 +246,7 @@ impl Node {
     /// Merges as many received records as fit into one iteration.
     pub(super) fn merge_received(&mut self, now: Now) {
         let is_another = self.cluster.merge_received(now, &mut self.ledger, &mut self.host.health);
-        if is_another && self.cluster.leading.is_leader() {
+        if is_another && self.cluster.leadership.is_leader() {
             self.leader_tasks.resync();
         }
     }
@@ -275,7 +275,7 @@ impl Node {
         self.drive_membership(now, membership::Input::Members(others));
         self.refresh_directory();
         let workers = self.cluster.peers.members.workers().map(|worker| worker.id).collect();
-        self.cluster.leading.election.set_workers(workers);
+        self.cluster.leadership.election.set_workers(workers);
         self.update_electorate(now);
         self.cluster.refresh_reaches(now, &mut self.ledger);
         self.update_trust_state(now);
@@ -297,9 +297,9 @@ impl Node {
 
     /// Passes an input to the election and executes its outputs.
     pub(super) fn elect(&mut self, now: Now, input: election::Input) {
-        for output in self.cluster.leading.handle(now.mono, input) {
+        for output in self.cluster.leadership.handle(now.mono, input) {
             match output {
-                Output::Send { to, message } => self.cluster.leading.send(&mut self.ledger.out, to, message),
+                Output::Send { to, message } => self.cluster.leadership.send(&mut self.ledger.out, to, message),
                 Output::Save { id, ballot, registers } => {
                     self.ledger.out.push(Effect::Save { id, ballot, registers });
                 }
@@ -334,17 +334,17 @@ impl Node {
             self.update_electorate(now);
         }
         self.update_trust_state(now);
-        self.cluster.watermarks.unlearned = true;
+        self.cluster.watermarks.needs_reload = true;
     }
 
     fn role_changed(&mut self, now: Now, role: Role) {
         match role {
             Role::Leader(term) => {
                 tracing::info!(term = term.0, "elected");
-                self.cluster.leading.recovered(&mut self.ledger.out);
+                self.cluster.leadership.recovered(&mut self.ledger.out);
                 self.ledger.term = self.ledger.term.max(term);
-                self.cluster.leading.begin(now.mono);
-                self.cluster.caretaking.resign();
+                self.cluster.leadership.begin(now.mono);
+                self.cluster.caretaker.resign();
                 self.ledger.round = 0;
                 self.leader_tasks.start(now, &mut self.ledger, &self.cluster);
                 // A member's records are not known to be complete until an anti-entropy session with it in this term.
@@ -352,7 +352,7 @@ impl Node {
             }
             Role::Follower { term, leader } => {
                 self.ledger.term = self.ledger.term.max(term);
-                if self.cluster.leading.end() {
+                if self.cluster.leadership.end() {
                     tracing::info!(term = term.0, "stepped down as leader");
                     self.step_down(now);
                 }
@@ -370,7 +370,7 @@ impl Node {
     fn step_down(&mut self, now: Now) {
         self.leader_tasks.stop(now, &mut self.ledger);
         self.cluster.refresh_reaches(now, &mut self.ledger);
-        self.cluster.joining.fail_all(&mut self.ledger.out);
+        self.cluster.joins.fail_all(&mut self.ledger.out);
         self.fail_queued_lease_writes(now);
     }
 
@@ -391,7 +391,7 @@ impl Node {
     }
 
     fn join_decided(&mut self, now: Now, id: ProposalId, result: Result<(), ProposalError>) {
-        if !self.cluster.joining.is_deciding(id) {
+        if !self.cluster.joins.is_deciding(id) {
             return;
         }
         if let Some((asker, answer)) = self.cluster.join_decided(result) {
@@ -405,8 +405,8 @@ impl Node {
 
     /// Raises the cluster's feature level if this node is the leader and all members support a higher one.
     pub(super) fn raise_level(&mut self, now: Now) {
-        let Cluster { leading, levels, peers, joining, .. } = &mut self.cluster;
-        if let Some(rise) = levels.propose_raise(self.ledger.store.node_id(), leading, &peers.members, joining.is_idle()) {
+        let Cluster { leadership, levels, peers, joins, .. } = &mut self.cluster;
+        if let Some(rise) = levels.propose_raise(self.ledger.store.node_id(), leadership, &peers.members, joins.is_idle()) {
             self.elect(now, rise);
         }
     }

@@ -55,7 +55,7 @@ struct OpenPartition {
     away: BTreeMap<NodeId, AbsentMember>,
     here: Vec<String>,
     /// Whether this node reports the partition. One node on each side does.
-    speaks: bool,
+    is_reporter: bool,
     caretaker: String,
     /// Changes by side (`true` for the other side) and object.
     changes: BTreeMap<(bool, Uid), ObjectChanges>,
@@ -78,14 +78,14 @@ struct AbsentMember {
     name: String,
     lost: bool,
     back: Option<Now>,
-    heard: Option<Mono>,
+    synced: Option<Mono>,
 }
 
 /// The changes that one side made to an object.
 #[derive(Debug)]
 struct ObjectChanges {
     key: Key,
-    made: bool,
+    created: bool,
     deleted: bool,
 }
 
@@ -121,8 +121,8 @@ impl PartitionHistory {
     /// Records that a member has become unreachable.
     pub fn on_unreachable(&mut self, now: Now, id: NodeId, name: String) {
         let open = self.open.get_or_insert_with(|| OpenPartition { since: now, ..OpenPartition::default() });
-        let away = open.away.entry(id).or_insert_with(|| AbsentMember { name, lost: false, back: None, heard: None });
-        (away.back, away.heard) = (None, None);
+        let away = open.away.entry(id).or_insert_with(|| AbsentMember { name, lost: false, back: None, synced: None });
+        (away.back, away.synced) = (None, None);
     }
 
     /// Records that a member is lost. `here` lists the reachable members, and `is_reporter` says whether this node
@@ -131,7 +131,7 @@ impl PartitionHistory {
         let Some(open) = &mut self.open else { return };
         if let Some(away) = open.away.get_mut(id) {
             away.lost = true;
-            (open.here, open.speaks) = (here, speaks);
+            (open.here, open.is_reporter) = (here, speaks);
             self.changed = true;
         }
     }
@@ -173,7 +173,7 @@ impl PartitionHistory {
         let open = self.open.as_ref()?;
         let act = RecordEffect::of(record)?;
         let counts = match open.away.get(&act.author) {
-            Some(away) => away.heard.is_none(),
+            Some(away) => away.synced.is_none(),
             None => !open.is_healing(),
         };
         counts.then_some(act)
@@ -198,8 +198,8 @@ impl PartitionHistory {
             open.more = true;
             return;
         }
-        let done = open.changes.entry((there, act.uid)).or_insert(ObjectChanges { key, made: false, deleted: false });
-        done.made |= act.kind == ChangeKind::Created;
+        let done = open.changes.entry((there, act.uid)).or_insert(ObjectChanges { key, created: false, deleted: false });
+        done.created |= act.kind == ChangeKind::Created;
         done.deleted |= act.kind == ChangeKind::Deleted;
     }
 
@@ -218,8 +218,8 @@ impl PartitionHistory {
     /// whether everything that a member held on its return is visible here.
     pub fn tick(&mut self, now: Now, heard: impl Fn(&NodeId) -> bool) -> Option<Partition> {
         let open = self.open.as_mut()?;
-        for (id, away) in open.away.iter_mut().filter(|(_, away)| away.back.is_some() && away.heard.is_none()) {
-            away.heard = heard(id).then_some(now.mono);
+        for (id, away) in open.away.iter_mut().filter(|(_, away)| away.back.is_some() && away.synced.is_none()) {
+            away.synced = heard(id).then_some(now.mono);
         }
         if !open.is_over(now.mono) {
             return None;
@@ -234,12 +234,12 @@ impl PartitionHistory {
         }
         self.past.push_back(partition.clone());
         self.changed = true;
-        let speaks = over.speaks;
+        let is_reporter = over.is_reporter;
         if !still.is_empty() {
             let OpenPartition { since, here, caretaker, .. } = over;
-            self.open = Some(OpenPartition { since, away: still, here, speaks, caretaker, ..OpenPartition::default() });
+            self.open = Some(OpenPartition { since, away: still, here, is_reporter, caretaker, ..OpenPartition::default() });
         }
-        speaks.then_some(partition)
+        is_reporter.then_some(partition)
     }
 
     /// Returns the partitions, newest last, if they have changed.
@@ -264,7 +264,7 @@ impl OpenPartition {
 
     fn is_over(&self, now: Mono) -> bool {
         let mut back = self.away.values().filter(|away| away.back.is_some()).peekable();
-        back.peek().is_some() && back.all(|away| away.heard.is_some_and(|at| now.since(at) >= SETTLE_TIME))
+        back.peek().is_some() && back.all(|away| away.synced.is_some_and(|at| now.since(at) >= SETTLE_TIME))
     }
 
     /// Processes an Event. Returns whether it was counted.
@@ -311,7 +311,7 @@ impl OpenPartition {
         partition.here.sort();
         partition.there.sort();
         for ((there, uid), done) in &self.changes {
-            let kind = match (done.made, done.deleted) {
+            let kind = match (done.created, done.deleted) {
                 // Created and deleted during the partition.
                 (true, true) => continue,
                 (true, false) => ChangeKind::Created,

@@ -35,11 +35,11 @@ pub(crate) struct Peers {
     seeds: Vec<SocketAddrV4>,
     pub members: Members,
     /// Membership records received from peers that the local registers do not hold yet.
-    heard: BTreeSet<SignedMember>,
+    gossiped: BTreeSet<SignedMember>,
     membership: Membership,
     pub(super) pace: Pace,
     clock: ScaledClock,
-    pub(super) conduct: WorkerLimiter,
+    pub(super) limiter: WorkerLimiter,
     contacts: BTreeMap<NodeId, Contact>,
     /// The addresses last sent to the mesh.
     directory: BTreeMap<NodeId, (String, Vec<SocketAddrV4>)>,
@@ -49,7 +49,7 @@ pub(crate) struct Peers {
 #[derive(Default)]
 struct Contact {
     /// The time at which the member last became reachable.
-    answers_since: Mono,
+    reachable_since: Mono,
     /// The time at which the member last became unreachable.
     silent_since: Mono,
     /// The time of a recent connection to the member while it was unreachable. Its records may arrive before it is
@@ -62,7 +62,7 @@ struct Contact {
     /// A session whose records become visible when this batch is durable, with its start time.
     arriving: Option<(PersistId, Mono)>,
     /// The time at which a session was last requested.
-    asked: Option<Mono>,
+    requested: Option<Mono>,
 }
 
 impl Peers {
@@ -71,11 +71,11 @@ impl Peers {
             cluster,
             seeds,
             members: Members::default(),
-            heard: BTreeSet::new(),
+            gossiped: BTreeSet::new(),
             membership: Membership::new(me, membership::Config::default(), seed),
             pace: Pace::default(),
             clock: ScaledClock::default(),
-            conduct: WorkerLimiter::default(),
+            limiter: WorkerLimiter::default(),
             contacts: BTreeMap::new(),
             directory: BTreeMap::new(),
         }
@@ -98,7 +98,7 @@ impl Peers {
 
     /// Returns whether everything that `peer` held when it last became reachable is visible here.
     pub fn is_synced(&self, peer: &NodeId) -> bool {
-        self.contacts.get(peer).is_some_and(|contact| contact.exchanged >= Some(contact.answers_since))
+        self.contacts.get(peer).is_some_and(|contact| contact.exchanged >= Some(contact.reachable_since))
     }
 
     /// Returns a member's name.
@@ -120,7 +120,7 @@ impl Peers {
 
     /// Returns whether `peer` is reachable and has been since before `then`.
     pub fn is_alive_since_before(&self, peer: &NodeId, then: Mono) -> bool {
-        self.is_alive(peer) && self.contacts.get(peer).is_some_and(|contact| contact.answers_since < then)
+        self.is_alive(peer) && self.contacts.get(peer).is_some_and(|contact| contact.reachable_since < then)
     }
 
     /// Returns whether any member is unreachable.
@@ -161,7 +161,7 @@ impl Peers {
             State::Unreachable => Reach::Unreachable,
             State::Alive => {
                 let Some(acting_since) = acting_since else { return Reach::Reachable };
-                let settled = self.contacts.get(peer).is_some_and(|s| s.exchanged >= Some(s.answers_since.max(acting_since)));
+                let settled = self.contacts.get(peer).is_some_and(|s| s.exchanged >= Some(s.reachable_since.max(acting_since)));
                 if settled { Reach::Reachable } else { Reach::Returning }
             }
         }
@@ -201,7 +201,7 @@ impl Peers {
             (member.id, (member.name.clone(), known.unwrap_or_else(|| self.seeds.clone())))
         };
         let directory: BTreeMap<_, _> =
-            self.members.iter().filter(|m| m.id != me && !self.conduct.is_banned(&m.id)).map(peer).collect();
+            self.members.iter().filter(|m| m.id != me && !self.limiter.is_banned(&m.id)).map(peer).collect();
         let is_new = directory != self.directory;
         if is_new {
             self.directory = directory.clone();
@@ -214,16 +214,16 @@ impl Peers {
 impl Cluster {
     /// Rebuilds the member table from the registers. Returns whether it has changed.
     pub fn read_members(&mut self) -> bool {
-        let decided: BTreeSet<&SignedMember> = self.leading.member_records().collect();
-        self.peers.heard.retain(|raw| !decided.contains(raw));
+        let decided: BTreeSet<&SignedMember> = self.leadership.member_records().collect();
+        self.peers.gossiped.retain(|raw| !decided.contains(raw));
         let mut members = Members::of(self.peers.cluster, decided.iter().map(|raw| raw.as_slice()));
         // Members admitted by a node before its removal are in the same registers as the removal. Any other record with
         // its signature was signed later.
         let is_void =
             |raw: &SignedMember| Member::signer_of(raw).is_none_or(|signer| members.removal(&signer).is_some());
-        self.peers.heard.retain(|raw| !is_void(raw));
-        if !self.peers.heard.is_empty() {
-            members = Members::of(self.peers.cluster, decided.into_iter().chain(&self.peers.heard).map(Vec::as_slice));
+        self.peers.gossiped.retain(|raw| !is_void(raw));
+        if !self.peers.gossiped.is_empty() {
+            members = Members::of(self.peers.cluster, decided.into_iter().chain(&self.peers.gossiped).map(Vec::as_slice));
         }
         let changed = members != self.peers.members;
         self.peers.members = members;
@@ -233,11 +233,11 @@ impl Cluster {
     /// Accepts membership records that a peer knows to be committed. Each is verified by its chain of signatures.
     /// Returns whether the member table has changed.
     pub(super) fn on_member_records(&mut self, records: Vec<SignedMember>) -> bool {
-        let known: BTreeSet<&SignedMember> = self.leading.member_records().collect();
+        let known: BTreeSet<&SignedMember> = self.leadership.member_records().collect();
         let new: Vec<SignedMember> = records.into_iter().filter(|raw| !known.contains(raw)).collect();
-        let capacity = MAX_GOSSIPED_MEMBERS.saturating_sub(self.peers.heard.len());
-        self.peers.heard.extend(new.into_iter().filter(|raw| raw.len() <= MAX_MEMBER_BYTES).take(capacity));
-        !self.peers.heard.is_empty() && self.read_members()
+        let capacity = MAX_GOSSIPED_MEMBERS.saturating_sub(self.peers.gossiped.len());
+        self.peers.gossiped.extend(new.into_iter().filter(|raw| raw.len() <= MAX_MEMBER_BYTES).take(capacity));
+        !self.peers.gossiped.is_empty() && self.read_members()
     }
 
     /// Updates the per-member state to the current member table, and sends the table to the reachable members. Returns
@@ -249,13 +249,13 @@ impl Cluster {
         self.peers.membership.set_workers(self.peers.members.workers().map(|worker| worker.id).collect());
         self.partitions.retain(&others);
         for id in &others {
-            self.peers.contacts.entry(*id).or_insert_with(|| Contact { answers_since: now.mono, ..Contact::default() });
+            self.peers.contacts.entry(*id).or_insert_with(|| Contact { reachable_since: now.mono, ..Contact::default() });
         }
         for id in others.iter().filter(|id| self.peers.is_alive(id)).copied().collect::<Vec<_>>() {
-            self.leading.send_members(&mut ledger.out, id);
+            self.leadership.send_members(&mut ledger.out, id);
         }
         self.clock.retain(&others);
-        self.telling.retain(&others);
+        self.dissemination.retain(&others);
         others
     }
 
@@ -267,11 +267,11 @@ impl Cluster {
         for output in self.peers.membership.handle(slowed, input) {
             match output {
                 Output::Send { to, message } => {
-                    let numbers = self.telling.numbers_for(slowed, to);
+                    let numbers = self.dissemination.numbers_for(slowed, to);
                     ledger.out.send(to, Message::Membership(message, numbers));
                     ledger.out.send(to, Message::Level(self.levels.own));
                     self.clock.send_time(now, &mut ledger.out, to);
-                    ledger.out.send(to, Message::Heartbeat(self.caretaking.newest_heartbeat()));
+                    ledger.out.send(to, Message::Heartbeat(self.caretaker.newest_heartbeat()));
                 }
                 Output::Changed { peer, state } => {
                     changed = true;
@@ -285,9 +285,9 @@ impl Cluster {
     fn peer_changed(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId, state: State) {
         tracing::info!(node = self.peers.name_of(&peer), ?state, "member state changed");
         if let (State::Alive, Some(contact)) = (state, self.peers.contacts.get_mut(&peer)) {
-            contact.answers_since = now.mono;
-            contact.asked = None;
-            self.returns.note_return(now.mono);
+            contact.reachable_since = now.mono;
+            contact.requested = None;
+            self.rejoin_barrier.note_return(now.mono);
             self.exchange(now, ledger, peer);
         }
         if let (State::Unreachable, Some(contact)) = (state, self.peers.contacts.get_mut(&peer)) {
@@ -306,7 +306,7 @@ impl Cluster {
         if let Some(contact) = self.peers.contacts.get_mut(&peer) {
             contact.connected = connected;
             if connected.is_some() && !self.peers.is_alive(&peer) {
-                self.returns.note_return(now.mono);
+                self.rejoin_barrier.note_return(now.mono);
             }
             self.refresh_reaches(now, ledger);
         }
@@ -345,7 +345,7 @@ impl Cluster {
     /// anything.
     pub(super) fn request_exchanges(&mut self, now: Now, ledger: &mut Ledger) {
         let acting_since = self.acting_since();
-        let due = |contact: &Contact| contact.asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_RETRY_INTERVAL);
+        let due = |contact: &Contact| contact.requested.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_RETRY_INTERVAL);
         let returning = |id: &NodeId| self.peers.reach(id, acting_since, false) == Reach::Returning;
         let wanted: Vec<NodeId> =
             self.peers.contacts.iter().filter(|(id, s)| due(s) && returning(id)).map(|(id, _)| *id).collect();
@@ -362,7 +362,7 @@ impl Cluster {
 
     /// Starts anti-entropy with `peer` unless it was requested recently.
     pub fn exchange_soon(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
-        let asked = self.peers.contacts.get(&peer).and_then(|contact| contact.asked);
+        let asked = self.peers.contacts.get(&peer).and_then(|contact| contact.requested);
         if asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_RETRY_INTERVAL) {
             self.exchange(now, ledger, peer);
         }
@@ -371,14 +371,14 @@ impl Cluster {
     /// Starts anti-entropy with `peer`.
     pub fn exchange(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         if let Some(contact) = self.peers.contacts.get_mut(&peer) {
-            contact.asked = Some(now.mono);
+            contact.requested = Some(now.mono);
         }
         self.gossip(now, ledger, gossip::Input::Exchange(peer));
     }
 
     /// Returns whether this node has synced with a majority of the members since it became the leader.
     pub fn has_synced_majority(&self) -> bool {
-        let acting_since = self.leading.since();
+        let acting_since = self.leadership.since();
         let known = self.peers.contacts.values().filter(|s| s.exchanged.is_some() && s.exchanged >= acting_since).count();
         (known + 1) * 2 > self.peers.contacts.len() + 1
     }

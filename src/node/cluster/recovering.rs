@@ -92,7 +92,7 @@ impl Leadership {
 impl Node {
     /// Makes this node the first voter of a new generation. Responds once it has become the leader.
     pub(crate) fn recover(&mut self, now: Now, id: RequestId, force: bool) {
-        let given_up = match self.cluster.leading.may_recover(&self.ledger, &self.cluster.peers, force) {
+        let given_up = match self.cluster.leadership.may_recover(&self.ledger, &self.cluster.peers, force) {
             Ok(given_up) => given_up,
             Err(refused) => return self.ledger.out.push(Effect::Recovered { id, result: Err(refused) }),
         };
@@ -100,7 +100,7 @@ impl Node {
         let mut chance = [0; 8];
         chance.copy_from_slice(&me.0[..8]);
         let chance = u64::from_be_bytes(chance);
-        let election = &self.cluster.leading.election;
+        let election = &self.cluster.leadership.election;
         let recovery = Recovery {
             cluster: self.cluster.peers.cluster,
             generation: next_generation(election.generation(), chance),
@@ -114,8 +114,8 @@ impl Node {
             "node {} leads generation {number} of the cluster, and is its only voter so far. {given_up}",
             self.ledger.name
         );
-        self.cluster.leading.recovering = Some((id, text));
-        let proof = self.cluster.joining.sign(&recovery);
+        self.cluster.leadership.recovering = Some((id, text));
+        let proof = self.cluster.joins.sign(&recovery);
         self.start_generation(now, &recovery, proof);
     }
 
@@ -126,32 +126,32 @@ impl Node {
 
     /// Handles an election message from the given generation.
     pub(super) fn on_election_message(&mut self, now: Now, from: NodeId, generation: u64, message: election::Message) {
-        if generation == self.cluster.leading.election.generation() {
+        if generation == self.cluster.leadership.election.generation() {
             self.elect(now, election::Input::Received { from, message });
         } else {
-            self.cluster.leading.prove_generation(&mut self.ledger.out, from);
+            self.cluster.leadership.prove_generation(&mut self.ledger.out, from);
         }
     }
 
     /// Handles a member's proof of its generation.
     pub(super) fn on_recovery_proof(&mut self, now: Now, from: NodeId, proof: &[u8]) {
-        let own = self.cluster.leading.election.generation();
+        let own = self.cluster.leadership.election.generation();
         let read = Recovery::read(proof, self.cluster.peers.cluster);
         let theirs = read.filter(|recovery| self.cluster.peers.members.is_trusted(&recovery.by));
         match theirs {
             Some(recovery) if recovery.generation > own => {
                 let by = self.cluster.peers.name_of(&recovery.by);
                 tracing::warn!(generation = count(recovery.generation), by, "the cluster was recovered: following");
-                if let Some((id, _)) = self.cluster.leading.recovering.take() {
+                if let Some((id, _)) = self.cluster.leadership.recovering.take() {
                     let why = format!("another recovery, on {by}, is newer than this one");
                     self.ledger.out.push(Effect::Recovered { id, result: Err(why) });
                 }
                 self.start_generation(now, &recovery, proof.to_vec());
             }
             Some(recovery) if recovery.generation < own => {
-                self.cluster.leading.prove_generation(&mut self.ledger.out, from);
+                self.cluster.leadership.prove_generation(&mut self.ledger.out, from);
             }
-            None if proof.is_empty() && own > 0 => self.cluster.leading.prove_generation(&mut self.ledger.out, from),
+            None if proof.is_empty() && own > 0 => self.cluster.leadership.prove_generation(&mut self.ledger.out, from),
             // Do not answer a proof that cannot be verified: the peer could not verify the reply either.
             _ => {}
         }
@@ -159,6 +159,6 @@ impl Node {
 
     /// Returns the number of the recovery that started this node's generation, or 0 if there was none.
     pub fn generation(&self) -> u64 {
-        count(self.cluster.leading.election.generation())
+        count(self.cluster.leadership.election.generation())
     }
 }

@@ -74,7 +74,7 @@ impl Cluster {
     pub fn removal_of(&self, now: Now, ledger: &mut Ledger, member: NodeId, is_lost: bool) -> Removal {
         let store = &mut ledger.store;
         let lost = is_lost.then(|| store.last_of(member));
-        let has_manifest = is_lost && self.leading.may_use(Feature::RemovalDigests);
+        let has_manifest = is_lost && self.leadership.may_use(Feature::RemovalDigests);
         let manifest = has_manifest.then(|| store.write_manifest(member)).flatten().map(|id| id.0);
         Removal { at: now.wall, by: store.node_id(), lost, manifest }
     }
@@ -101,20 +101,20 @@ impl Cluster {
         let is_held =
             |removal: &Removal| removal.manifest.is_some_and(|id| ledger.store.manifest(RecordId(id)).is_some());
         let known: Vec<_> = members.removed().map(|(member, removal)| (member.id, is_held(removal))).collect();
-        if known != self.review.searched {
-            self.review.searched = known;
+        if known != self.removal_review.searched {
+            self.removal_review.searched = known;
             let counts = counts(members, &ledger.store);
             if ledger.store.drop_unused(counts) {
-                self.review.found.get_or_insert(now.mono);
+                self.removal_review.found.get_or_insert(now.mono);
             }
         }
-        let Some(found) = self.review.found else { return };
+        let Some(found) = self.removal_review.found else { return };
         let others: Vec<NodeId> = members.trusted().map(|member| member.id).filter(|id| *id != me).collect();
         let behind = self.peers.unsynced_since(found);
         let has_caught_up = others.is_empty() || others.iter().any(|id| self.peers.is_alive(id) && !behind.contains(id));
         let can_catch_up = others.iter().any(|id| self.peers.is_alive(id));
         if has_caught_up || now.mono.since(found) >= if can_catch_up { CATCH_UP_TIMEOUT } else { EXCHANGE_TIMEOUT } {
-            self.review.found = None;
+            self.removal_review.found = None;
             let members = members.clone();
             let counts = counts(&members, &ledger.store);
             self.disown(now, ledger, counts);

@@ -123,10 +123,10 @@ impl Cluster {
     pub fn update_rejoin_barrier(&mut self, now: Now) {
         // Avoid scanning a long member list: a return always starts with a sign, unless this node has just taken over.
         let is_new = self.acting_since().is_some_and(|since| now.mono.since(since) < STRAGGLER_TIMEOUT);
-        let is_active = self.acting_as().is_some() && (is_new || self.returns.is_alert(now.mono));
+        let is_active = self.acting_as().is_some() && (is_new || self.rejoin_barrier.is_alert(now.mono));
         let half = is_active && self.is_anyone_returning();
         let missing = is_active && self.peers.any_unreachable();
-        self.returns.update(now.mono, half, missing);
+        self.rejoin_barrier.update(now.mono, half, missing);
     }
 }
 

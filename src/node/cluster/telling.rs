@@ -115,12 +115,12 @@ impl Dissemination {
 impl Cluster {
     /// Passes an input to the gossip protocol and executes its outputs.
     pub fn gossip(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
-        let outputs = self.telling.gossip.handle(now.mono, input, &LocalRecords(&ledger.store, self.watermarks.shadow.as_ref()));
+        let outputs = self.dissemination.gossip.handle(now.mono, input, &LocalRecords(&ledger.store, self.watermarks.shadow.as_ref()));
         for output in outputs {
             match output {
                 Output::Send { to, message } => ledger.out.send(to, Message::Gossip(message)),
-                Output::Deliver { from, records, source } => self.arrivals.push_records(from, records, source),
-                Output::Exchanged { peer, began } => self.arrivals.push_session_end(peer, began),
+                Output::Deliver { from, records, source } => self.merge_queue.push_records(from, records, source),
+                Output::Exchanged { peer, began } => self.merge_queue.push_session_end(peer, began),
             }
         }
     }
@@ -131,7 +131,7 @@ impl Cluster {
         for news in ledger.store.take_news() {
             self.partitions.note_own_records(&ledger.store, &news.records);
             match news.after {
-                Some(batch) if batch > ledger.durable => self.telling.held.push_back((batch, news.records)),
+                Some(batch) if batch > ledger.durable => self.dissemination.held.push_back((batch, news.records)),
                 _ => at_once.extend(news.records),
             }
         }
@@ -141,8 +141,8 @@ impl Cluster {
     /// Publishes the held-back records up to the batch `durable`.
     pub fn publish_durable(&mut self, now: Now, ledger: &mut Ledger, durable: PersistId) {
         let mut records = Vec::new();
-        while self.telling.held.front().is_some_and(|(batch, _)| *batch <= durable) {
-            records.extend(self.telling.held.pop_front().into_iter().flat_map(|(_, records)| records));
+        while self.dissemination.held.front().is_some_and(|(batch, _)| *batch <= durable) {
+            records.extend(self.dissemination.held.pop_front().into_iter().flat_map(|(_, records)| records));
         }
         self.publish(now, ledger, records);
     }

@@ -48,11 +48,11 @@ impl Node {
     /// Handles an order from a local client.
     pub(crate) fn order(&mut self, now: Now, request: RequestId, order: Order) {
         let me = self.ledger.store.node_id();
-        match self.cluster.leading.leader(me) {
+        match self.cluster.leadership.leader(me) {
             Some(leader) if leader == me => self.enqueue_order(now, OrderRequester::Local(request), order),
             Some(leader) => {
-                let id = self.guard.asking.next_id();
-                self.guard.asking.open.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
+                let id = self.guard.forwarder.next_id();
+                self.guard.forwarder.open.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
                 self.ledger.out.send(leader, Message::Order { id, order: Box::new(order) });
             }
             None => self.answer_order(OrderRequester::Local(request), Err(no_leader())),
@@ -64,7 +64,7 @@ impl Node {
         let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
         let asker = OrderRequester::Remote(from, id);
         match order {
-            _ if !self.cluster.leading.is_leader() => self.answer_order(asker, Err(no_leader())),
+            _ if !self.cluster.leadership.is_leader() => self.answer_order(asker, Err(no_leader())),
             Order::ForwardedWrite(forwarded_write) => {
                 let done = self.on_forwarded_write(now, &member, forwarded_write);
                 self.answer_order(asker, done);
@@ -108,7 +108,7 @@ impl Node {
                 format!("this requires feature level {needed} and the cluster's is {level}: upgrade all members first");
             return self.answer_order(asker, Err(Declined::transient(why)));
         }
-        match self.guard.deciding.enqueue(asker, order) {
+        match self.guard.executor.enqueue(asker, order) {
             Ok(()) => self.execute_next(now),
             Err(declined) => self.answer_order(asker, Err(declined)),
         }
@@ -123,14 +123,14 @@ impl Node {
 
     /// Handles the leader's response to an order from this node.
     pub(crate) fn on_order_response(&mut self, now: Now, id: u64, done: OrderResult) {
-        match self.guard.asking.open.remove(&id) {
+        match self.guard.forwarder.open.remove(&id) {
             Some((request, _)) => self.answer_order(OrderRequester::Local(request), done),
             None => self.on_forwarded_response(now, id, done),
         }
     }
 
     pub(super) fn expire_orders(&mut self, now: Now) {
-        let late: Vec<_> = self.guard.asking.open.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
+        let late: Vec<_> = self.guard.forwarder.open.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
         for (_, (request, _)) in late {
             self.answer_order(OrderRequester::Local(request), Err(Declined::transient("the leader does not answer")));
         }

@@ -36,11 +36,11 @@ pub(super) struct OrderExecutor {
     failed: Option<ProposalError>,
     /// Time of the next reconciliation of the registers.
     next_reconcile: Mono,
-    rest: Mono,
+    backoff_until: Mono,
     /// Whether the workers' registers may be out of date.
     workers_differ: bool,
     /// End of the backoff after a failed write to a worker's register.
-    workers_rest: Mono,
+    workers_backoff_until: Mono,
 }
 
 impl OrderExecutor {
@@ -67,46 +67,46 @@ impl Node {
     /// Proposes the next writes if this node is the leader and nothing is in flight. Waits for pending joins, because a
     /// joining node is not a member yet and would be left out.
     pub(super) fn execute_next(&mut self, now: Now) {
-        if !self.cluster.leading.is_leader() {
-            self.guard.deciding.request_reconcile();
-            self.guard.turning.restart(now.mono);
+        if !self.cluster.leadership.is_leader() {
+            self.guard.executor.request_reconcile();
+            self.guard.rotation.restart(now.mono);
             self.guard.granting = Granting::default();
-            for (asker, _) in std::mem::take(&mut self.guard.deciding.queue) {
+            for (asker, _) in std::mem::take(&mut self.guard.executor.queue) {
                 self.answer_order(asker, Err(no_leader()));
             }
             return;
         }
-        let is_free = self.guard.deciding.is_idle() && self.cluster.no_join_pending();
+        let is_free = self.guard.executor.is_idle() && self.cluster.no_join_pending();
         if !is_free || !self.may_use(Feature::Guard) || self.is_removed() {
             return;
         }
         let ring = self.guard.ring.clone().unwrap_or_default();
         if ring.serial < self.guard.trust_state.summary.serial {
             // Distributing a replacement for a ring that this node cannot decrypt would make all Secrets unreadable.
-            if let Some((asker, _)) = self.guard.deciding.queue.pop_front() {
+            if let Some((asker, _)) = self.guard.executor.queue.pop_front() {
                 self.answer_order(asker, Err(Declined::transient("the leader lacks the cluster's keys")));
             }
             return self.elect(now, election::Input::Resign);
         }
         self.grant_keys(now);
-        let (writes, optional) = match self.guard.deciding.queue.pop_front() {
+        let (writes, optional) = match self.guard.executor.queue.pop_front() {
             Some((asker, order)) => match self.plan_order(now, ring, order) {
                 Ok((writes, text)) if !writes.is_empty() => {
-                    self.guard.deciding.answer = Some((asker, text));
+                    self.guard.executor.answer = Some((asker, text));
                     (writes, Writes::new())
                 }
                 verdict => return self.answer_order(asker, verdict.map(|(_, text)| text)),
             },
-            None if now.mono < self.guard.deciding.rest => return,
+            None if now.mono < self.guard.executor.backoff_until => return,
             None => (self.background_writes(now, ring.clone()), self.due_worker_registers(now, &ring)),
         };
         let required = self.with_evictions(now, writes);
         let (first_optional, writes) = (required.len(), required.into_iter().chain(optional));
-        let numbered: Vec<_> = writes.map(|write| (self.cluster.leading.next_proposal_id(), write)).collect();
-        self.guard.deciding.open.extend(numbered.iter().map(|(id, _)| *id));
-        self.guard.deciding.optional.extend(numbered[first_optional..].iter().map(|(id, _)| *id));
+        let numbered: Vec<_> = writes.map(|write| (self.cluster.leadership.next_proposal_id(), write)).collect();
+        self.guard.executor.open.extend(numbered.iter().map(|(id, _)| *id));
+        self.guard.executor.optional.extend(numbered[first_optional..].iter().map(|(id, _)| *id));
         for (id, (key, value)) in numbered {
-            if self.guard.deciding.failed.is_some() {
+            if self.guard.executor.failed.is_some() {
                 // Later writes depend on the earlier ones.
                 self.guard_decided(now, id, Err(ProposalError::NotLeader));
             } else {
@@ -117,9 +117,9 @@ impl Node {
 
     fn background_writes(&mut self, now: Now, ring: KeyRing) -> Writes {
         let mut writes = Writes::new();
-        if now.mono >= self.guard.deciding.next_reconcile {
-            self.guard.deciding.next_reconcile = now.mono + RECONCILE_INTERVAL;
-            self.guard.deciding.workers_differ = true;
+        if now.mono >= self.guard.executor.next_reconcile {
+            self.guard.executor.next_reconcile = now.mono + RECONCILE_INTERVAL;
+            self.guard.executor.workers_differ = true;
             self.clean_up_removed(now);
             writes = self.envelope_writes(&ring, None);
             writes.extend(self.expired_credentials(now));
@@ -131,9 +131,9 @@ impl Node {
     }
 
     fn due_worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
-        let deciding = &mut self.guard.deciding;
+        let deciding = &mut self.guard.executor;
         deciding.workers_differ |= self.guard.granting.take_changed();
-        if now.mono < deciding.workers_rest || !std::mem::take(&mut deciding.workers_differ) {
+        if now.mono < deciding.workers_backoff_until || !std::mem::take(&mut deciding.workers_differ) {
             return Writes::new();
         }
         self.worker_registers(now, ring)
@@ -172,14 +172,14 @@ impl Node {
 
     /// Handles the outcome of a proposal.
     pub(crate) fn guard_decided(&mut self, now: Now, id: ProposalId, result: Result<(), ProposalError>) {
-        let deciding = &mut self.guard.deciding;
+        let deciding = &mut self.guard.executor;
         if !deciding.open.remove(&id) {
             return;
         }
         if !deciding.optional.remove(&id) {
             deciding.failed = deciding.failed.or(result.err());
         } else if result == Err(ProposalError::OutOfBounds) {
-            deciding.workers_rest = now.mono + FULL_BACKOFF;
+            deciding.workers_backoff_until = now.mono + FULL_BACKOFF;
         }
         if !deciding.is_idle() {
             return;
@@ -187,7 +187,7 @@ impl Node {
         let (failed, answer) = (deciding.failed.take(), deciding.answer.take());
         if failed == Some(ProposalError::OutOfBounds) {
             tracing::error!("failed to store keys: the quorum registers are full");
-            deciding.rest = now.mono + FULL_BACKOFF;
+            deciding.backoff_until = now.mono + FULL_BACKOFF;
         }
         self.update_trust_state(now);
         if let Some((asker, text)) = answer {

@@ -58,12 +58,12 @@ impl Node {
             }
             // A grant from a former leader may be stale, and the new leader sends its own.
             GrantMessage::Grant(envelope) => {
-                if self.ledger.forwarded_writes.is_some() && self.cluster.leading.leader(me) == Some(from) {
+                if self.ledger.forwarded_writes.is_some() && self.cluster.leadership.leader(me) == Some(from) {
                     self.take_grant(now, envelope);
                 }
             }
             GrantMessage::Stored(digest) => {
-                if self.cluster.leading.is_leader() && !members.is_trusted(&from) {
+                if self.cluster.leadership.is_leader() && !members.is_trusted(&from) {
                     self.guard.granting.stored(from, digest.map(|digest| digest.chars().take(64).collect()));
                 }
             }
@@ -110,7 +110,7 @@ impl Node {
             own.saving = Some(envelope.digest.clone());
             self.ledger.out.push(Effect::SaveGrant(envelope));
         }
-        let leading = &self.cluster.leading;
+        let leading = &self.cluster.leadership;
         let Some(leader) = leading.leader(self.ledger.store.node_id()) else { return };
         let leadership = (leader, leading.term());
         let is_due = own.reported.is_none_or(|(to, at)| to != leadership || now.mono.since(at) >= REPORT_INTERVAL);
@@ -128,11 +128,11 @@ impl Node {
         let Some((ring, _)) = &trust_state.ring else { return };
         let peers = &self.cluster.peers;
         // A leader that does not know all of a worker's pods yet would revoke keys that they need.
-        let unheard = peers.unsynced_since(self.cluster.leading.since().unwrap_or(now.mono));
+        let unheard = peers.unsynced_since(self.cluster.leadership.since().unwrap_or(now.mono));
         let is_known = |id: &NodeId| peers.is_alive(id) && peers.is_synced(id) && unheard.binary_search(id).is_err();
         let workers: Vec<&Member> = peers.members.workers().filter(|worker| !sends || is_known(&worker.id)).collect();
         self.guard.granting.retain(|id| peers.members.get(id).is_some());
-        let (view, registers) = (self.ledger.store.snapshot(), self.cluster.leading.registers());
+        let (view, registers) = (self.ledger.store.snapshot(), self.cluster.leadership.registers());
         let cx = Context { view, registers, ring, key: &self.guard.key, sends };
         for output in self.guard.granting.poll(now.mono, &cx, &workers) {
             match output {
@@ -145,7 +145,7 @@ impl Node {
 
     /// Copies the names in a worker's register to its grant log, before the register is deleted.
     pub(super) fn log_register(&mut self, now: Now, worker: &Member) {
-        let (store, names) = (&self.ledger.store, named_in(self.cluster.leading.registers(), &worker.id));
+        let (store, names) = (&self.ledger.store, named_in(self.cluster.leadership.registers(), &worker.id));
         for change in grant_log::append(store.snapshot(), &store.node_id(), worker, &names) {
             self.write_grant_log(now, change);
         }

@@ -72,15 +72,15 @@ type Writes = Vec<(String, Vec<u8>)>;
 pub(super) struct Guard {
     key: SigningKey,
     /// Secret seed from which new keys are derived.
-    chance: EncryptionKey,
+    key_seed: EncryptionKey,
     trust_state: Arc<TrustState>,
     /// The key ring as this node received it, or as it has just proposed it.
     ring: Option<KeyRing>,
     /// Number of lost members whose records the store has been searched for.
     searched: usize,
-    asking: OrderForwarder,
-    deciding: OrderExecutor,
-    turning: KeyRotation,
+    forwarder: OrderForwarder,
+    executor: OrderExecutor,
+    rotation: KeyRotation,
     granting: Granting,
     /// The digests of the workers' envelopes that did not fit into the registers, so that each causes one Event.
     too_large: BTreeMap<NodeId, String>,
@@ -90,10 +90,10 @@ pub(super) struct Guard {
 impl Guard {
     /// Creates the state. `seed` must be secret and different in every run.
     pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
-        let chance = EncryptionKey(seed).derive(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
-        let (trust_state, deciding, turning, granting, too_large, own) = Default::default();
-        let asking = OrderForwarder::new(run);
-        Self { key, chance, trust_state, ring: None, searched: 0, asking, deciding, turning, granting, too_large, own }
+        let key_seed = EncryptionKey(seed).derive(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
+        let (trust_state, executor, rotation, granting, too_large, own) = Default::default();
+        let forwarder = OrderForwarder::new(run);
+        Self { key, key_seed, trust_state, ring: None, searched: 0, forwarder, executor, rotation, granting, too_large, own }
     }
 }
 
@@ -106,7 +106,7 @@ pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<KeyRing>, Sec
         return (None, SecretKeys { named: key_envelope.decrypt(key).unwrap_or_default(), ..SecretKeys::default() });
     }
     let ring: Option<KeyRing> = key_envelope.decrypt(key);
-    let keys = |ring: &KeyRing| SecretKeys { whole: ring.seals.clone(), current: ring.current.clone(), ..SecretKeys::default() };
+    let keys = |ring: &KeyRing| SecretKeys { cluster: ring.seals.clone(), current: ring.current.clone(), ..SecretKeys::default() };
     let keys = ring.as_ref().map(keys).unwrap_or_default();
     (ring, keys)
 }
@@ -129,12 +129,12 @@ impl Node {
 
     /// Rebuilds the trust state from the members and the registers. Returns whether it has changed.
     pub(super) fn reload_trust_state(&mut self, now: Now) -> bool {
-        let (registers, guard) = (self.cluster.leading.registers(), &mut self.guard);
+        let (registers, guard) = (self.cluster.leadership.registers(), &mut self.guard);
         let summary = registers.get(ring::SUMMARY).and_then(|register| serde_json::from_slice(&register.value).ok());
         let summary: KeyRingSummary = summary.unwrap_or_default();
         let (ring, mut keys) = keys_in(registers, &guard.key);
         keys.is_partial = self.ledger.forwarded_writes.is_some();
-        keys.pads = self.cluster.leading.may_use(Feature::PaddedSecrets);
+        keys.pads = self.cluster.leadership.may_use(Feature::PaddedSecrets);
         if let Some(granted) = &guard.own.keys {
             keys.named.clone_from(granted);
         }
@@ -144,17 +144,17 @@ impl Node {
         let entries = entries.filter_map(|(name, value)| Some((name.clone(), serde_json::from_slice(value).ok()?)));
         let trust_state = TrustState {
             members: self.cluster.peers.members.clone(),
-            records: self.cluster.leading.member_records().cloned().collect(),
+            records: self.cluster.leadership.member_records().cloned().collect(),
             summary,
             ring: given.or_else(|| guard.trust_state.ring.clone()),
             credentials: Credentials(entries.collect()),
             slow: registers.get(PACE_REGISTER).is_some_and(|register| !register.value.is_empty()),
-            level: self.cluster.leading.level(),
+            level: self.cluster.leadership.level(),
         };
-        if guard.deciding.is_idle() {
+        if guard.executor.is_idle() {
             guard.ring = ring;
         }
-        guard.deciding.request_reconcile();
+        guard.executor.request_reconcile();
         self.ledger.store.set_keys(now, keys);
         self.cluster.set_pace(trust_state.slow);
         let is_new = trust_state != *guard.trust_state;

@@ -23,7 +23,7 @@ impl Node {
         ring.serial += 1;
         let writes = self.envelope_writes(&ring, without);
         self.guard.ring = Some(ring);
-        self.guard.turning.changed();
+        self.guard.rotation.changed();
         writes
     }
 
@@ -46,7 +46,7 @@ impl Node {
             return Writes::new();
         }
         let (registers, members, key) =
-            (self.cluster.leading.registers(), &self.cluster.peers.members, &self.guard.key);
+            (self.cluster.leadership.registers(), &self.cluster.peers.members, &self.guard.key);
         let mut given: BTreeMap<_, _> = with_prefix(registers, ring::REGISTERS).collect();
         let (summary, whole, mut writes) = (ring.summary(), digest(ring), Writes::new());
         for member in members.iter().filter(|member| Some(member.id) != without) {
@@ -73,7 +73,7 @@ impl Node {
         let (Ok(member), Some(ring)) = (Member::read(record), &self.guard.ring) else { return };
         let key_envelope = KeyEnvelope::encrypt(ring, digest(ring), &self.guard.key, &member.id);
         if let Some(key_envelope) = key_envelope.filter(|_| member.role != Role::Worker) {
-            let (id, key) = (self.cluster.leading.next_proposal_id(), KeyEnvelope::register(&member.id));
+            let (id, key) = (self.cluster.leadership.next_proposal_id(), KeyEnvelope::register(&member.id));
             self.elect(now, election::Input::Propose { id, key, value: json(&key_envelope) });
         }
     }

@@ -114,7 +114,7 @@ fn difference(from: &Value, to: Value) -> Value {
 impl Node {
     /// Sends the writes that are due, and notifies the waiters of those that have finished.
     pub(super) fn send_forwarded_writes(&mut self, now: Now) {
-        let (leader, view) = (self.cluster.leading.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
+        let (leader, view) = (self.cluster.leadership.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
         let Some(ForwardedWrites(open)) = &mut self.ledger.forwarded_writes else { return };
         let is_over = |key: &Key, open: &mut PendingWrite| match open.granted {
             Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= REPLICATION_TIMEOUT,
@@ -125,7 +125,7 @@ impl Node {
         let is_due =
             |open: &&mut PendingWrite| open.granted.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL);
         for (open, leader) in open.values_mut().filter(is_due).filter_map(|open| Some((open, leader?))) {
-            let id = open.sent.map_or_else(|| self.guard.asking.next_id(), |(id, _)| id);
+            let id = open.sent.map_or_else(|| self.guard.forwarder.next_id(), |(id, _)| id);
             open.sent = Some((id, now.mono));
             self.ledger.out.send(leader, Message::Order { id, order: Box::new(Order::ForwardedWrite(open.forwarded_write.clone())) });
         }
@@ -150,8 +150,8 @@ impl Node {
         let key = key.clone();
         let rejected = match done {
             Ok(_) => return open.granted = Some(now.mono),
-            Err(Declined { passing: true, .. }) if matches!(open.waiter, Waiter::Nobody) => return,
-            Err(Declined { passing: true, .. }) => Rejected::Stale { key: key.clone() },
+            Err(Declined { retryable: true, .. }) if matches!(open.waiter, Waiter::Nobody) => return,
+            Err(Declined { retryable: true, .. }) => Rejected::Stale { key: key.clone() },
             Err(Declined { reason, .. }) => Rejected::Forbidden { key: key.clone(), message: reason },
         };
         if let Some(open) = all.remove(&key) {
@@ -165,7 +165,7 @@ impl Node {
             Ok(Some(granted)) => granted,
             Ok(None) => return Ok(String::new()),
             Err(declined) => {
-                if !declined.passing {
+                if !declined.retryable {
                     self.cluster.penalize(now, &mut self.ledger, worker.id, &declined.reason);
                 }
                 return Err(declined);

@@ -48,7 +48,7 @@ impl Node {
         };
         self.check_removable(now, &member, lost.is_some())?;
         let register = Member::register(&member.id);
-        let record = self.cluster.leading.registers().get(&register).map(|register| register.value.clone());
+        let record = self.cluster.leadership.registers().get(&register).map(|register| register.value.clone());
         let record = record.ok_or_else(|| Declined::transient("the node's membership record is not committed yet"))?;
         let removal = self.cluster.removal_of(now, &mut self.ledger, member.id, lost.is_some());
         let is_lost = lost.is_some();
@@ -97,7 +97,7 @@ impl Node {
         if answers(&member.id) && !is_lost {
             check_drained(self.ledger.store.snapshot(), name).map_err(Declined::permanent)?;
         }
-        let voters = self.cluster.leading.voters();
+        let voters = self.cluster.leadership.voters();
         let stay = |id: &_| *id != member.id && answers(id);
         if voters.members.len() > 1 && !voters.has_majority(stay) && voters.members.iter().any(|id| !answers(id)) {
             let silent: Vec<_> = voters.members.iter().filter(|id| !answers(id)).map(|id| peers.name_of(id)).collect();
@@ -141,7 +141,7 @@ impl Node {
     /// Returns the Secrets whose keys a worker was ever granted.
     fn held_by(&self, worker: &Member) -> BTreeSet<String> {
         let mut held = grant_log::read(self.ledger.store.snapshot(), &worker.id);
-        held.extend(named_in(self.cluster.leading.registers(), &worker.id));
+        held.extend(named_in(self.cluster.leadership.registers(), &worker.id));
         // A user may have deleted the log.
         held.extend(self.guard.granting.selected(&worker.id).cloned());
         held
@@ -179,7 +179,7 @@ impl Node {
             if let Some(node) = node.filter(is_its).filter(|node| !node.terminating)
                 && self.ledger.write(now, Author::Leader, storage::delete(node)).is_err()
             {
-                self.guard.deciding.request_reconcile();
+                self.guard.executor.request_reconcile();
             }
         }
         let any_removed = trust_state.members.removed().next().is_some();
@@ -203,7 +203,7 @@ impl Node {
 
 fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
     VolumeBinding::of_node(view, node)
-        .filter(|binding| binding.sort == VolumeKind::Local && binding.primary == node)
+        .filter(|binding| binding.kind == VolumeKind::Local && binding.primary == node)
         .map(|binding| binding.volume)
         .collect()
 }

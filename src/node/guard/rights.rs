@@ -197,11 +197,11 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
     let moves = old.to.as_ref() == Some(&new.primary) && new.generation == old.generation + 1 && (is_asked || old.primary == worker);
     let stays = is_asked && (&new.primary, new.generation) == (&old.primary, old.generation);
     // A node recorded as having handed over keeps no displaced data, so only that node may claim it.
-    let is_giver_right = new.given_by.as_deref().is_none_or(|by| by == worker) || stays && new.given_by == old.given_by;
+    let is_giver_right = new.handed_over_by.as_deref().is_none_or(|by| by == worker) || stays && new.handed_over_by == old.handed_over_by;
     (moves || stays)
         && is_giver_right
         && new.to.is_none()
-        && (&new.volume, new.claim, new.sort) == (&old.volume, old.claim, old.sort)
+        && (&new.volume, new.claim, new.kind) == (&old.volume, old.claim, old.kind)
         && has_types(&kinds::LEASE, object)
 }
 

@@ -55,10 +55,10 @@ impl KeyRotation {
 impl Guard {
     /// Adds a new key to `ring`.
     pub(super) fn add_key(&mut self, ring: &mut KeyRing, now: Now) {
-        ring.seals.push(self.chance.derive("a key"));
+        ring.seals.push(self.key_seed.derive("a key"));
         ring.since = now.wall;
         // Ratchet the seed, so that later memory contents cannot reveal this key.
-        self.chance = self.chance.derive("the next");
+        self.key_seed = self.key_seed.derive("the next");
     }
 }
 
@@ -83,10 +83,10 @@ impl Node {
     }
 
     fn scan_secrets(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
-        if self.may_use(Feature::PaddedSecrets) && !self.guard.turning.with_annotations {
-            self.guard.turning = KeyRotation { with_annotations: true, ..KeyRotation::default() };
+        if self.may_use(Feature::PaddedSecrets) && !self.guard.rotation.with_annotations {
+            self.guard.rotation = KeyRotation { with_annotations: true, ..KeyRotation::default() };
         }
-        if self.guard.turning.pass.is_none() && now.mono < self.guard.turning.next {
+        if self.guard.rotation.pass.is_none() && now.mono < self.guard.rotation.next {
             return None;
         }
         // With a single key, only plaintext Secrets need work, and looking for them involves no other member.
@@ -95,7 +95,7 @@ impl Node {
             return None;
         }
         let (mut left, mut is_clean) =
-            self.guard.turning.pass.take().unwrap_or_else(|| (self.ledger.store.secrets(), true));
+            self.guard.rotation.pass.take().unwrap_or_else(|| (self.ledger.store.secrets(), true));
         for uid in left.split_off(left.len().saturating_sub(SECRETS_PER_TICK)) {
             match self.ledger.store.secret_task(uid) {
                 None => continue,
@@ -108,7 +108,7 @@ impl Node {
             }
             is_clean = false;
         }
-        let turning = &mut self.guard.turning;
+        let turning = &mut self.guard.rotation;
         if !left.is_empty() {
             turning.pass = Some((left, is_clean));
             return None;
@@ -123,7 +123,7 @@ impl Node {
     /// Returns whether this node has everything that each trusted member held after the last step. Requests
     /// anti-entropy with those that are behind.
     fn all_trusted_synced(&mut self, now: Now) -> bool {
-        let (me, since) = (self.ledger.store.node_id(), *self.guard.turning.since.get_or_insert(now.mono));
+        let (me, since) = (self.ledger.store.node_id(), *self.guard.rotation.since.get_or_insert(now.mono));
         let peers = &self.cluster.peers;
         let others: Vec<NodeId> = peers.members.trusted().map(|member| member.id).filter(|id| *id != me).collect();
         if !others.iter().all(|id| peers.is_alive(id)) || !self.is_complete() {

@@ -27,7 +27,7 @@ const MIN_BYTES_PER_SECRET: usize = 64;
 impl Node {
     /// Returns the writes that bring workers' registers up to date. Each may fail without affecting the others.
     pub(super) fn worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
-        let (trust_state, registers, granting) = (self.trust_state(), self.cluster.leading.registers(), &self.guard.granting);
+        let (trust_state, registers, granting) = (self.trust_state(), self.cluster.leadership.registers(), &self.guard.granting);
         let (seals, mut used) = (ring.summary().seals, used(registers));
         let (mut writes, mut too_large) = (Writes::new(), Vec::new());
         for worker in trust_state.members.workers() {
@@ -82,7 +82,7 @@ impl Node {
         let trust_state = self.trust_state();
         let workers: BTreeMap<String, &Member> =
             trust_state.members.workers().map(|worker| (KeyEnvelope::register(&worker.id), worker)).collect();
-        let evicted = evictions(self.cluster.leading.registers(), workers.keys(), &writes);
+        let evicted = evictions(self.cluster.leadership.registers(), workers.keys(), &writes);
         for worker in evicted.iter().filter_map(|name| workers.get(name)) {
             self.log_register(now, worker);
             self.warn_registers_full(now, worker, "the keys of the Secrets");

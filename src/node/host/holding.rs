@@ -37,7 +37,7 @@ pub(super) struct LeaseHolder {
     /// Sequence number of the last request.
     number: u64,
     /// Send time of each recent request.
-    asked: BTreeMap<u64, Mono>,
+    requests: BTreeMap<u64, Mono>,
     /// The pod requested for each slot, and the first request that named it.
     wanted: BTreeMap<Slot, (Uid, u64)>,
     /// The deadline of each pod.
@@ -45,7 +45,7 @@ pub(super) struct LeaseHolder {
     /// Time of the next request.
     next: Mono,
     /// Whether the kubelet has been set to require leases.
-    begun: bool,
+    enforced: bool,
     /// The deadlines last emitted in [`Effect::Deadlines`].
     published: BTreeMap<Uid, Mono>,
 }
@@ -64,15 +64,15 @@ impl LeaseHolder {
     /// Builds the next request for `claims`. It names one pod per slot, preferring the one that may be running.
     fn request(&mut self, now: Mono, claims: &SlotClaims) -> SlotReport {
         self.number += 1;
-        self.asked.insert(self.number, now);
-        while self.asked.len() > MAX_REQUESTS {
-            self.asked.pop_first();
+        self.requests.insert(self.number, now);
+        while self.requests.len() > MAX_REQUESTS {
+            self.requests.pop_first();
         }
         let mut chosen: BTreeMap<&Slot, &SlotClaim> = BTreeMap::new();
         let mut crowded = false;
         for claim in &claims.claims {
             match chosen.get(&claim.slot) {
-                Some(other) if other.there || !claim.there => crowded |= claim.there,
+                Some(other) if other.active || !claim.active => crowded |= claim.active,
                 _ => drop(chosen.insert(&claim.slot, claim)),
             }
         }
@@ -93,7 +93,7 @@ impl LeaseHolder {
 
     /// Applies the leases granted for request `number`. Returns whether any is new or extended.
     fn accept(&mut self, number: u64, leased: &[RunLease]) -> bool {
-        let Some(asked) = self.asked.get(&number).copied() else { return false };
+        let Some(asked) = self.requests.get(&number).copied() else { return false };
         let mut changed = false;
         for RunLease { slot, pod, millis } in leased {
             // Ignore a grant for a request from before the slot was last released: the leader may have concluded from
@@ -120,12 +120,12 @@ impl Host {
     /// Starts or stops enforcing run-leases for exactly-one pods. `needed` is whether the cluster uses them, as far as
     /// this node knows.
     pub(super) fn enforce_leases(&mut self, now: Now, needed: bool) {
-        if needed == self.holding.begun {
+        if needed == self.run_leases.enforced {
             return;
         }
-        self.holding.begun = needed;
+        self.run_leases.enforced = needed;
         if needed {
-            self.kubelet.set_leases(now, self.holding.leases.clone());
+            self.kubelet.set_leases(now, self.run_leases.leases.clone());
         } else {
             self.kubelet.disable_leases(now);
         }
@@ -139,42 +139,42 @@ impl Host {
         ledger: &mut Ledger,
         heeded: impl FnOnce() -> bool,
     ) -> Option<(u64, SlotReport)> {
-        if !self.holding.begun || now.mono < self.holding.next {
+        if !self.run_leases.enforced || now.mono < self.run_leases.next {
             return None;
         }
         let claims = self.kubelet.claims()?;
-        let idle = claims.claims.is_empty() && self.holding.wanted.is_empty();
-        let before = self.holding.leases.len();
-        let held = self.holding.request(now.mono, &claims);
-        if self.holding.leases.len() != before {
+        let idle = claims.claims.is_empty() && self.run_leases.wanted.is_empty();
+        let before = self.run_leases.leases.len();
+        let held = self.run_leases.request(now.mono, &claims);
+        if self.run_leases.leases.len() != before {
             self.leases_changed(now, ledger);
         }
-        let pause = if self.holding.is_missing_lease(now.mono) { RETRY_INTERVAL } else { RENEW_INTERVAL };
-        self.holding.next = now.mono + pause;
-        (!idle || heeded()).then_some((self.holding.run, held))
+        let pause = if self.run_leases.is_missing_lease(now.mono) { RETRY_INTERVAL } else { RENEW_INTERVAL };
+        self.run_leases.next = now.mono + pause;
+        (!idle || heeded()).then_some((self.run_leases.run, held))
     }
 
     /// Applies the leases that the leader granted in response to a request.
     pub fn leased(&mut self, now: Now, ledger: &mut Ledger, run: u64, number: u64, leased: &[RunLease]) {
-        if run == self.holding.run && self.holding.accept(number, leased) {
+        if run == self.run_leases.run && self.run_leases.accept(number, leased) {
             self.leases_changed(now, ledger);
         }
     }
 
     fn leases_changed(&mut self, now: Now, ledger: &mut Ledger) {
-        self.kubelet.set_leases(now, self.holding.leases.clone());
+        self.kubelet.set_leases(now, self.run_leases.leases.clone());
         self.wake(now, ledger, skein_kubelet::Input::Tick);
     }
 
     /// Returns the pods' deadlines if they have changed. The effect must precede the start of any pod that needs it.
     pub fn deadlines(&mut self) -> Option<Effect> {
         // Until the running pods are known, the deadlines from the earlier run stay in force.
-        if !self.holding.begun || !self.kubelet.is_synced() {
+        if !self.run_leases.enforced || !self.kubelet.is_synced() {
             return None;
         }
         let deadlines = self.kubelet.deadlines();
-        (self.holding.published != deadlines).then(|| {
-            self.holding.published = deadlines.clone();
+        (self.run_leases.published != deadlines).then(|| {
+            self.run_leases.published = deadlines.clone();
             Effect::Deadlines(deadlines)
         })
     }

@@ -1,7 +1,7 @@
 use super::*;
 
-fn claim(slot: &str, pod: u8, there: bool) -> SlotClaim {
-    SlotClaim { slot: Slot(slot.into()), pod: Uid([pod; 16]), there }
+fn claim(slot: &str, pod: u8, active: bool) -> SlotClaim {
+    SlotClaim { slot: Slot(slot.into()), pod: Uid([pod; 16]), active }
 }
 
 fn at(secs: u64) -> Mono {

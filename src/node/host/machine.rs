@@ -134,7 +134,7 @@ impl Machine {
         let others =
             view.list(&kinds::NODE, None).filter(|node| node.key.name != name).filter_map(|node| Member::of(node));
         // All endpoints of a slice share one port.
-        let others = others.filter(|other| other.answers && other.api_port == Some(self.api_port));
+        let others = others.filter(|other| other.is_reachable && other.api_port == Some(self.api_port));
         let mut servers: Vec<_> = others.map(|other| (other.address, other.name)).collect();
         servers.push((self.address, name.to_owned()));
         servers.sort();

@@ -41,7 +41,7 @@ pub(super) struct Host {
     pub machine: Machine,
     pub health: DiskHealth,
     kubelet: Kubelet,
-    holding: LeaseHolder,
+    run_leases: LeaseHolder,
     traffic: Traffic,
     root_ca: RootCa,
     /// The empty snapshot that the kubelet sees instead of the cluster once this node is removed.
@@ -65,7 +65,7 @@ impl Host {
             machine,
             health: DiskHealth::default(),
             kubelet: Kubelet::new(kubelet),
-            holding: LeaseHolder::new(run, leases),
+            run_leases: LeaseHolder::new(run, leases),
             traffic: Traffic::new(routing),
             root_ca: RootCa::new(ca_certificate),
             retired: None,
@@ -105,7 +105,7 @@ impl Host {
     /// Wakes the kubelet if any of `events` concerns this node's pods.
     pub fn notify_kubelet(&mut self, now: Now, ledger: &mut Ledger, events: &[Arc<WatchEvent>]) {
         if events.iter().any(|e| local::concerns(e, &ledger.name, ledger.store.snapshot())) {
-            self.holding.request_soon();
+            self.run_leases.request_soon();
             self.wake(now, ledger, kubelet::Input::Changed);
         }
     }
@@ -216,9 +216,9 @@ impl Node {
     pub(super) fn request_run_leases(&mut self, now: Now) {
         self.enforce_run_leases(now);
         let me = self.ledger.store.node_id();
-        let is_holder = || holders(self.cluster.leading.registers()).any(|(_, holder)| holder.node() == me);
+        let is_holder = || holders(self.cluster.leadership.registers()).any(|(_, holder)| holder.node() == me);
         let Some((run, held)) = self.host.claim(now, &mut self.ledger, is_holder) else { return };
-        match self.cluster.leading.leader(me) {
+        match self.cluster.leadership.leader(me) {
             Some(leader) if leader == me => self.on_slot_report(now, me, run, held),
             Some(leader) => self.ledger.out.send(leader, Message::Held { run, held }),
             None => {}
@@ -228,7 +228,7 @@ impl Node {
     /// Handles run-leases granted by the leader. Grants from an older term are ignored: the next leader may have given
     /// the slot to another node.
     pub(super) fn on_run_leases(&mut self, now: Now, term: Term, run: u64, number: u64, leased: &[RunLease]) {
-        if term >= self.cluster.leading.term() {
+        if term >= self.cluster.leadership.term() {
             self.host.leased(now, &mut self.ledger, run, number, leased);
         }
     }

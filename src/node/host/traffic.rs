@@ -26,14 +26,14 @@ pub(super) struct Traffic {
     slices: BTreeMap<Key, BTreeSet<Key>>,
     routes_stale: bool,
     /// Whether the slices computed at startup are visible.
-    is_whole: bool,
+    is_ready: bool,
     router: Router,
 }
 
 impl Traffic {
     pub fn new(config: routing::Config) -> Self {
         let (stale, slices) = (BTreeSet::new(), BTreeMap::new());
-        Self { stale, slices, routes_stale: true, is_whole: false, router: Router::new(config) }
+        Self { stale, slices, routes_stale: true, is_ready: false, router: Router::new(config) }
     }
 
     /// Marks every Service as stale.
@@ -70,8 +70,8 @@ impl Traffic {
         // The initial slices wait for the first disk write. Routes without them would close all ports of a running data
         // path.
         let view = ledger.store.snapshot();
-        self.is_whole = self.is_whole || self.slices.values().flatten().all(|slice| view.get(slice).is_some());
-        if !self.is_whole || view.revision() != seen || !std::mem::take(&mut self.routes_stale) {
+        self.is_ready = self.is_ready || self.slices.values().flatten().all(|slice| view.get(slice).is_some());
+        if !self.is_ready || view.revision() != seen || !std::mem::take(&mut self.routes_stale) {
             // Slices that were just projected are dispatched in the next pass.
             return;
         }

@@ -26,27 +26,27 @@ pub(super) struct TombstoneGc {
     /// Interval at which the watermark advances.
     period: Duration,
     /// Number of tombstones that triggers a collection before the period ends.
-    many: usize,
+    threshold: usize,
     next_check: Mono,
     /// The time up to which slices have been counted.
     counted: Mono,
     /// The closed batch, to be proposed once it is durable.
-    sealed: Option<RecordId>,
+    closed_batch: Option<RecordId>,
     /// The proposal in flight, and the watermark that this leader acks with it.
     proposed: Option<(ProposalId, Option<u64>)>,
     /// Whether this leader may treat absence as deletion.
-    sure: bool,
+    trusts_absence: bool,
 }
 
 impl TombstoneGc {
-    pub fn new(period: Duration, many: usize) -> Self {
+    pub fn new(period: Duration, threshold: usize) -> Self {
         let start = Mono::default();
-        Self { period, many, next_check: start, counted: start, sealed: None, proposed: None, sure: false }
+        Self { period, threshold, next_check: start, counted: start, closed_batch: None, proposed: None, trusts_absence: false }
     }
 
     /// Resets the state for a new term as leader. At first, absence is not treated as deletion.
     pub fn begin(&mut self, now: Mono, store: &mut Store, members: usize) {
-        *self = Self { counted: now, next_check: now, ..Self::new(self.period, self.many) };
+        *self = Self { counted: now, next_check: now, ..Self::new(self.period, self.threshold) };
         if members > 1 {
             store.set_complete(false);
         }
@@ -69,16 +69,16 @@ impl TombstoneGc {
     /// controllers have no work left.
     fn advance(&mut self, now: Now, store: &mut Store, cluster: &mut Cluster, idle: bool) -> Option<election::Input> {
         let known = cluster.registered_watermark().unwrap_or_default();
-        if let Some(batch) = self.sealed {
+        if let Some(batch) = self.closed_batch {
             if !store.is_durable(batch) {
                 return None;
             }
-            self.sealed = None;
+            self.closed_batch = None;
             let next = known.advanced(store.watermark_progress().acked, batch);
             return Some(self.propose(cluster, &next, Some(next.number)));
         }
-        if may_advance_early(cluster, &known, idle) && store.has_unbatched(self.many) {
-            self.sealed = store.close_gc_batch(now);
+        if may_advance_early(cluster, &known, idle) && store.has_unbatched(self.threshold) {
+            self.closed_batch = store.close_gc_batch(now);
             self.next_check = now.mono;
             return None;
         }
@@ -90,7 +90,7 @@ impl TombstoneGc {
         }
         self.counted = now.mono;
         if known.slices.saturating_add(passed) >= SLICES {
-            self.sealed = store.close_gc_batch(now);
+            self.closed_batch = store.close_gc_batch(now);
             self.next_check = now.mono;
             return None;
         }
@@ -98,7 +98,7 @@ impl TombstoneGc {
     }
 
     fn propose(&mut self, cluster: &mut Cluster, watermark: &Watermark, acks: Option<u64>) -> election::Input {
-        let id = cluster.leading.next_proposal_id();
+        let id = cluster.leadership.next_proposal_id();
         self.proposed = Some((id, acks));
         election::Input::Propose { id, key: WATERMARK.into(), value: watermark.to_bytes() }
     }
@@ -124,7 +124,7 @@ fn may_advance_early(cluster: &Cluster, known: &Watermark, idle: bool) -> bool {
 impl LeaderTasks {
     /// Handles the outcome of a watermark proposal.
     pub fn watermark_decided(&mut self, store: &mut Store, id: ProposalId, result: Result<(), ProposalError>) {
-        self.collecting.decided(store, id, result);
+        self.gc.decided(store, id, result);
     }
 
     /// Leader only: runs the due tombstone collection. Returns the proposal to make, if any.
@@ -134,29 +134,29 @@ impl LeaderTasks {
         store: &mut Store,
         cluster: &mut Cluster,
     ) -> Option<election::Input> {
-        let leader_since = cluster.leading.since()?;
-        if now.mono < self.collecting.next_check {
+        let leader_since = cluster.leadership.since()?;
+        if now.mono < self.gc.next_check {
             return None;
         }
-        self.collecting.next_check = now.mono + self.collecting.period / CHECKS_PER_PERIOD;
+        self.gc.next_check = now.mono + self.gc.period / CHECKS_PER_PERIOD;
         let sole = cluster.peers.members.iter().count() == 1;
         if sole {
             // No other member could have newer records.
             store.ack(store.watermark());
         }
-        if store.is_too_old() || cluster.watermarks.may_be_behind() || self.collecting.proposed.is_some() {
+        if store.is_too_old() || cluster.watermarks.may_be_behind() || self.gc.proposed.is_some() {
             return None;
         }
-        let settled = now.mono.since(leader_since) >= self.collecting.period / WARMUP_DIVISOR && cluster.has_synced_majority();
-        if !sole && settled && !self.collecting.sure {
-            self.collecting.sure = true;
+        let settled = now.mono.since(leader_since) >= self.gc.period / WARMUP_DIVISOR && cluster.has_synced_majority();
+        if !sole && settled && !self.gc.trusts_absence {
+            self.gc.trusts_absence = true;
             store.set_complete(true);
             self.resync();
         }
-        if !cluster.leading.may_use(Feature::Watermark) {
+        if !cluster.leadership.may_use(Feature::Watermark) {
             return None;
         }
         let idle = self.work.is_done(now.mono);
-        self.collecting.collection(store, cluster).or_else(|| self.collecting.advance(now, store, cluster, idle))
+        self.gc.collection(store, cluster).or_else(|| self.gc.advance(now, store, cluster, idle))
     }
 }

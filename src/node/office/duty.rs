@@ -35,17 +35,17 @@ pub(super) struct SelfCheck {
     /// Whether the agent is about to stop.
     leaving: bool,
     /// Whether the disk has stalled.
-    hindered: bool,
+    disk_stalled: bool,
     /// The time of the last leadership transfer because of the disk.
-    asked: Option<Mono>,
+    last_transfer: Option<Mono>,
     /// An unscheduled pod that fits, and the time since which no pod was scheduled.
-    undone: Option<(Key, Mono)>,
+    unscheduled: Option<(Key, Mono)>,
 }
 
 impl SelfCheck {
     /// Resets the timer because a pod was scheduled or this node has stepped down.
     pub fn reset(&mut self) {
-        self.undone = None;
+        self.unscheduled = None;
     }
 
     /// Tracks the disk's progress. `waits` is the last durable batch if another is pending. Returns whether the stalled
@@ -57,17 +57,17 @@ impl SelfCheck {
             (None, _) => None,
         };
         let hindered = self.waits.is_some_and(|(_, since)| now.since(since) >= STALL_TIMEOUT);
-        std::mem::replace(&mut self.hindered, hindered) != hindered
+        std::mem::replace(&mut self.disk_stalled, hindered) != hindered
     }
 
     /// Takes the pods that could be scheduled. Returns one that has waited too long, which shows that this leader is
     /// stuck.
     fn find_overdue(&mut self, now: Mono, fitting: &[Key]) -> Option<Key> {
-        let same = self.undone.take().filter(|(key, _)| fitting.contains(key));
+        let same = self.unscheduled.take().filter(|(key, _)| fitting.contains(key));
         let (key, since) = same.or_else(|| Some((fitting.first()?.clone(), now)))?;
         let idle = now.since(since) >= STALL_TIMEOUT;
         // If no voter takes over, try again after the same timeout.
-        self.undone = Some((key.clone(), if idle { now } else { since }));
+        self.unscheduled = Some((key.clone(), if idle { now } else { since }));
         idle.then_some(key)
     }
 }
@@ -91,7 +91,7 @@ impl LeaderTasks {
 impl Node {
     /// Returns whether this node is the leader and there is another voter that could take over.
     pub fn can_transfer_leadership(&self) -> bool {
-        self.leads().is_some() && !self.cluster.leading.is_sole()
+        self.leads().is_some() && !self.cluster.leadership.is_sole()
     }
 
     /// Transfers leadership because the agent is about to stop.
@@ -113,10 +113,10 @@ impl Node {
         if self.leader_tasks.self_check.watch_disk(now.mono, waits.then_some(self.ledger.durable)) {
             self.update_eligibility(now);
         }
-        if !self.cluster.leading.is_leader() {
+        if !self.cluster.leadership.is_leader() {
             return self.leader_tasks.self_check.reset();
         }
-        if self.leader_tasks.self_check.hindered {
+        if self.leader_tasks.self_check.disk_stalled {
             return self.resign_for_disk(now);
         }
         if self.must_catch_up(now) {
@@ -131,13 +131,13 @@ impl Node {
 
     /// Passes this node's fitness to lead to the election. A witness leads only if no other node does.
     pub(crate) fn update_eligibility(&mut self, now: Now) {
-        let able = !self.leader_tasks.self_check.hindered && !self.host.machine.is_witness();
+        let able = !self.leader_tasks.self_check.disk_stalled && !self.host.machine.is_witness();
         self.elect(now, election::Input::Eligible(able));
     }
 
     fn resign_for_disk(&mut self, now: Now) {
-        if self.can_transfer_leadership() && self.leader_tasks.self_check.asked.is_none_or(|asked| now.mono.since(asked) >= STALL_TIMEOUT) {
-            self.leader_tasks.self_check.asked = Some(now.mono);
+        if self.can_transfer_leadership() && self.leader_tasks.self_check.last_transfer.is_none_or(|asked| now.mono.since(asked) >= STALL_TIMEOUT) {
+            self.leader_tasks.self_check.last_transfer = Some(now.mono);
             tracing::warn!("the disk takes no writes; transferring leadership");
             self.elect(now, election::Input::Resign);
         }
@@ -174,9 +174,9 @@ mod tests {
             assert!(!check.watch_disk(at(second), Some(PersistId(second / 4))), "the disk makes progress");
         }
         assert!(!check.watch_disk(at(20), Some(PersistId(5))) && !check.watch_disk(at(24), Some(PersistId(5))));
-        assert!(check.watch_disk(at(25), Some(PersistId(5))) && check.hindered);
+        assert!(check.watch_disk(at(25), Some(PersistId(5))) && check.disk_stalled);
         assert!(!check.watch_disk(at(26), Some(PersistId(5))), "the stall is reported once");
-        assert!(check.watch_disk(at(27), None) && !check.hindered);
+        assert!(check.watch_disk(at(27), None) && !check.disk_stalled);
     }
 
     #[test]

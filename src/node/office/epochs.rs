@@ -29,7 +29,7 @@ const MAX_CANDIDATES: usize = 64;
 struct CompactionCandidates {
     since: Mono,
     /// The time of the last anti-entropy request.
-    asked: Option<Mono>,
+    requested: Option<Mono>,
     histories: Vec<CompactionCandidate>,
 }
 
@@ -38,7 +38,7 @@ struct CompactionCandidates {
 pub(super) struct Epochs {
     next: Mono,
     /// The time of the last scan, and the number of large records then.
-    looked: (Mono, u64),
+    last_scan: (Mono, u64),
     /// The histories that wait to be compacted.
     found: Option<CompactionCandidates>,
     /// The GC watermark at which superseded documents were last dropped.
@@ -48,31 +48,31 @@ pub(super) struct Epochs {
 impl Epochs {
     /// Runs the due history compaction. Does nothing while no history is long.
     pub fn compact_histories(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
-        let (looked, large) = self.looked;
+        let (looked, large) = self.last_scan;
         let soon = ledger.store.large_records() != large && now.mono.since(looked) >= POLL_INTERVAL;
         if now.mono < self.next && !soon {
             return;
         }
-        self.looked = (now.mono, ledger.store.large_records());
+        self.last_scan = (now.mono, ledger.store.large_records());
         self.next = now.mono + SCAN_INTERVAL;
         if self.watermark != ledger.store.watermark() {
             self.watermark = ledger.store.watermark();
             ledger.store.drop_previous_epochs();
         }
-        if !cluster.leading.may_use(Feature::Epochs) {
+        if !cluster.leadership.may_use(Feature::Epochs) {
             return;
         }
         for at in ledger.store.with_invalid_epoch() {
             tracing::warn!(uid = %at.uid, "correcting a wrong compaction of an object's history");
             ledger.store.compact(now, at);
         }
-        if !cluster.leading.is_leader() {
+        if !cluster.leadership.is_leader() {
             self.found = None;
             return;
         }
         let found = self.found.take().or_else(|| {
             let histories = ledger.store.compaction_candidates(MAX_CANDIDATES);
-            (!histories.is_empty()).then_some(CompactionCandidates { since: now.mono, asked: None, histories })
+            (!histories.is_empty()).then_some(CompactionCandidates { since: now.mono, requested: None, histories })
         });
         if let Some(found) = found {
             self.compact_when_synced(now, ledger, cluster, found);
@@ -99,8 +99,8 @@ impl Epochs {
         if now.mono.since(found.since) >= SYNC_TIMEOUT {
             return;
         }
-        if found.asked.is_none_or(|asked| now.mono.since(asked) >= RETRY_INTERVAL) {
-            found.asked = Some(now.mono);
+        if found.requested.is_none_or(|asked| now.mono.since(asked) >= RETRY_INTERVAL) {
+            found.requested = Some(now.mono);
             for peer in behind {
                 cluster.exchange(now, ledger, peer);
             }

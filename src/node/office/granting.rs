@@ -82,7 +82,7 @@ pub(crate) fn holders(registers: &Registers) -> impl Iterator<Item = (Slot, Hold
 #[derive(Debug, Default)]
 pub(super) struct LeaseGranter {
     /// The last report of each node, with the number of its run.
-    said: BTreeMap<NodeId, (u64, SlotReport)>,
+    reports: BTreeMap<NodeId, (u64, SlotReport)>,
     /// Expiry of the last lease granted for each slot.
     granted: BTreeMap<Slot, Mono>,
     /// The send time of the last request that each voter has vouched for.
@@ -90,7 +90,7 @@ pub(super) struct LeaseGranter {
     /// Time of the next vouch request.
     next: Mono,
     /// Time of the next scan for unused registers.
-    tidy: Mono,
+    next_cleanup: Mono,
     /// The slots with a proposal in flight.
     deciding: BTreeMap<ProposalId, Slot>,
 }
@@ -98,17 +98,17 @@ pub(super) struct LeaseGranter {
 impl LeaseGranter {
     /// Stores a node's report unless a newer one is known. Returns whether it was stored.
     fn record_report(&mut self, from: NodeId, run: u64, held: SlotReport) -> bool {
-        let last = self.said.get(&from).map(|(run, held)| (*run, held.number));
+        let last = self.reports.get(&from).map(|(run, held)| (*run, held.number));
         let newer = last.is_none_or(|last| (run, held.number) > last);
         if newer {
-            self.said.insert(from, (run, held));
+            self.reports.insert(from, (run, held));
         }
         newer
     }
 
     /// Returns whether the holder's node has reported that it does not run the pod.
     fn has_ended(&self, slot: &Slot, holder: Holder) -> bool {
-        self.said.get(&holder.node()).is_some_and(|(_, held)| held.complete && !held.names(slot, holder.pod()))
+        self.reports.get(&holder.node()).is_some_and(|(_, held)| held.complete && !held.names(slot, holder.pod()))
     }
 
     /// Returns whether every lease for `slot` has expired, given that this node has led `since` then.
@@ -124,7 +124,7 @@ impl LeaseGranter {
 
     /// Returns whether `wanted` should become the holder: its pod exists, and the former holder cannot be running.
     fn may_give(&self, now: Mono, cluster: &Cluster, view: &Snapshot, slot: &Slot, wanted: Holder) -> bool {
-        holder_of(cluster.leading.registers(), slot) != Some(wanted)
+        holder_of(cluster.leadership.registers(), slot) != Some(wanted)
             && !self.is_deciding(slot)
             && is_bound(view, slot, wanted.pod(), &cluster.peers.name_of(&wanted.node()))
             && self.is_free(now, cluster, view, slot)
@@ -132,7 +132,7 @@ impl LeaseGranter {
 
     /// Returns whether `slot` may get a different holder.
     fn is_free(&self, now: Mono, cluster: &Cluster, view: &Snapshot, slot: &Slot) -> bool {
-        let leading = &cluster.leading;
+        let leading = &cluster.leadership;
         let (Some(holder), Some(since)) = (holder_of(leading.registers(), slot), leading.since()) else {
             return leading.is_leader();
         };
@@ -155,7 +155,7 @@ impl LeaseGranter {
         node: NodeId,
     ) -> Option<(u64, u64, Vec<RunLease>)> {
         let until = self.vouched_until(now, me, leading.voters());
-        let (run, held) = self.said.get(&node)?;
+        let (run, held) = self.reports.get(&node)?;
         let (run, number) = (*run, held.number);
         let mine = |(slot, pod): &(Slot, Uid)| {
             !view.is_gone(*pod)
@@ -190,7 +190,7 @@ impl LeaseGranter {
 
     /// Asks the voters to vouch while any node requests leases.
     fn request_vouches(&mut self, now: Mono, me: NodeId, term: Term, voters: &Voters, out: &mut Outbox) {
-        let asked = self.said.values().any(|(_, held)| !held.slots.is_empty());
+        let asked = self.reports.values().any(|(_, held)| !held.slots.is_empty());
         if !asked || now < self.next {
             return;
         }
@@ -203,11 +203,11 @@ impl LeaseGranter {
 
     /// Periodically lists the slots whose pods are deleted and cannot be running.
     fn idle_slots(&mut self, now: Mono, cluster: &Cluster, view: &Snapshot) -> Vec<Slot> {
-        if now < self.tidy {
+        if now < self.next_cleanup {
             return Vec::new();
         }
-        self.tidy = now + CLEANUP_INTERVAL;
-        let slots = holders(cluster.leading.registers()).filter_map(|(slot, holder)| {
+        self.next_cleanup = now + CLEANUP_INTERVAL;
+        let slots = holders(cluster.leadership.registers()).filter_map(|(slot, holder)| {
             let gone = view.by_uid(holder.pod()).is_none() && !self.is_deciding(&slot);
             (gone && self.is_free(now, cluster, view, &slot)).then_some(slot)
         });
@@ -250,11 +250,11 @@ fn is_out_of_service(view: &Snapshot, node: &str) -> bool {
 impl Node {
     /// Handles a node's slot report. Only the leader responds.
     pub(crate) fn on_slot_report(&mut self, now: Now, from: NodeId, run: u64, held: SlotReport) {
-        if !self.cluster.leading.is_leader() || !self.may_use(Feature::RunLeases) {
+        if !self.cluster.leadership.is_leader() || !self.may_use(Feature::RunLeases) {
             return;
         }
         let slots = held.slots.clone();
-        if self.leader_tasks.granting.record_report(from, run, held) {
+        if self.leader_tasks.lease_granter.record_report(from, run, held) {
             self.give_slots(now, from, slots);
             self.give_leases(now, from);
         }
@@ -264,7 +264,7 @@ impl Node {
     fn give_slots(&mut self, now: Now, node: NodeId, slots: Vec<(Slot, Uid)>) {
         for (slot, pod) in slots {
             let (view, wanted) = (self.ledger.store.snapshot(), Holder::new(pod, node));
-            if !self.leader_tasks.granting.may_give(now.mono, &self.cluster, view, &slot, wanted) {
+            if !self.leader_tasks.lease_granter.may_give(now.mono, &self.cluster, view, &slot, wanted) {
                 continue;
             }
             let Some(key) = view.by_uid(pod).map(|pod| pod.key.clone()) else { continue };
@@ -278,20 +278,20 @@ impl Node {
     }
 
     fn decide_holder(&mut self, now: Now, slot: Slot, value: Vec<u8>) {
-        let id = self.cluster.leading.next_proposal_id();
+        let id = self.cluster.leadership.next_proposal_id();
         let key = format!("{REGISTERS}{slot}");
-        self.leader_tasks.granting.deciding.insert(id, slot);
+        self.leader_tasks.lease_granter.deciding.insert(id, slot);
         self.elect(now, election::Input::Propose { id, key, value });
     }
 
     /// Handles the outcome of a holder proposal.
     pub(crate) fn holder_decided(&mut self, now: Now, id: ProposalId, result: Result<(), election::ProposalError>) {
-        let Some(slot) = self.leader_tasks.granting.deciding.remove(&id) else { return };
+        let Some(slot) = self.leader_tasks.lease_granter.deciding.remove(&id) else { return };
         if result.is_ok()
-            && let Some(holder) = holder_of(self.cluster.leading.registers(), &slot)
+            && let Some(holder) = holder_of(self.cluster.leadership.registers(), &slot)
         {
             // The former holder's lease has ended, and the new holder has none yet.
-            self.leader_tasks.granting.granted.remove(&slot);
+            self.leader_tasks.lease_granter.granted.remove(&slot);
             self.give_leases(now, holder.node());
         }
     }
@@ -300,7 +300,7 @@ impl Node {
     fn give_leases(&mut self, now: Now, node: NodeId) {
         let Some(term) = self.leads() else { return };
         let me = self.ledger.store.node_id();
-        let given = self.leader_tasks.granting.leases(now.mono, me, &self.cluster.leading, self.ledger.store.snapshot(), node);
+        let given = self.leader_tasks.lease_granter.leases(now.mono, me, &self.cluster.leadership, self.ledger.store.snapshot(), node);
         let Some((run, number, leased)) = given else { return };
         if node == me {
             self.on_run_leases(now, term, run, number, &leased);
@@ -312,16 +312,16 @@ impl Node {
     /// Asks the voters to vouch while any node requests leases, and frees the slots of deleted pods.
     pub(crate) fn poll_lease_granter(&mut self, now: Now) {
         let Some(term) = self.leads() else { return };
-        let (me, voters) = (self.ledger.store.node_id(), self.cluster.leading.voters());
-        self.leader_tasks.granting.request_vouches(now.mono, me, term, voters, &mut self.ledger.out);
-        for slot in self.leader_tasks.granting.idle_slots(now.mono, &self.cluster, self.ledger.store.snapshot()) {
+        let (me, voters) = (self.ledger.store.node_id(), self.cluster.leadership.voters());
+        self.leader_tasks.lease_granter.request_vouches(now.mono, me, term, voters, &mut self.ledger.out);
+        for slot in self.leader_tasks.lease_granter.idle_slots(now.mono, &self.cluster, self.ledger.store.snapshot()) {
             self.decide_holder(now, slot, Vec::new());
         }
     }
 
     /// Confirms to the leader of `term` that this node has not voted in a newer term, if that is so.
     pub(crate) fn on_vouch_request(&mut self, from: NodeId, term: Term, at: u64) {
-        if self.cluster.leading.vouches_for(term) {
+        if self.cluster.leadership.vouches_for(term) {
             self.ledger.out.send(from, Message::Vouched { term, at });
         }
     }
@@ -332,7 +332,7 @@ impl Node {
         if self.leads() != Some(term) || at > now.mono {
             return;
         }
-        let last = self.leader_tasks.granting.vouched.entry(from).or_default();
+        let last = self.leader_tasks.lease_granter.vouched.entry(from).or_default();
         *last = (*last).max(at);
     }
 }

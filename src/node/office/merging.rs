@@ -11,7 +11,7 @@ use super::LeaderTasks;
 impl LeaderTasks {
     /// Resolves the conflicts left by merges, once every reachable member has synced.
     pub(super) fn resolve_conflicts(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
-        let (Some(leader_since), Some(since)) = (cluster.leading.since(), ledger.store.unresolved_since()) else { return };
+        let (Some(leader_since), Some(since)) = (cluster.leadership.since(), ledger.store.unresolved_since()) else { return };
         let since = since.max(leader_since);
         let unheard = cluster.peers.unsynced_since(since);
         if !unheard.is_empty() {
@@ -20,7 +20,7 @@ impl LeaderTasks {
             }
             return;
         }
-        if cluster.returns.is_paused() {
+        if cluster.rejoin_barrier.is_paused() {
             // The controllers must be able to adopt released objects at once, before their new owner is deleted.
             return;
         }

@@ -55,11 +55,11 @@ pub(super) struct LeaderTasks {
     pub rebalancing: Rebalancing,
     reviews: Reviews,
     scaling: Scaling,
-    securing: PodSecurityState,
+    pod_security: PodSecurityState,
     placement: Placement,
     self_check: SelfCheck,
-    granting: LeaseGranter,
-    collecting: TombstoneGc,
+    lease_granter: LeaseGranter,
+    gc: TombstoneGc,
     epochs: Epochs,
 }
 
@@ -71,11 +71,11 @@ impl LeaderTasks {
             rebalancing: Rebalancing::default(),
             reviews: Reviews::default(),
             scaling: Scaling::default(),
-            securing: PodSecurityState::new(config.dir.clone(), config.pod_security),
+            pod_security: PodSecurityState::new(config.dir.clone(), config.pod_security),
             placement: Placement::default(),
             self_check: SelfCheck::default(),
-            granting: LeaseGranter::default(),
-            collecting: TombstoneGc::new(config.watermark, config.tombstones),
+            lease_granter: LeaseGranter::default(),
+            gc: TombstoneGc::new(config.watermark, config.tombstones),
             epochs: Epochs::default(),
         }
     }
@@ -83,8 +83,8 @@ impl LeaderTasks {
     /// Starts the leader tasks after this node was elected.
     pub fn start(&mut self, now: Now, ledger: &mut Ledger, cluster: &Cluster) {
         self.forget_reviews(now, ledger);
-        self.granting = LeaseGranter::default();
-        self.collecting.begin(now.mono, &mut ledger.store, cluster.peers.members.iter().count());
+        self.lease_granter = LeaseGranter::default();
+        self.gc.begin(now.mono, &mut ledger.store, cluster.peers.members.iter().count());
         self.resync();
     }
 
@@ -93,7 +93,7 @@ impl LeaderTasks {
         self.forget_reviews(now, ledger);
         self.work.clear();
         self.placement.clear();
-        self.granting = LeaseGranter::default();
+        self.lease_granter = LeaseGranter::default();
     }
 
     /// Schedules a full resync of the controllers and the scheduler.
@@ -123,8 +123,8 @@ impl LeaderTasks {
 impl Node {
     /// Creates the missing built-in objects and renews the node Leases.
     pub(super) fn upkeep(&mut self, now: Now) {
-        let LeaderTasks { upkeep, securing, .. } = &mut self.leader_tasks;
-        upkeep.run(now, &mut self.ledger, &mut self.cluster, &self.host.machine, securing);
+        let LeaderTasks { upkeep, pod_security, .. } = &mut self.leader_tasks;
+        upkeep.run(now, &mut self.ledger, &mut self.cluster, &self.host.machine, pod_security);
     }
 
     /// Runs the due maintenance: name conflicts after merges, history compaction and tombstone collection.

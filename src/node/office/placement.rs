@@ -49,7 +49,7 @@ pub(super) struct Placement {
     /// Pods to try now.
     fresh: BTreeSet<QueuePosition>,
     /// Pods that another node may have bound, and the time of their next attempt.
-    put_off: (BTreeSet<QueuePosition>, Mono),
+    deferred: (BTreeSet<QueuePosition>, Mono),
     /// Unschedulable pods.
     stuck: BTreeMap<QueuePosition, StuckPod>,
     /// The last pod tried, while a pass over the unschedulable pods runs.
@@ -131,7 +131,7 @@ impl Placement {
 
     /// Lists the pending pods, untried ones first.
     pub fn waiting(&self) -> impl Iterator<Item = &Key> {
-        self.fresh.iter().chain(&self.put_off.0).chain(self.stuck.keys()).map(|(_, key)| key)
+        self.fresh.iter().chain(&self.deferred.0).chain(self.stuck.keys()).map(|(_, key)| key)
     }
 
     /// Calls `query` with the scheduler's cache, refreshed from `snapshot`.
@@ -176,14 +176,14 @@ impl Placement {
 
     fn was_tried(&self, key: &Key) -> bool {
         let place = self.position_of(key);
-        self.stuck.contains_key(&place) || self.put_off.0.contains(&place)
+        self.stuck.contains_key(&place) || self.deferred.0.contains(&place)
     }
 
     fn forget(&mut self, key: &Key) {
         let place = self.position_of(key);
         self.ranks.remove(key);
         self.fresh.remove(&place);
-        self.put_off.0.remove(&place);
+        self.deferred.0.remove(&place);
         self.stuck.remove(&place);
     }
 
@@ -194,8 +194,8 @@ impl Placement {
 
     /// Takes up to `limit` pods to try in this iteration, in order of rank.
     fn take_due(&mut self, now: Mono, most: usize) -> Vec<Key> {
-        if now >= self.put_off.1 {
-            self.fresh.append(&mut self.put_off.0);
+        if now >= self.deferred.1 {
+            self.fresh.append(&mut self.deferred.0);
         }
         let mut due: Vec<QueuePosition> = std::iter::from_fn(|| self.fresh.pop_first()).take(most).collect();
         if self.round.is_none() && (std::mem::take(&mut self.again) || now >= self.next_round) {
@@ -216,12 +216,12 @@ impl Placement {
     }
 
     fn defer(&mut self, key: &Key, now: Mono) {
-        if self.put_off.0.is_empty() {
-            self.put_off.1 = now + DEFER_INTERVAL;
+        if self.deferred.0.is_empty() {
+            self.deferred.1 = now + DEFER_INTERVAL;
         }
         let place = self.position_of(key);
         self.stuck.remove(&place);
-        self.put_off.0.insert(place);
+        self.deferred.0.insert(place);
     }
 
     fn has_corrections_left(&self, now: Mono) -> bool {
@@ -290,7 +290,7 @@ impl LeaderTasks {
         let mut view = self.placement.view.take().unwrap_or_else(|| View::of(snapshot));
         view.refresh(snapshot);
         view.set_cautious(acting_as == ActingAs::Caretaker);
-        let returns = cluster.returns.is_paused() || cluster.is_anyone_returning();
+        let returns = cluster.rejoin_barrier.is_paused() || cluster.is_anyone_returning();
         let preempts = acting_as == ActingAs::Leader && !returns;
         let mut cycle = SchedulingCycle { acting_as, view, misfits: BTreeMap::new(), preempts };
         for key in due {
@@ -307,7 +307,7 @@ impl LeaderTasks {
                 self.placement.forget(&key);
                 continue;
             };
-            if cluster.returns.allows(ledger.store.snapshot(), &key)
+            if cluster.rejoin_barrier.allows(ledger.store.snapshot(), &key)
                 && cluster.may_bind(now, ledger, acting_as, &entry)
             {
                 self.place(now, ledger, &mut cycle, &entry);

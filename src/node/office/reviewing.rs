@@ -44,8 +44,8 @@ pub(super) struct Reviews {
     /// The match rules of webhooks and policies, and the revisions of [`SOURCES`] at which they were read.
     reaches: Vec<RequestMatcher>,
     read: [Revision; 3],
-    asked: BTreeMap<u64, PendingReview>,
-    asks: u64,
+    pending: BTreeMap<u64, PendingReview>,
+    last_id: u64,
     plans: BTreeMap<Work, HeldPlan>,
 }
 
@@ -115,11 +115,11 @@ impl Reviews {
         if !self.needs_review(ledger.store.snapshot(), &change) {
             return Some(change);
         }
-        self.asks += 1;
-        let id = self.asks;
+        self.last_id += 1;
+        let id = self.last_id;
         let by = skein_control::controllers::account(work.0);
         ledger.out.push(Effect::Review(Box::new(Review { id, by, change: change.clone() })));
-        self.asked.insert(id, PendingReview { work: work.clone(), change, acting_as, until: now.mono + REVIEW_TIMEOUT });
+        self.pending.insert(id, PendingReview { work: work.clone(), change, acting_as, until: now.mono + REVIEW_TIMEOUT });
         let held = HeldPlan { changes: 0, refused: false, notes: Vec::new() };
         self.plans.entry(work.clone()).or_insert(held).changes += 1;
         None
@@ -136,7 +136,7 @@ impl Reviews {
 impl LeaderTasks {
     /// Drops all reviews in flight when this node becomes the leader or steps down.
     pub(super) fn forget_reviews(&mut self, now: Now, ledger: &mut Ledger) {
-        for (_, PendingReview { work, .. }) in std::mem::take(&mut self.reviews.asked) {
+        for (_, PendingReview { work, .. }) in std::mem::take(&mut self.reviews.pending) {
             self.work.change_shown(&work, now.mono);
             self.reviews.plans.entry(work.clone()).and_modify(|held| held.notes.clear());
             self.finish_review(now, ledger, &work);
@@ -159,11 +159,11 @@ impl Node {
     /// Handles the result of a review: commits the mutated change, or records the denial.
     pub(crate) fn reviewed(&mut self, now: Now, id: u64, result: Result<Change, String>) {
         // A review requested in an earlier leadership period is no longer known.
-        let Some(PendingReview { work, change, acting_as, .. }) = self.leader_tasks.reviews.asked.remove(&id) else { return };
+        let Some(PendingReview { work, change, acting_as, .. }) = self.leader_tasks.reviews.pending.remove(&id) else { return };
         let made = match result {
             Ok(change)
                 if self.may_act(now) == Some(acting_as)
-                    && self.cluster.returns.allows(self.ledger.store.snapshot(), &work.1) =>
+                    && self.cluster.rejoin_barrier.allows(self.ledger.store.snapshot(), &work.1) =>
             {
                 self.commit_admitted(now, acting_as, &work, change)
             }
@@ -179,7 +179,7 @@ impl Node {
 
     /// Fails the reviews that have timed out.
     pub(crate) fn expire_reviews(&mut self, now: Now) {
-        let late = self.leader_tasks.reviews.asked.iter().filter(|(_, asked)| asked.until <= now.mono).map(|(id, _)| *id);
+        let late = self.leader_tasks.reviews.pending.iter().filter(|(_, asked)| asked.until <= now.mono).map(|(id, _)| *id);
         for id in late.collect::<Vec<_>>() {
             let why = "Timeout: request did not complete within requested timeout - context deadline exceeded";
             self.reviewed(now, id, Err(why.into()));

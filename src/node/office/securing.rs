@@ -116,7 +116,7 @@ impl Node {
     /// # Errors
     /// The reason for the failure, if it is worth reporting.
     pub(super) fn commit_admitted(&mut self, now: Now, acting_as: ActingAs, work: &Work, change: Change) -> Result<(), Option<String>> {
-        if let Some(why) = self.leader_tasks.securing.forbidden(self.ledger.store.snapshot(), &change) {
+        if let Some(why) = self.leader_tasks.pod_security.forbidden(self.ledger.store.snapshot(), &change) {
             return Err(Some(why));
         }
         self.commit(now, acting_as.author(), None, change, Waiter::Work(work.clone())).map_err(reason)

@@ -75,7 +75,7 @@ impl Upkeep {
             ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
         }
         let result = publish_mesh_address(now, ledger, machine);
-        let knows = cluster.leading.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
+        let knows = cluster.leadership.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
         if securing.raise_default(now, ledger, knows) || !result {
             self.next = now.mono + RETRY_INTERVAL;
         }

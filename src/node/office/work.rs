@@ -147,7 +147,7 @@ impl Node {
             ActingAs::Leader => controllers::reconcile,
             ActingAs::Caretaker => controllers::reconcile_as_caretaker,
         };
-        if !self.cluster.returns.is_paused() {
+        if !self.cluster.rejoin_barrier.is_paused() {
             self.leader_tasks.work.unpark(self.slice.remaining());
         }
         if self.slice.remaining() > 0 {
@@ -156,7 +156,7 @@ impl Node {
         while self.slice.remaining() > 0 {
             let Some(work) = self.leader_tasks.work.due.next(now.mono) else { break };
             self.slice.spend(slice::RECONCILE_COST);
-            if !self.cluster.returns.allows(self.ledger.store.snapshot(), &work.1) {
+            if !self.cluster.rejoin_barrier.allows(self.ledger.store.snapshot(), &work.1) {
                 self.leader_tasks.work.parked.insert(work, now.mono);
                 continue;
             }
@@ -185,7 +185,7 @@ impl Node {
     }
 
     fn apply_plan(&mut self, now: Now, acting_as: ActingAs, work: &Work, plan: Plan) {
-        let Plan { changes, notes, again, unsigned } = plan;
+        let Plan { changes, notes, requeue, unsigned } = plan;
         if let Some(unsigned) = unsigned {
             // The key does not become busy: if the token is requested twice, the second write finds a changed Secret.
             self.ledger.out.push(Effect::Sign(unsigned));
@@ -193,8 +193,8 @@ impl Node {
         // Busy until all changes are visible. The extra count keeps the key busy while they are being submitted.
         let updates = changes.iter().filter(|change| matches!(change, Change::Update { .. }));
         let updates = updates.map(|change| change.key().clone()).collect();
-        let again = again.map(|wait| now.mono + wait);
-        self.leader_tasks.work.busy.insert(work.clone(), Busy { changes: changes.len() + 1, updates, again });
+        let requeue = requeue.map(|wait| now.mono + wait);
+        self.leader_tasks.work.busy.insert(work.clone(), Busy { changes: changes.len() + 1, updates, again: requeue });
         let quiet = changes.is_empty();
         let mut refused = false;
         for change in changes {

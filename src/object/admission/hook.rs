@@ -17,7 +17,7 @@ pub struct Hook {
     /// Name of the webhook.
     pub name: String,
     /// Rules and selectors for the requests sent to the webhook.
-    pub reach: RequestMatcher,
+    pub matcher: RequestMatcher,
     /// Whether the request proceeds if the call fails (`failurePolicy: Ignore`).
     pub ignores_failure: bool,
     /// Whether `sideEffects` allows calling the webhook for dry-run requests.
@@ -27,7 +27,7 @@ pub struct Hook {
     /// Timeout of a call, 1 to 30 s.
     pub timeout: Duration,
     /// Address of the webhook.
-    pub at: WebhookTarget,
+    pub target: WebhookTarget,
     /// PEM-encoded CA certificates that verify the webhook's serving certificate.
     pub ca_bundle: Vec<u8>,
     /// The webhook's `matchConditions`.
@@ -57,7 +57,7 @@ impl Hook {
     pub fn of(json: &Value) -> Option<Self> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let config = &json["clientConfig"];
-        let at = match (&config["service"], config["url"].as_str()) {
+        let target = match (&config["service"], config["url"].as_str()) {
             (_, Some(url)) => WebhookTarget::Url(url.to_owned()),
             (service, None) => WebhookTarget::Service {
                 namespace: text(&service["namespace"]),
@@ -69,12 +69,12 @@ impl Hook {
         };
         Some(Self {
             name: json["name"].as_str()?.to_owned(),
-            reach: RequestMatcher::of(json),
+            matcher: RequestMatcher::of(json),
             ignores_failure: json["failurePolicy"] == "Ignore",
             dry_runs: matches!(json["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
             reinvoked: json["reinvocationPolicy"] == "IfNeeded",
             timeout: Duration::from_secs(json["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECS).clamp(1, 30)),
-            at,
+            target,
             ca_bundle: config["caBundle"].as_str().and_then(|ca| STANDARD.decode(ca).ok()).unwrap_or_default(),
             conditions: Conditions::of(&json["matchConditions"]),
         })
@@ -92,7 +92,7 @@ mod tests {
         let hook = json!({"name": "a", "clientConfig": {"service": {"namespace": "n", "name": "s"}}});
         let hook = Hook::of(&hook).unwrap();
         let at = WebhookTarget::Service { namespace: "n".into(), name: "s".into(), port: 443, path: "/".into() };
-        assert_eq!((hook.at.clone(), hook.timeout), (at, Duration::from_secs(10)));
+        assert_eq!((hook.target.clone(), hook.timeout), (at, Duration::from_secs(10)));
         assert!(!hook.ignores_failure && !hook.reinvoked && !hook.dry_runs);
     }
 }

@@ -20,7 +20,7 @@ pub struct Policy {
     /// Name of the policy.
     pub name: String,
     /// The policy's `matchConstraints`.
-    pub reach: RequestMatcher,
+    pub matcher: RequestMatcher,
     /// The policy's `matchConditions`.
     pub conditions: Conditions,
     /// Whether evaluation errors are ignored (`failurePolicy: Ignore`).
@@ -39,7 +39,7 @@ struct Validation {
     text: String,
     rule: Compiled,
     message: String,
-    better_message: Option<Program>,
+    message_expression: Option<Program>,
     reason: String,
 }
 
@@ -62,7 +62,7 @@ pub struct Binding {
     /// The binding's `paramRef`.
     pub params: Option<ParamRef>,
     /// The binding's `matchResources`, which narrow the requests that the policy matches.
-    pub reach: Option<RequestMatcher>,
+    pub matcher: Option<RequestMatcher>,
     /// Whether `validationActions` includes `Deny`.
     pub denies: bool,
     /// Whether `validationActions` includes `Warn`.
@@ -79,7 +79,7 @@ pub struct ParamRef {
     /// Label selector for the parameter objects.
     pub selector: Option<Result<Selector, BadSelector>>,
     /// Action to take if no parameter object is found.
-    pub missing: ParamNotFoundAction,
+    pub not_found_action: ParamNotFoundAction,
 }
 
 /// A binding's `parameterNotFoundAction`.
@@ -127,13 +127,13 @@ impl Policy {
             text: text(&json["expression"]),
             rule: compile(&json["expression"], Some(Type::Boolean)),
             message: text(&json["message"]),
-            better_message: compile(&json["messageExpression"], Some(Type::String)).ok(),
+            message_expression: compile(&json["messageExpression"], Some(Type::String)).ok(),
             reason: text(&json["reason"]),
         };
         let params = &spec["paramKind"];
         Some(Self {
             name: json["metadata"]["name"].as_str()?.to_owned(),
-            reach: RequestMatcher::of(&spec["matchConstraints"]),
+            matcher: RequestMatcher::of(&spec["matchConstraints"]),
             conditions: Conditions::of(&spec["matchConditions"]),
             ignores_failure: spec["failurePolicy"] == "Ignore",
             params: params.is_object().then(|| (text(&params["apiVersion"]), text(&params["kind"]))),
@@ -174,7 +174,7 @@ impl Policy {
         match program.run_within(names, budget, PER_CALL_LIMIT) {
             Ok(Val::Bool(true)) => None,
             Ok(_) => {
-                let better = rule.better_message.as_ref().and_then(|m| m.run_within(names, budget, PER_CALL_LIMIT).ok());
+                let better = rule.message_expression.as_ref().and_then(|m| m.run_within(names, budget, PER_CALL_LIMIT).ok());
                 let better = match &better {
                     Some(Val::Text(text)) if !text.trim().is_empty() && !text.contains('\n') => Some(text.trim()),
                     _ => None,
@@ -207,12 +207,12 @@ impl Binding {
                     name: named(&params["name"]),
                     namespace: named(&params["namespace"]),
                     selector: (!selector.is_null()).then(|| Selector::of_object(selector)),
-                    missing: if params["parameterNotFoundAction"] == "Allow" { ParamNotFoundAction::Allow } else { ParamNotFoundAction::Deny },
+                    not_found_action: if params["parameterNotFoundAction"] == "Allow" { ParamNotFoundAction::Allow } else { ParamNotFoundAction::Deny },
                 })
             } else {
                 None
             },
-            reach: reach.is_object().then(|| RequestMatcher::of(reach)),
+            matcher: reach.is_object().then(|| RequestMatcher::of(reach)),
             denies: acts("Deny"),
             warns: acts("Warn"),
         })

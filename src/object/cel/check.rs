@@ -160,7 +160,7 @@ impl<'s> Checker<'s> {
     fn select(&mut self, select: &mut Select) -> Result<StaticType<'s>, CheckError> {
         let of = self.type_of(&mut select.of)?;
         let member = member(of, select)?;
-        Ok(match select.how {
+        Ok(match select.mode {
             SelectMode::Value => member,
             SelectMode::Has => StaticType::Is(Type::Boolean),
             SelectMode::Optional => StaticType::Any,
@@ -207,13 +207,13 @@ impl<'s> Checker<'s> {
         if let Some(filter) = &mut inner.filter {
             self.condition(filter)?;
         }
-        if matches!(inner.sort, ComprehensionKind::Map | ComprehensionKind::TransformMap) {
+        if matches!(inner.kind, ComprehensionKind::Map | ComprehensionKind::TransformMap) {
             self.type_of(&mut inner.body)?;
         } else {
             self.condition(&mut inner.body)?;
         }
         self.names.truncate(depth);
-        Ok(match inner.sort {
+        Ok(match inner.kind {
             ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => StaticType::Is(Type::Boolean),
             ComprehensionKind::Filter if over.kind() == Some(Type::Array) => over,
             ComprehensionKind::Filter | ComprehensionKind::Map => StaticType::Is(Type::Array),
@@ -265,7 +265,7 @@ fn member<'s>(of: StaticType<'s>, select: &Select) -> Result<StaticType<'s>, Che
     let found = schema.member(name).or_else(|| schema.member(&select.field));
     match found {
         Some(found) => Ok(StaticType::Of(found)),
-        None if schema.preserves => Ok(StaticType::Any),
+        None if schema.preserves_unknown => Ok(StaticType::Any),
         None => Err(CheckError::Invalid(select.at, format!("undefined field '{}'", select.field))),
     }
 }

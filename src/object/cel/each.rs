@@ -33,7 +33,7 @@ impl<'a> Evaluator<'a, '_> {
                 return Ok(answer);
             }
         }
-        state.finish(inner.sort)
+        state.finish(inner.kind)
     }
 
     /// Processes one element. Returns the result if the remaining elements cannot change it.
@@ -49,9 +49,9 @@ impl<'a> Evaluator<'a, '_> {
         {
             return Ok(None);
         }
-        match inner.sort {
+        match inner.kind {
             ComprehensionKind::All | ComprehensionKind::Exists => {
-                let decisive = inner.sort == ComprehensionKind::Exists;
+                let decisive = inner.kind == ComprehensionKind::Exists;
                 match self.eval_bool(&inner.body) {
                     Ok(holds) if holds == decisive => return Ok(Some(Val::Bool(decisive))),
                     Ok(_) => {}

@@ -69,7 +69,7 @@ pub struct Select {
     pub field: String,
     /// The field's name in JSON, if `field` is an escaped form of it.
     pub unescaped: Option<String>,
-    pub how: SelectMode,
+    pub mode: SelectMode,
 }
 
 /// The mode of a field selection.
@@ -123,7 +123,7 @@ pub struct Call {
 /// A comprehension over the elements of a list or the keys of a map.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comprehension {
-    pub sort: ComprehensionKind,
+    pub kind: ComprehensionKind,
     pub over: Expr,
     /// Iteration variables: one for the element, or two for the index or key and the value.
     pub names: Vec<String>,

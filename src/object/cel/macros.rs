@@ -11,7 +11,7 @@ pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {
     };
     let is_family = matches!(&target, Expr::Name(name) if name.name == "cel");
     // The number of iteration variables, and whether a filter precedes the body.
-    let (sort, names, filtered) = match (call.name.as_str(), count) {
+    let (kind, names, filtered) = match (call.name.as_str(), count) {
         ("bind", 3) if is_family => return bind(call, None, Binding::Plain),
         ("optMap", 2) => return bind(call, Some(target), Binding::Optional),
         ("optFlatMap", 2) => return bind(call, Some(target), Binding::Flat),
@@ -31,13 +31,13 @@ pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {
     let names = call.args.into_iter().map(|arg| named(call.at, arg)).collect::<Result<Vec<_>, _>>()?;
     let filter = if filtered { rest.next() } else { None };
     let body = rest.next().ok_or((call.at, "a body is missing".to_owned()))?;
-    Ok(Expr::Loop(Box::new(Comprehension { sort, over: target, names, filter, body })))
+    Ok(Expr::Loop(Box::new(Comprehension { kind, over: target, names, filter, body })))
 }
 
 fn has(mut call: Call) -> Result<Expr, SyntaxError> {
     match call.args.pop() {
-        Some(Expr::Select(mut select)) if select.how == SelectMode::Value => {
-            select.how = SelectMode::Has;
+        Some(Expr::Select(mut select)) if select.mode == SelectMode::Value => {
+            select.mode = SelectMode::Has;
             Ok(Expr::Select(select))
         }
         _ => Err((call.at, "invalid argument to has() macro".into())),

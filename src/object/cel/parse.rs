@@ -63,7 +63,7 @@ struct Parser {
 
 impl Parser {
     fn peek(&self) -> &TokenKind {
-        &self.tokens[self.at].word
+        &self.tokens[self.at].kind
     }
 
     fn offset(&self) -> usize {
@@ -275,9 +275,9 @@ impl Parser {
                     part = self.call(at, name, Some(part))?;
                     continue;
                 }
-                let how = if optional { SelectMode::Optional } else { SelectMode::Value };
+                let mode = if optional { SelectMode::Optional } else { SelectMode::Value };
                 let depth = part.depth;
-                let select = Select { at, of: part.expr, unescaped: unescape(&name), field: name, how };
+                let select = Select { at, of: part.expr, unescaped: unescape(&name), field: name, mode };
                 part = self.node([depth], Expr::Select(Box::new(select)))?;
             } else if self.eat("[") {
                 let optional = self.eat("?");
@@ -330,7 +330,7 @@ mod tests {
             Expr::Binary(op, parts) => format!("({} {op:?} {})", shape(&parts[0]), shape(&parts[1])),
             Expr::Loop(inner) => format!(
                 "{:?}({} of {}: {})",
-                inner.sort,
+                inner.kind,
                 inner.names.join(", "),
                 shape(&inner.over),
                 shape(&inner.body)

@@ -60,7 +60,7 @@ impl<'a> Evaluator<'a, '_> {
     fn select(&mut self, select: &'a Select) -> EvalResult<'a> {
         let of = self.eval(&select.of)?;
         let (of, chained) = match of {
-            Val::Optional(None) if select.how == SelectMode::Has => return Ok(Val::Bool(false)),
+            Val::Optional(None) if select.mode == SelectMode::Has => return Ok(Val::Bool(false)),
             Val::Optional(None) => return Ok(Val::Optional(None)),
             Val::Optional(Some(inner)) => ((*inner).clone(), true),
             other => (other, false),
@@ -68,7 +68,7 @@ impl<'a> Evaluator<'a, '_> {
         let Val::Map(map) = of else { return no_overload() };
         let found = select.unescaped.as_deref().and_then(|name| map.member(name)).or_else(|| map.member(&select.field));
         self.charge_read(found.as_ref())?;
-        match select.how {
+        match select.mode {
             SelectMode::Has => Ok(Val::Bool(found.is_some())),
             SelectMode::Optional => Ok(Val::optional(found)),
             SelectMode::Value if chained => Ok(Val::optional(found)),

@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq)]
 pub struct Token {
     pub at: usize,
-    pub word: TokenKind,
+    pub kind: TokenKind,
 }
 
 /// The kind and value of a token.
@@ -44,9 +44,9 @@ pub fn tokens(text: &str) -> Result<Vec<Token>, (usize, String)> {
     loop {
         reader.skip();
         let at = reader.at;
-        let word = reader.token().map_err(|why| (at, why))?;
-        let last = word == TokenKind::End;
-        found.push(Token { at, word });
+        let kind = reader.token().map_err(|why| (at, why))?;
+        let last = kind == TokenKind::End;
+        found.push(Token { at, kind });
         if last {
             return Ok(found);
         }
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     fn words(text: &str) -> Vec<TokenKind> {
-        let mut words: Vec<_> = tokens(text).unwrap().into_iter().map(|token| token.word).collect();
+        let mut words: Vec<_> = tokens(text).unwrap().into_iter().map(|token| token.kind).collect();
         assert_eq!(words.pop(), Some(TokenKind::End));
         words
     }

@@ -20,7 +20,7 @@ pub struct Catalog {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameConflict {
     /// The conflicting field: `Plural`, `Singular`, `ShortNames`, `Kind` or `ListKind`.
-    pub what: &'static str,
+    pub field: &'static str,
     /// The conflicting name.
     pub name: String,
 }
@@ -44,15 +44,15 @@ impl Catalog {
         let others = || self.of_group(&definition.group).filter(|other| other.name != definition.name);
         let resources: BTreeSet<&str> = others().flat_map(|other| other.resource_names()).collect();
         let kinds: BTreeSet<&str> = others().flat_map(|other| [&*other.kind, &*other.list_kind]).collect();
-        let taken = |what, name: &str| NameConflict { what, name: name.to_owned() };
+        let taken = |field, name: &str| NameConflict { field, name: name.to_owned() };
         let mut found = Vec::new();
-        for (what, name) in [("Plural", &definition.plural), ("Singular", &definition.singular)] {
-            found.extend(resources.contains(&**name).then(|| taken(what, name)));
+        for (field, name) in [("Plural", &definition.plural), ("Singular", &definition.singular)] {
+            found.extend(resources.contains(&**name).then(|| taken(field, name)));
         }
         let short = definition.short_names.iter().filter(|name| resources.contains(&***name));
         found.extend(short.map(|name| taken("ShortNames", name)));
-        for (what, name) in [("Kind", &definition.kind), ("ListKind", &definition.list_kind)] {
-            found.extend(kinds.contains(&**name).then(|| taken(what, name)));
+        for (field, name) in [("Kind", &definition.kind), ("ListKind", &definition.list_kind)] {
+            found.extend(kinds.contains(&**name).then(|| taken(field, name)));
         }
         found
     }
@@ -120,8 +120,8 @@ pub fn status(spec: &Value, taken: &[NameConflict], since: &str) -> Value {
             condition("NamesAccepted", true, "NoConflicts", "no conflicts found"),
             condition("Established", true, "InitialNamesAccepted", "the initial names have been accepted"),
         ),
-        Some(NameConflict { what, name }) => (
-            condition("NamesAccepted", false, &format!("{what}Conflict"), &format!("{name:?} is already in use")),
+        Some(NameConflict { field, name }) => (
+            condition("NamesAccepted", false, &format!("{field}Conflict"), &format!("{name:?} is already in use")),
             condition("Established", false, "NotAccepted", "not all names are accepted"),
         ),
     };
@@ -153,7 +153,7 @@ mod tests {
         let catalog = Catalog::of([new.clone(), other, old, core]);
         let served: Vec<_> = catalog.definitions().map(|d| d.name.as_str()).collect();
         assert_eq!(served, ["widgets.catalog.example.com", "widgets.other.example.com"]);
-        assert_eq!(catalog.name_conflicts(&new), [NameConflict { what: "ShortNames", name: "w".into() }]);
+        assert_eq!(catalog.name_conflicts(&new), [NameConflict { field: "ShortNames", name: "w".into() }]);
         assert_eq!(catalog.groups()["other.example.com"], ["v1", "v1beta1"]);
         let v1 = catalog.find("catalog.example.com", "v1", "widgets").unwrap();
         assert_eq!((v1.kind.kind, v1.list_kind.as_str()), ("Widget", "WidgetList"));
@@ -175,7 +175,7 @@ mod tests {
                 .collect()
         };
         assert_eq!(all(&good), ["NamesAccepted=True", "Established=True"]);
-        let bad = status(&spec, &[NameConflict { what: "Kind", name: "A".into() }], "t");
+        let bad = status(&spec, &[NameConflict { field: "Kind", name: "A".into() }], "t");
         assert_eq!(all(&bad), ["NamesAccepted=False", "Established=False"]);
         assert_eq!(bad["conditions"][0]["reason"], "KindConflict");
         assert_eq!(bad["conditions"][0]["message"], "\"A\" is already in use");

@@ -84,9 +84,9 @@ pub struct Column {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScalePaths {
     /// Path of the desired replica count (`specReplicasPath`).
-    pub wanted: String,
+    pub spec_replicas: String,
     /// Path of the observed replica count (`statusReplicasPath`).
-    pub there: String,
+    pub status_replicas: String,
     /// Path of the label selector string (`labelSelectorPath`).
     pub selector: Option<String>,
 }
@@ -170,8 +170,8 @@ impl Version {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let scale = &subresources["scale"];
         let scale = scale.is_object().then(|| ScalePaths {
-            wanted: text(&scale["specReplicasPath"]),
-            there: text(&scale["statusReplicasPath"]),
+            spec_replicas: text(&scale["specReplicasPath"]),
+            status_replicas: text(&scale["statusReplicasPath"]),
             selector: scale["labelSelectorPath"].as_str().map(str::to_owned),
         });
         let own = format!("{}/{name} {} is deprecated", definition.group, definition.kind);
@@ -229,7 +229,7 @@ impl Version {
             }
         }
         let count = |path: &str| path::at(object, path).as_i64().unwrap_or_default();
-        let (wanted, there) = self.scale.as_ref().map_or((0, 0), |s| (count(&s.wanted), count(&s.there)));
+        let (wanted, there) = self.scale.as_ref().map_or((0, 0), |s| (count(&s.spec_replicas), count(&s.status_replicas)));
         let mut status = json!({"replicas": there});
         if let Some(selector) = self.scale.as_ref().and_then(|s| path::at(object, s.selector.as_ref()?).as_str()) {
             status["selector"] = selector.into();

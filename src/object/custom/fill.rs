@@ -31,7 +31,7 @@ fn prune_at(value: &mut Value, schema: &Schema, is_object: bool, path: &mut Stri
                         prune_at(value, inner, inner.embedded, path, faults);
                         true
                     }
-                    None => schema.preserves,
+                    None => schema.preserves_unknown,
                 };
                 if !known {
                     raw::report(faults, "unknown field", path);

@@ -84,7 +84,7 @@ impl KindNames<'_> {
             subresources: self.subresources,
             definition: CUSTOM,
             view_of: None,
-            is_shown_when_deleted: false,
+            returns_deleted_object: false,
             is_inert: false,
             since: SINCE,
         };

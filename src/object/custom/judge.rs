@@ -107,7 +107,7 @@ pub fn validate_rules(object: &Value, old: Option<&Value>, schema: &Schema, faul
     };
     const BLOCKING: [CauseReason; 5] =
         [FieldValueNotSupported, FieldValueRequired, FieldValueTooLong, FieldValueTooMany, FieldValueTypeInvalid];
-    if !schema.is_ruled {
+    if !schema.has_cel_rules {
         return Vec::new();
     }
     if faults.iter().any(|fault| BLOCKING.contains(&fault.reason)) {
@@ -133,7 +133,7 @@ struct RuleValidator {
 impl RuleValidator {
     fn visit(&mut self, schema: &Schema, path: &str, new: &Value, old: Option<&Value>) -> Result<(), Stopped> {
         // Nullability is checked with the enclosing value.
-        if !schema.is_ruled || new.is_null() {
+        if !schema.has_cel_rules || new.is_null() {
             return Ok(());
         }
         let old = old.filter(|old| !old.is_null());
@@ -157,7 +157,7 @@ impl RuleValidator {
                 }
             }
             Value::Array(items) => {
-                let Some(inner) = schema.items.as_deref().filter(|inner| inner.is_ruled) else { return Ok(()) };
+                let Some(inner) = schema.items.as_deref().filter(|inner| inner.has_cel_rules) else { return Ok(()) };
                 let before = keyed(schema, old);
                 for (at, item) in items.iter().enumerate() {
                     let old = key(schema, item).and_then(|key| before.get(&key).copied());

@@ -28,7 +28,7 @@ pub struct Schema {
     /// Whether both integers and strings are allowed (`x-kubernetes-int-or-string`).
     pub int_or_string: bool,
     /// Whether unknown fields are kept (`x-kubernetes-preserve-unknown-fields`).
-    pub preserves: bool,
+    pub preserves_unknown: bool,
     /// Whether the value is a resource with `apiVersion`, `kind` and `metadata` (`x-kubernetes-embedded-resource`).
     pub embedded: bool,
     /// The known fields of an object.
@@ -52,7 +52,7 @@ pub struct Schema {
     /// CEL rules (`x-kubernetes-validations`).
     pub validations: Vec<Rule>,
     /// Whether this schema or a nested one has CEL rules.
-    pub is_ruled: bool,
+    pub has_cel_rules: bool,
 }
 
 /// A JSON type.
@@ -103,7 +103,7 @@ impl Type {
 #[derive(Clone, Debug, Default)]
 pub struct ValueValidations {
     /// The allowed values (`enum`).
-    pub one: Option<Vec<Value>>,
+    pub allowed: Option<Vec<Value>>,
     /// A named format, such as `date-time`.
     pub format: Option<String>,
     /// A regular expression that strings must match.
@@ -159,9 +159,9 @@ impl Pattern {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Range {
     /// The minimum.
-    pub least: Option<u64>,
+    pub min: Option<u64>,
     /// The maximum.
-    pub most: Option<u64>,
+    pub max: Option<u64>,
 }
 
 /// Compiles a regular expression as written for Kubernetes.
@@ -180,7 +180,7 @@ impl Schema {
 
     fn at(json: &Value, depth: usize) -> Self {
         if depth > MAX_DEPTH || !json.is_object() {
-            return Self { preserves: true, ..Self::default() };
+            return Self { preserves_unknown: true, ..Self::default() };
         }
         let inner = |json: &Value| Self::at(json, depth + 1);
         let boxed = |json: &Value| Some(Box::new(inner(json)));
@@ -190,7 +190,7 @@ impl Schema {
             kind: json["type"].as_str().and_then(Type::of),
             nullable: flag("nullable"),
             int_or_string: flag("x-kubernetes-int-or-string"),
-            preserves: flag("x-kubernetes-preserve-unknown-fields"),
+            preserves_unknown: flag("x-kubernetes-preserve-unknown-fields"),
             embedded: flag("x-kubernetes-embedded-resource"),
             properties: json["properties"]
                 .as_object()
@@ -213,26 +213,26 @@ impl Schema {
             },
             atomic: json["x-kubernetes-map-type"] == "atomic",
             rules: ValueValidations {
-                one: json["enum"].as_array().cloned(),
+                allowed: json["enum"].as_array().cloned(),
                 format: json["format"].as_str().map(str::to_owned),
                 pattern: json["pattern"].as_str().map(Pattern::of),
                 minimum: json["minimum"].as_f64().map(|n| (n, flag("exclusiveMinimum"))),
                 maximum: json["maximum"].as_f64().map(|n| (n, flag("exclusiveMaximum"))),
                 multiple_of: json["multipleOf"].as_f64().filter(|n| *n > 0.0),
-                length: Range { least: json["minLength"].as_u64(), most: json["maxLength"].as_u64() },
-                items: Range { least: json["minItems"].as_u64(), most: json["maxItems"].as_u64() },
-                members: Range { least: json["minProperties"].as_u64(), most: json["maxProperties"].as_u64() },
+                length: Range { min: json["minLength"].as_u64(), max: json["maxLength"].as_u64() },
+                items: Range { min: json["minItems"].as_u64(), max: json["maxItems"].as_u64() },
+                members: Range { min: json["minProperties"].as_u64(), max: json["maxProperties"].as_u64() },
                 all_of: all(&json["allOf"]),
                 any_of: all(&json["anyOf"]),
                 one_of: all(&json["oneOf"]),
                 not: if json["not"].is_null() { None } else { boxed(&json["not"]) },
             },
             validations: json["x-kubernetes-validations"].as_array().into_iter().flatten().map(Rule::of).collect(),
-            is_ruled: false,
+            has_cel_rules: false,
         };
         let places = schema.properties.values().chain(schema.values.as_deref()).chain(schema.items.as_deref());
-        let is_ruled = places.chain(&schema.rules.all_of).any(|place| place.is_ruled);
-        schema.is_ruled = is_ruled || !schema.validations.is_empty();
+        let is_ruled = places.chain(&schema.rules.all_of).any(|place| place.has_cel_rules);
+        schema.has_cel_rules = is_ruled || !schema.validations.is_empty();
         schema
     }
 

@@ -89,7 +89,7 @@ impl SchemaValidator {
             return self.mismatch(path, kind.name(), type_name(value));
         }
         let rules = &schema.rules;
-        if let Some(allowed) = rules.one.as_ref().filter(|allowed| !allowed.contains(value)) {
+        if let Some(allowed) = rules.allowed.as_ref().filter(|allowed| !allowed.contains(value)) {
             let allowed: Vec<_> = allowed
                 .iter()
                 .map(|v| v.as_str().map_or_else(|| format!("{:?}", v.to_string()), |s| format!("{s:?}")))
@@ -110,11 +110,11 @@ impl SchemaValidator {
     fn text(&mut self, rules: &ValueValidations, path: &str, text: &str) {
         let value = shown(&text.into());
         let length = text.chars().count() as u64;
-        if rules.length.least.is_some_and(|least| length < least) {
-            let least = rules.length.least.unwrap_or_default();
+        if rules.length.min.is_some_and(|least| length < least) {
+            let least = rules.length.min.unwrap_or_default();
             self.invalid(path, &value, &format!("should be at least {least} chars long"));
         }
-        if let Some(most) = rules.length.most.filter(|most| length > *most) {
+        if let Some(most) = rules.length.max.filter(|most| length > *most) {
             let unit = if most == 1 { "byte" } else { "bytes" };
             self.add(CauseReason::FieldValueTooLong, path, format!("Too long: may not be more than {most} {unit}"));
         }
@@ -186,10 +186,10 @@ impl SchemaValidator {
 
     fn bounds(&mut self, range: Range, path: &str, count: usize, what: &str) {
         let count = count as u64;
-        if let Some(least) = range.least.filter(|least| count < *least) {
+        if let Some(least) = range.min.filter(|least| count < *least) {
             self.invalid(path, &count.to_string(), &format!("should have at least {least} {what}"));
         }
-        if let Some(most) = range.most.filter(|most| count > *most) {
+        if let Some(most) = range.max.filter(|most| count > *most) {
             let message = format!("Too many: {count}: must have at most {most} items");
             self.add(CauseReason::FieldValueTooMany, path, message);
         }

@@ -30,7 +30,7 @@ pub const KIND: Kind = Kind {
     subresources: &[],
     definition: "",
     view_of: None,
-    is_shown_when_deleted: false,
+    returns_deleted_object: false,
     is_inert: false,
     since: 5,
 };
@@ -51,31 +51,31 @@ kinds! { stored {
         namespaced: false, subresources: &[Status, Proxy], since: 1, definition: "io.k8s.api.core.v1.Node", ..KIND };
     PERSISTENT_VOLUME_CLAIM = Kind { group: "", version: "v1", kind: "PersistentVolumeClaim",
         plural: "persistentvolumeclaims", singular: "persistentvolumeclaim", short_names: &["pvc"],
-        subresources: &[Status], is_shown_when_deleted: true,
+        subresources: &[Status], returns_deleted_object: true,
         definition: "io.k8s.api.core.v1.PersistentVolumeClaim", ..KIND };
     PERSISTENT_VOLUME = Kind { group: "", version: "v1", kind: "PersistentVolume", plural: "persistentvolumes",
         singular: "persistentvolume", short_names: &["pv"], namespaced: false, subresources: &[Status],
-        is_shown_when_deleted: true, definition: "io.k8s.api.core.v1.PersistentVolume", ..KIND };
+        returns_deleted_object: true, definition: "io.k8s.api.core.v1.PersistentVolume", ..KIND };
     POD = Kind { group: "", version: "v1", kind: "Pod", plural: "pods", singular: "pod", short_names: &["po"],
         categories: &["all"], subresources: &[Status, Log, Exec, Attach, PortForward, EphemeralContainers, Resize, Proxy, Eviction],
-        is_shown_when_deleted: true,
+        returns_deleted_object: true,
         since: 1, definition: "io.k8s.api.core.v1.Pod", ..KIND };
     POD_TEMPLATE = Kind { group: "", version: "v1", kind: "PodTemplate", plural: "podtemplates",
-        singular: "podtemplate", is_shown_when_deleted: true, definition: "io.k8s.api.core.v1.PodTemplate", ..KIND };
+        singular: "podtemplate", returns_deleted_object: true, definition: "io.k8s.api.core.v1.PodTemplate", ..KIND };
     REPLICATION_CONTROLLER = Kind { group: "", version: "v1", kind: "ReplicationController",
         plural: "replicationcontrollers", singular: "replicationcontroller", short_names: &["rc"],
         categories: &["all"], subresources: &[Status, Scale],
         definition: "io.k8s.api.core.v1.ReplicationController", ..KIND };
     RESOURCE_QUOTA = Kind { group: "", version: "v1", kind: "ResourceQuota", plural: "resourcequotas",
-        singular: "resourcequota", short_names: &["quota"], subresources: &[Status], is_shown_when_deleted: true,
+        singular: "resourcequota", short_names: &["quota"], subresources: &[Status], returns_deleted_object: true,
         definition: "io.k8s.api.core.v1.ResourceQuota", ..KIND };
     SECRET = Kind { group: "", version: "v1", kind: "Secret", plural: "secrets", singular: "secret", since: 1,
         definition: "io.k8s.api.core.v1.Secret", ..KIND };
     SERVICE_ACCOUNT = Kind { group: "", version: "v1", kind: "ServiceAccount", plural: "serviceaccounts",
-        singular: "serviceaccount", short_names: &["sa"], subresources: &[Token], is_shown_when_deleted: true, since: 1,
+        singular: "serviceaccount", short_names: &["sa"], subresources: &[Token], returns_deleted_object: true, since: 1,
         definition: "io.k8s.api.core.v1.ServiceAccount", ..KIND };
     SERVICE = Kind { group: "", version: "v1", kind: "Service", plural: "services", singular: "service",
-        short_names: &["svc"], categories: &["all"], subresources: &[Status, Proxy], is_shown_when_deleted: true, since: 1,
+        short_names: &["svc"], categories: &["all"], subresources: &[Status, Proxy], returns_deleted_object: true, since: 1,
         definition: "io.k8s.api.core.v1.Service", ..KIND };
     CONTROLLER_REVISION = Kind { group: "apps", version: "v1", kind: "ControllerRevision",
         plural: "controllerrevisions", singular: "controllerrevision",
@@ -136,20 +136,20 @@ kinds! { stored {
     ROLE = Kind { group: "rbac.authorization.k8s.io", version: "v1", kind: "Role", plural: "roles", singular: "role",
         definition: "io.k8s.api.rbac.v1.Role", ..KIND };
     CSI_DRIVER = Kind { group: "storage.k8s.io", version: "v1", kind: "CSIDriver", plural: "csidrivers",
-        singular: "csidriver", namespaced: false, is_shown_when_deleted: true,
+        singular: "csidriver", namespaced: false, returns_deleted_object: true,
         definition: "io.k8s.api.storage.v1.CSIDriver", ..KIND };
     CSI_NODE = Kind { group: "storage.k8s.io", version: "v1", kind: "CSINode", plural: "csinodes",
-        singular: "csinode", namespaced: false, is_shown_when_deleted: true,
+        singular: "csinode", namespaced: false, returns_deleted_object: true,
         definition: "io.k8s.api.storage.v1.CSINode", ..KIND };
     CSI_STORAGE_CAPACITY = Kind { group: "storage.k8s.io", version: "v1", kind: "CSIStorageCapacity",
         plural: "csistoragecapacities", singular: "csistoragecapacity", is_inert: true,
         definition: "io.k8s.api.storage.v1.CSIStorageCapacity", ..KIND };
     STORAGE_CLASS = Kind { group: "storage.k8s.io", version: "v1", kind: "StorageClass", plural: "storageclasses",
-        singular: "storageclass", short_names: &["sc"], namespaced: false, is_shown_when_deleted: true,
+        singular: "storageclass", short_names: &["sc"], namespaced: false, returns_deleted_object: true,
         definition: "io.k8s.api.storage.v1.StorageClass", ..KIND };
     VOLUME_ATTACHMENT = Kind { group: "storage.k8s.io", version: "v1", kind: "VolumeAttachment",
         plural: "volumeattachments", singular: "volumeattachment", namespaced: false, subresources: &[Status],
-        is_shown_when_deleted: true, definition: "io.k8s.api.storage.v1.VolumeAttachment", ..KIND };
+        returns_deleted_object: true, definition: "io.k8s.api.storage.v1.VolumeAttachment", ..KIND };
     MUTATING_WEBHOOK_CONFIGURATION = Kind { group: "admissionregistration.k8s.io", version: "v1",
         kind: "MutatingWebhookConfiguration", plural: "mutatingwebhookconfigurations",
         singular: "mutatingwebhookconfiguration", categories: &["api-extensions"], namespaced: false,

@@ -42,7 +42,7 @@ impl<'a> Topology<'a> {
             Some(Type::Object) if schema.properties.is_empty() && schema.values.is_none() => Self::Any,
             Some(Type::Object) => Self::Custom(schema),
             Some(Type::Array) if schema.list != ListType::Atomic && schema.items.is_some() => Self::Custom(schema),
-            None if schema.preserves => Self::Any,
+            None if schema.preserves_unknown => Self::Any,
             _ => Self::Leaf,
         }
     }
@@ -73,7 +73,7 @@ impl<'a> Topology<'a> {
             }
             (Self::Root(schema) | Self::Custom(schema), Element::Field(name)) => match schema.member(name) {
                 Some(inner) => Some(Self::of_schema(inner)),
-                None => schema.preserves.then_some(Self::Any),
+                None => schema.preserves_unknown.then_some(Self::Any),
             },
             (Self::Custom(schema), _) => schema.items.as_deref().map(Self::of_schema),
             (Self::Any, Element::Field(_)) => Some(Self::Any),

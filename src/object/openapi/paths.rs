@@ -207,7 +207,7 @@ fn patch(place: &OperationTarget<'_>) -> Value {
 
 fn delete(place: &OperationTarget<'_>) -> Value {
     let status = format!("{META}.Status");
-    let shape = if place.kind.is_shown_when_deleted { place.shape } else { &status };
+    let shape = if place.kind.returns_deleted_object { place.shape } else { &status };
     let mut delete = place.operation("delete", &place.id("delete", ""), &place.text("delete a"));
     delete.insert("parameters".into(), parameters::query(parameters::DELETE));
     delete.insert("requestBody".into(), body(&["*/*"], &format!("{META}.DeleteOptions"), false));

@@ -44,7 +44,7 @@ pub struct Patched {
     /// The patched object, not yet checked against its schema.
     pub value: Value,
     /// Field validation errors in the patch itself, such as `duplicate field "spec.replicas"`.
-    pub faults: Vec<String>,
+    pub field_errors: Vec<String>,
     /// The `resourceVersion` that the patch sets, if any, which acts as a precondition.
     pub resource_version: Option<String>,
     /// The text that upstream quotes in errors: the patch itself for a strategic merge patch, otherwise the patched
@@ -75,17 +75,17 @@ pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Str
         PatchType::Json => json::apply(current, patch),
         PatchType::Merge => {
             let raw = object(patch).map_err(|why| PatchError::Malformed(format!("error decoding patch: {why}")))?;
-            let (faults, patch) = (raw.duplicates(), raw.into_value());
+            let (field_errors, patch) = (raw.duplicates(), raw.into_value());
             let resource_version = set_version(&patch);
             let value = merge::merge(current.clone(), patch);
-            Ok(Patched { shown: value.to_string(), value, faults, resource_version })
+            Ok(Patched { shown: value.to_string(), value, field_errors, resource_version })
         }
         PatchType::Strategic => {
             let raw = object(patch).map_err(PatchError::Malformed)?;
-            let (faults, patch) = (raw.duplicates(), raw.into_value());
+            let (field_errors, patch) = (raw.duplicates(), raw.into_value());
             let (resource_version, shown) = (set_version(&patch), go_value(&patch));
             let value = strategic::apply(current.clone(), patch, shape)?;
-            Ok(Patched { value, faults, resource_version, shown })
+            Ok(Patched { value, field_errors, resource_version, shown })
         }
     }
 }

@@ -126,7 +126,7 @@ fn the_version_a_patch_names_is_reported() {
 
 #[test]
 fn faults_of_the_patch_are_reported() {
-    let faults = |form, patch: &str| apply(&json!({}), patch.as_bytes(), form, schema::of(&kinds::POD)).unwrap().faults;
+    let faults = |form, patch: &str| apply(&json!({}), patch.as_bytes(), form, schema::of(&kinds::POD)).unwrap().field_errors;
     let twice = r#"{"spec":{"nodeName":"a","nodeName":"b"}}"#;
     assert_eq!(faults(PatchType::Merge, twice), [r#"duplicate field "spec.nodeName""#]);
     assert_eq!(faults(PatchType::Strategic, twice), [r#"duplicate field "spec.nodeName""#]);

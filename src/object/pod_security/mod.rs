@@ -39,7 +39,7 @@ pub struct Rules {
     policy: Policy,
     bad: Vec<BadLabel>,
     /// Whether pods may mount the agent's data directory.
-    sees_data: bool,
+    allows_data_dir: bool,
 }
 
 /// The result of evaluating a pod or pod template.
@@ -50,7 +50,7 @@ pub struct Verdict {
     /// Warnings for the client.
     pub warnings: Vec<String>,
     /// Annotations for the audit log.
-    pub notes: Vec<(&'static str, String)>,
+    pub audit_annotations: Vec<(&'static str, String)>,
 }
 
 impl Rules {
@@ -74,7 +74,7 @@ impl Rules {
         });
         let sees_data = allows_data_dir(label(ENFORCE));
         let (policy, bad) = Policy::of(label, Policy::of_level(default));
-        Self { policy, bad, sees_data }
+        Self { policy, bad, allows_data_dir: sees_data }
     }
 
     /// Returns the labels with invalid values.
@@ -91,7 +91,7 @@ impl Rules {
     pub fn on_pod(&self, pod: &Value, old: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.on_standards(pod, old);
         // Volumes are immutable, so check them only on creation.
-        if verdict.refused.is_none() && old.is_null() && !self.sees_data {
+        if verdict.refused.is_none() && old.is_null() && !self.allows_data_dir {
             verdict.refused = data::check_volumes(&pod["spec"], dir);
         }
         verdict
@@ -101,7 +101,7 @@ impl Rules {
         let modes = [self.policy.enforce, self.policy.audit, self.policy.warn];
         if self.bad.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
             let enforced = Standard::latest(Level::Privileged).to_string();
-            return Verdict { notes: vec![(ENFORCE_POLICY_ANNOTATION, enforced)], ..Verdict::default() };
+            return Verdict { audit_annotations: vec![(ENFORCE_POLICY_ANNOTATION, enforced)], ..Verdict::default() };
         }
         if !old.is_null() && !is_significant(pod, old) {
             return Verdict::default();
@@ -112,7 +112,7 @@ impl Rules {
     /// Evaluates a pod template.
     pub fn on_template(&self, template: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.standards_of_template(template);
-        if !self.sees_data {
+        if !self.allows_data_dir {
             let shown = data::check_volumes(&template["spec"], dir);
             verdict.warnings.extend(shown.map(|why| format!("its pods will be refused: {why}")));
         }
@@ -132,18 +132,18 @@ impl Rules {
         let Policy { enforce: enforced, audit, warn } = self.policy;
         let mut verdict = Verdict::default();
         if !self.bad.is_empty() {
-            verdict.notes.push((ERROR_ANNOTATION, self.error()));
+            verdict.audit_annotations.push((ERROR_ANNOTATION, self.error()));
         }
         let broken = |standard: Standard| {
             let found = checks::violations(standard, &pod);
             (!found.is_empty()).then(|| format!("PodSecurity \"{standard}\": {}", details(&found)))
         };
         if enforce {
-            verdict.notes.push((ENFORCE_POLICY_ANNOTATION, enforced.to_string()));
+            verdict.audit_annotations.push((ENFORCE_POLICY_ANNOTATION, enforced.to_string()));
             verdict.refused = broken(enforced).map(|what| format!("violates {what}"));
         }
         if let Some(what) = broken(audit) {
-            verdict.notes.push((AUDIT_VIOLATIONS_ANNOTATION, format!("would violate {what}")));
+            verdict.audit_annotations.push((AUDIT_VIOLATIONS_ANNOTATION, format!("would violate {what}")));
         }
         // A rejected request needs no warning.
         if verdict.refused.is_none() {

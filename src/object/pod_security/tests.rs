@@ -33,7 +33,7 @@ fn a_pod_is_refused_noted_and_warned_of() {
     let refused = rules(&[("enforce", "baseline")], None).on_pod(&with_host_network(), &Value::Null, data_dir());
     assert_eq!(refused.refused, Some(format!("violates {why}")));
     assert_eq!(refused.warnings, Vec::<String>::new(), "a rejected pod gets no warning");
-    assert_eq!(refused.notes, [(ENFORCE_POLICY_ANNOTATION, "baseline:latest".to_owned())]);
+    assert_eq!(refused.audit_annotations, [(ENFORCE_POLICY_ANNOTATION, "baseline:latest".to_owned())]);
 
     let warned = rules(&[("warn", "baseline"), ("audit", "baseline")], None).on_pod(
         &with_host_network(),
@@ -42,10 +42,10 @@ fn a_pod_is_refused_noted_and_warned_of() {
     );
     let would = format!("would violate {why}");
     assert_eq!((warned.refused, warned.warnings), (None, vec![would.clone()]));
-    assert_eq!(warned.notes, [(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned()), (AUDIT_VIOLATIONS_ANNOTATION, would)]);
+    assert_eq!(warned.audit_annotations, [(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned()), (AUDIT_VIOLATIONS_ANNOTATION, would)]);
 
     let free = rules(&[], None).on_pod(&with_host_network(), &Value::Null, data_dir());
-    assert_eq!(free, Verdict { notes: vec![(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned())], ..Verdict::default() });
+    assert_eq!(free, Verdict { audit_annotations: vec![(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned())], ..Verdict::default() });
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Reader {
     fn member(&mut self, field: &'static Field, wire: Wire<'_>, out: &mut Members) -> Result<(), String> {
         let name = &*field.name;
         self.spend(1 + name.len())?;
-        match (field.often, &field.kind) {
+        match (field.cardinality, &field.kind) {
             (Cardinality::Once, Kind::Message(inner)) if name == INLINE => {
                 let fields = numbers::fields(inner).ok_or_else(|| format!("proto: no message {inner} is known"))?;
                 return self.members(fields, wire.bytes()?, out);

@@ -16,7 +16,7 @@ pub struct Field {
     /// The JSON name; see [`INLINE`] and [`WRAPPED`].
     pub name: Box<str>,
     /// Whether the field is singular, repeated or a map.
-    pub often: Cardinality,
+    pub cardinality: Cardinality,
     /// The type of the field's values.
     pub kind: Kind,
     /// Whether a zero value is kept in the JSON.
@@ -92,7 +92,7 @@ fn load() -> Table {
 
 fn parse((number, name, kind): Row) -> Field {
     let (kind, keep_zero) = kind.strip_suffix('!').map_or((kind.as_str(), false), |kind| (kind, true));
-    let (often, kind) = match (kind.strip_prefix("[]"), kind.strip_prefix("{}")) {
+    let (cardinality, kind) = match (kind.strip_prefix("[]"), kind.strip_prefix("{}")) {
         (Some(kind), _) => (Cardinality::List, kind),
         (_, Some(kind)) => (Cardinality::Map, kind),
         _ => (Cardinality::Once, kind),
@@ -105,5 +105,5 @@ fn parse((number, name, kind): Row) -> Field {
         "double" => Kind::Double,
         message => Kind::Message(message.into()),
     };
-    Field { number, name, often, kind, keep_zero }
+    Field { number, name, cardinality, kind, keep_zero }
 }

@@ -196,7 +196,7 @@ fn every_number_leads_to_a_field_of_the_schema_that_holds_the_same() {
 }
 
 fn fits(field: &Field, shape: &Shape) -> bool {
-    match (field.often, shape) {
+    match (field.cardinality, shape) {
         (Cardinality::List, Shape::List(inner)) | (Cardinality::Map, Shape::Map(inner)) => holds(&field.kind, inner),
         (Cardinality::Once, shape) => holds(&field.kind, shape),
         _ => false,

@@ -26,13 +26,15 @@ const LEGACY_COUNTED: [&str; 4] = ["configmaps", "resourcequotas", "replicationc
 pub struct Class {
     /// Whether the pod has an `activeDeadlineSeconds` (scope `Terminating`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    ends: bool,
+    #[serde(rename = "ends")]
+terminating: bool,
     /// Whether the pod has no CPU or memory requests or limits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     best_effort: bool,
     /// Whether the pod has affinity or anti-affinity to pods in other namespaces.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    crosses: bool,
+    #[serde(rename = "crosses")]
+cross_namespace: bool,
     /// The pod's `priorityClassName`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     priority: String,
@@ -45,9 +47,9 @@ impl Class {
     fn of(meta: &ObjectMeta, spec: &PodSpec) -> Self {
         Self {
             until: until(meta),
-            ends: spec.active_deadline_seconds.is_some_and(|seconds| seconds >= 0),
+            terminating: spec.active_deadline_seconds.is_some_and(|seconds| seconds >= 0),
             best_effort: is_best_effort(spec),
-            crosses: has_cross_namespace_affinity(spec),
+            cross_namespace: has_cross_namespace_affinity(spec),
             priority: spec.priority_class_name.clone().unwrap_or_default(),
         }
     }
@@ -61,11 +63,11 @@ impl Class {
     pub(super) fn is_in(&self, scope: &ScopedResourceSelectorRequirement) -> bool {
         let named = || scope.values.iter().flatten().any(|value| *value == self.priority);
         match (scope.scope_name.as_str(), scope.operator.as_str()) {
-            ("Terminating", _) => self.ends,
-            ("NotTerminating", _) => !self.ends,
+            ("Terminating", _) => self.terminating,
+            ("NotTerminating", _) => !self.terminating,
             ("BestEffort", _) => self.best_effort,
             ("NotBestEffort", _) => !self.best_effort,
-            ("CrossNamespacePodAffinity", _) => self.crosses,
+            ("CrossNamespacePodAffinity", _) => self.cross_namespace,
             ("PriorityClass", "In") => !self.priority.is_empty() && named(),
             ("PriorityClass", "NotIn") => self.priority.is_empty() || !named(),
             ("PriorityClass", "Exists") => !self.priority.is_empty(),
@@ -81,7 +83,7 @@ pub struct Cost {
     /// The pod's class, if the object is a pod.
     pub class: Option<Class>,
     /// Usage by quota resource name.
-    pub takes: Resources,
+    pub usage: Resources,
 }
 
 impl Cost {
@@ -93,34 +95,34 @@ impl Cost {
     /// Computes the cost from any deserializer, such as a `&Value`. An object that does not fit its kind's schema,
     /// which validation prevents, adds only to the object count.
     pub fn of<'de>(kind: &Kind, object: impl Deserializer<'de>) -> Self {
-        let mut takes = Resources::new();
+        let mut usage = Resources::new();
         if !is_counted(kind) {
             return Self::default();
         }
-        count(&mut takes, &format!("count/{kind}"), 1);
+        count(&mut usage, &format!("count/{kind}"), 1);
         if kind.group.is_empty() && LEGACY_COUNTED.contains(&kind.plural) {
-            count(&mut takes, kind.plural, 1);
+            count(&mut usage, kind.plural, 1);
         }
         let mut class = None;
         if *kind == kinds::POD {
             class = Some(Class::default());
             if let Ok(pod) = Pod::deserialize(object) {
                 class = pod.spec.as_ref().map(|spec| Class::of(&pod.metadata, spec));
-                of_pod(&mut takes, &pod);
+                of_pod(&mut usage, &pod);
             }
         } else if *kind == kinds::SERVICE {
-            of_service(&mut takes, &Service::deserialize(object).unwrap_or_default());
+            of_service(&mut usage, &Service::deserialize(object).unwrap_or_default());
         } else if *kind == kinds::PERSISTENT_VOLUME_CLAIM {
-            of_claim(&mut takes, &PersistentVolumeClaim::deserialize(object).unwrap_or_default());
+            of_claim(&mut usage, &PersistentVolumeClaim::deserialize(object).unwrap_or_default());
         }
-        Self { class, takes }
+        Self { class, usage }
     }
 
     /// Returns the increase in usage over `before`. Decreases are ignored.
     pub fn increase_over(&self, before: &Self) -> Resources {
-        let more = self.takes.iter().map(|(name, amount)| {
+        let more = self.usage.iter().map(|(name, amount)| {
             let mut more = *amount;
-            more -= before.takes.get(name).copied().unwrap_or_default();
+            more -= before.usage.get(name).copied().unwrap_or_default();
             (name.clone(), more)
         });
         more.filter(|(_, more)| !more.is_zero() && !more.is_negative()).collect()

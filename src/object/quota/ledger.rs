@@ -53,7 +53,7 @@ impl Charge {
     /// is not visible.
     pub fn outstanding(&self, shown: Option<&Cost>) -> Option<Resources> {
         match (self.grows, shown) {
-            (false, None) => Some(self.cost.takes.clone()),
+            (false, None) => Some(self.cost.usage.clone()),
             (true, Some(shown)) => Some(self.cost.increase_over(shown)),
             _ => None,
         }
@@ -99,7 +99,7 @@ impl Ledger {
         let mut all: Vec<ChargeGroup> = Vec::new();
         for charge in &self.0 {
             let at = seconds(charge.at);
-            let takes = charge.cost.takes.iter().map(|(name, amount)| (name.clone(), (*amount).into())).collect();
+            let takes = charge.cost.usage.iter().map(|(name, amount)| (name.clone(), (*amount).into())).collect();
             let name = |key: &Key| [key.kind.api_version(), key.kind.kind.into(), key.name.clone()];
             let named = charge.key.as_ref().map(name);
             let class = charge.cost.class.clone();
@@ -151,7 +151,7 @@ fn charges(alike: &ChargeGroup, namespace: &str) -> Vec<Charge> {
         uid,
         key: key.clone(),
         at: Wall::from_secs(alike.at),
-        cost: Cost { class: alike.class.clone(), takes: takes.clone() },
+        cost: Cost { class: alike.class.clone(), usage: takes.clone() },
         grows: alike.grows,
     };
     uids.map(charge).collect()

@@ -16,7 +16,7 @@ impl Tally {
     /// Adds an object's cost.
     pub fn add(&mut self, cost: Cost) {
         let sum = self.0.entry(cost.class).or_default();
-        for (name, amount) in cost.takes.into_iter().filter(|(_, amount)| !amount.is_zero()) {
+        for (name, amount) in cost.usage.into_iter().filter(|(_, amount)| !amount.is_zero()) {
             *sum.entry(name).or_default() += amount;
         }
     }
@@ -24,7 +24,7 @@ impl Tally {
     /// Subtracts a cost that was added before.
     pub fn remove(&mut self, cost: &Cost) {
         let Some(sum) = self.0.get_mut(&cost.class) else { return };
-        for (name, amount) in &cost.takes {
+        for (name, amount) in &cost.usage {
             if let Some(left) = sum.get_mut(name) {
                 *left -= *amount;
             }

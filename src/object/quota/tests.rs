@@ -21,7 +21,7 @@ fn pod(resources: &Value) -> Value {
 fn usage(kind: &Kind, object: &Value) -> String {
     let cost = Cost::of(kind, object);
     assert_eq!(cost, Cost::of(kind, &mut serde_json::Deserializer::from_slice(object.to_string().as_bytes())));
-    cost.takes.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
+    cost.usage.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -109,10 +109,10 @@ fn what_is_too_much_is_said_as_upstream_says_it() {
     let mut tally = Tally::default();
     let asks = json!({"requests": {"cpu": "600m", "memory": "1Gi"}});
     let cost = Cost::of(&kinds::POD, pod(&asks));
-    assert_eq!(quota.exceeded(&cost.takes, &quota.used(&tally, NOW)), None);
+    assert_eq!(quota.exceeded(&cost.usage, &quota.used(&tally, NOW)), None);
     tally.add(cost.clone());
     let text = "exceeded quota: q, requested: requests.cpu=600m, used: requests.cpu=600m, limited: requests.cpu=1";
-    assert_eq!(quota.exceeded(&cost.takes, &quota.used(&tally, NOW)).as_deref(), Some(text));
+    assert_eq!(quota.exceeded(&cost.usage, &quota.used(&tally, NOW)).as_deref(), Some(text));
     tally.remove(&cost);
     assert_eq!(tally, Tally::default());
 
@@ -129,7 +129,7 @@ fn what_was_too_much_before_keeps_nobody_from_what_takes_none_of_it() {
     tally.add(Cost::of(&kinds::SERVICE, &node_port));
     let plain = Cost::of(&kinds::SERVICE, json!({}));
     let text = "exceeded quota: q, requested: services=1, used: services=1, limited: services=1";
-    assert_eq!(quota.exceeded(&plain.takes, &quota.used(&tally, NOW)).as_deref(), Some(text));
+    assert_eq!(quota.exceeded(&plain.usage, &quota.used(&tally, NOW)).as_deref(), Some(text));
     assert_eq!(plain.increase_over(&Cost::of(&kinds::SERVICE, &node_port)), Resources::new());
 }
 
@@ -167,7 +167,7 @@ fn charges_are_kept_in_a_lease_until_their_objects_are_shown() {
     let many = Ledger((0..=255).cycle().take(1_000).map(|n| charge(n, false)).collect());
     assert_eq!(many.to_lease(&key, Some(lease), &[]), None);
 
-    assert_eq!(charge(1, false).outstanding(None), Some(cost.takes.clone()));
+    assert_eq!(charge(1, false).outstanding(None), Some(cost.usage.clone()));
     assert_eq!(charge(1, false).outstanding(Some(&cost)), None);
     assert_eq!(charge(1, true).outstanding(Some(&cost)), Some(Resources::new()));
 }

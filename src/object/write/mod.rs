@@ -209,7 +209,7 @@ pub fn patch<'a>(
     let raw = Raw::from(patched.value);
     decode::check_kind(&target, &raw).map_err(refuse)?;
     let (object, faults) = rules.typed(part, raw).map_err(refuse)?;
-    let faults = patched.faults.into_iter().chain(faults).collect();
+    let faults = patched.field_errors.into_iter().chain(faults).collect();
     let warnings = decode::apply_field_validation(faults, validation).map_err(refuse)?;
     let revision = meta::revision(kind, &object, patched.resource_version.as_deref())?;
     let object = prepare_update(rules.stored(), current, stored(kind, object, part), part)?;

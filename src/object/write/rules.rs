@@ -80,7 +80,7 @@ impl<'a> Rules<'a> {
         let Some(version) = self.version else { return scale::apply(current, new) };
         let replicas = scale::replicas(current, new)?;
         let mut after = current.clone();
-        let path = version.scale.as_ref().map_or("", |scale| &scale.wanted);
+        let path = version.scale.as_ref().map_or("", |scale| &scale.spec_replicas);
         if path.is_empty() || !custom::put(&mut after, path, replicas.into()) {
             return Err(WriteError::BadRequest("the object has no replicas".into()));
         }
@@ -94,7 +94,7 @@ impl<'a> Rules<'a> {
         let name = |field: &str| given["metadata"][field].clone();
         let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.kind,
             "metadata": {"name": name("name"), "namespace": name("namespace")}});
-        let path = version.scale.as_ref().map_or("", |scale| &scale.wanted);
+        let path = version.scale.as_ref().map_or("", |scale| &scale.spec_replicas);
         custom::put(&mut object, path, given["spec"]["replicas"].as_i64().unwrap_or_default().into());
         object
     }
@@ -193,7 +193,7 @@ fn ratcheted_errors(version: &Version, new: &Value, old: &Value) -> Vec<Cause> {
 
 /// Rejects a negative replica count at the CRD's `specReplicasPath`.
 fn replicas(version: &Version, object: &Value) -> Option<Cause> {
-    let path = &version.scale.as_ref()?.wanted;
+    let path = &version.scale.as_ref()?.spec_replicas;
     let count = custom::at(object, path).as_i64().filter(|count| *count < 0)?;
     let message = format!("Invalid value: {count}: should be a non-negative integer");
     let reason = validation::CauseReason::FieldValueInvalid;

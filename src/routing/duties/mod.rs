@@ -33,15 +33,15 @@ pub struct StatusPlan {
     /// All Events that currently apply.
     pub notes: Vec<Note>,
     /// Time at which to recompute even if nothing has changed.
-    pub again: Option<Wall>,
+    pub requeue_at: Option<Wall>,
     pub(super) now: Wall,
 }
 
 /// Compares the desired statuses with the snapshot. Yields no changes once they have converged.
 pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
-    let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), again: None, now };
+    let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), requeue_at: None, now };
     let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
-    plan.notes = certificates::plan(reader, std::mem::take(&mut report.needs)).1;
+    plan.notes = certificates::plan(reader, std::mem::take(&mut report.cert_requests)).1;
     plan.notes.extend(settings::warnings(reader));
     let balanced = services::managed(reader, &members);
     let wishes: Vec<_> = balanced.iter().map(services::address_request).chain(web::address_requests(&report)).collect();

@@ -49,10 +49,10 @@ pub fn address_request(service: &Object) -> AddressRequest {
         Some(Listen::Node { protocol: Protocol::of(port["protocol"].as_str())?, port: number(&port["port"])? })
     };
     AddressRequest {
-        who: service.title(),
+        owner: service.title(),
         ports: items(&spec["ports"]).filter_map(port).collect(),
-        asked: listed.or(spec["loadBalancerIP"].as_str()).map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned),
-        has: match reason(service) {
+        requested: listed.or(spec["loadBalancerIP"].as_str()).map(str::trim).filter(|a| !a.is_empty()).map(str::to_owned),
+        current: match reason(service) {
             Some(ON_NODES) => Some(Allocation::Nodes),
             _ => text(&ingress_points(service)[0]["ip"]).parse().ok().map(Allocation::Lan),
         },

@@ -47,17 +47,17 @@ pub fn ensure_classes(reader: &Reader, plan: &mut StatusPlan) {
 /// Returns one address request per Gateway, followed by one shared by all Ingresses.
 pub fn address_requests(report: &Report) -> Vec<AddressRequest> {
     let gateways = report.gateways.iter().map(|gateway| AddressRequest {
-        who: gateway.object.title(),
+        owner: gateway.object.title(),
         ports: gateway.listeners.iter().map(|listener| listener.at(None)).collect(),
-        asked: gateway.asked.clone(),
-        has: gateway.address.map(Allocation::Lan),
+        requested: gateway.requested.clone(),
+        current: gateway.address.map(Allocation::Lan),
         is_web: true,
         ..AddressRequest::default()
     });
     let ingresses = report.ingresses.first().map(|_| AddressRequest {
-        who: "the Ingresses".into(),
+        owner: "the Ingresses".into(),
         ports: INGRESS_PORTS.into(),
-        has: report.ingress_address.map(Allocation::Lan),
+        current: report.ingress_address.map(Allocation::Lan),
         is_web: true,
         ..AddressRequest::default()
     });
@@ -67,7 +67,7 @@ pub fn address_requests(report: &Report) -> Vec<AddressRequest> {
 /// Marks listeners and Ingresses as unavailable on the node ports that `service` occupies.
 pub fn yield_ports(report: &mut Report, service: &AddressRequest) {
     for port in &service.ports {
-        let why = format!("{port} of the nodes' addresses is taken by {}", service.who);
+        let why = format!("{port} of the nodes' addresses is taken by {}", service.owner);
         let listeners = report
             .gateways
             .iter_mut()
@@ -155,7 +155,7 @@ fn write_gateway_status(
     let listeners: Value = listeners.collect();
     let (holds, reason) = match (accepted.holds, addresses.is_empty()) {
         (false, _) => (false, "Invalid"),
-        (true, true) if request.asked.is_some() => (false, "AddressNotUsable"),
+        (true, true) if request.requested.is_some() => (false, "AddressNotUsable"),
         (true, true) => (false, "AddressNotAssigned"),
         (true, false) => (true, "Programmed"),
     };

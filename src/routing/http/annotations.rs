@@ -25,7 +25,7 @@ pub(super) struct Annotations {
     /// Whether to redirect clients to HTTPS. `None` redirects if the host has TLS.
     pub secure: Option<bool>,
     pub canary: Option<Canary>,
-    pub complaints: Vec<Rejection>,
+    pub warnings: Vec<Rejection>,
     /// Total size of the annotation values in bytes. Each path holds a copy.
     pub size: usize,
     h2: bool,
@@ -42,26 +42,26 @@ pub(super) struct Canary {
 impl Annotations {
     pub fn of(ingress: &Object) -> Self {
         let all = ingress.value["metadata"]["annotations"].as_object().into_iter().flatten();
-        let left = all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, text(value).trim()))).collect();
-        let mut given = AnnotationParser { left, wrong: Vec::new() };
-        let size = given.left.values().map(|value| value.len()).sum();
+        let remaining = all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, text(value).trim()))).collect();
+        let mut given = AnnotationParser { remaining, invalid: Vec::new() };
+        let size = given.remaining.values().map(|value| value.len()).sum();
         let mut read = Annotations { size, ..given.all() };
-        for (name, value) in &given.wrong {
-            read.complaints.push(("InvalidAnnotation", format!("{PREFIX}{name}: {value:?} is invalid")));
+        for (name, value) in &given.invalid {
+            read.warnings.push(("InvalidAnnotation", format!("{PREFIX}{name}: {value:?} is invalid")));
         }
-        if !given.left.is_empty() {
-            let names: Vec<_> = given.left.keys().map(|name| format!("{PREFIX}{name}")).collect();
-            read.complaints.push(("UnsupportedAnnotation", format!("unsupported annotations: {}", names.join(", "))));
+        if !given.remaining.is_empty() {
+            let names: Vec<_> = given.remaining.keys().map(|name| format!("{PREFIX}{name}")).collect();
+            read.warnings.push(("UnsupportedAnnotation", format!("unsupported annotations: {}", names.join(", "))));
         }
         let is_applied = |key: &str, value: &str| {
             // Charts often repeat a guard under the prefixes of several controllers.
             let name = key.rsplit('/').next().unwrap_or(key);
             ingress.annotation(&format!("{PREFIX}{name}")).is_some_and(|ours| ours.trim() == value)
-                && !given.left.contains_key(name)
+                && !given.remaining.contains_key(name)
         };
         let ignored = guards::of(&ingress.value).filter(|(key, value)| !is_applied(key, value));
         let invalid =
-            given.wrong.iter().filter(|(name, _)| name.starts_with("auth-") || name.ends_with("-source-range"));
+            given.invalid.iter().filter(|(name, _)| name.starts_with("auth-") || name.ends_with("-source-range"));
         let failed: Vec<_> =
             invalid.map(|(name, _)| format!("{PREFIX}{name}")).chain(ignored.map(|(key, _)| key.to_owned())).collect();
         read.host_guard = failed.iter().find(|key| guards::covers_host(key)).cloned();
@@ -73,7 +73,7 @@ impl Annotations {
 
     /// Makes all requests fail with 503 and records `why` as a warning.
     pub fn fail_closed(&mut self, why: String) {
-        self.complaints.push(("Unguarded", why));
+        self.warnings.push(("Unguarded", why));
         self.rule.filters = vec![Filter::Fail(503)];
     }
 
@@ -96,22 +96,22 @@ impl Annotations {
     /// Applies `backend-protocol`. Like nginx, does not verify the backend's certificate.
     pub fn with_protocol(&self, upstream: Upstream) -> Upstream {
         let name = if let BackendAddress::Named(host, _) = &upstream.place { host.clone() } else { String::new() };
-        let tls = self.tls.then(|| Box::new(BackendTls { name, others: Vec::new(), roots: Roots::Any }));
+        let tls = self.tls.then(|| Box::new(BackendTls { name, alt_names: Vec::new(), roots: Roots::Any }));
         Upstream { h2: upstream.h2 || self.h2, tls, ..upstream }
     }
 }
 
 struct AnnotationParser<'a> {
     /// Annotations not yet consumed.
-    left: BTreeMap<&'a str, &'a str>,
-    wrong: Vec<(&'a str, &'a str)>,
+    remaining: BTreeMap<&'a str, &'a str>,
+    invalid: Vec<(&'a str, &'a str)>,
 }
 
 impl<'a> AnnotationParser<'a> {
     fn read<T>(&mut self, name: &str, read: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
-        let (name, value) = self.left.remove_entry(name).filter(|(_, value)| !value.is_empty())?;
+        let (name, value) = self.remaining.remove_entry(name).filter(|(_, value)| !value.is_empty())?;
         let found = read(value);
-        self.wrong.extend(found.is_none().then_some((name, value)));
+        self.invalid.extend(found.is_none().then_some((name, value)));
         found
     }
 
@@ -148,8 +148,8 @@ impl<'a> AnnotationParser<'a> {
         ];
         let rule = Rule {
             filters: filters.into_iter().flatten().collect(),
-            silence: self.seconds("proxy-read-timeout").max(self.seconds("proxy-send-timeout")),
-            connect: self.seconds("proxy-connect-timeout"),
+            idle_timeout: self.seconds("proxy-read-timeout").max(self.seconds("proxy-send-timeout")),
+            connect_timeout: self.seconds("proxy-connect-timeout"),
             ..Rule::default()
         };
         let protocol = |value: &str| {
@@ -166,7 +166,7 @@ impl<'a> AnnotationParser<'a> {
                 .then_some(true)
                 .or(self.parsed("ssl-redirect").filter(|on: &bool| !on)),
             canary: self.is_on("canary").then(|| self.canary()),
-            complaints: Vec::new(),
+            warnings: Vec::new(),
             size: 0,
             h2: protocol.starts_with("GRPC"),
             tls: protocol.ends_with('S'),
@@ -181,7 +181,7 @@ impl<'a> AnnotationParser<'a> {
             self.read("auth-url", |value| value.parse().ok().filter(is_usable).filter(|_| has_known_variables(value)))?;
         let name = url.host_str()?.to_owned();
         let tls = (url.scheme() == "https")
-            .then(|| Box::new(BackendTls { name: name.clone(), others: Vec::new(), roots: Roots::System }));
+            .then(|| Box::new(BackendTls { name: name.clone(), alt_names: Vec::new(), roots: Roots::System }));
         let with_way_back = |url: String| match url.split_once('?') {
             Some((_, query)) if query.split('&').any(|pair| pair.starts_with("rd=")) => url,
             query => format!("{url}{}rd=$scheme://$http_host$escaped_request_uri", query.map_or('?', |_| '&')),

@@ -203,5 +203,5 @@ fn trust(reader: &Reader, policy: &Object, authorities: &mut BTreeMap<String, St
         authorities.insert(hash.clone(), given);
         Roots::Given(hash)
     };
-    Ok(BackendTls { name: text(&validation["hostname"]).to_owned(), others: others.collect(), roots })
+    Ok(BackendTls { name: text(&validation["hostname"]).to_owned(), alt_names: others.collect(), roots })
 }

@@ -55,7 +55,7 @@ pub(crate) struct Report {
     pub ingress_address: Option<Ipv4Addr>,
     pub notes: Vec<Note>,
     /// TLS Secrets that are referenced, with their hosts.
-    pub needs: Vec<CertRequest>,
+    pub cert_requests: Vec<CertRequest>,
 }
 
 pub(super) struct Builder<'a> {
@@ -89,7 +89,7 @@ pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
     let Builder { mut backends, report, web, entrances, .. } = builder;
     (
         GatewayConfig {
-            entrances: entrances.into_iter().collect(),
+            ports: entrances.into_iter().collect(),
             authorities: std::mem::take(&mut backends.authorities),
             ..web
         },

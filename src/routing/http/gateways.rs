@@ -20,7 +20,7 @@ pub(crate) struct Gateway {
     /// The Gateway's LAN address. Without one, it shares the nodes' addresses with all other Gateways.
     pub address: Option<Ipv4Addr>,
     /// The requested address. Multiple addresses, which are unsupported, are joined with commas.
-    pub asked: Option<String>,
+    pub requested: Option<String>,
     pub accepted: Condition,
     pub listeners: Vec<Listener>,
 }
@@ -81,11 +81,11 @@ impl Gateway {
     fn open(builder: &mut Builder, object: Object, understood: Result<(), Rejection>) -> Self {
         let shown = &object.value["status"]["addresses"][0]["value"];
         let address = builder.lan_address(shown);
-        let asked = items(&object.spec()["addresses"]).map(|address| text(&address["value"]));
-        let asked =
-            asked.filter(|value| !value.is_empty()).map(str::to_owned).reduce(|all, next| format!("{all}, {next}"));
+        let requested = items(&object.spec()["addresses"]).map(|address| text(&address["value"]));
+        let requested =
+            requested.filter(|value| !value.is_empty()).map(str::to_owned).reduce(|all, next| format!("{all}, {next}"));
         // A Gateway waiting for its own address must not be exposed on the nodes' addresses in the meantime.
-        let has_place = address.is_some() || builder.is_on_nodes(asked.as_deref());
+        let has_place = address.is_some() || builder.is_on_nodes(requested.as_deref());
         let mut listeners: Vec<_> =
             items(&object.spec()["listeners"]).map(|spec| Listener::of(spec, &object)).collect();
         for listener in &mut listeners {
@@ -106,7 +106,7 @@ impl Gateway {
             let (holds, message) = (refused.len() < listeners.len(), format!("not accepted: {}", refused.join(", ")));
             accepted = Condition { holds, reason: "ListenersNotValid", message, ..accepted };
         }
-        Self { object, address, asked, accepted, listeners }
+        Self { object, address, requested, accepted, listeners }
     }
 }
 

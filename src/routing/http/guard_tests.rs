@@ -50,7 +50,7 @@ impl Compiled {
         let entrance = self.0.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap();
         let Ok(choice) = entrance.choose(None, "a.test", &normalize(path).unwrap(), &Get) else { return "404".into() };
         let (rule, mut sent) = (&self.0.rules[choice.rule], path.to_owned());
-        let share = rule.shares.iter().rfind(|share| share.weight > 0);
+        let share = rule.backends.iter().rfind(|share| share.weight > 0);
         for filter in rule.filters.iter().chain(share.iter().flat_map(|share| &share.filters)) {
             match filter {
                 Filter::Fail(status) => return status.to_string(),
@@ -370,7 +370,7 @@ fn a_lan_name_that_looks_like_a_service_stays_outside() {
     for target in ["nas.lan", "files.nas.lan", "www.vault.bank"] {
         let site = through_alias(target, [within("lan", alias("nas", "nas.lan"))]);
         assert_eq!((&*site.get("/"), site.1.len()), ("/", 0), "{target}");
-        let mut backends = site.0.rules.iter().flat_map(|rule| &rule.shares).flat_map(|share| &share.to);
+        let mut backends = site.0.rules.iter().flat_map(|rule| &rule.backends).flat_map(|share| &share.to);
         assert!(backends.all(|to| to.place == BackendAddress::Named(target.into(), 80)), "{target}");
     }
 }

@@ -50,9 +50,9 @@ pub(super) fn add(builder: &mut Builder) {
         .iter()
         .find_map(|ingress| builder.lan_address(&ingress.value["status"]["loadBalancer"]["ingress"][0]["ip"]));
     let ports = |address| [80, 443].map(|port| (Listen::outside(Protocol::Tcp, address, port), port == 443));
-    let places = [None, address].into_iter().flat_map(ports).collect();
+    let listeners = [None, address].into_iter().flat_map(ports).collect();
     let (secured, mains, closed_hosts) = Default::default();
-    let mut adding = IngressCompiler { builder, places, secured, mains, closed_hosts };
+    let mut adding = IngressCompiler { builder, listeners, secured, mains, closed_hosts };
     let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, adding.annotations(ingress))).collect();
     all.retain(|(ingress, annotations)| {
         let fits = fits(ingress, annotations);
@@ -68,7 +68,7 @@ pub(super) fn add(builder: &mut Builder) {
     all.iter().for_each(|(ingress, _)| adding.report_default_certificates(ingress));
     all.sort_by_key(|(_, annotations)| annotations.canary.is_some());
     for (ingress, annotations) in &all {
-        annotations.complaints.iter().for_each(|(reason, why)| adding.builder.warn(ingress, reason, why.clone()));
+        annotations.warnings.iter().for_each(|(reason, why)| adding.builder.warn(ingress, reason, why.clone()));
         for way in ingress_paths(ingress) {
             if let Err(why) = adding.add_path(ingress, annotations, &way, true) {
                 adding.builder.warn(ingress, "InvalidRule", why);
@@ -187,7 +187,7 @@ pub(super) fn ingress_paths(ingress: &Object) -> Vec<IngressPath<'_>> {
 pub(super) struct IngressCompiler<'a, 'b> {
     pub builder: &'a mut Builder<'b>,
     /// The addresses on which Ingresses are served, and whether each uses TLS.
-    places: BTreeSet<(Listen, bool)>,
+    listeners: BTreeSet<(Listen, bool)>,
     /// Hosts with TLS, and whether a Secret provides their certificate.
     secured: BTreeMap<String, bool>,
     /// Matches that a canary can attach to, by namespace, host and path.
@@ -228,12 +228,12 @@ impl IngressCompiler<'_, '_> {
             if hosts.is_empty() {
                 hosts = ingress_paths(ingress).iter().map(|way| way.host.to_owned()).collect();
             }
-            self.builder.report.needs.extend(CertRequest::of(ingress, secret, hosts.iter().cloned()));
+            self.builder.report.cert_requests.extend(CertRequest::of(ingress, secret, hosts.iter().cloned()));
             // Without a certificate, that of a less specific host is presented.
             let found = (!secret.is_empty()).then(|| self.builder.certificate(ingress.namespace(), secret)).transpose();
             let name = found.map_err(|why| self.builder.warn(ingress, "InvalidCertificate", why)).unwrap_or_default();
             for (host, (listen, _)) in
-                hosts.iter().flat_map(|host| self.places.iter().filter(|(_, tls)| *tls).map(move |at| (host, at)))
+                hosts.iter().flat_map(|host| self.listeners.iter().filter(|(_, tls)| *tls).map(move |at| (host, at)))
             {
                 if let Ok(site) = self.builder.site(*listen, true, Mode::Http, host) {
                     site.certificates.extend(name.clone());
@@ -293,7 +293,7 @@ impl IngressCompiler<'_, '_> {
             let why = format!("the path {path:?} looks like an expression, but use-regex is not set");
             self.close(ingress, way.host, [way.widest_test()], &why);
         }
-        let mut rule = Rule { source: ingress.title(), shares: vec![share], ..annotations.rule.clone() };
+        let mut rule = Rule { source: ingress.title(), backends: vec![share], ..annotations.rule.clone() };
         rule.filters.retain(|filter| !matches!(filter, Filter::Path(_)) || annotations.rewrites(way.written()));
         if let Some(guard) = self.host_guard(ingress, way.host).filter(|_| annotations.host_guard.is_none()) {
             let why = format!("the host {:?} answers 503, since {guard} cannot be applied", way.host);
@@ -342,9 +342,9 @@ impl IngressCompiler<'_, '_> {
     /// Adds a canary, which inherits all guards and rewrites of its main Ingress.
     fn canary(&mut self, host: &str, main: &RouteMatch, share: WeightedBackend, canary: &Canary) -> Result<(), String> {
         let never = self.builder.web.rules[main.rule].clone();
-        let always = Rule { shares: vec![share.clone()], ..never.clone() };
+        let always = Rule { backends: vec![share.clone()], ..never.clone() };
         let (never, always) = (self.builder.rule(never), self.builder.rule(always));
-        let shares = &mut self.builder.web.rules[main.rule].shares;
+        let shares = &mut self.builder.web.rules[main.rule].backends;
         shares[0].weight = canary.total.saturating_sub(canary.weight);
         shares.push(WeightedBackend { weight: canary.weight, ..share });
         canary.headers.iter().try_for_each(|(header, wanted)| {
@@ -360,7 +360,7 @@ impl IngressCompiler<'_, '_> {
     /// same guards.
     pub fn add_on_all_ports(&mut self, host: &str, choice: &RouteMatch, claimant: Option<&Object>) -> Result<(), String> {
         let (mut conflict, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
-        for (listen, tls) in &self.places {
+        for (listen, tls) in &self.listeners {
             match self.builder.site(*listen, *tls, Mode::Http, host) {
                 // A redirect to HTTPS must not lead to a failed handshake.
                 Ok(site) => site.default_certificate |= *tls && redirects,

@@ -30,7 +30,7 @@ pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
             // A grant lets a Gateway read another namespace's Secret, not write it.
             if secret["namespace"].as_str().is_none_or(|namespace| namespace == object.namespace()) {
                 let hosts = listener.hosts.iter().cloned().chain([listener.host().to_owned()]);
-                builder.report.needs.extend(CertRequest::of(object, text(&secret["name"]), hosts));
+                builder.report.cert_requests.extend(CertRequest::of(object, text(&secret["name"]), hosts));
             }
         }
     }

@@ -19,15 +19,20 @@ pub struct Rule {
     /// Filters, applied in order.
     pub filters: Vec<Filter>,
     /// The backends among which requests are split.
-    pub shares: Vec<WeightedBackend>,
+    #[serde(rename = "shares")]
+pub backends: Vec<WeightedBackend>,
     /// Timeout for the whole request, until the response is complete.
-    pub whole: Option<Duration>,
+    #[serde(rename = "whole")]
+pub request_timeout: Option<Duration>,
     /// Timeout for a single attempt.
-    pub attempt: Option<Duration>,
+    #[serde(rename = "attempt")]
+pub attempt_timeout: Option<Duration>,
     /// Maximum time for which a backend may send nothing.
-    pub silence: Option<Duration>,
+    #[serde(rename = "silence")]
+pub idle_timeout: Option<Duration>,
     /// Timeout for connecting to a backend.
-    pub connect: Option<Duration>,
+    #[serde(rename = "connect")]
+pub connect_timeout: Option<Duration>,
     /// Maximum number of retries, if the route sets one.
     pub retries: Option<u32>,
     /// Response status codes that also trigger a retry.
@@ -83,7 +88,8 @@ pub struct BackendTls {
     /// The server name sent with SNI.
     pub name: String,
     /// Subject alternative names (hosts or URIs) of which the certificate must have one. If empty, `name` is required.
-    pub others: Vec<String>,
+    #[serde(rename = "others")]
+pub alt_names: Vec<String>,
     /// The trusted CAs.
     pub roots: Roots,
 }

@@ -144,18 +144,18 @@ impl RuleParser<'_, '_> {
         };
         let retry = &spec["retry"];
         let mut rule = Rule {
-            shares: items(&spec["backendRefs"]).map(share).collect::<Result<_, String>>()?,
+            backends: items(&spec["backendRefs"]).map(share).collect::<Result<_, String>>()?,
             source: self.route.title(),
             filters: self.filters(spec)?,
-            whole: duration(text(&spec["timeouts"]["request"])),
-            attempt: duration(text(&spec["timeouts"]["backendRequest"])),
+            request_timeout: duration(text(&spec["timeouts"]["request"])),
+            attempt_timeout: duration(text(&spec["timeouts"]["backendRequest"])),
             retries: retry.is_object().then(|| number(&retry["attempts"]).unwrap_or(2).min(MAX_RETRIES)),
             retry_codes: items(&retry["codes"]).filter_map(number).collect(),
             backoff: duration(text(&retry["backoff"])),
             ..Rule::default()
         };
         if let Some((key, _)) = guards::of(&self.route.value).next() {
-            (rule.filters, rule.shares) = (vec![Filter::Fail(503)], Vec::new());
+            (rule.filters, rule.backends) = (vec![Filter::Fail(503)], Vec::new());
             self.unguarded = Some(guards::not_applied(key));
         }
         Ok(rule)

@@ -176,7 +176,7 @@ fn a_listener_is_told_too() {
 fn with_a_range_a_gateway_is_at_its_own_address_only() {
     let view = cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9"})), gateway(HTTP)]);
     let places: Vec<_> =
-        Reader::track(&view, GatewayConfig::of).0.entrances.iter().map(|(listen, _)| listen.to_string()).collect();
+        Reader::track(&view, GatewayConfig::of).0.ports.iter().map(|(listen, _)| listen.to_string()).collect();
     assert_eq!(places, ["192.0.2.9:80/TCP"]);
 }
 
@@ -293,7 +293,7 @@ fn of_two_policies_for_a_backend_the_older_counts_and_a_bundle_is_kept_once() {
             [expected, "Conflicted"]
         );
         let web = Reader::track(&view, GatewayConfig::of).0;
-        let served = web.rules.iter().filter_map(|rule| rule.shares[0].to.as_ref().ok());
+        let served = web.rules.iter().filter_map(|rule| rule.backends[0].to.as_ref().ok());
         assert_eq!(
             served.map(|to| &*to.tls.as_ref().unwrap().name).collect::<Vec<_>>(),
             vec!["older.test"; 2 * bundles]

@@ -15,7 +15,8 @@ use super::rule::{BackendAddress, Rule};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayConfig {
     /// The ports on which the gateway listens, sorted by address.
-    pub entrances: Vec<(Listen, GatewayPort)>,
+    #[serde(rename = "entrances")]
+pub ports: Vec<(Listen, GatewayPort)>,
     /// All rules, indexed by [`RouteMatch::rule`].
     pub rules: Vec<Rule>,
     /// Certificates, by the `namespace/name` of their Secret.
@@ -72,13 +73,13 @@ impl GatewayConfig {
 
     /// Returns the configuration of the port at `listen`.
     pub fn port(&self, listen: Listen) -> Option<&GatewayPort> {
-        self.entrances.binary_search_by_key(&listen, |(at, _)| *at).ok().map(|found| &self.entrances[found].1)
+        self.ports.binary_search_by_key(&listen, |(at, _)| *at).ok().map(|found| &self.ports[found].1)
     }
 
     /// Iterates over the Services that a port's rules lead to, possibly with duplicates.
     pub fn services<'a>(&'a self, entrance: &'a GatewayPort) -> impl Iterator<Item = Listen> {
         let choices = entrance.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::choices);
-        choices.flat_map(|choice| &self.rules[choice.rule].shares).filter_map(|share| {
+        choices.flat_map(|choice| &self.rules[choice.rule].backends).filter_map(|share| {
             if let BackendAddress::Service(listen) = share.to.as_ref().ok()?.place { Some(listen) } else { None }
         })
     }

@@ -48,8 +48,8 @@ impl Policy {
             }
         }
         let peers = std::mem::take(&mut builder.peers);
-        let far = if here.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
-        Self { guarded: Some(own), pods, peers, far }
+        let remote = if here.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
+        Self { guarded: Some(own), pods, peers, remote }
     }
 }
 

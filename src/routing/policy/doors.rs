@@ -50,8 +50,8 @@ impl ServiceBlocker {
 /// up.
 fn blocked_pods(policy: &Policy, Backends { endpoints, .. }: &Backends) -> Arc<[Ipv4Addr]> {
     let reaches = |pod: Ipv4Addr, to: SocketAddrV4| {
-        let fits = |gap: &AllowRule| gap.matches(&policy.far.peers, Protocol::Tcp, pod, to.port());
-        policy.far.pods.get(to.ip()).is_none_or(|gaps| gaps.iter().any(fits)) && policy.allows(Protocol::Tcp, pod, to)
+        let fits = |gap: &AllowRule| gap.matches(&policy.remote.peers, Protocol::Tcp, pod, to.port());
+        policy.remote.pods.get(to.ip()).is_none_or(|gaps| gaps.iter().any(fits)) && policy.allows(Protocol::Tcp, pod, to)
     };
     let is_out = |pod: &Ipv4Addr| !endpoints.is_empty() && endpoints.iter().all(|to| !reaches(*pod, to.address));
     policy.pods.keys().copied().filter(is_out).collect()

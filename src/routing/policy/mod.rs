@@ -36,7 +36,8 @@ pub struct Policy {
     /// Address sets, each sorted and non-overlapping.
     pub peers: Vec<Vec<Span>>,
     /// The ingress rules of other nodes' pods, as they apply to local pods.
-    pub far: RemoteIngress,
+    #[serde(rename = "far")]
+pub remote: RemoteIngress,
 }
 
 /// Other nodes' ingress rules as they apply to local pods. Those nodes enforce them; this copy only lets
@@ -78,7 +79,7 @@ impl AllowRule {
 impl Policy {
     /// Returns a copy without the rules of remote pods.
     pub fn local_only(&self) -> Self {
-        Self { guarded: self.guarded, pods: self.pods.clone(), peers: self.peers.clone(), far: RemoteIngress::default() }
+        Self { guarded: self.guarded, pods: self.pods.clone(), peers: self.peers.clone(), remote: RemoteIngress::default() }
     }
 
     /// Returns whether `from` may connect to `to`. Only ends that are local pods are checked.

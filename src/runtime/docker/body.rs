@@ -121,7 +121,7 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
     HostConfig {
         network_mode: join.clone(),
         ipc_mode: of_host(security.host_ipc).or(join),
-        pid_mode: of_host(security.host_pid).or(spec.processes.as_ref().map(|id| format!("container:{id}"))),
+        pid_mode: of_host(security.host_pid).or(spec.pid_namespace_of.as_ref().map(|id| format!("container:{id}"))),
         mounts: Some(mounts),
         memory,
         memory_swap,

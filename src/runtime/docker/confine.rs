@@ -14,7 +14,7 @@ use super::volumes::{failed, is_plain};
 impl Engine {
     /// Adds the confinement to a container's host configuration. Fails if a requested host profile cannot be enforced.
     pub(super) async fn confine(&self, security: &SecuritySpec, host: &mut HostConfig) -> Result<(), Error> {
-        host.pids_limit = self.config.most_processes.map(i64::from);
+        host.pids_limit = self.config.pids_limit.map(i64::from);
         let seccomp = match &security.seccomp {
             Profile::Runtime => None,
             Profile::Unconfined => Some("unconfined".to_owned()),

@@ -72,7 +72,7 @@ impl Engine {
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
-        let _thawed = if self.dir(pod.uid).persistent().exists() { Some(self.thawed.read().await) } else { None };
+        let _thawed = if self.dir(pod.uid).persistent().exists() { Some(self.freeze_lock.read().await) } else { None };
         let mut tries = NAME_CONFLICT_RETRIES;
         let made = loop {
             match self.create(&client, pod, &name, body.clone()).await {
@@ -136,7 +136,7 @@ impl Engine {
             for (index, mount) in spec.mounts.iter().enumerate() {
                 let mut source = dir.volume(&mount.volume)?;
                 let both_ways = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, both)| *both);
-                if !spec.sees_data && dir.is_host_path(&mount.volume) {
+                if !spec.may_mount_data_dir && dir.is_host_path(&mount.volume) {
                     let place = dir.sub_paths(&spec.name).join(format!("{index}.host"));
                     host_paths::pin(&source, &place, &own)?;
                     // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full
@@ -182,13 +182,13 @@ impl Engine {
             raise_oom_score(&mut body);
         }
         let id = client.create(name, body).await?;
-        self.with_pod(pod.uid, |known| known.own.insert(id.clone()));
+        self.with_pod(pod.uid, |known| known.tracked.insert(id.clone()));
         Ok(id)
     }
 
     /// Removes a container and untracks it, so that its disappearance does not trigger a listing.
     pub(super) async fn remove(&self, client: &Client, pod: &PodRef, id: &str) -> Result<(), Error> {
-        self.with_pod(pod.uid, |known| known.own.remove(id));
+        self.with_pod(pod.uid, |known| known.tracked.remove(id));
         client.remove(id).await
     }
 
@@ -282,7 +282,7 @@ impl Engine {
                 }
             }
             // The container was removed externally, or the daemon is down. A listing will resolve it.
-            Err(_) => self.doubtful.store(true, Ordering::Relaxed),
+            Err(_) => self.needs_relist.store(true, Ordering::Relaxed),
         }
     }
 

@@ -144,7 +144,7 @@ impl Session<'_> {
         if age.is_multiple_of(PING_INTERVAL_SECS) {
             client.ping().await?;
         }
-        if self.engine.doubtful.swap(false, Ordering::Relaxed) {
+        if self.engine.needs_relist.swap(false, Ordering::Relaxed) {
             return self.list(client).await;
         }
         if age.is_multiple_of(RESYNC_INTERVAL_SECS) && self.engine.phases(client).await? != self.seen {
@@ -191,11 +191,11 @@ impl Session<'_> {
     fn appeared(&mut self, pod: &PodRef, id: String, phase: Phase) {
         let known = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
             known.ended.remove(&id);
-            known.busy || known.own.contains(&id)
+            known.busy || known.tracked.contains(&id)
         });
         let before = self.seen.insert(id, phase);
         if !known || (before == Some(Phase::Exited) && phase == Phase::Running) {
-            self.engine.doubtful.store(true, Ordering::Relaxed);
+            self.engine.needs_relist.store(true, Ordering::Relaxed);
         }
     }
 
@@ -222,10 +222,10 @@ impl Session<'_> {
     fn vanished(&self, pod: &PodRef, id: &str) {
         let robbed = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
             known.ended.remove(id);
-            !known.removing && known.own.contains(id)
+            !known.removing && known.tracked.contains(id)
         });
         if robbed {
-            self.engine.doubtful.store(true, Ordering::Relaxed);
+            self.engine.needs_relist.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -239,7 +239,7 @@ fn remember(engine: &Engine, pods: &[ListedPod]) {
         let sandbox = listed.sandbox.as_ref().map(|s| s.id.clone());
         let ended = listed.containers.iter().filter(|c| matches!(c.state, ContainerState::Exited(_)));
         pod.ended.extend(ended.map(|c| c.id.clone()));
-        pod.own.extend(listed.containers.iter().map(|c| c.id.clone()).chain(sandbox.clone()));
+        pod.tracked.extend(listed.containers.iter().map(|c| c.id.clone()).chain(sandbox.clone()));
         if !pod.busy {
             pod.sandbox = sandbox;
         }

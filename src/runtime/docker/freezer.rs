@@ -54,7 +54,7 @@ async fn hold(
     frozen: oneshot::Sender<()>,
     released: oneshot::Receiver<()>,
 ) -> Result<Duration, Error> {
-    let _gate = engine.thawed.write().await;
+    let _gate = engine.freeze_lock.write().await;
     let switches = engine.freezer_files(dir).await?;
     let (list, lines) =
         (engine.frozen_list(), String::from_iter(switches.iter().map(|one| format!("{}\n", one.0.display()))));
@@ -137,14 +137,14 @@ impl Engine {
 
     /// Thaws the containers that a crashed agent left frozen.
     pub(super) async fn thaw_leftovers(&self) {
-        let (_gate, list) = (self.thawed.read().await, self.frozen_list());
+        let (_gate, list) = (self.freeze_lock.read().await, self.frozen_list());
         let lines = fs::read_to_string(&list).unwrap_or_default();
         thaw(&Vec::from_iter(lines.lines().map(|path| FreezerFile(path.into()))), &list);
     }
 
     /// Waits until nothing is frozen and briefly blocks new freezes. Docker cannot start an exec in a frozen container.
     pub(super) async fn wait_for_thaw(self: &Arc<Self>) {
-        let gate = Arc::clone(&self.thawed).read_owned().await;
+        let gate = Arc::clone(&self.freeze_lock).read_owned().await;
         worker::spawn(self, async move {
             sleep(EXEC_START_DELAY).await;
             drop(gate);

@@ -19,8 +19,8 @@ impl Engine {
     }
 
     async fn mount_one(&self, pod: &PodRef, volume: &VolumeSpec) -> Result<(), Error> {
-        let VolumeSource::Persistent { place: data, trusts_root } = volume.source.clone() else { return Ok(()) };
-        let mounts = self.lasting.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
+        let VolumeSource::Persistent { source: data, trusts_root } = volume.source.clone() else { return Ok(()) };
+        let mounts = self.mounter.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
         let dir = self.dir(pod.uid);
         mounts.mount(pod.uid, &data, &dir.persistent_path(&volume.name)?).await.map_err(Error::Files)?;
         if matches!(data, PersistentSource::Local { .. }) {
@@ -32,7 +32,7 @@ impl Engine {
     }
 
     pub(super) async fn unmount_persistent(&self, pod: &PodRef) -> Result<(), Error> {
-        let Some(mounts) = self.lasting.get() else { return Ok(()) };
+        let Some(mounts) = self.mounter.get() else { return Ok(()) };
         mounts.unmount(&self.dir(pod.uid).persistent()).await.map_err(Error::Files)
     }
 }

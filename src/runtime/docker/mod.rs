@@ -96,7 +96,7 @@ pub struct Config {
     /// This node's pod CIDR. The first address is the bridge's.
     pub pod_range: Ipv4Net,
     /// Maximum number of processes and threads per container; `None` or 0 for no limit.
-    pub most_processes: Option<u32>,
+    pub pids_limit: Option<u32>,
 }
 
 /// The Docker runtime.
@@ -124,7 +124,7 @@ impl Docker {
             pods: Mutex::default(),
             starts: Semaphore::new(MAX_CONCURRENT_STARTS),
             removals: Semaphore::new(MAX_CONCURRENT_REMOVALS),
-            doubtful: AtomicBool::new(false),
+            needs_relist: AtomicBool::new(false),
             network_ready: AtomicBool::new(false),
             systemd: AtomicBool::new(false),
             apparmor: AtomicBool::new(false),
@@ -133,9 +133,9 @@ impl Docker {
             meter: tokio::sync::Mutex::default(),
             root: Mutex::default(),
             images_changed: Notify::new(),
-            lasting: OnceLock::new(),
+            mounter: OnceLock::new(),
             traffic: OnceLock::new(),
-            thawed: Arc::default(),
+            freeze_lock: Arc::default(),
             freezes: AtomicU32::new(0),
         };
         Self { engine: Arc::new(engine) }
@@ -143,7 +143,7 @@ impl Docker {
 
     /// Sets the mounter for persistent volumes. Only the first call has an effect.
     pub fn set_mounter(&self, mounts: Arc<dyn Mounts>) {
-        self.engine.lasting.get_or_init(|| mounts);
+        self.engine.mounter.get_or_init(|| mounts);
     }
 
     /// Makes container starts and stops wait until `traffic` has settled.
@@ -209,7 +209,7 @@ struct Engine {
     starts: Semaphore,
     removals: Semaphore,
     /// Set when the daemon's state is uncertain, e.g. after an unanswered call. Triggers a new listing.
-    doubtful: AtomicBool,
+    needs_relist: AtomicBool,
     /// Whether the bridge and firewall rules were verified since the last connect.
     network_ready: AtomicBool,
     /// Whether the daemon uses the systemd cgroup driver.
@@ -224,10 +224,10 @@ struct Engine {
     root: Mutex<PathBuf>,
     /// Triggers a new image listing.
     images_changed: Notify,
-    lasting: OnceLock<Arc<dyn Mounts>>,
+    mounter: OnceLock<Arc<dyn Mounts>>,
     traffic: OnceLock<Arc<dyn Traffic>>,
     /// Write-locked while containers are frozen; read-locked by operations that must not overlap a freeze.
-    thawed: Arc<RwLock<()>>,
+    freeze_lock: Arc<RwLock<()>>,
     /// Number of freezes so far.
     freezes: AtomicU32,
     /// The last usage measurement.
@@ -256,7 +256,7 @@ impl Engine {
     /// Requests a new listing if `error` leaves the call's outcome unknown.
     fn relist_if_unknown(&self, error: &Error) {
         if error.is_outcome_unknown() {
-            self.doubtful.store(true, Ordering::Relaxed);
+            self.needs_relist.store(true, Ordering::Relaxed);
         }
     }
 

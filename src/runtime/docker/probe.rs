@@ -21,7 +21,7 @@ const OUTPUT_LIMIT: usize = 10 * 1024;
 pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
     let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
     let may_freeze = || engine.dir(pod.uid).persistent().exists();
-    if (hook || engine.thawed.try_read().is_err()) && may_freeze() {
+    if (hook || engine.freeze_lock.try_read().is_err()) && may_freeze() {
         engine.wait_for_thaw().await;
     }
     let freezes = engine.freezes.load(Ordering::Relaxed);
@@ -155,7 +155,7 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let (out, mut observations) = mpsc::channel(4);
         let config = Config {
-            most_processes: None,
+            pids_limit: None,
             socket: "/nonexistent/docker.sock".into(),
             dir: "unused".into(),
             node: "n1".into(),

@@ -125,21 +125,21 @@ async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -
 
 /// Relays data between a process and the client until the process's output ends or the client disconnects.
 async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel, process: Process) {
-    let SessionChannel { say, hear } = talk;
+    let SessionChannel { tx, rx } = talk;
     let (reader, writer) = stream.into_split();
     let telling = async {
         let mut output = FramedRead::with_capacity(reader, OutputDecoder { tty: streams.tty, left: (0, 0) }, MAX_CHUNK_BYTES);
         while let Some(frame) = output.next().await {
             match frame {
-                Ok(frame) => say.send(frame).await.map_err(|_| ())?,
-                Err(error) => return say.send(Frame::Ended(SessionEnd::Failed(reason(&error)))).await.map_err(|_| ()),
+                Ok(frame) => tx.send(frame).await.map_err(|_| ())?,
+                Err(error) => return tx.send(Frame::Ended(SessionEnd::Failed(reason(&error)))).await.map_err(|_| ()),
             }
         }
-        say.send(Frame::Ended(process.ended().await)).await.map_err(|_| ())
+        tx.send(Frame::Ended(process.ended().await)).await.map_err(|_| ())
     };
     tokio::select! {
         _ = telling => {}
-        () = feed(streams.stdin.then_some(writer), hear, &process) => {}
+        () = feed(streams.stdin.then_some(writer), rx, &process) => {}
     }
 }
 
@@ -190,7 +190,7 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Ses
     let stream = dialled.map_err(|_| failed("i/o timeout".into()))?.map_err(|e| failed(reason(&e)))?;
     let (here, there) = session_pair();
     engine.spawn(async move {
-        let say = there.say.clone();
+        let say = there.tx.clone();
         let done = relay(stream, there).await;
         let ended = done.map_or_else(|error| SessionEnd::Failed(reason(&error)), |()| SessionEnd::Exit(0));
         let _ = say.send(Frame::Ended(ended)).await;
@@ -201,10 +201,10 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Ses
 /// Relays a TCP connection until the server closes it or the client disconnects.
 async fn relay(stream: TcpStream, talk: SessionChannel) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let SessionChannel { say, mut hear } = talk;
+    let SessionChannel { tx, mut rx } = talk;
     let (mut reader, mut writer) = stream.into_split();
     let up = async {
-        while let Some(frame) = hear.recv().await {
+        while let Some(frame) = rx.recv().await {
             // Ignore write errors: a server that stopped reading may still send a response.
             let _ = match frame {
                 Frame::Input(bytes) => writer.write_all(&bytes).await,
@@ -219,7 +219,7 @@ async fn relay(stream: TcpStream, talk: SessionChannel) -> io::Result<()> {
             if reader.read_buf(&mut piece).await? == 0 {
                 return Ok(());
             }
-            if say.send(Frame::Output(Bytes::from(piece))).await.is_err() {
+            if tx.send(Frame::Output(Bytes::from(piece))).await.is_err() {
                 return Ok(());
             }
         }

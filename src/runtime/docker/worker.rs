@@ -26,7 +26,7 @@ pub struct PodState {
     /// Whether the pod has been removed completely.
     gone: bool,
     /// Containers that were created or listed. A listing is triggered when another appears or one of these vanishes.
-    pub own: BTreeSet<String>,
+    pub tracked: BTreeSet<String>,
     /// Containers whose exit was reported.
     pub ended: BTreeSet<String>,
     /// The running sandbox.

@@ -27,7 +27,7 @@ pub(super) struct RangeSearch {
     /// The ranges whose ids will be listed.
     listed: Vec<Range>,
     /// The ranges that are being split.
-    asked: BTreeSet<Range>,
+    probing: BTreeSet<Range>,
     /// Whether some differences were left out because of a limit.
     rest: bool,
     watch: RemovalWatch,
@@ -47,14 +47,14 @@ impl RangeSearch {
     pub fn new(found: &[Difference], holdings: &dyn RecordSet) -> Self {
         let mut watch = RemovalWatch::new(holdings);
         watch.add(found.iter().map(|found| found.range));
-        let mut search = Self { listed: Vec::new(), asked: BTreeSet::new(), rest: false, watch };
+        let mut search = Self { listed: Vec::new(), probing: BTreeSet::new(), rest: false, watch };
         search.classify(found);
         search
     }
 
     /// Continues the search with the peer's answer to the last probes.
     pub fn advance(&mut self, probes: &[Probe], rest: bool, holdings: &dyn RecordSet) {
-        let mut asked = std::mem::take(&mut self.asked);
+        let mut asked = std::mem::take(&mut self.probing);
         self.rest |= rest;
         let mut found = Vec::new();
         for probe in probes {
@@ -75,19 +75,19 @@ impl RangeSearch {
             if few || *count <= LIST_THRESHOLD || *lacking || deep {
                 self.listed.push(*range);
             } else {
-                self.asked.insert(*range);
+                self.probing.insert(*range);
             }
         }
-        self.rest |= self.listed.len() > MAX_LISTED_RANGES || self.asked.len() > MAX_PROBES;
+        self.rest |= self.listed.len() > MAX_LISTED_RANGES || self.probing.len() > MAX_PROBES;
         self.listed.truncate(MAX_LISTED_RANGES);
-        if let Some(first) = self.asked.iter().nth(MAX_PROBES).copied() {
-            self.asked.split_off(&first);
+        if let Some(first) = self.probing.iter().nth(MAX_PROBES).copied() {
+            self.probing.split_off(&first);
         }
     }
 
     /// Returns the next probes to send. An empty result means that the search is complete.
     pub fn probes(&self, holdings: &dyn RecordSet) -> Vec<Probe> {
-        self.asked.iter().map(|range| Probe::of(*range, holdings)).collect()
+        self.probing.iter().map(|range| Probe::of(*range, holdings)).collect()
     }
 
     /// Lists the ids in the differing ranges. Also returns whether further differences may remain.

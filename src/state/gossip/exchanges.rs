@@ -34,7 +34,7 @@ pub(super) struct AntiEntropy {
     me: Origin,
     random: StdRng,
     /// The number of sessions that this node has initiated.
-    begun: u64,
+    initiated: u64,
     peers: BTreeMap<NodeId, Peer>,
     /// The time of the next periodic session.
     next: Option<Mono>,
@@ -63,7 +63,7 @@ struct Peer {
 #[derive(Clone, Copy, Debug)]
 struct SessionRequest {
     /// The time of the request. A session that started earlier does not satisfy it.
-    asked: Mono,
+    requested_at: Mono,
     /// The earliest time at which the session may start.
     from: Mono,
 }
@@ -87,14 +87,14 @@ impl Default for Peer {
 
 impl Peer {
     /// Requests a session that starts after `requested_at` and not before `from`. Does not delay an earlier request.
-    fn request_session(&mut self, asked: Mono, from: Mono) {
+    fn request_session(&mut self, requested_at: Mono, from: Mono) {
         let from = self.request.map_or(from, |request| request.from.min(from));
-        self.request = Some(SessionRequest { asked, from });
+        self.request = Some(SessionRequest { requested_at, from });
     }
 
     /// Requests another session, not before `from`.
     fn retry(&mut self, asked: Mono, from: Mono) {
-        self.request = Some(SessionRequest { asked: self.request.map_or(asked, |request| request.asked.max(asked)), from });
+        self.request = Some(SessionRequest { requested_at: self.request.map_or(asked, |request| request.requested_at.max(asked)), from });
     }
 }
 
@@ -102,7 +102,7 @@ impl AntiEntropy {
     /// Creates the scheduler for the run `me`.
     pub fn new(me: Origin, seed: u64) -> Self {
         let random = StdRng::seed_from_u64(seed ^ first_bytes(me.node));
-        Self { me, random, begun: 0, peers: BTreeMap::new(), next: None, last: None }
+        Self { me, random, initiated: 0, peers: BTreeMap::new(), next: None, last: None }
     }
 
     /// Handles a new connection. The node with the smaller id initiates a session.
@@ -129,7 +129,7 @@ impl AntiEntropy {
     /// Aborts all running sessions. Those that this node initiated are restarted.
     pub fn interrupt(&mut self) {
         for state in self.peers.values_mut() {
-            if let Some(session) = state.session.take_if(|session| session.mine) {
+            if let Some(session) = state.session.take_if(|session| session.is_initiator) {
                 state.retry(session.began, session.began);
             }
             state.session = None;
@@ -193,8 +193,8 @@ impl AntiEntropy {
                 continue;
             }
             running += 1;
-            self.begun += 1;
-            let id = SessionId { incarnation: self.me.incarnation, number: self.begun };
+            self.initiated += 1;
+            let id = SessionId { incarnation: self.me.incarnation, number: self.initiated };
             state.we_began = Some(cx.now);
             state.session = Some(Session::begin(id, *peer, cx));
         }
@@ -226,7 +226,7 @@ impl AntiEntropy {
             return;
         };
         if matches!(step, SessionStep::Busy {}) {
-            if !session.mine && session.is_fresh() {
+            if !session.is_initiator && session.is_fresh() {
                 state.session = None;
             } else if session.is_fresh() {
                 state.session = None;
@@ -242,8 +242,8 @@ impl AntiEntropy {
             match outcome {
                 Outcome::Complete => {
                     state.failures.succeed();
-                    state.request = state.request.filter(|request| request.asked > began);
-                    cx.learnt.push(peer_numbers);
+                    state.request = state.request.filter(|request| request.requested_at > began);
+                    cx.learned.push(peer_numbers);
                     cx.out.push(Output::Exchanged { peer: from, began });
                 }
                 Outcome::Partial => state.retry(cx.now, cx.now),
@@ -257,17 +257,17 @@ impl AntiEntropy {
         let running = self.running();
         let Some(state) = self.peers.get_mut(&from) else { return false };
         let too_soon = state.they_began.is_some_and(|at| cx.now.since(at) < MIN_ACCEPT_INTERVAL);
-        let repeated = state.session.as_ref().is_some_and(|s| !s.mine && s.id == id && s.is_fresh());
+        let repeated = state.session.as_ref().is_some_and(|s| !s.is_initiator && s.id == id && s.is_fresh());
         if !state.connected || too_soon || (id <= state.newest && !repeated) {
             return false;
         }
         let busy = match &state.session {
             // Both sides initiated. The smaller node's session wins, and its `Begin` is resent in case it was lost.
-            Some(session) if session.mine && session.is_fresh() && self.me.node < from => {
+            Some(session) if session.is_initiator && session.is_fresh() && self.me.node < from => {
                 session.send_begin(from, cx);
                 return false;
             }
-            Some(session) => session.mine && !session.is_fresh() && session.outcome().is_none(),
+            Some(session) => session.is_initiator && !session.is_fresh() && session.outcome().is_none(),
             None => running >= MAX_SESSIONS,
         };
         if busy {

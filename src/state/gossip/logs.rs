@@ -58,7 +58,7 @@ pub(super) struct ReceivedBatch {
     /// The records to deliver. Empty for a duplicate that did not come from its origin.
     pub records: Vec<Verified>,
     /// The encoded records for forwarding, if the batch is new and no record was dropped.
-    pub whole: Option<RawRecords>,
+    pub forwardable: Option<RawRecords>,
 }
 
 impl BatchLogs {
@@ -110,20 +110,20 @@ impl BatchLogs {
         connected: &BTreeSet<NodeId>,
     ) -> ReceivedBatch {
         let number = batch.number;
-        let (records, whole) = batch.records.into_verified();
+        let (records, forwardable) = batch.records.into_verified();
         // A batch from an untracked origin may be new. Delivering it twice is better than never.
-        let Some(log) = self.log(now, origin, connected) else { return ReceivedBatch { records, whole: None } };
+        let Some(log) = self.log(now, origin, connected) else { return ReceivedBatch { records, forwardable: None } };
         if !log.take(number) {
             // Batch numbers are not signed, so another member may have used this one for other records.
-            return if from == origin.node { ReceivedBatch { records, whole: None } } else { ReceivedBatch::default() };
+            return if from == origin.node { ReceivedBatch { records, forwardable: None } } else { ReceivedBatch::default() };
         }
         // Forward a batch only if it is complete.
-        let whole = whole.then(|| records.iter().map(|record| Arc::clone(&record.record().raw)).collect::<RawRecords>());
+        let forwardable = forwardable.then(|| records.iter().map(|record| Arc::clone(&record.record().raw)).collect::<RawRecords>());
         if from == origin.node && connected.contains(&from) {
             log.peer_has(from, number.max(log.upto()));
         }
         self.advertise(origin.node);
-        ReceivedBatch { records, whole }
+        ReceivedBatch { records, forwardable }
     }
 
     /// Retains a batch whose records were all accepted. Returns whether it may be forwarded, which requires that a

@@ -301,8 +301,8 @@ impl Gossip {
             Message::Batches { origin, batches } => {
                 for batch in batches {
                     let number = batch.number;
-                    let ReceivedBatch { records, whole } = self.logs.take(now, from, origin, batch, &self.connected);
-                    let source = Source::Batch(whole.map(|records| Relay { from, origin, number, records }));
+                    let ReceivedBatch { records, forwardable } = self.logs.take(now, from, origin, batch, &self.connected);
+                    let source = Source::Batch(forwardable.map(|records| Relay { from, origin, number, records }));
                     out.extend((!records.is_empty()).then_some(Output::Deliver { from, records, source }));
                 }
             }
@@ -348,15 +348,15 @@ impl Gossip {
         go: impl FnOnce(&mut AntiEntropy, &mut Context<'_>),
     ) {
         let holdings = &KnownRecords { holdings, refused: &self.refused };
-        let (learnt, unheard) = (Vec::new(), BTreeSet::new());
-        let mut cx = Context { now, holdings, numbers: &self.settled, out, learnt, unheard };
+        let (learned, stale_refusals) = (Vec::new(), BTreeSet::new());
+        let mut cx = Context { now, holdings, numbers: &self.settled, out, learned, stale_refusals };
         go(&mut self.exchanges, &mut cx);
-        let Context { learnt, unheard, .. } = cx;
-        for numbers in learnt {
+        let Context { learned, stale_refusals, .. } = cx;
+        for numbers in learned {
             self.logs.cover(now, &numbers, &self.connected);
         }
         // If such a record arrives later, it is refused again.
-        self.refused.forget(&unheard);
+        self.refused.forget(&stale_refusals);
     }
 
     /// Tracks which batch numbers are old enough for their records to be in the compared set.

@@ -30,9 +30,9 @@ pub(super) struct Context<'a> {
     pub numbers: &'a VersionVector,
     pub out: &'a mut Vec<Output>,
     /// The version vectors of peers whose session has completed.
-    pub learnt: Vec<VersionVector>,
+    pub learned: Vec<VersionVector>,
     /// Rejected ids that the peer does not hold, which can be forgotten.
-    pub unheard: BTreeSet<RecordId>,
+    pub stale_refusals: BTreeSet<RecordId>,
 }
 
 /// The outcome of this side's receiving half.
@@ -64,7 +64,7 @@ enum Stage {
 pub(super) struct Session {
     pub id: SessionId,
     /// Whether this node is the initiator.
-    pub mine: bool,
+    pub is_initiator: bool,
     /// The local start time.
     pub began: Mono,
     /// The time of the peer's last message.
@@ -101,10 +101,10 @@ impl Session {
         session
     }
 
-    fn new(id: SessionId, mine: bool, stage: Stage, peer_numbers: VersionVector, now: Mono) -> Self {
+    fn new(id: SessionId, is_initiator: bool, stage: Stage, peer_numbers: VersionVector, now: Mono) -> Self {
         Self {
             id,
-            mine,
+            is_initiator,
             began: now,
             heard: now,
             peer_numbers,
@@ -149,7 +149,7 @@ impl Session {
     pub fn step(&mut self, peer: NodeId, step: SessionStep, cx: &mut Context<'_>) {
         self.heard = cx.now;
         match step {
-            SessionStep::Reply { buckets, numbers } if self.mine => self.compare(peer, buckets.as_ref(), numbers, cx),
+            SessionStep::Reply { buckets, numbers } if self.is_initiator => self.compare(peer, buckets.as_ref(), numbers, cx),
             SessionStep::Probes { rest, probes } if matches!(self.stage, Stage::Search(_)) => {
                 self.descend(peer, &probes, rest, cx);
             }
@@ -187,7 +187,7 @@ impl Session {
     }
 
     fn takes_wants(&self) -> bool {
-        self.mine && matches!(self.stage, Stage::Records) && self.outgoing.is_none()
+        self.is_initiator && matches!(self.stage, Stage::Records) && self.outgoing.is_none()
     }
 
     /// Initiator: compares the buckets and starts searching those that differ.
@@ -264,7 +264,7 @@ impl Session {
         let held = |range: &Range| cx.holdings.ids(*range);
         let ours: BTreeSet<RecordId> = ranges.iter().flat_map(held).collect();
         let refused = ranges.iter().flat_map(|range| cx.holdings.refused(*range));
-        cx.unheard.extend(refused.filter(|id| !theirs.contains(id)));
+        cx.stale_refusals.extend(refused.filter(|id| !theirs.contains(id)));
         let want: Vec<RecordId> = theirs.difference(&ours).copied().collect();
         for (part, ids) in parts(want.chunks(MAX_FRAME_IDS).map(<[RecordId]>::to_vec).collect()) {
             self.send(peer, SessionStep::Want { part, ids }, cx);
@@ -285,7 +285,7 @@ impl Session {
     /// The responder always sends at least one part, because the initiator does not know how many to expect. The
     /// initiator sends nothing if nothing is wanted, because the responder knows that.
     fn send_records(&mut self, peer: NodeId, ids: &BTreeSet<RecordId>, seen: bool, cx: &mut Context<'_>) {
-        if self.mine && ids.is_empty() {
+        if self.is_initiator && ids.is_empty() {
             self.outgoing = Some(Outgoing::default());
             return;
         }

@@ -17,7 +17,7 @@ const MAX_IN_FLIGHT: usize = 4;
 /// Tracks which parts of a transfer have arrived.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedParts {
-    come: BTreeSet<u32>,
+    arrived: BTreeSet<u32>,
     last: Option<u32>,
 }
 
@@ -25,14 +25,14 @@ impl ReceivedParts {
     /// Records a part. Returns whether the transfer is complete, or `None` if the part is a duplicate or invalid.
     pub fn take(&mut self, part: Part, most: u32) -> Option<bool> {
         let beyond = self.last.is_some_and(|last| part.number > last || part.last && part.number != last);
-        let early = part.last && self.come.last().is_some_and(|come| *come > part.number);
-        if part.number >= most || beyond || early || !self.come.insert(part.number) {
+        let early = part.last && self.arrived.last().is_some_and(|come| *come > part.number);
+        if part.number >= most || beyond || early || !self.arrived.insert(part.number) {
             return None;
         }
         if part.last {
             self.last = Some(part.number);
         }
-        Some(self.last.is_some_and(|last| self.come.len() > last as usize))
+        Some(self.last.is_some_and(|last| self.arrived.len() > last as usize))
     }
 }
 

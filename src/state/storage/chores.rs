@@ -25,9 +25,9 @@ pub struct LocalState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LocalReplica {
     /// The volume's UID.
-    pub of: Option<Uid>,
+    pub volume_uid: Option<Uid>,
     /// Whether a sync has ever completed.
-    pub is_whole: bool,
+    pub is_complete: bool,
     /// Whether the replica was restored from a backup, to become the volume of a new cluster.
     pub is_restored: bool,
 }
@@ -70,7 +70,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
     }
     let binding = VolumeBinding::of(view, name)?;
     if let Some(&old) = held.generations.first().filter(|generation| **generation < binding.generation) {
-        let was_given = old + 1 == binding.generation && binding.given_by.as_deref() == Some(me);
+        let was_given = old + 1 == binding.generation && binding.handed_over_by.as_deref() == Some(me);
         return Some(if was_given { VolumeAction::Demote(old) } else { VolumeAction::SetAside(old) });
     }
     // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just
@@ -79,7 +79,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
     if let Some(&other) = held.generations.iter().find(|it| !may_be_stale && (binding.primary != me || **it != binding.generation)) {
         return Some(VolumeAction::SetAside(other));
     }
-    let replica = held.replica.filter(|replica| replica.is_whole);
+    let replica = held.replica.filter(|replica| replica.is_complete);
     if binding.primary != me {
         let is_asked = binding.forced && binding.to.as_deref() == Some(me);
         let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::TakeOver(binding));
@@ -93,7 +93,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
     if binding.claim.is_none() && volume.should_delete(view) {
         return Some(VolumeAction::Erase(binding, volume));
     }
-    if binding.sort != VolumeKind::Local {
+    if binding.kind != VolumeKind::Local {
         return None;
     }
     if !held.generations.contains(&binding.generation) {
@@ -110,7 +110,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
 fn is_garbage(view: &Snapshot, name: &str, held: &LocalState) -> bool {
     let is_deleted = |uid: Uid| view.is_gone(uid) && !view.is_displaced(uid);
     let claim = name.strip_prefix("pvc-").and_then(|uid| uid.parse().ok());
-    held.replica.and_then(|replica| replica.of).is_some_and(is_deleted)
+    held.replica.and_then(|replica| replica.volume_uid).is_some_and(is_deleted)
         || held.has_draft && held.replica.is_none() && claim.is_some_and(is_deleted)
 }
 
@@ -120,7 +120,7 @@ fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Op
     if is_garbage(view, name, held) {
         return Some(VolumeAction::Discard);
     }
-    let binding = VolumeBinding::of(view, name).filter(|binding| binding.primary == me && binding.sort == VolumeKind::Local)?;
+    let binding = VolumeBinding::of(view, name).filter(|binding| binding.primary == me && binding.kind == VolumeKind::Local)?;
     let volume = Volume::named(view, name).filter(|volume| volume.entry.phase.as_deref() == Some("Released"))?;
     volume.should_delete(view).then_some(VolumeAction::Erase(binding, volume))
 }

@@ -191,7 +191,7 @@ impl Claim {
             (VolumeKind::Local, "VolumeSnapshot") if is_near => snapshots::source(view, namespace, name),
             (VolumeKind::Local, "PersistentVolumeClaim") if is_near => Self::named(view, namespace, name).and_then(|other| {
                 let volume = other.volume(view)?;
-                let binding = VolumeBinding::of(view, volume.name()).filter(|binding| binding.sort == VolumeKind::Local)?;
+                let binding = VolumeBinding::of(view, volume.name()).filter(|binding| binding.kind == VolumeKind::Local)?;
                 Some(DataSource { name: binding.volume, generation: Some(binding.generation), primary: binding.primary, size: volume.size() })
             }),
             _ => return Err(format!("volumes of this class cannot be populated from {kind} {name:?}")),

@@ -31,9 +31,9 @@ pub struct ReplicaStatus {
     /// The node that holds the replica.
     pub node: String,
     /// The point in time that the replica reflects; `None` until it is complete.
-    pub of: Option<Wall>,
+    pub as_of: Option<Wall>,
     /// Whether the last sync succeeded.
-    pub is_sound: bool,
+    pub is_healthy: bool,
     /// Whether its node was asked to promote the replica and did not find it.
     pub is_missing: bool,
     /// Whether its syncs fail for a cause that would also fail a final sync.
@@ -49,13 +49,13 @@ pub fn known(claim: &Claim) -> Vec<ReplicaStatus> {
 pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
     let read = |condition: &Value| {
         let node = text(&condition["type"]).strip_prefix(COPY_ON)?.to_owned();
-        let of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
+        let as_of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
         let reason = text(&condition["reason"]);
         let is_failing = reason == BEHIND && !text(&condition["message"]).contains(FREEZE_FAILED);
-        Some(ReplicaStatus { node, of, is_sound: reason == "Copied", is_missing: reason == MISSING, is_failing })
+        Some(ReplicaStatus { node, as_of, is_healthy: reason == "Copied", is_missing: reason == MISSING, is_failing })
     };
     let mut all: Vec<ReplicaStatus> = items(&claim["status"]["conditions"]).filter_map(read).collect();
-    all.sort_by_key(|replica| std::cmp::Reverse(replica.of));
+    all.sort_by_key(|replica| std::cmp::Reverse(replica.as_of));
     all
 }
 
@@ -63,10 +63,10 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
 /// and primary prefer the same nodes, so that a pod with several finds them together.
 pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
     let (policy, primary) = (claim.replica_policy(view), binding.primary.as_str());
-    let suits = |disk: &StorageNode| disk.name() != primary && policy.on.matches(&disk.entry.labels);
+    let suits = |disk: &StorageNode| disk.name() != primary && policy.node_selector.matches(&disk.entry.labels);
     let mut have = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
     // The previous primary has a replica too, even if it has not reported it yet.
-    have.extend(binding.given_by.clone().filter(|former| !have.contains(former)));
+    have.extend(binding.handed_over_by.clone().filter(|former| !have.contains(former)));
     let have = have.iter().filter_map(|node| StorageNode::of(view, node));
     let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
     let mut have: Vec<StorageNode> = have.collect();
@@ -86,7 +86,7 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
 /// healthy.
 pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String]) -> Vec<String> {
     let (kept, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
-    let enough = kept.iter().filter(|replica| replica.is_sound).count() >= claim.replica_policy(view).replicas;
+    let enough = kept.iter().filter(|replica| replica.is_healthy).count() >= claim.replica_policy(view).replicas;
     others.into_iter().map(|replica| replica.node).filter(|node| enough || node == primary).collect()
 }
 
@@ -97,7 +97,7 @@ pub fn synced(claim: &Claim, node: &str, of: Wall, message: &str) -> Option<Chan
 
 /// Returns the change that reports why a replica is not being updated.
 pub fn behind(claim: &Claim, node: &str, reason: &str, message: &str, now: Wall) -> Option<Change> {
-    let of = known(claim).into_iter().find(|replica| replica.node == node).and_then(|replica| replica.of);
+    let of = known(claim).into_iter().find(|replica| replica.node == node).and_then(|replica| replica.as_of);
     set_replica_condition(claim, node, of, reason, message, now)
 }
 

@@ -52,7 +52,7 @@ pub struct VolumeBinding {
     /// The volume's name. The PersistentVolume may not exist yet.
     pub volume: String,
     /// The kind of volume.
-    pub sort: VolumeKind,
+    pub kind: VolumeKind,
     /// The UID of the bound claim.
     pub claim: Option<Uid>,
     /// The primary node.
@@ -65,16 +65,16 @@ pub struct VolumeBinding {
     /// Whether the target takes over without a final sync (a failover).
     pub forced: bool,
     /// The previous primary, if it handed over all its data.
-    pub given_by: Option<String>,
+    pub handed_over_by: Option<String>,
     /// The Lease that this binding was read from.
     pub entry: Option<Arc<Entry>>,
 }
 
 impl VolumeBinding {
     /// Creates a binding in generation 0.
-    pub fn new(volume: &str, sort: VolumeKind, claim: Option<Uid>, primary: &str) -> Self {
+    pub fn new(volume: &str, kind: VolumeKind, claim: Option<Uid>, primary: &str) -> Self {
         let (volume, primary) = (volume.to_owned(), primary.to_owned());
-        Self { volume, sort, claim, primary, generation: 0, to: None, forced: false, given_by: None, entry: None }
+        Self { volume, kind, claim, primary, generation: 0, to: None, forced: false, handed_over_by: None, entry: None }
     }
 
     /// Looks up the binding of a volume.
@@ -131,13 +131,13 @@ impl VolumeBinding {
         let spec = entry.value()["spec"].take();
         Some(Self {
             volume: spec["holderIdentity"].as_str()?.to_owned(),
-            sort: [VolumeKind::Local, VolumeKind::Nfs, VolumeKind::Foreign].into_iter().find(|sort| sort.label() == word)?,
+            kind: [VolumeKind::Local, VolumeKind::Nfs, VolumeKind::Foreign].into_iter().find(|sort| sort.label() == word)?,
             claim: label(CLAIM).and_then(|uid| uid.parse().ok()),
             primary: label(PRIMARY).unwrap_or_default(),
             generation: spec["leaseTransitions"].as_u64().unwrap_or_default().try_into().ok()?,
             to: label(TO),
             forced: label(FORCED).is_some(),
-            given_by: label(GIVEN_BY),
+            handed_over_by: label(GIVEN_BY),
             entry: Some(Arc::clone(entry)),
         })
     }
@@ -145,12 +145,12 @@ impl VolumeBinding {
     /// Returns the change that stores the binding, on condition that it is unchanged since it was read.
     pub fn write(&self) -> Change {
         let labels = [
-            (SORT, Some(self.sort.label().to_owned())),
+            (SORT, Some(self.kind.label().to_owned())),
             (CLAIM, self.claim.map(|uid| uid.to_string())),
             (PRIMARY, Some(self.primary.clone()).filter(|primary| !primary.is_empty())),
             (TO, self.to.clone()),
             (FORCED, self.forced.then(|| "true".to_owned())),
-            (GIVEN_BY, self.given_by.clone()),
+            (GIVEN_BY, self.handed_over_by.clone()),
         ];
         let mut object = self.entry.as_ref().map_or(Value::Null, |entry| entry.value());
         object["metadata"]["labels"] = labels.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
@@ -168,7 +168,7 @@ impl VolumeBinding {
 
     /// Returns the change with which the primary hands the volume to `to` after a final sync.
     pub fn hand_over(&self, to: &str) -> Change {
-        Self { given_by: Some(self.primary.clone()), ..self.moved(to) }.write()
+        Self { handed_over_by: Some(self.primary.clone()), ..self.moved(to) }.write()
     }
 
     /// Returns the change with which node `by` takes over the volume, using its replica.
@@ -178,6 +178,6 @@ impl VolumeBinding {
 
     fn moved(&self, primary: &str) -> Self {
         let generation = self.generation.saturating_add(1);
-        Self { generation, entry: self.entry.clone(), ..Self::new(&self.volume, self.sort, self.claim, primary) }
+        Self { generation, entry: self.entry.clone(), ..Self::new(&self.volume, self.kind, self.claim, primary) }
     }
 }

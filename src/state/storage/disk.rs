@@ -150,7 +150,7 @@ pub fn capacity(node: &Node) -> i64 {
 /// Returns the bytes of a node's capacity that are not allocated to volumes.
 pub fn free(view: &Snapshot, node: &Node) -> i64 {
     let bindings = VolumeBinding::of_node(view, node.metadata.name.as_deref().unwrap_or_default());
-    let sizes = bindings.filter(|binding| binding.sort == VolumeKind::Local).filter_map(|binding| {
+    let sizes = bindings.filter(|binding| binding.kind == VolumeKind::Local).filter_map(|binding| {
         Volume::named(view, &binding.volume)
             .map(|volume| volume.size())
             .or_else(|| Some(Claim::by_uid(view, binding.claim?)?.size()))

@@ -23,7 +23,7 @@ pub struct Driver {
     /// The driver's ID for the node.
     pub id: String,
     /// Maximum number of the driver's volumes on the node; 0 for no limit.
-    pub most_volumes: i64,
+    pub max_volumes: i64,
     /// Topology labels that the driver's volumes use to select nodes.
     pub topology: BTreeMap<String, String>,
 }
@@ -71,8 +71,8 @@ fn listed(driver: &Driver) -> Value {
     if !driver.topology.is_empty() {
         listed["topologyKeys"] = driver.topology.keys().cloned().collect();
     }
-    if driver.most_volumes > 0 {
-        listed["allocatable"] = json!({"count": driver.most_volumes.min(i32::MAX.into())});
+    if driver.max_volumes > 0 {
+        listed["allocatable"] = json!({"count": driver.max_volumes.min(i32::MAX.into())});
     }
     listed
 }

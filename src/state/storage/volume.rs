@@ -127,7 +127,7 @@ impl Volume {
                 "storageClassName": claim.class_name(), "volumeMode": "Filesystem",
             },
         });
-        if binding.sort == VolumeKind::Local {
+        if binding.kind == VolumeKind::Local {
             object["spec"]["csi"] = json!({"driver": LOCAL, "volumeHandle": binding.volume});
             if let Some(parameters) = class.get("parameters") {
                 object["spec"]["csi"]["volumeAttributes"] = parameters.clone();

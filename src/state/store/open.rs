@@ -201,7 +201,7 @@ impl Store {
             indexes.into_iter().for_each(|index| refuse(index, "its first change is missing"));
             return;
         };
-        for (at, why) in &made.left {
+        for (at, why) in &made.unplaced {
             let found = &pile.changes[*at];
             match why {
                 // The change is obsolete, but the WAL has not been rewritten since.
@@ -232,7 +232,7 @@ impl Store {
         for (_, record) in &pile.others {
             self.open_other(&mut object, record);
         }
-        object.shown = Some(object.working.clone());
+        object.published = Some(object.working.clone());
         let birth = Arc::clone(&object.working.birth);
         self.register_birth(uid, &birth);
         self.objects.insert(uid, object);

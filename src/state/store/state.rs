@@ -122,7 +122,7 @@ pub struct Store {
     pub(super) epochs: EpochState,
 
     // Owned by `conflicts`.
-    pub(super) disorder: Unresolved,
+    pub(super) unresolved: Unresolved,
     pub(super) notices: Notices,
 
     // Owned by `tombstones`.
@@ -144,11 +144,11 @@ pub struct Store {
     // Owned by `view`.
     pub(super) snapshot: Snapshot,
     pub(super) revisions: Revisions,
-    pub(super) steps: PublishQueue,
+    pub(super) publish_queue: PublishQueue,
     pub(super) ephemerals: Ephemerals,
     pub(super) projections: Projections,
     /// The reachability of nodes.
-    pub(super) sights: Reachability,
+    pub(super) reachability: Reachability,
 }
 
 impl Store {
@@ -171,7 +171,7 @@ impl Store {
             ephemerals: Ephemerals::default(),
             projections: Projections::default(),
             decided: QuorumObjects::default(),
-            sights: Reachability::default(),
+            reachability: Reachability::default(),
             waiting: WaitQueue::default(),
             quarantine: Quarantine::default(),
             epochs: EpochState::default(),
@@ -180,8 +180,8 @@ impl Store {
             news: PendingNews::default(),
             notices: Notices::default(),
             held: Index::default(),
-            disorder: Unresolved::new(now.mono),
-            steps: PublishQueue::default(),
+            unresolved: Unresolved::new(now.mono),
+            publish_queue: PublishQueue::default(),
             keys: SecretKeys::default(),
             is_worker: false,
         }
@@ -327,7 +327,7 @@ impl Store {
         }
         let object = self.objects.get(&uid)?;
         let value = self.decrypted(&object.working, render(uid, &object.working, observation(object)));
-        let value = self.sights.project(key, value);
+        let value = self.reachability.project(key, value);
         let entry = entry_of(key, self.snapshot.revision(), value);
         Some(Committed { entry, removed: object.working.gone })
     }

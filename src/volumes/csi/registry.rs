@@ -32,7 +32,7 @@ type Socket = (PathBuf, i64, i64);
 impl Drivers {
     /// Tracks drivers as they register and disappear. Never returns.
     pub async fn watch_registry(&self, volume_manager: &VolumeManager) {
-        let (mut news, mut known) = (volume_manager.news.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
+        let (mut news, mut known) = (volume_manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
         let (registry, node) = (self.root.join("plugins_registry"), &volume_manager.config.node);
         loop {
             // Driver manifests require these directories. They are created only once a CSIDriver exists.
@@ -116,7 +116,7 @@ pub(super) async fn query_driver(PluginInfo { kind, name, versions, .. }: Plugin
     if name.len() > MAX_NAME_BYTES || !names::dns_subdomain(&name.to_lowercase()).is_empty() {
         return Err(Error::other(format!("{name:?} is not a valid driver name")));
     }
-    let NodeInfo { id, most_volumes, topology } = call(socket, "/csi.v1.Node/NodeGetInfo", ()).await?;
+    let NodeInfo { id, max_volumes, topology } = call(socket, "/csi.v1.Node/NodeGetInfo", ()).await?;
     // All drivers of a node share its labels and its CSINode, so one invalid value would block the others too.
     if id.is_empty() || id.len() > MAX_NODE_ID_BYTES {
         let why = format!("driver {name} returned a node id of {} bytes, not 1 to {MAX_NODE_ID_BYTES}", id.len());
@@ -128,5 +128,5 @@ pub(super) async fn query_driver(PluginInfo { kind, name, versions, .. }: Plugin
             return Err(Error::other(format!("driver {name} returned the invalid topology {key:?}={value:?}: {why}")));
         }
     }
-    Ok(Driver { name, id, most_volumes, topology })
+    Ok(Driver { name, id, max_volumes, topology })
 }

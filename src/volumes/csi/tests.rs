@@ -100,7 +100,7 @@ async fn a_driver_with_invalid_names_is_not_registered() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let (socket, segments) = (dir.path().join("csi.sock"), [(label.into(), value.into())].into());
-        serve(&socket, &NodeInfo { id: id.into(), most_volumes: 0, topology: Some(Topology { segments }) });
+        serve(&socket, &NodeInfo { id: id.into(), max_volumes: 0, topology: Some(Topology { segments }) });
         let versions = vec!["1.0.0".into()];
         let info = PluginInfo { kind: "CSIPlugin".into(), name: name.into(), endpoint: String::new(), versions };
         let found = registry::query_driver(info, &socket).await;

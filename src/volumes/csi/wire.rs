@@ -74,7 +74,7 @@ pub struct NodeInfo {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(int64, tag = "2")]
-    pub most_volumes: i64,
+    pub max_volumes: i64,
     #[prost(message, tag = "3")]
     pub topology: Option<Topology>,
 }

@@ -24,7 +24,7 @@ const MAX_INDIVIDUAL_FSYNCS: usize = 64;
 pub struct Tree {
     root: Dir,
     /// The trash directory, through which deleted trees are moved.
-    heap: PathBuf,
+    trash: PathBuf,
     /// The most recently written file.
     open: Option<(Vec<u8>, File)>,
     /// The touched paths and their directories. Stops growing beyond [`MAX_INDIVIDUAL_FSYNCS`].
@@ -33,8 +33,8 @@ pub struct Tree {
 
 impl Tree {
     pub fn open(dir: &Path) -> io::Result<Self> {
-        let (root, heap) = (safe_fs::open_root(dir)?, dir.with_extension("old"));
-        Ok(Self { root, heap, open: None, touched: BTreeSet::new() })
+        let (root, trash) = (safe_fs::open_root(dir)?, dir.with_extension("old"));
+        Ok(Self { root, trash, open: None, touched: BTreeSet::new() })
     }
 
     pub fn apply(&mut self, path: &[u8], step: &FileOp) -> io::Result<()> {
@@ -107,7 +107,7 @@ impl Tree {
     fn remove(&mut self, place: &Path) -> io::Result<()> {
         self.open = None;
         match ignore_not_found(fs::symlink_metadata(place))? {
-            Some(found) if found.is_dir() => safe_fs::delete(place, &self.heap),
+            Some(found) if found.is_dir() => safe_fs::delete(place, &self.trash),
             Some(_) => fs::remove_file(place),
             None => Ok(()),
         }

@@ -31,7 +31,7 @@ struct Segment {
 
 /// The operations and new hashes for one segment.
 struct Difference {
-    steps: Vec<FileOp>,
+    ops: Vec<FileOp>,
     hashes: Vec<u8>,
 }
 
@@ -56,8 +56,8 @@ pub fn compare(
         }
         let found = cores::map(&batch, &mut buffers, |segment, bytes| segment.compare(file, size, bytes));
         for (segment, difference) in batch.iter().zip(found) {
-            let Difference { steps, hashes } = difference?;
-            steps.into_iter().try_for_each(&mut send)?;
+            let Difference { ops, hashes } = difference?;
+            ops.into_iter().try_for_each(&mut send)?;
             if hashes != segment.known {
                 rows.set(&key(segment.number), &hashes)?;
             }
@@ -77,18 +77,18 @@ impl Segment {
         // For each changed block, whether it is now all zeros.
         let had = self.known.as_chunks().0.iter().chain(std::iter::repeat(&ZEROS));
         let news: Vec<_> = hashes.iter().zip(had).map(|(is, was)| (is != was).then_some(*is == ZEROS)).collect();
-        let (mut steps, mut at) = (Vec::new(), 0);
+        let (mut ops, mut at) = (Vec::new(), 0);
         for run in news.chunk_by(PartialEq::eq) {
             let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK_BYTES)], start + at as u64);
             match run[0] {
-                Some(true) => steps.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment"))),
-                Some(false) => steps.push(FileOp::Write(offset, piece.to_vec().into())),
+                Some(true) => ops.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment"))),
+                Some(false) => ops.push(FileOp::Write(offset, piece.to_vec().into())),
                 None => {}
             }
             at += piece.len();
         }
         let used = hashes.iter().rposition(|hash| *hash != ZEROS).map_or(0, |last| last + 1);
-        Ok(Difference { steps, hashes: hashes[..used].concat() })
+        Ok(Difference { ops, hashes: hashes[..used].concat() })
     }
 }
 

@@ -130,7 +130,7 @@ impl Stamp {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct IndexEntry {
     #[n(0)]
-    pub shape: EntryKind,
+    pub kind: EntryKind,
     /// `None` for a directory's entry in its parent, and for additional hard links.
     #[n(1)]
     pub attributes: Option<Attributes>,
@@ -143,6 +143,6 @@ impl IndexEntry {
     /// Returns whether the entry is unchanged. The stamp alone is not enough: a write sets the ctime when it starts,
     /// and a long one keeps growing the file for seconds.
     pub fn is_unchanged(&self, found: &Metadata) -> bool {
-        self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.shape == EntryKind::File(found.len()))
+        self.stamp == Some(Stamp::of(found)) && (!found.is_file() || self.kind == EntryKind::File(found.len()))
     }
 }

@@ -60,7 +60,7 @@ struct IncomingSync {
     passes: usize,
     /// Bytes that the operations may need, and that value at the last free space check.
     bytes: u64,
-    looked: u64,
+    checked_at: u64,
 }
 
 impl Replica {
@@ -206,10 +206,10 @@ impl Replica {
             FileOp::Create(_) => PAGE,
             _ => 0,
         };
-        if coming.bytes == coming.looked || coming.looked > 0 && coming.bytes < coming.looked + SPACE_CHECK_BYTES {
+        if coming.bytes == coming.checked_at || coming.checked_at > 0 && coming.bytes < coming.checked_at + SPACE_CHECK_BYTES {
             return Ok(());
         }
-        coming.looked = coming.bytes;
+        coming.checked_at = coming.bytes;
         let disk = rustix::fs::statvfs(&self.0)?;
         let (left, reserve) =
             (disk.f_bavail * disk.f_frsize, (disk.f_blocks * disk.f_frsize / 10).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES));

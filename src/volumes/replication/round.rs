@@ -37,7 +37,7 @@ pub fn no_freeze() -> io::Result<Thaw> {
 #[derive(Clone, Copy, Debug)]
 pub struct SyncReport {
     /// The point in time that the replica reflects.
-    pub of: Instant,
+    pub as_of: Instant,
     /// Whether the replica had to be changed.
     pub changed: bool,
     /// Bytes that were sent.
@@ -86,17 +86,17 @@ impl SyncJob<'_> {
         let root = safe_fs::open_root(self.dir)?;
         let had = refresh_index(rows, stream)?;
         let mut out = BufWriter::with_capacity(64 << 10, CountingWriter { stream, bytes: 0 });
-        let mut report = SyncReport { of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
+        let mut report = SyncReport { as_of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
         for pass in 1.. {
-            report.of = Instant::now();
+            report.as_of = Instant::now();
             let found = Scan::new(rows, &mut out, ScanMode::Live).run(&root)?;
-            report.changed |= found.steps > 0;
+            report.changed |= found.ops > 0;
             out.write_all(&Message::EndPass.frame())?;
             if !found.touched {
                 break;
             }
-            if pass == MAX_LIVE_PASSES || report.of.elapsed() < SHORT_PASS {
-                self.frozen_pass(rows, (&root, &found.calm), &mut out, &mut report)?;
+            if pass == MAX_LIVE_PASSES || report.as_of.elapsed() < SHORT_PASS {
+                self.frozen_pass(rows, (&root, &found.digests), &mut out, &mut report)?;
                 break;
             }
         }
@@ -122,7 +122,7 @@ impl SyncJob<'_> {
     ) -> io::Result<()> {
         let mut spool = BufWriter::new(temp_file(self.spool)?);
         let thaw = (self.freeze)()?;
-        report.of = Instant::now();
+        report.as_of = Instant::now();
         let found = Scan::new(rows, &mut spool, ScanMode::Frozen(self.spool)).run_skipping(root, calm.unchanged(root));
         report.frozen = thaw()?;
         let (found, mut spool) = (found?, spool.into_inner()?);

@@ -40,9 +40,9 @@ pub struct ScanResult {
     /// Whether anything had to be reread. If not, the replica matches the directory as of the start of the pass.
     pub touched: bool,
     /// Number of operations sent.
-    pub steps: u64,
+    pub ops: u64,
     /// Directory digests that speed up a following frozen pass.
-    pub calm: DirDigests,
+    pub digests: DirDigests,
     /// Cloned files that still have to be compared.
     clones: Vec<(Vec<u8>, File, Attributes)>,
 }
@@ -52,7 +52,7 @@ pub struct Scan<'a, 'r> {
     rows: &'a mut Rows<'r>,
     out: &'a mut dyn Write,
     mode: ScanMode<'a>,
-    found: ScanResult,
+    result: ScanResult,
     /// The first path of each hard-linked file, by device and inode number.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     dirs: Vec<Vec<u8>>,
@@ -67,7 +67,7 @@ impl<'a, 'r> Scan<'a, 'r> {
             rows,
             out,
             mode,
-            found: ScanResult::default(),
+            result: ScanResult::default(),
             linked: BTreeMap::new(),
             dirs: vec![b".".to_vec()],
             threads,
@@ -87,7 +87,7 @@ impl<'a, 'r> Scan<'a, 'r> {
                 None => self.scan_dir(root, &path)?,
             }
         }
-        Ok(self.found)
+        Ok(self.result)
     }
 
     /// Compares the files that the frozen pass only cloned. Returns the number of operations of both passes.
@@ -96,11 +96,11 @@ impl<'a, 'r> Scan<'a, 'r> {
             self.content(&path, &file, file.metadata()?.len())?;
             self.send(&path, FileOp::SetAttributes(attributes))?;
         }
-        Ok(before.steps + self.found.steps)
+        Ok(before.ops + self.result.ops)
     }
 
     fn scan_dir(&mut self, root: &Dir, path: &[u8]) -> io::Result<()> {
-        let before = self.found.steps;
+        let before = self.result.ops;
         let opened = match root.open_dir(OsStr::from_bytes(path)) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
             other => Some(other.map_err(with_path(path))?),
@@ -117,7 +117,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         let gone: Vec<_> = self.rows.children(path, &[])?.filter(is_gone).collect::<io::Result<_>>()?;
         gone.iter().try_for_each(|name| self.remove(path, name))?;
         let Some(dir) = opened else {
-            self.found.touched = true;
+            self.result.touched = true;
             return Ok(());
         };
         // Becomes `None` at the first entry that the next pass must recheck.
@@ -129,12 +129,12 @@ impl<'a, 'r> Scan<'a, 'r> {
                 self.remove(path, &name)?;
             }
             let calm = looked.filter(|(is_calm, _)| *is_calm);
-            sum = sum.zip(calm).map(|(sum, (_, found))| self.found.calm.add(sum, &name, &found));
+            sum = sum.zip(calm).map(|(sum, (_, found))| self.result.digests.add(sum, &name, &found));
         }
-        let itself = self.scan_dir_attributes(&dir, path, self.found.steps > before).map_err(with_path(path))?;
+        let itself = self.scan_dir_attributes(&dir, path, self.result.ops > before).map_err(with_path(path))?;
         if let Some((sum, found)) = sum.zip(itself) {
-            let sum = self.found.calm.add(sum, b".", &found);
-            self.found.calm.insert(path, sum);
+            let sum = self.result.digests.add(sum, b".", &found);
+            self.result.digests.insert(path, sum);
         }
         Ok(())
     }
@@ -151,7 +151,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         if is_changed || known.and_then(|known| known.attributes).as_ref() != Some(&attributes) {
             self.send(&[path, b"/."].concat(), FileOp::SetAttributes(attributes.clone()))?;
         }
-        self.record(&key, &IndexEntry { shape: EntryKind::Dir, attributes: Some(attributes), stamp })?;
+        self.record(&key, &IndexEntry { kind: EntryKind::Dir, attributes: Some(attributes), stamp })?;
         Ok(stamp.map(|_| found))
     }
 
@@ -161,7 +161,7 @@ impl<'a, 'r> Scan<'a, 'r> {
         let (key, path) = (key(parent, name), [parent, b"/", name].concat());
         let known = self.rows.item(&key)?;
         let number = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
-        let shape = if found.is_dir() {
+        let kind = if found.is_dir() {
             self.dirs.push(path.clone());
             EntryKind::Dir
         } else if let Some(first) = number.and_then(|number| self.linked.get(&number)) {
@@ -176,9 +176,9 @@ impl<'a, 'r> Scan<'a, 'r> {
             self.linked.extend(number.map(|number| (number, path)));
             return Ok(is_settled && number.is_none());
         };
-        if known.as_ref().is_none_or(|known| known.shape != shape) {
-            self.sync_kind(&path, known.as_ref(), &shape)?;
-            self.record(&key, &IndexEntry { shape, attributes: None, stamp: None })?;
+        if known.as_ref().is_none_or(|known| known.kind != kind) {
+            self.sync_kind(&path, known.as_ref(), &kind)?;
+            self.record(&key, &IndexEntry { kind, attributes: None, stamp: None })?;
         }
         Ok(found.is_dir())
     }
@@ -192,13 +192,13 @@ impl<'a, 'r> Scan<'a, 'r> {
         found: &Metadata,
         known: Option<&IndexEntry>,
     ) -> io::Result<IndexEntry> {
-        let (place, before) = (safe_fs::fd_path(dir).join(name), self.found.steps);
-        let (stamp, shape, attributes) =
+        let (place, before) = (safe_fs::fd_path(dir).join(name), self.result.ops);
+        let (stamp, kind, attributes) =
             (self.stamp(found), EntryKind::read(&place, found)?, Attributes::read(&place, found)?);
         // Open the file before sending any operation. If it has vanished it gets removed, and a pass that modifies and
         // then removes a file cannot be replayed after a crash.
         let file = found.is_file().then(|| open(dir, name)).transpose()?;
-        self.sync_kind(path, known, &shape)?;
+        self.sync_kind(path, known, &kind)?;
         if let Some(file) = file {
             let size = found.len();
             if stamp.is_some() {
@@ -206,18 +206,18 @@ impl<'a, 'r> Scan<'a, 'r> {
                 write_back(&file)?;
             }
             match self.clone_of(&file, size) {
-                Some(clone) => self.found.clones.push((path.to_vec(), clone, attributes.clone())),
+                Some(clone) => self.result.clones.push((path.to_vec(), clone, attributes.clone())),
                 None => self.content(path, &file, size)?,
             }
         }
-        if self.found.steps > before || known.and_then(|known| known.attributes.as_ref()) != Some(&attributes) {
+        if self.result.ops > before || known.and_then(|known| known.attributes.as_ref()) != Some(&attributes) {
             self.send(path, FileOp::SetAttributes(attributes.clone()))?;
         }
-        Ok(IndexEntry { shape, attributes: Some(attributes), stamp })
+        Ok(IndexEntry { kind, attributes: Some(attributes), stamp })
     }
 
     fn sync_kind(&mut self, path: &[u8], known: Option<&IndexEntry>, shape: &EntryKind) -> io::Result<()> {
-        match (known.map(|known| &known.shape), shape) {
+        match (known.map(|known| &known.kind), shape) {
             (Some(was), _) if was == shape => return Ok(()),
             (Some(EntryKind::File(_)), EntryKind::File(size)) => return self.send(path, FileOp::Resize(*size)),
             (Some(_), _) => self.rows.clear(path)?,
@@ -228,13 +228,13 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
         let ScanMode::Frozen(spool) = self.mode else { return None };
-        let clone = (size >= MIN_CLONE_BYTES && self.found.clones.len() < MAX_CLONES).then(|| temp_file(spool).ok())??;
+        let clone = (size >= MIN_CLONE_BYTES && self.result.clones.len() < MAX_CLONES).then(|| temp_file(spool).ok())??;
         rustix::fs::ioctl_ficlone(&clone, file).ok().map(|()| clone)
     }
 
     fn content(&mut self, path: &[u8], file: &File, size: u64) -> io::Result<()> {
-        let Self { rows, out, mode, found, threads, .. } = self;
-        blocks::compare(rows, path, (file, size), *threads, |step| send(out, *mode, found, path, step))
+        let Self { rows, out, mode, result, threads, .. } = self;
+        blocks::compare(rows, path, (file, size), *threads, |step| send(out, *mode, result, path, step))
     }
 
     fn remove(&mut self, parent: &[u8], name: &[u8]) -> io::Result<()> {
@@ -249,17 +249,17 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     fn record(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
-        self.found.touched = true;
+        self.result.touched = true;
         self.rows.set_item(key, item)
     }
 
     fn send(&mut self, path: &[u8], step: FileOp) -> io::Result<()> {
-        send(self.out, self.mode, &mut self.found, path, step)
+        send(self.out, self.mode, &mut self.result, path, step)
     }
 }
 
 fn send(out: &mut dyn Write, mode: ScanMode<'_>, found: &mut ScanResult, path: &[u8], step: FileOp) -> io::Result<()> {
-    (found.touched, found.steps) = (true, found.steps + 1);
+    (found.touched, found.ops) = (true, found.ops + 1);
     if mode == ScanMode::Describe { Ok(()) } else { out.write_all(&Message::Op(path.to_vec().into(), step).frame()) }
 }
 

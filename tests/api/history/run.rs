@@ -65,7 +65,7 @@ pub struct Run {
     door: Inbox,
     waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
     next: RequestId,
-    truth: Oracle,
+    oracle: Oracle,
     watchers: Vec<Watcher>,
     outcomes: Arc<Mutex<Vec<Outcome>>>,
     /// Number of occurrences of each event.
@@ -87,13 +87,13 @@ impl Run {
             door,
             waiting: BTreeMap::new(),
             next: RequestId::default(),
-            truth: Oracle::default(),
+            oracle: Oracle::default(),
             watchers: SCOPES.map(Watcher::new).into(),
             outcomes: Arc::default(),
             counts: BTreeMap::new(),
             machine,
         };
-        run.truth.restarted(&run.machine.view())?;
+        run.oracle.restarted(&run.machine.view())?;
         Ok(run)
     }
 
@@ -149,7 +149,7 @@ impl Run {
         for (_, effect) in self.machine.take_effects() {
             match effect {
                 Effect::Publish(view) => {
-                    self.truth.published(&view)?;
+                    self.oracle.published(&view)?;
                     if self.bug != Some(Bug::LatePublication) || self.random.random_bool(0.95) {
                         self.door.snapshot.send_replace(view);
                     }
@@ -172,7 +172,7 @@ impl Run {
                 _ => return Err(format!("{method} answers {code}: {answer}")),
             }
             if code < 300 && method != Method::DELETE {
-                self.truth.observe(&answer)?;
+                self.oracle.observe(&answer)?;
             }
         }
         Ok(())
@@ -187,7 +187,7 @@ impl Run {
         let one = format!("{all}/c{which}");
         let mut body = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"n": n.to_string()},
             "metadata": {"name": format!("c{which}"), "labels": {"app": app}}});
-        let known = self.truth.now().get(&format!("{namespace}/c{which}")).map(version);
+        let known = self.oracle.now().get(&format!("{namespace}/c{which}")).map(version);
         let mut foreign = false;
         let (method, path) = match (self.random.random_range(0..10), known) {
             (0..=2, Some(_)) => (Method::PATCH, one),
@@ -227,7 +227,7 @@ impl Run {
     async fn read(&mut self) -> Result<(), Violation> {
         let which = self.random.random_range(0..4);
         let object = get(&self.api, &format!("/api/v1/namespaces/default/configmaps/c{which}")).await?;
-        if object["kind"] == "ConfigMap" { self.truth.observe(&object) } else { Ok(()) }
+        if object["kind"] == "ConfigMap" { self.oracle.observe(&object) } else { Ok(()) }
     }
 
     async fn wake_a_watcher(&mut self) -> Result<(), Violation> {
@@ -250,22 +250,22 @@ impl Run {
         }
         if self.watchers[which].unlisted {
             self.count("lists");
-            return self.watchers[which].list(&self.api, &mut self.truth, limit).await;
+            return self.watchers[which].list(&self.api, &mut self.oracle, limit).await;
         }
         let mut from = self.watchers[which].at();
         if choice == 0 {
             // Simulate a client that has moved here from another node.
             self.count("versions of another node");
             from ^= 8;
-        } else if self.truth.is_of_this_process(from) {
+        } else if self.oracle.is_of_this_process(from) {
             self.count("watches");
         } else {
             self.count("versions from before a crash");
             if self.bug == Some(Bug::ForgivenVersions) {
-                from = self.truth.newest;
+                from = self.oracle.newest;
             }
         }
-        self.watchers[which].watch(&self.api, &self.truth, from).await
+        self.watchers[which].watch(&self.api, &self.oracle, from).await
     }
 
     async fn read_watchers(&mut self) -> Result<(), Violation> {
@@ -275,7 +275,7 @@ impl Run {
                 continue;
             }
             let (random, bug) = (&mut self.random, self.bug);
-            let lines = self.watchers[at].read(&mut self.truth, || match bug {
+            let lines = self.watchers[at].read(&mut self.oracle, || match bug {
                 Some(Bug::LostEvents) if random.random_ratio(1, 50) => Delivery::Lost,
                 Some(Bug::RepeatedEvents) if random.random_ratio(1, 50) => Delivery::Twice,
                 Some(Bug::SwappedEvents) if random.random_ratio(1, 50) => Delivery::Late,
@@ -329,6 +329,6 @@ impl Run {
         let (handle, door) = channel(self.machine.view());
         self.api = Arc::new(Api::new(handle, Arc::new(NoLogs), CancellationToken::new()));
         self.door = door;
-        self.truth.restarted(&self.machine.view())
+        self.oracle.restarted(&self.machine.view())
     }
 }

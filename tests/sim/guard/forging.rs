@@ -21,7 +21,7 @@ pub(super) const ACCOMPLICE: usize = 4;
 /// Starts `count` hosts, of which `workers` are workers. The pod `mine` runs on n4 and the pod `other` on n1.
 pub(super) fn cluster(seed: u64, count: usize, workers: &[usize], level: u32) -> World {
     let mut world = World::of(seed, SimConfig::default(), count);
-    world.storm = false;
+    world.faults_enabled = false;
     for (index, host) in world.hosts.iter_mut().enumerate() {
         host.docker.tune(Knobs::default());
         host.level = level;
@@ -364,7 +364,7 @@ fn a_workers_rumour_makes_no_member_of_twenty_lost() {
 fn a_worker_cannot_bring_back_a_binding_whose_tombstone_is_collected() {
     let plan = SimConfig { watermark: Some(std::time::Duration::from_secs(1)), ..SimConfig::default() };
     let mut world = World::of(6, plan, 4);
-    world.storm = false;
+    world.faults_enabled = false;
     world.hosts[WORKER].role = Role::Worker;
     pass(&mut world, 30);
     submit_change(&mut world, 0, admin_binding().1);

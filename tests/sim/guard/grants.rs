@@ -19,7 +19,7 @@ const NEW_SECRET_VALUE: &str = "bmV3";
 /// Creates three voters and a worker at a feature level, without pods.
 fn empty_world(seed: u64, level: u32) -> World {
     let mut world = World::of(seed, SimConfig::default(), 4);
-    world.storm = false;
+    world.faults_enabled = false;
     world.hosts[WORKER].role = Role::Worker;
     world.hosts.iter_mut().for_each(|host| host.level = level);
     pass(&mut world, 30);
@@ -198,7 +198,7 @@ fn the_secrets_of_a_worker_that_left_by_itself_are_listed() {
 fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_voter_is_off() {
     for level in [7, LEVEL] {
         let mut world = World::of(6, SimConfig::default(), 5);
-        world.storm = false;
+        world.faults_enabled = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
         pass(&mut world, 30);
         create_object(&mut world, 0, &secret("changed"), json!({"data": {"word": SECRET_VALUE}}));
@@ -212,7 +212,7 @@ fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_vote
 
         let thief = &world.hosts[lost];
         let (_, stolen) = keys_in(&thief.disk.registers, &thief.key);
-        assert!(!stolen.whole.is_empty());
+        assert!(!stolen.cluster.is_empty());
         let config = crate::config::config_of(thief.member.as_ref().unwrap(), thief.key.clone(), 99, [9; 32]).store;
         let records = world.hosts[0].disk.durable.clone();
         let (store, _) = skein_state::store::Store::open_with(config, stolen, false, records, thief.clock(world.now));

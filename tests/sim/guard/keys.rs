@@ -20,7 +20,7 @@ fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
     assert_eq!(["mine", "other"].map(|name| secret_value(&world, WORKER, name)), [Some(SECRET_VALUE.into()), None]);
     let worker = &world.hosts[WORKER];
     let (ring, keys) = keys_in(&worker.disk.registers, &worker.key);
-    assert!(ring.is_none() && keys.whole.is_empty());
+    assert!(ring.is_none() && keys.cluster.is_empty());
     for host in &world.hosts {
         assert!(!host.disk.durable.iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes())));
         assert!(!host.disk.ballot.voters.members.contains(&worker.id()));
@@ -89,7 +89,7 @@ fn a_machine_that_was_off_for_sixty_days_reads_what_was_sealed_meanwhile() {
 #[test]
 fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
     let mut world = World::of(3, SimConfig::default(), 3);
-    world.storm = false;
+    world.faults_enabled = false;
     world.hosts[2].level = 6;
     world.hosts[0].level = 6;
     pass(&mut world, 20);

@@ -24,7 +24,7 @@ const SECRET_VALUE: &str = "Y2FuYXJ5LWNhbmFyeQ==";
 /// name.
 fn world(seed: u64) -> World {
     let mut world = World::of(seed, SimConfig::default(), 4);
-    world.storm = false;
+    world.faults_enabled = false;
     world.hosts[WORKER].role = Role::Worker;
     pass(&mut world, 30);
     for (name, node) in [("mine", "n4"), ("other", "n1")] {
@@ -70,7 +70,7 @@ fn order(world: &mut World, host: usize, order: &Order) -> Result<String, String
             .expect("invariants hold");
         pass(world, 1);
         last = world.hosts[host].done.take();
-        if last.as_ref().is_some_and(|done| !done.as_ref().is_err_and(|declined| declined.passing)) {
+        if last.as_ref().is_some_and(|done| !done.as_ref().is_err_and(|declined| declined.retryable)) {
             break;
         }
     }

@@ -63,7 +63,7 @@ fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
     }
     let (_, stolen) = skein_node::keys_in(&world.hosts[lost].disk.registers, &world.hosts[lost].key);
     let current = node(&world, 0).trust_state().summary.current.clone();
-    assert!(!stolen.whole.is_empty() && stolen.whole.iter().all(|seal| Some(seal.id()) != current));
+    assert!(!stolen.cluster.is_empty() && stolen.cluster.iter().all(|seal| Some(seal.id()) != current));
     assert_eq!(secret_value(&world, WORKER, "mine").as_deref(), Some(SECRET_VALUE));
 }
 

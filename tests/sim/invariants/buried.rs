@@ -14,7 +14,7 @@ pub const NAME: &str = "no uid lives after its tombstone";
 /// Checks the host with index `index`.
 pub fn check(ledger: &Ledger, index: usize, host: &Host) -> Result<(), String> {
     let buried = |entry: &&std::sync::Arc<Entry>| {
-        !is_exempt(entry) && ledger.buried.get(&entry.uid).is_some_and(|hosts| hosts.contains(&index))
+        !is_exempt(entry) && ledger.tombstones.get(&entry.uid).is_some_and(|hosts| hosts.contains(&index))
     };
     match host.view.all().find(buried) {
         Some(entry) => Err(format!("{NAME}: {} shows {} of uid {}", host.name(), entry.key, entry.uid)),
@@ -25,7 +25,7 @@ pub fn check(ledger: &Ledger, index: usize, host: &Host) -> Result<(), String> {
 /// Checks all hosts after a heal.
 pub fn at_rest(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
-        let mut buried = host.view.all().filter(|entry| !is_exempt(entry) && ledger.buried.contains_key(&entry.uid));
+        let mut buried = host.view.all().filter(|entry| !is_exempt(entry) && ledger.tombstones.contains_key(&entry.uid));
         if let Some(entry) = buried.next() {
             return Err(format!("{NAME}: {} still shows {} of uid {}", host.name(), entry.key, entry.uid));
         }

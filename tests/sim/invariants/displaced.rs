@@ -12,10 +12,10 @@ pub const NAME: &str = "displaced objects are kept";
 /// Checks all hosts after a heal.
 pub fn check(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
-        for (uid, key) in &ledger.made {
+        for (uid, key) in &ledger.created {
             let shown = host.view.by_uid(*uid).is_some();
             let kept = ledger.displaced.contains_key(uid) && copy(&host.view, key, *uid);
-            if !shown && !kept && !ledger.asked_to_go.contains(uid) {
+            if !shown && !kept && !ledger.delete_requested.contains(uid) {
                 return Err(format!("{NAME}: {key} of uid {uid} is nowhere on {}", host.name()));
             }
         }

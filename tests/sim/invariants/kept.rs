@@ -64,5 +64,5 @@ pub fn is_ready(pod: &Value) -> bool {
 }
 
 fn born(ledger: &Ledger, pod: &Entry) -> Duration {
-    ledger.born.get(&pod.uid).copied().unwrap_or_default()
+    ledger.first_seen.get(&pod.uid).copied().unwrap_or_default()
 }

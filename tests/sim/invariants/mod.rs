@@ -72,7 +72,7 @@ pub fn periodic(hosts: &[Host], ledger: &Ledger) -> Result<(), String> {
 pub fn on_publish(now: Duration, host: &Host, ledger: &Ledger, view: &Snapshot, leads: bool) -> Result<(), String> {
     versions::check(view, host.newest)?;
     deleted::check(view, &host.users)?;
-    deleted::check(view, &host.crowd)?;
+    deleted::check(view, &host.shared_users)?;
     acknowledged::check(view, &host.users)?;
     if leads { kept::check(now, ledger, host.id(), &host.view, view) } else { Ok(()) }
 }
@@ -91,12 +91,12 @@ pub fn at_rest(now: Duration, hosts: &[Host], ledger: &Ledger) -> Result<(), Str
     level::check(hosts)?;
     for host in hosts {
         always(host)?;
-        if let Some((id, what)) = host.users.in_flight.first_key_value().or(host.crowd.in_flight.first_key_value()) {
+        if let Some((id, what)) = host.users.in_flight.first_key_value().or(host.shared_users.in_flight.first_key_value()) {
             return Err(format!("every request is answered: {} owes {id}, {what:?}", host.name()));
         }
         for other in hosts {
             deleted::check(&other.view, &host.users)?;
-            deleted::check(&other.view, &host.crowd)?;
+            deleted::check(&other.view, &host.shared_users)?;
             acknowledged::check(&other.view, &host.users).map_err(|b| format!("{b}, says {}", other.name()))?;
         }
     }

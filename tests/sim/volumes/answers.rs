@@ -47,10 +47,10 @@ pub enum WriteCondition {
 /// A change to the store.
 #[derive(Clone, Copy)]
 pub struct Write {
-    pub place: usize,
+    pub index: usize,
     /// The new text, or `None` for a deletion.
     pub text: Option<TextId>,
-    pub needs: WriteCondition,
+    pub condition: WriteCondition,
 }
 
 /// The interned texts of all object versions.
@@ -89,24 +89,24 @@ impl Texts {
     }
 
     fn write(&mut self, sight: &ViewKey, change: Change) -> Write {
-        let place = self.keys.iter().position(|key| key == change.key()).expect("nothing else is written");
-        let needs = |when: Precondition| match (when.revision, when.uid) {
+        let index = self.keys.iter().position(|key| key == change.key()).expect("nothing else is written");
+        let condition = |when: Precondition| match (when.revision, when.uid) {
             (Some(_), _) => WriteCondition::Unchanged,
             (None, Some(_)) => WriteCondition::Same,
             (None, None) => WriteCondition::Nothing,
         };
-        let (object, needs) = match change {
+        let (object, condition) = match change {
             Change::Create { object, .. } => (Some(object), WriteCondition::Absent),
-            Change::Update { object, when, .. } => (Some(object), needs(when)),
+            Change::Update { object, when, .. } => (Some(object), condition(when)),
             Change::Status { status, when, .. } if when.revision.is_some() => {
-                let mut object = self.entries[sight[place].expect("it was seen") as usize].value();
+                let mut object = self.entries[sight[index].expect("it was seen") as usize].value();
                 object["status"] = status;
                 (Some(object), WriteCondition::Unchanged)
             }
-            Change::Delete { options, .. } => (None, needs(options.when)),
+            Change::Delete { options, .. } => (None, condition(options.when)),
             other => panic!("schedules do not support {other:?}"),
         };
-        Write { place, text: object.map(|object| self.number(place, object)), needs }
+        Write { index, text: object.map(|object| self.number(index, object)), condition }
     }
 }
 
@@ -124,7 +124,7 @@ pub struct Memo {
     tasks: BTreeMap<(ViewKey, usize, DiskKey, bool), Task<Write>>,
     starts: BTreeMap<(ViewKey, usize), Option<u32>>,
     syncs: BTreeMap<(ViewKey, DiskKey, usize, u32), bool>,
-    words: BTreeMap<TextId, TextId>,
+    promoted_claims: BTreeMap<TextId, TextId>,
     bindings: BTreeMap<TextId, VolumeBinding>,
 }
 
@@ -155,8 +155,8 @@ impl Memo {
             texts
                 .create(CLAIM, json!({"metadata": {"annotations": {"skein.dev/copies": "2"}}, "spec": {}, "status": {}})),
         );
-        let (plans, tasks, starts, syncs, words, bindings) = Default::default();
-        Self { texts, is_narrow, first, nodes, pods, plans, tasks, starts, syncs, words, bindings }
+        let (plans, tasks, starts, syncs, promoted_claims, bindings) = Default::default();
+        Self { texts, is_narrow, first, nodes, pods, plans, tasks, starts, syncs, promoted_claims, bindings }
     }
 
     /// Returns the number of cached results of each kind.
@@ -219,7 +219,7 @@ impl Memo {
 
     /// Returns the claim with the promotion annotation added.
     pub fn with_promotion(&mut self, claim: TextId) -> TextId {
-        *self.words.entry(claim).or_insert_with(|| {
+        *self.promoted_claims.entry(claim).or_insert_with(|| {
             let mut object = self.texts.entries[claim as usize].value();
             object["metadata"]["annotations"][PROMOTE] = "true".into();
             self.texts.number(CLAIM, object)

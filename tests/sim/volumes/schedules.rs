@@ -26,7 +26,7 @@ struct Version {
     text: TextId,
     revision: u32,
     /// The revision at which it was created, which stands in for its uid.
-    born: u32,
+    created_at: u32,
 }
 
 type View = [Option<Version>; 8];
@@ -36,13 +36,13 @@ fn view_key(view: &View) -> ViewKey {
 }
 
 struct Run<'a> {
-    answers: &'a mut Memo,
+    memo: &'a mut Memo,
     bug: Option<Bug>,
     revision: u32,
     truth: View,
     views: [View; 3],
     /// Each volume manager's pending write, with the version of the object that it saw.
-    asked: [Option<(Write, Option<Version>)>; 3],
+    pending: [Option<(Write, Option<Version>)>; 3],
     /// The pod running on each node, and its volume generation.
     running: [Option<(u32, u32)>; 3],
     /// The latest generation that started with a promotion.
@@ -51,73 +51,73 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(answers: &'a mut Memo, bug: Option<Bug>) -> Self {
-        let truth = answers.first.map(|text| text.map(|text| Version { text, revision: 0, born: 0 }));
-        let (views, asked, running, volumes) = Default::default();
-        Self { answers, bug, revision: 0, truth, views, asked, running, promoted: 0, volumes }
+    fn new(memo: &'a mut Memo, bug: Option<Bug>) -> Self {
+        let truth = memo.first.map(|text| text.map(|text| Version { text, revision: 0, created_at: 0 }));
+        let (views, pending, running, volumes) = Default::default();
+        Self { memo, bug, revision: 0, truth, views, pending, running, promoted: 0, volumes }
     }
 
-    fn apply(&mut self, Write { place, text, needs }: Write, seen: Option<Version>) {
-        let (old, merges) = (self.truth[place], place == BINDING && self.bug == Some(Bug::BindingsMerge));
-        let counts = match needs {
+    fn apply(&mut self, Write { index, text, condition }: Write, seen: Option<Version>) {
+        let (old, merges) = (self.truth[index], index == BINDING && self.bug == Some(Bug::BindingsMerge));
+        let counts = match condition {
             WriteCondition::Absent => old.is_none() || merges,
             WriteCondition::Unchanged => old.is_some() && (old == seen || merges),
-            WriteCondition::Same => old.zip(seen).is_some_and(|(old, seen)| old.born == seen.born),
+            WriteCondition::Same => old.zip(seen).is_some_and(|(old, seen)| old.created_at == seen.created_at),
             WriteCondition::Nothing => old.is_some(),
         };
         if counts {
-            self.put(place, text);
+            self.put(index, text);
         }
     }
 
     fn put(&mut self, place: usize, text: Option<TextId>) {
         self.revision += 1;
-        let (revision, born) = (self.revision, self.truth[place].map_or(self.revision, |old| old.born));
-        self.truth[place] = text.map(|text| Version { text, revision, born });
-        let binding = text.filter(|_| place == BINDING).map(|text| self.answers.binding(text));
-        if let Some(binding) = binding.filter(|binding| binding.given_by.is_none()) {
+        let (revision, created_at) = (self.revision, self.truth[place].map_or(self.revision, |old| old.created_at));
+        self.truth[place] = text.map(|text| Version { text, revision, created_at });
+        let binding = text.filter(|_| place == BINDING).map(|text| self.memo.binding(text));
+        if let Some(binding) = binding.filter(|binding| binding.handed_over_by.is_none()) {
             self.promoted = binding.generation;
         }
     }
 
     fn lead(&mut self, host: usize) {
-        for write in self.answers.plan(view_key(&self.views[host])) {
-            self.apply(write, self.views[host][write.place]);
+        for write in self.memo.plan(view_key(&self.views[host])) {
+            self.apply(write, self.views[host][write.index]);
         }
     }
 
     fn run_pod(&mut self, host: usize, is_quick: bool) {
-        let pod = self.views[host][POD].map(|pod| pod.born);
+        let pod = self.views[host][POD].map(|pod| pod.created_at);
         if let Some((own, _)) = self.running[host] {
             self.volumes.write(host);
             self.running[host].take_if(|_| is_quick && pod != Some(own));
         } else {
-            let generation = self.answers.start(view_key(&self.views[host]), host);
+            let generation = self.memo.start(view_key(&self.views[host]), host);
             self.running[host] = pod.zip(generation.filter(|generation| self.volumes.held(host).generations.contains(generation)));
         }
     }
 
     fn run_volume_action(&mut self, host: usize, other: usize) -> Result<(), String> {
-        let Self { answers, views, volumes, .. } = self;
+        let Self { memo, views, volumes, .. } = self;
         let hasty = views[host][BINDING].filter(|_| self.bug == Some(Bug::NoWaitForContainers));
-        let hasty = hasty.map(|binding| answers.binding(binding.text).generation);
+        let hasty = hasty.map(|binding| memo.binding(binding.text).generation);
         let runs = self.running[host].is_some_and(|(_, generation)| hasty != Some(generation));
-        let task = answers.task(view_key(&views[host]), host, &volumes.held(host), volumes.fault(host));
+        let task = memo.task(view_key(&views[host]), host, &volumes.held(host), volumes.fault(host));
         let asked = volumes.work(task, host, Some(other), runs, |to, held, generation| {
-            answers.accepts(view_key(&views[to]), held, host, generation)
+            memo.accepts(view_key(&views[to]), held, host, generation)
         })?;
-        self.asked[host] = asked.map(|write| (write, views[host][write.place]));
+        self.pending[host] = asked.map(|write| (write, views[host][write.index]));
         Ok(())
     }
 
     fn user(&mut self, host: usize, gives_up: bool) {
         if gives_up {
-            (0..3).for_each(|node| self.put(node, Some(self.answers.nodes[node][usize::from(node == host)])));
-            let claim = self.truth[CLAIM].map(|claim| self.answers.with_promotion(claim.text));
+            (0..3).for_each(|node| self.put(node, Some(self.memo.nodes[node][usize::from(node == host)])));
+            let claim = self.truth[CLAIM].map(|claim| self.memo.with_promotion(claim.text));
             return self.put(CLAIM, claim);
         }
         self.put(POD, None);
-        self.put(POD, Some(self.answers.pods[host]));
+        self.put(POD, Some(self.memo.pods[host]));
     }
 }
 
@@ -139,7 +139,7 @@ fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: boo
             run.volumes.disks[host] = [DiskState::Healthy, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
         }
         if run.volumes.disks[host] == DiskState::Failed && random.random_bool(0.5) {
-            let claim = run.truth[CLAIM].map(|claim| run.answers.with_promotion(claim.text));
+            let claim = run.truth[CLAIM].map(|claim| run.memo.with_promotion(claim.text));
             run.put(CLAIM, claim);
         }
         for heard in [0..BINDING, BINDING..BINDING + 1].into_iter().filter(|_| random.random_bool(0.7)) {
@@ -149,10 +149,10 @@ fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: boo
             run.lead(host);
         }
         run.run_pod(host, random.random_bool(0.3));
-        if run.asked[host].is_none() {
+        if run.pending[host].is_none() {
             run.run_volume_action(host, (host + random.random_range(1..3)) % 3)?;
         }
-        if let Some((write, seen)) = run.asked[host].take_if(|_| random.random_bool(0.7)) {
+        if let Some((write, seen)) = run.pending[host].take_if(|_| random.random_bool(0.7)) {
             run.apply(write, seen);
         }
         // A superseded pod writes to a directory that is no longer the volume, so it does not count.

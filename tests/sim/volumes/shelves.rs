@@ -139,7 +139,7 @@ impl FakeVolumes {
     }
 
     pub fn held(&self, host: usize) -> LocalState {
-        let replica = self.replicas[host].as_ref().map(|_| LocalReplica { is_whole: true, ..LocalReplica::default() });
+        let replica = self.replicas[host].as_ref().map(|_| LocalReplica { is_complete: true, ..LocalReplica::default() });
         LocalState { generations: self.volumes[host].keys().copied().collect(), replica, ..LocalState::default() }
     }
 

@@ -16,7 +16,7 @@ const LONG_DELAYS: Faults = Faults { delay: 300, ..ROUGH };
 fn run(seed: u64, broken: Option<Rule>) -> World {
     let mut world = World::new(seed, if broken == Some(Rule::VoteOnce) { LONG_DELAYS } else { ROUGH });
     world.broken = broken;
-    world.most = if seed.is_multiple_of(3) { 5 } else { 3 };
+    world.max_voters = if seed.is_multiple_of(3) { 5 } else { 3 };
     world.start(1);
     let forgets = match broken {
         Some(Rule::OwnSeat | Rule::RecallFirst) => true,
@@ -92,7 +92,7 @@ fn heal(world: &mut World) {
     assert_eq!(leading.len(), 1, "there is exactly one leader");
     let leader = leading[0].1;
     let voters = &world.machine(leader).ballot().voters;
-    assert_eq!(voters.members.len(), crate::election::voters::wanted(usize::from(members), world.most), "voters");
+    assert_eq!(voters.members.len(), crate::election::voters::wanted(usize::from(members), world.max_voters), "voters");
     for n in 1..=members {
         assert_eq!(world.machine(n).committed(), world.machine(leader).committed(), "of node {n}");
         assert_eq!(&world.machine(n).ballot().voters, voters, "of node {n}");

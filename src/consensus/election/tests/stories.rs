@@ -26,7 +26,7 @@ fn a_sole_voter_leads_after_its_own_saves() {
 fn one_grows_to_three() {
     for members in 2..=5 {
         let mut world = World::new(7, FINE);
-        world.most = 5;
+        world.max_voters = 5;
         world.start(1);
         world.run(50);
         for n in 2..=members {
@@ -43,7 +43,7 @@ fn a_witness_votes_where_it_makes_the_number_odd() {
     for (others, votes) in [(2, true), (3, false), (6, true)] {
         for witness in 2..=others + 1 {
             let mut world = World::new(7, FINE);
-            world.most = 5;
+            world.max_voters = 5;
             world.witnesses = nodes([witness]);
             world.start(1);
             world.run(50);

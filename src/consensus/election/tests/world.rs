@@ -66,7 +66,7 @@ pub struct World {
     pub rng: StdRng,
     /// All generations that were started, by number.
     generations: BTreeMap<u64, Generation>,
-    pub most: usize,
+    pub max_voters: usize,
     pub witnesses: BTreeSet<NodeId>,
     pub broken: Option<Rule>,
     queue: BTreeMap<(u64, u64), (NodeId, u64, Event)>,
@@ -104,7 +104,7 @@ impl World {
             cut: BTreeSet::new(),
             rng: StdRng::seed_from_u64(seed),
             generations: BTreeMap::new(),
-            most: 3,
+            max_voters: 3,
             witnesses: BTreeSet::new(),
             broken: None,
             queue: BTreeMap::new(),
@@ -129,7 +129,7 @@ impl World {
     pub fn settled(seed: u64, faults: Faults, voters: u8) -> Self {
         let mut world = Self::new(seed, faults);
         world.members = nodes(1..=voters);
-        world.most = usize::from(voters).max(3);
+        world.max_voters = usize::from(voters).max(3);
         let voters_ = Voters { term: Term(1), version: 9, members: world.members.clone(), ..Voters::default() };
         let ballot = Ballot { term: Term(1), voters: voters_, ..Ballot::default() };
         let registers = world.nodes[&node(1)].registers.clone();
@@ -175,7 +175,7 @@ impl World {
         let reachable = self.members.iter().filter(|peer| self.reaches(&node(n), peer)).copied().collect();
         self.input(
             node(n),
-            Input::Members { all: self.members.clone(), reachable, witnesses: self.witnesses.clone(), most: self.most },
+            Input::Members { all: self.members.clone(), reachable, witnesses: self.witnesses.clone(), max_voters: self.max_voters },
         );
     }
 
@@ -316,7 +316,7 @@ impl World {
     fn check_leader(&self, leader: NodeId) {
         let machine = self.nodes[&leader].machine.as_ref().unwrap();
         for (key, stamp) in &self.decided {
-            let has = machine.holding.all().get(key);
+            let has = machine.registers.all().get(key);
             let value = has.map(|register| &register.value);
             let same = value == self.value_of(key, *stamp).as_ref();
             let newer = has.is_some_and(|register| self.written_after(key, &register.value, *stamp));

@@ -14,7 +14,7 @@ pub struct DueRun {
     /// The scheduled time.
     pub at: Wall,
     /// Whether more than 100 starts were missed.
-    pub is_one_of_many: bool,
+    pub too_many_missed: bool,
 }
 
 /// Finds the most recent scheduled time after `since`, unless it is more than `deadline` seconds ago.
@@ -41,7 +41,7 @@ pub fn find(
     // Estimate as upstream does: assume all runs are as far apart as the first two.
     let apart = second.map_or(i64::MAX, |second| (second.0 - first.0).max(1));
     let missed = (now.0 - first.max(oldest).0) / apart + 1;
-    Ok(Some(DueRun { at, is_one_of_many: missed > MAX_MISSED_STARTS }))
+    Ok(Some(DueRun { at, too_many_missed: missed > MAX_MISSED_STARTS }))
 }
 
 /// Returns the time until the next scheduled run after `now`, capped at `max`.
@@ -61,7 +61,7 @@ mod tests {
     fn due(schedule: &str, since: i64, deadline: Option<i64>, now: i64) -> Option<(i64, bool)> {
         let schedule = Schedule::parse(schedule).unwrap();
         let found = find(&schedule, &Zone::UTC, Wall::from_secs(since), deadline, Wall::from_secs(now)).unwrap();
-        found.map(|due| (due.at.0 / 1_000_000, due.is_one_of_many))
+        found.map(|due| (due.at.0 / 1_000_000, due.too_many_missed))
     }
 
     #[test]

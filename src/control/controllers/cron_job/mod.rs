@@ -148,7 +148,7 @@ impl Sync<'_> {
             }
             _ => {}
         }
-        if due.is_one_of_many {
+        if due.too_many_missed {
             let advice = "Set or decrease .spec.startingDeadlineSeconds or check clock skew";
             self.warn("TooManyMissedTimes", format!("too many missed start times. {advice}"));
         }

@@ -17,11 +17,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 
 /// Creates the node's pod if it is missing, replaces a finished one, and deletes surplus pods.
 pub fn manage(step: &mut DaemonSetSync<'_>, node: &str, site: &NodePods) {
-    if !site.place.is_settled {
+    if !site.eligibility.is_settled {
         return;
     }
     let live = site.pods.iter().filter(|daemon| !daemon.entry.terminating);
-    if !site.place.stays {
+    if !site.eligibility.should_continue_running {
         return delete_all(step, live);
     }
     let (over, running): (Vec<&DaemonPod>, Vec<&DaemonPod>) = live.partition(|daemon| pod::finished(&daemon.entry));
@@ -34,7 +34,7 @@ pub fn manage(step: &mut DaemonSetSync<'_>, node: &str, site: &NodePods) {
             None => is_ready = false,
         }
     }
-    if is_free && is_ready && site.place.runs {
+    if is_free && is_ready && site.eligibility.should_run {
         step.create_pod(node, failures);
     }
     trim(step, &running);

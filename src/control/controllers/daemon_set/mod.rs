@@ -56,7 +56,7 @@ struct DaemonPod {
 /// A node that is eligible for the set or has pods of it.
 #[derive(Debug)]
 struct NodePods {
-    place: NodeEligibility,
+    eligibility: NodeEligibility,
     /// The pods that still occupy the node, best first.
     pods: Vec<DaemonPod>,
 }
@@ -108,16 +108,16 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         surges: rollout::limits(spec, 1).0 > 0,
         template: &object["spec"]["template"],
         plan: Plan { changes, ..Plan::default() },
-        named: BTreeSet::new(),
-        ended: BTreeSet::new(),
-        may_end: None,
+        created: BTreeSet::new(),
+        deleted: BTreeSet::new(),
+        may_delete: None,
     };
     let needs = NodeRequirements::of(view, &key.namespace, spec);
     let (sites, strays) = group_by_node(view, &needs, claimed.objects);
     for (name, site) in &sites {
         manage::manage(&mut step, name, site);
     }
-    let skipped = sites.values().filter(|site| site.place.is_skipped_worker).count();
+    let skipped = sites.values().filter(|site| site.eligibility.is_skipped_worker).count();
     if skipped > 0 && set.status.as_ref().and_then(|status| status.observed_generation) != set.metadata.generation {
         let message = format!(
             "Not starting pods on {skipped} worker node(s): pods of kube-system or with cluster-wide rights run there only if they \
@@ -152,8 +152,8 @@ fn pods(sites: &BTreeMap<String, NodePods>) -> impl Iterator<Item = &DaemonPod> 
 fn group_by_node(view: &Snapshot, needs: &NodeRequirements<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, NodePods>, Vec<DaemonPod>) {
     let fitting = needs.nodes().into_iter().map(|node| (node.key.name.clone(), needs.eligibility(node)));
     let mut sites: BTreeMap<String, NodePods> = fitting
-        .filter(|(_, place)| place.runs || place.stays)
-        .map(|(name, place)| (name, NodePods { place, pods: Vec::new() }))
+        .filter(|(_, eligibility)| eligibility.should_run || eligibility.should_continue_running)
+        .map(|(name, eligibility)| (name, NodePods { eligibility, pods: Vec::new() }))
         .collect();
     let mut strays = Vec::new();
     // A finished pod that is being deleted no longer occupies its node.
@@ -164,7 +164,7 @@ fn group_by_node(view: &Snapshot, needs: &NodeRequirements<'_>, pods: Vec<Arc<En
         if let Some(site) = sites.get_mut(&name) {
             site.pods.push(daemon);
         } else if let Some(node) = view.get(&Key::cluster(&kinds::NODE, name.clone())) {
-            sites.insert(name, NodePods { place: needs.eligibility(node), pods: vec![daemon] });
+            sites.insert(name, NodePods { eligibility: needs.eligibility(node), pods: vec![daemon] });
         } else if daemon.entry.node.is_none() {
             strays.push(daemon);
         }
@@ -194,10 +194,10 @@ struct DaemonSetSync<'a> {
     surges: bool,
     template: &'a Value,
     plan: Plan,
-    named: BTreeSet<Key>,
-    ended: BTreeSet<Uid>,
+    created: BTreeSet<Key>,
+    deleted: BTreeSet<Uid>,
     /// Whether pods may be deleted now. Computed on first use.
-    may_end: Option<bool>,
+    may_delete: Option<bool>,
 }
 
 impl DaemonSetSync<'_> {
@@ -221,29 +221,29 @@ impl DaemonSetSync<'_> {
 
     /// Plans a pod for `node`. `failures` is the number of consecutive pods that terminated there before it.
     fn create_pod(&mut self, node: &str, failures: u32) {
-        if self.named.len() >= BURST {
+        if self.created.len() >= BURST {
             return;
         }
-        let key = create::free_key(self.view, self.entry, node, &self.named);
+        let key = create::free_key(self.view, self.entry, node, &self.created);
         let object = create::pod(self.template, self.entry, &key, &self.hash, node, failures);
         self.record_event(NoteType::Normal, "SuccessfulCreate", format!("Created pod: {}", key.name));
         self.plan.changes.push(Change::Create { key: key.clone(), object });
-        self.named.insert(key);
+        self.created.insert(key);
     }
 
     /// Plans the deletion of a pod. Returns `false` if it must wait, because the burst limit is reached or a node is
     /// rejoining: that node may bring a newer spec, which may so far be only partly merged.
     fn delete_pod(&mut self, daemon: &DaemonPod) -> bool {
         let (view, wall) = (self.view, self.now.wall);
-        if !*self.may_end.get_or_insert_with(|| !Nodes::new(view, wall).is_any_returning()) {
+        if !*self.may_delete.get_or_insert_with(|| !Nodes::new(view, wall).is_any_returning()) {
             self.plan.requeue_after(DELETE_RETRY_INTERVAL);
             return false;
         }
-        if self.ended.len() >= BURST {
+        if self.deleted.len() >= BURST {
             return false;
         }
         let entry = &daemon.entry;
-        if !entry.terminating && self.ended.insert(entry.uid) {
+        if !entry.terminating && self.deleted.insert(entry.uid) {
             let options = DeleteOptions { when: Precondition::same(entry), ..DeleteOptions::default() };
             self.plan.changes.push(Change::Delete { key: entry.key.clone(), options });
             self.record_event(NoteType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", entry.key.name));

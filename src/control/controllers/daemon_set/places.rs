@@ -29,11 +29,11 @@ const HOST_NETWORK_TOLERATION: (&str, &str) = ("node.kubernetes.io/network-unava
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeEligibility {
     /// Whether the node should run a pod.
-    pub runs: bool,
+    pub should_run: bool,
     /// Whether the node is skipped only because it is a worker and the pod is privileged.
     pub is_skipped_worker: bool,
     /// Whether a pod already on the node may keep running.
-    pub stays: bool,
+    pub should_continue_running: bool,
     /// Whether the node is reachable and its state is fully synced.
     pub is_settled: bool,
 }
@@ -77,9 +77,9 @@ impl<'a> NodeRequirements<'a> {
         let is_schedulable = fits && tolerates(&["NoSchedule", NO_EXECUTE]);
         let is_skipped_worker = is_schedulable && self.skips_worker(node);
         NodeEligibility {
-            runs: is_schedulable && !is_skipped_worker,
+            should_run: is_schedulable && !is_skipped_worker,
             is_skipped_worker,
-            stays: fits && tolerates(&[NO_EXECUTE]),
+            should_continue_running: fits && tolerates(&[NO_EXECUTE]),
             is_settled: !taints(node).iter().any(is_away),
         }
     }

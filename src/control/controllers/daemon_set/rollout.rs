@@ -26,12 +26,12 @@ pub fn roll(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
     if strategy == Some("OnDelete") {
         return;
     }
-    let nodes = sites.values().filter(|site| site.place.runs).count();
+    let nodes = sites.values().filter(|site| site.eligibility.should_run).count();
     let (surge, unavailable) = limits(step.spec, i32::try_from(nodes).unwrap_or(i32::MAX));
     let most = if step.surges { surge } else { unavailable };
     // Each node with an update in progress uses one unit of the budget. Replacing an unavailable old pod is free.
     let (mut busy, mut broken, mut sound) = (0, Vec::new(), Vec::new());
-    for (name, site) in sites.iter().filter(|(_, site)| site.place.is_settled && site.place.stays) {
+    for (name, site) in sites.iter().filter(|(_, site)| site.eligibility.is_settled && site.eligibility.should_continue_running) {
         match stage(step, site) {
             Stage::Done => {}
             Stage::Busy => busy += 1,
@@ -41,7 +41,7 @@ pub fn roll(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
     }
     let remaining = most.saturating_sub(busy);
     for (name, site, old) in broken.into_iter().chain(sound.into_iter().take(remaining)) {
-        if step.surges && site.place.runs {
+        if step.surges && site.eligibility.should_run {
             step.create_pod(name, 0);
         } else {
             step.delete_pod(old);
@@ -70,7 +70,7 @@ fn stage<'a>(step: &DaemonSetSync<'_>, site: &'a NodePods) -> Stage<'a> {
         [only] if step.is_available(only) => Stage::Done,
         // With surge, a new pod that has no old pod beside it uses no budget.
         [_] | [] if step.surges => Stage::Done,
-        [] if site.pods.is_empty() && !site.place.runs => Stage::Done,
+        [] if site.pods.is_empty() && !site.eligibility.should_run => Stage::Done,
         _ => Stage::Busy,
     }
 }

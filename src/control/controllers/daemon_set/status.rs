@@ -16,7 +16,7 @@ pub fn count(step: &mut DaemonSetSync<'_>, set: &DaemonSet, sites: &BTreeMap<Str
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
     for site in sites.values() {
         let best = site.pods.first();
-        if !site.place.runs {
+        if !site.eligibility.should_run {
             misplaced += i32::from(best.is_some());
             continue;
         }

@@ -74,7 +74,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         wanted.disable_surge();
     }
     let mut step = DeploymentSync::new(view, now, entry, wanted, sets, deployment.status.unwrap_or_default());
-    step.holds = leaderless && step.rollout_needs_leader();
+    step.waits_for_leader = leaderless && step.rollout_needs_leader();
     step.run()
 }
 
@@ -107,7 +107,7 @@ struct DeploymentSync<'a> {
     object: Value,
     edited: bool,
     /// Whether the rollout has to wait for a leader.
-    holds: bool,
+    waits_for_leader: bool,
     /// The stored status.
     before: DeploymentStatus,
     /// The stored status plus the conditions set in this step.
@@ -130,8 +130,8 @@ impl<'a> DeploymentSync<'a> {
         let name = revision::set_name(&entry.key.name, &hash);
         let newest = revision::newest(&sets, template, &name);
         let (before, plan) = (status.clone(), Plan::default());
-        let (edited, holds) = (false, false);
-        Self { view, now, entry, wanted, sets, newest, name, hash, object, edited, holds, before, status, plan }
+        let (edited, waits_for_leader) = (false, false);
+        Self { view, now, entry, wanted, sets, newest, name, hash, object, edited, waits_for_leader, before, status, plan }
     }
 
     fn run(mut self) -> Plan {
@@ -140,7 +140,7 @@ impl<'a> DeploymentSync<'a> {
             self.calculate_status()
         } else {
             self.check_paused_conditions();
-            if self.wanted.paused || self.holds || self.is_scaling_event() {
+            if self.wanted.paused || self.waits_for_leader || self.is_scaling_event() {
                 self.scale();
                 if self.wanted.paused {
                     self.clean_up();

@@ -92,13 +92,13 @@ impl<'a> Metric<'a> {
                 return pods.replicas_for_values(
                     &values.iter().map(|(pod, value)| (&**pod, value.as_f64())).collect(),
                     self.goal,
-                    target.wanted,
+                    target.spec_replicas,
                 );
             }
             replicas_for_total(
                 values.iter().map(|(_, value)| value.as_f64()).sum(),
                 self.goal,
-                [target.wanted, target.there, pods.ready()],
+                [target.spec_replicas, target.status_replicas, pods.ready()],
             )
         });
         let Calculation { replicas, current } = found.map_err(|why| (self.reason, format!("unable to get {name}: {why}")))?;

@@ -49,9 +49,9 @@ pub struct MetricsRequest {
     /// Nodes that must report the usage of their pods.
     pub nodes: BTreeSet<String>,
     /// Queries for metrics adapters.
-    pub questions: BTreeSet<MetricQuery>,
+    pub queries: BTreeSet<MetricQuery>,
     /// Autoscalers that share pods with another, mapped to the other's name. Passed back with the metrics.
-    pub rivals: BTreeMap<Key, String>,
+    pub conflicts: BTreeMap<Key, String>,
 }
 
 /// The results of a [`MetricsRequest`].
@@ -60,9 +60,9 @@ pub struct CollectedMetrics {
     /// Pod usage by namespace and name.
     pub pods: BTreeMap<(String, String), PodUsage>,
     /// Responses of the metrics adapters.
-    pub answers: BTreeMap<MetricQuery, MetricResult>,
+    pub responses: BTreeMap<MetricQuery, MetricResult>,
     /// Copied from the request.
-    pub rivals: BTreeMap<Key, String>,
+    pub conflicts: BTreeMap<Key, String>,
 }
 
 /// Returns the metrics that the autoscalers in `view` need.
@@ -73,11 +73,11 @@ pub fn metrics_request(view: &Snapshot) -> MetricsRequest {
         let Ok(target) = ScaleTarget::of(view, &entry.key.namespace, &spec.scale_target_ref) else { continue };
         let pods = target.pods(view);
         for other in pods.iter().filter_map(|pod| scalers.insert(pod.uid, &entry.key)) {
-            survey.rivals.extend([(other.clone(), entry.key.name.clone()), (entry.key.clone(), other.name.clone())]);
+            survey.conflicts.extend([(other.clone(), entry.key.name.clone()), (entry.key.clone(), other.name.clone())]);
         }
         for metric in spec.metrics.iter().flatten() {
             match Metric::of(metric) {
-                Some(metric) => survey.questions.extend(metric.query(view, &target)),
+                Some(metric) => survey.queries.extend(metric.query(view, &target)),
                 None => survey.nodes.extend(pods.iter().filter_map(|pod| pod.node.clone())),
             }
         }
@@ -102,8 +102,8 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mu
             let why = format!("the HPA controller was unable to get the target's current scale: {why}");
             status_builder.warn(&mut plan, "AbleToScale", "FailedGetScale", why);
         }
-        Ok(target) if measured.rivals.contains_key(key) => {
-            let (selector, rival) = (&target.selector, &measured.rivals[key]);
+        Ok(target) if measured.conflicts.contains_key(key) => {
+            let (selector, rival) = (&target.selector, &measured.conflicts[key]);
             let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{} {rival}]", key.name);
             status_builder.warn(&mut plan, "ScalingActive", "AmbiguousSelector", why);
         }
@@ -115,15 +115,15 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mu
                 "the HPA controller was able to get the target's current scale",
             );
             let (desired, reason) = decide(view, spec, &target, measured, memory, &mut status_builder, &mut plan);
-            status_builder.replicas(target.there, desired);
-            if desired != target.wanted {
+            status_builder.replicas(target.status_replicas, desired);
+            if desired != target.spec_replicas {
                 plan.changes.push(target.scaled(desired));
                 let message = format!("New size: {desired}; reason: {reason}");
                 plan.notes.push(note(entry, NoteType::Normal, COMPONENT, "SuccessfulRescale", message));
                 let message = format!("the HPA controller was able to update the target scale to {desired}");
                 status_builder.set_condition("AbleToScale", true, "SucceededRescale", message);
                 status_builder.rescaled();
-                memory.record_change(now.mono, i64::from(desired) - i64::from(target.wanted));
+                memory.record_change(now.mono, i64::from(desired) - i64::from(target.spec_replicas));
             }
         }
     }
@@ -142,7 +142,7 @@ fn decide(
     plan: &mut Plan,
 ) -> (i32, String) {
     let (least, most) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
-    let current = target.wanted;
+    let current = target.spec_replicas;
     if current == 0 && least != 0 {
         status_builder.set_condition(
             "ScalingActive",
@@ -160,7 +160,7 @@ fn decide(
     }
     let pods = usage::Pods::of(target.pods(view).into_iter(), measured, status_builder.now());
     let wanted = spec.metrics.iter().flatten().map(|metric| match Metric::of(metric) {
-        Some(metric) => metric.propose(view, target, &pods, &measured.answers),
+        Some(metric) => metric.propose(view, target, &pods, &measured.responses),
         None => usage::propose(metric, &pods, current),
     });
     let wanted: Vec<_> = wanted.collect();

@@ -18,7 +18,7 @@ const MAX_WINDOW: Duration = Duration::from_secs(3600);
 /// from the current replica count.
 #[derive(Debug, Default)]
 pub struct ScaleHistory {
-    wanted: VecDeque<(Mono, i32)>,
+    recommendations: VecDeque<(Mono, i32)>,
     changes: VecDeque<(Mono, i64)>,
 }
 
@@ -45,11 +45,11 @@ impl ScaleHistory {
         status_builder: &mut StatusBuilder<'_>,
     ) -> i32 {
         let old = |at: Mono| now.since(at) > MAX_WINDOW;
-        while self.wanted.pop_front_if(|(at, _)| old(*at)).is_some() {}
+        while self.recommendations.pop_front_if(|(at, _)| old(*at)).is_some() {}
         while self.changes.pop_front_if(|(at, _)| old(*at)).is_some() {}
-        if self.wanted.is_empty() {
+        if self.recommendations.is_empty() {
             // The previous leader's recommendations are unknown, so hold off scaling down for one window.
-            self.wanted.push_back((now, current));
+            self.recommendations.push_back((now, current));
         }
         let (up, down) = behavior.map_or((None, None), |b| (b.scale_up.as_ref(), b.scale_down.as_ref()));
         let steady = self.stabilize(now, [up, down], current, wanted);
@@ -62,7 +62,7 @@ impl ScaleHistory {
         } else {
             status_builder.set_condition("AbleToScale", true, "ReadyForNewScale", "recommended size matches current size");
         }
-        self.wanted.push_back((now, wanted));
+        self.recommendations.push_back((now, wanted));
         self.limited(now, [up, down], current, steady, bounds, status_builder)
     }
 
@@ -74,7 +74,7 @@ impl ScaleHistory {
             seconds.map_or(default, |seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
         };
         let within = |window: Duration| {
-            let recent = self.wanted.iter().filter(move |(at, _)| now.since(*at) < window);
+            let recent = self.recommendations.iter().filter(move |(at, _)| now.since(*at) < window);
             recent.map(|(_, wanted)| *wanted).chain([wanted])
         };
         let lowest = within(window(up, Duration::ZERO)).min().unwrap_or(wanted);

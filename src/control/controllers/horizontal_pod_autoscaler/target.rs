@@ -16,8 +16,8 @@ pub(super) struct ScaleTarget {
     /// JSON path of the desired replica count.
     path: String,
     /// `spec.replicas` and `status.replicas` of the Scale.
-    pub wanted: i32,
-    pub there: i32,
+    pub spec_replicas: i32,
+    pub status_replicas: i32,
     /// The pod selector. Selects nothing if the Scale has none.
     pub selector: Selector,
 }
@@ -35,7 +35,7 @@ impl ScaleTarget {
         let selector =
             scale["status"]["selector"].as_str().filter(|text| !text.is_empty()).and_then(|text| text.parse().ok());
         let selector = selector.unwrap_or_else(Selector::nothing);
-        Ok(Self { entry: Arc::clone(entry), path, wanted: count("spec"), there: count("status"), selector })
+        Ok(Self { entry: Arc::clone(entry), path, spec_replicas: count("spec"), status_replicas: count("status"), selector })
     }
 
     pub fn namespace(&self) -> &str {
@@ -73,5 +73,5 @@ fn scale_of(view: &Snapshot, entry: &Entry) -> Option<(Value, String)> {
     definition
         .versions
         .iter()
-        .find_map(|version| Some((version.scale(&entry.value()), version.scale.as_ref()?.wanted.clone())))
+        .find_map(|version| Some((version.scale(&entry.value()), version.scale.as_ref()?.spec_replicas.clone())))
 }

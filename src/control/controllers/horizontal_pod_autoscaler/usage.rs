@@ -84,12 +84,12 @@ impl<'a> Pods<'a> {
         let fair = amount(target.average_value.as_ref()).ok_or("no average value target was set")?;
         let rows = self.all.iter().map(|(pod, _)| {
             let used = values.get(pod.metadata.name.as_deref().unwrap_or_default()).copied();
-            let standing = match (pod.status.as_ref().and_then(|status| status.phase.as_deref()), used) {
+            let state = match (pod.status.as_ref().and_then(|status| status.phase.as_deref()), used) {
                 (Some("Pending"), _) => PodState::Unready,
                 (_, None) => PodState::Unmeasured,
                 (_, Some(_)) => PodState::Ready,
             };
-            Sample { standing, used: used.unwrap_or_default(), fair: Ok(fair) }
+            Sample { state, used: used.unwrap_or_default(), fair: Ok(fair) }
         });
         replicas_for_samples(&rows.collect::<Vec<_>>(), None, current)
     }
@@ -130,7 +130,7 @@ pub(super) struct Calculation {
 
 /// The actual and target usage of one pod.
 struct Sample {
-    standing: PodState,
+    state: PodState,
     used: f64,
     fair: Result<f64, String>,
 }
@@ -141,12 +141,12 @@ fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Re
     if rows.is_empty() {
         return Err("no pods returned by selector while calculating replica count".into());
     }
-    if rows.iter().all(|row| row.standing != PodState::Ready) {
+    if rows.iter().all(|row| row.state != PodState::Ready) {
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
     let fair: Vec<f64> = rows.iter().map(|row| row.fair.clone()).collect::<Result<_, _>>()?;
     let rows = rows.iter().zip(fair);
-    let ready = rows.clone().filter(|(row, _)| row.standing == PodState::Ready);
+    let ready = rows.clone().filter(|(row, _)| row.state == PodState::Ready);
     let mut counted: Vec<(f64, f64)> = ready.map(|(row, fair)| (row.used, fair)).collect();
     let measured = counted.len();
     let sums = |counted: &[(f64, f64)]| counted.iter().fold((0.0, 0.0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
@@ -156,7 +156,7 @@ fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Re
     if let Some(share) = share {
         value["averageUtilization"] = truncate(first * share + 1e-9).into();
     }
-    counted.extend(rows.filter_map(|(row, fair)| match row.standing {
+    counted.extend(rows.filter_map(|(row, fair)| match row.state {
         // Assume at least 100% of the request.
         PodState::Unmeasured if first < 1.0 => Some((fair * share.map_or(1.0, |share| share.max(100.0) / share), fair)),
         PodState::Unmeasured | PodState::Unready if first > 1.0 => Some((0.0, fair)),
@@ -179,7 +179,7 @@ impl Source<'_> {
                 Some(share) => self.requested(pod).map(|asked| asked * share / 100.0),
                 None => Ok(amount(target.average_value.as_ref()).unwrap_or_default()),
             };
-            Sample { standing: self.pod_state(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
+            Sample { state: self.pod_state(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
         });
         replicas_for_samples(&rows.collect::<Vec<_>>(), share, current)
     }

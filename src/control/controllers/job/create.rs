@@ -65,7 +65,7 @@ fn desired_active(sync: &Sync<'_>, active: usize) -> usize {
     let succeeded = sync.succeeded();
     match sync.spec.completions {
         Some(completions) => {
-            let given_up = number(sync.given_up.len());
+            let given_up = number(sync.failed_indexes.len());
             usize::try_from(completions - succeeded - given_up).unwrap_or(0).min(parallelism)
         }
         // A work queue Job creates no more pods once one has succeeded.

@@ -61,7 +61,7 @@ pub fn mark_failed_indexes(sync: &mut Sync<'_>) {
     };
     let indexes = sync.attempts.iter().filter(too_often).filter_map(|a| a.index_of(sync.spec));
     let failed: Vec<i32> = indexes.filter(|index| !sync.completed.contains(index)).collect();
-    sync.given_up.extend(failed);
+    sync.failed_indexes.extend(failed);
 }
 
 /// Returns the failed pods whose counts have not yet been carried over to a replacement.

@@ -56,7 +56,7 @@ struct Sync<'a> {
     /// Indexes that have succeeded; empty unless the Job is indexed.
     completed: BTreeSet<i32>,
     /// Indexes that exceeded `backoffLimitPerIndex`; empty unless that is set.
-    given_up: BTreeSet<i32>,
+    failed_indexes: BTreeSet<i32>,
     plan: Plan,
 }
 
@@ -75,8 +75,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let attempts = claimed.objects.into_iter().map(|pod| Attempt::of(pod, spec, &mut nodes, &mut plan)).collect();
     let status = job.status.clone().unwrap_or_default();
     let completed = indexes::read(status.completed_indexes.as_deref().unwrap_or_default());
-    let given_up = indexes::read(status.failed_indexes.as_deref().unwrap_or_default());
-    let mut sync = Sync { view, entry, spec, now, attempts, status, completed, given_up, plan };
+    let failed_indexes = indexes::read(status.failed_indexes.as_deref().unwrap_or_default());
+    let mut sync = Sync { view, entry, spec, now, attempts, status, completed, failed_indexes, plan };
     if verdict::is_finished(&sync.status) {
         sync.clean_up();
     } else if entry.terminating {
@@ -109,7 +109,7 @@ impl Sync<'_> {
 
     /// Returns whether `index` has succeeded or failed permanently.
     fn is_done(&self, index: i32) -> bool {
-        self.completed.contains(&index) || self.given_up.contains(&index)
+        self.completed.contains(&index) || self.failed_indexes.contains(&index)
     }
 
     fn advance(&mut self) {
@@ -156,7 +156,7 @@ impl Sync<'_> {
             }
             match attempt.state {
                 State::Succeeded if indexed => match attempt.index_of(self.spec) {
-                    Some(index) if !before.contains(&index) && !self.given_up.contains(&index) => {
+                    Some(index) if !before.contains(&index) && !self.failed_indexes.contains(&index) => {
                         self.completed.insert(index);
                     }
                     _ => free.push(Arc::clone(&attempt.entry)),
@@ -267,7 +267,7 @@ impl Sync<'_> {
         if self.is_indexed() {
             self.status.succeeded = Some(number(self.completed.len()));
             self.status.completed_indexes = Some(indexes::write(&self.completed)).filter(|text| !text.is_empty());
-            self.status.failed_indexes = limits::are_set(self).then(|| indexes::write(&self.given_up));
+            self.status.failed_indexes = limits::are_set(self).then(|| indexes::write(&self.failed_indexes));
         }
         for total in [&mut self.status.succeeded, &mut self.status.failed] {
             *total = total.filter(|n| *n > 0);

@@ -93,7 +93,7 @@ pub fn is_decided(status: &JobStatus) -> bool {
 
 /// Fails the Job if it exceeded `maxFailedIndexes`, or if all indexes are finished and some have failed.
 fn too_many_indexes(sync: &Sync<'_>) -> Option<Verdict> {
-    let (given_up, completed) = (number(sync.given_up.len()), number(sync.completed.len()));
+    let (given_up, completed) = (number(sync.failed_indexes.len()), number(sync.completed.len()));
     if sync.spec.max_failed_indexes.is_some_and(|most| given_up > most) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Some(failed("MaxFailedIndexesExceeded", message));

@@ -31,7 +31,7 @@ pub struct Member {
     /// Time until the pod is available: zero if it is, `None` if it is not ready.
     until_available: Option<Duration>,
     /// Whether the pod was rejected by its node less than `REJECTION_BACKOFF` ago.
-    pub is_resting: bool,
+    pub is_in_backoff: bool,
     /// Whether the pod is lost and its run-lease prevents it from running alongside a replacement.
     pub is_replaceable: bool,
 }
@@ -92,8 +92,8 @@ impl Members {
             // A pod held only by a finalizer has already been force-deleted.
             let is_held = entry.terminating && pod.metadata.deletion_grace_period_seconds == Some(0);
             let is_replaceable = until_lost == Some(Duration::ZERO) && !is_held;
-            let is_resting = rest.is_some_and(|left| !left.is_zero());
-            members.insert(ordinal, Member { entry, until_available, is_resting, is_replaceable });
+            let is_in_backoff = rest.is_some_and(|left| !left.is_zero());
+            members.insert(ordinal, Member { entry, until_available, is_in_backoff, is_replaceable });
         }
         Self(members)
     }

@@ -91,7 +91,7 @@ impl StatefulSetSync<'_, '_> {
         } else if member.entry.terminating {
             // The name becomes free once the pod is gone.
         } else if member.is_finished() {
-            if !member.is_resting {
+            if !member.is_in_backoff {
                 self.delete(member, None);
             }
         } else if member.is_available() || !self.wanted.ordered {

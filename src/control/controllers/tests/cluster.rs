@@ -228,7 +228,7 @@ impl Cluster {
 
     pub fn apply_plan(&mut self, controller: Controller, key: &Key, plan: Plan) {
         self.notes.extend(plan.notes);
-        if let Some(wait) = plan.again {
+        if let Some(wait) = plan.requeue {
             self.later.insert((controller, key.clone()), self.now.mono + wait);
         }
         for change in plan.changes {

@@ -15,7 +15,7 @@ use super::objects::{deployment, rollout_status, set_image};
 /// An unreachable node, and the pod statuses that its kubelet last reported.
 pub struct PartitionedNode {
     node: &'static str,
-    said: Vec<(Key, Value)>,
+    statuses: Vec<(Key, Value)>,
 }
 
 impl PartitionedNode {
@@ -24,8 +24,8 @@ impl PartitionedNode {
         c.nodes.retain(|n| *n != node);
         let pods: Vec<Key> = c.truth.on_node(node).map(|e| e.key.clone()).collect();
         taint(c, node, json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]));
-        let said: Vec<(Key, Value)> = pods.iter().map(|key| (key.clone(), c.value(key)["status"].clone())).collect();
-        for (key, status) in &said {
+        let statuses: Vec<(Key, Value)> = pods.iter().map(|key| (key.clone(), c.value(key)["status"].clone())).collect();
+        for (key, status) in &statuses {
             let mut status = status.clone();
             for condition in status["conditions"].as_array_mut().into_iter().flatten() {
                 condition["status"] = "False".into();
@@ -33,7 +33,7 @@ impl PartitionedNode {
             }
             c.status(key, status);
         }
-        Self { node, said }
+        Self { node, statuses }
     }
 
     /// Marks the node as lost.
@@ -44,7 +44,7 @@ impl PartitionedNode {
 
     /// Makes the node reachable again, but not yet synced.
     pub fn returning(&self, c: &mut Cluster) {
-        for (key, status) in self.said.iter().filter(|(key, _)| c.exists(key)).cloned().collect::<Vec<_>>() {
+        for (key, status) in self.statuses.iter().filter(|(key, _)| c.exists(key)).cloned().collect::<Vec<_>>() {
             c.status(&key, status);
         }
         taint(c, self.node, json!([{"key": RETURNING, "effect": "NoSchedule"}]));
@@ -188,7 +188,7 @@ fn of_two_in_a_slot_the_one_that_works_stays() {
     let mut away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.wait(5);
-    for (_, status) in &mut away.said {
+    for (_, status) in &mut away.statuses {
         status["conditions"][0]["status"] = "False".into();
     }
     // Its kubelet keeps reporting that the original pods are not ready.
@@ -212,7 +212,7 @@ fn a_slot_is_trimmed_before_any_other_pod_goes() {
     let late = |status: &mut Value, c: &Cluster| {
         status["conditions"][0]["lastTransitionTime"] = c.now.wall.to_string().into();
     };
-    for (_, status) in &mut away.said {
+    for (_, status) in &mut away.statuses {
         late(status, &c);
     }
     for key in c.truth.on_node("n1").filter(|e| all.contains(&e.key.name)).map(|e| e.key.clone()).collect::<Vec<_>>() {
@@ -236,7 +236,7 @@ fn a_pods_own_toleration_delays_its_loss() {
     let away = PartitionedNode::unreachable(&mut c, "n2");
     away.lost(&mut c);
     c.settle();
-    assert_eq!(reconcile(Controller::ReplicaSet, &c.view, &set, c.now).again, Some(Duration::from_secs(20)));
+    assert_eq!(reconcile(Controller::ReplicaSet, &c.view, &set, c.now).requeue, Some(Duration::from_secs(20)));
     c.wait(19);
     assert_eq!(c.pod_names(), all);
     assert_eq!(counts(&c, &set).0, 3, "it counts until then");

@@ -231,10 +231,10 @@ fn becoming_available_needs_no_event() {
     assert_eq!(c.value(&key)["status"]["readyReplicas"], 2);
     assert!(c.value(&key)["status"]["availableReplicas"].is_null());
     let plan = reconcile(Controller::ReplicaSet, &c.view, &key, c.now);
-    assert_eq!(plan.again, Some(Duration::from_secs(5)));
+    assert_eq!(plan.requeue, Some(Duration::from_secs(5)));
     c.wait(5);
     assert_eq!(c.value(&key)["status"]["availableReplicas"], 2);
-    assert_eq!(reconcile(Controller::ReplicaSet, &c.view, &key, c.now).again, None);
+    assert_eq!(reconcile(Controller::ReplicaSet, &c.view, &key, c.now).requeue, None);
 }
 
 /// A pod in the deletion order table.

@@ -105,7 +105,7 @@ fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Opti
     let is_meant = |copy: &ReplicaStatus| copy.node != binding.primary && request.is_none_or(|it| it == "true" || it == copy.node);
     let ranked = copies::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
         let is_idle = StorageNode::of(view, &copy.node).filter(StorageNode::can_take_volumes)?.runtime_failure().is_some();
-        (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.of?))
+        (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.as_of?))
     });
     ranked.min_by_key(|(rank, ..)| *rank).map(|(_, node, of)| (node, of))
 }

@@ -31,10 +31,10 @@ pub fn next(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, now: Wall) 
         return failover::promote(view, binding, claim, &outage, now).unwrap_or_else(|| {
             let mut plan = failover::warn(view, binding, claim, &outage, now);
             if outage.can_hand_over {
-                let Plan { changes, notes, again, .. } = follow_pods(view, binding, claim, now);
+                let Plan { changes, notes, requeue, .. } = follow_pods(view, binding, claim, now);
                 plan.changes = changes;
                 plan.notes.extend(notes);
-                again.into_iter().for_each(|wait| plan.requeue_after(wait));
+                requeue.into_iter().for_each(|wait| plan.requeue_after(wait));
             }
             plan
         });

@@ -33,8 +33,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         .or_else(|| sync_object(view, &volume, binding.as_ref(), now.wall));
     match (change, binding, claim) {
         (Some(change), ..) => plan_changes([change]),
-        (None, Some(binding), Some(claim)) if binding.sort == VolumeKind::Local => home::next(view, &binding, &claim, now.wall),
-        (None, Some(binding), None) if binding.sort == VolumeKind::Local && volume.should_delete(view) => {
+        (None, Some(binding), Some(claim)) if binding.kind == VolumeKind::Local => home::next(view, &binding, &claim, now.wall),
+        (None, Some(binding), None) if binding.kind == VolumeKind::Local && volume.should_delete(view) => {
             await_erasure(view, &volume, &binding, now.wall)
         }
         (None, _, claim) => attach::next(view, &volume, claim.as_ref()),
@@ -53,7 +53,7 @@ fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now:
     }
     let gone = disk::presumed_alive_until(view, node);
     if gone > now {
-        return Plan { again: Some(Duration::from_micros(gone.0.abs_diff(now.0))), ..Plan::default() };
+        return Plan { requeue: Some(Duration::from_micros(gone.0.abs_diff(now.0))), ..Plan::default() };
     }
     let message =
         format!("Node {node} has left the cluster: the volume is deleted, and its data stays on that machine");
@@ -65,7 +65,7 @@ fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now:
 fn delete_orphaned_binding(view: &Snapshot, binding: &VolumeBinding) -> Option<Change> {
     // A leader that has not received the Node may be missing the volume too. The claim would then get a second, empty
     // volume.
-    let is_homeless = view.is_complete() && binding.sort != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
+    let is_homeless = view.is_complete() && binding.kind != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
     binding.end().filter(|_| binding.claim.is_none() || is_abandoned(view, binding) || is_homeless)
 }
 
@@ -87,7 +87,7 @@ fn sync_binding(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding
     };
     let is_given_away = binding.claim.and_then(|uid| Claim::by_uid(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
     let is_free = binding.claim.is_none() || is_abandoned(view, binding) || is_given_away;
-    match binding.sort {
+    match binding.kind {
         VolumeKind::Foreign if is_free => binding.end(),
         VolumeKind::Nfs if StorageNode::of(view, &binding.primary).is_none() => binding.end(),
         _ => {
@@ -116,7 +116,7 @@ fn sync_phase(view: &Snapshot, volume: &Volume, claim: Option<&Claim>, now: Wall
 
 fn sync_object(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>, now: Wall) -> Option<Change> {
     let mut object = volume.object.clone();
-    if let Some(binding) = binding.filter(|binding| binding.sort == VolumeKind::Local) {
+    if let Some(binding) = binding.filter(|binding| binding.kind == VolumeKind::Local) {
         Volume::record_binding(&mut object, binding);
     }
     let is_bound = volume.entry.phase.as_deref() == Some("Bound") || binding.is_some_and(|binding| binding.claim.is_some());

@@ -121,17 +121,17 @@ impl Body for RequestBody {
 pub(super) struct ResponseBody {
     text: Bytes,
     pub backend: Option<Box<Backend>>,
-    pub visit: Option<Box<RequestRecord>>,
+    pub record: Option<Box<RequestRecord>>,
 }
 
 pub(super) struct Backend {
     // Declared before `body`, because dropping the body first would close the connection.
-    pub line: PooledConn,
+    pub conn: PooledConn,
     body: Incoming,
     deadline: Option<Pin<Box<Sleep>>>,
-    silence: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// Idle timer. Runs only while waiting for the backend, not for the client.
-    silent: Option<Pin<Box<Sleep>>>,
+    idle_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl ResponseBody {
@@ -141,22 +141,22 @@ impl ResponseBody {
         answer
     }
 
-    pub fn of(body: Incoming, line: PooledConn, deadline: Option<Instant>, silence: Option<Duration>) -> Self {
+    pub fn of(body: Incoming, conn: PooledConn, deadline: Option<Instant>, idle_timeout: Option<Duration>) -> Self {
         let deadline = deadline.map(|at| Box::pin(sleep_until(at)));
-        Self { backend: Some(Box::new(Backend { line, body, deadline, silence, silent: None })), ..Self::default() }
+        Self { backend: Some(Box::new(Backend { conn, body, deadline, idle_timeout, idle_timer: None })), ..Self::default() }
     }
 }
 
 impl Backend {
     fn next(&mut self, cx: &mut Context<'_>) -> Next {
-        if let Poll::Ready(frame) = self.line.poll_with(cx, |cx| Pin::new(&mut self.body).poll_frame(cx)) {
-            self.silent = None;
+        if let Poll::Ready(frame) = self.conn.poll_with(cx, |cx| Pin::new(&mut self.body).poll_frame(cx)) {
+            self.idle_timer = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)));
         }
-        if self.silent.is_none() {
-            self.silent = self.silence.map(|silence| Box::pin(sleep(silence)));
+        if self.idle_timer.is_none() {
+            self.idle_timer = self.idle_timeout.map(|silence| Box::pin(sleep(silence)));
         }
-        let is_late = self.deadline.iter_mut().chain(&mut self.silent).any(|timer| timer.as_mut().poll(cx).is_ready());
+        let is_late = self.deadline.iter_mut().chain(&mut self.idle_timer).any(|timer| timer.as_mut().poll(cx).is_ready());
         if is_late { Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into()))) } else { Poll::Pending }
     }
 }
@@ -166,11 +166,11 @@ impl Body for ResponseBody {
     type Error = io::Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
-        let Self { text, backend, visit } = self.get_mut();
+        let Self { text, backend, record } = self.get_mut();
         let frame = ready!(backend.as_mut().map_or_else(|| take_frame(text), |backend| backend.next(cx)));
-        match (visit, &frame) {
-            (Some(visit), Some(Ok(frame))) => visit.bytes += frame.data_ref().map_or(0, Bytes::len),
-            (Some(visit), Some(Err(error))) => visit.error = Some(error.to_string()),
+        match (record, &frame) {
+            (Some(record), Some(Ok(frame))) => record.bytes += frame.data_ref().map_or(0, Bytes::len),
+            (Some(record), Some(Err(error))) => record.error = Some(error.to_string()),
             _ => {}
         }
         Poll::Ready(frame)

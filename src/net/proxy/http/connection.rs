@@ -45,25 +45,25 @@ pub(super) struct Connection {
     pub address: HeaderValue,
     pub port: HeaderValue,
     /// The SNI name (possibly empty) if the connection uses TLS.
-    pub greeted: Option<String>,
+    pub sni: Option<String>,
     /// The future that takes over the connection after a protocol upgrade.
     pub upgraded: Mutex<Option<BoxFuture<'static, io::Result<()>>>>,
     /// Counts of started and finished requests.
-    pub begun: AtomicU64,
-    pub ended: AtomicU64,
+    pub started: AtomicU64,
+    pub finished: AtomicU64,
 }
 
 impl Connection {
     pub fn scheme(&self) -> &'static str {
-        if self.greeted.is_some() { "https" } else { "http" }
+        if self.sni.is_some() { "https" } else { "http" }
     }
 
     /// Completes once the connection has been idle for too long. This also limits slowly sent request heads.
     async fn idle(&self) {
         sleep(FIRST_REQUEST_TIMEOUT).await;
         let mut ended = 0;
-        while self.begun.load(Ordering::Relaxed) != ended {
-            ended = self.ended.load(Ordering::Relaxed);
+        while self.started.load(Ordering::Relaxed) != ended {
+            ended = self.finished.load(Ordering::Relaxed);
             sleep(IDLE_CHECK_INTERVAL).await;
         }
     }
@@ -76,7 +76,7 @@ pub(in crate::proxy) async fn serve(
     tls: bool,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
-    let client = Client { who: GATEWAY, ..client };
+    let client = Client { identity: GATEWAY, ..client };
     if !tls {
         return serve_requests(Box::new(stream), client, listen, None, shared).await;
     }
@@ -114,7 +114,7 @@ async fn serve_requests(
     stream: Stream,
     client: Client,
     listen: Listen,
-    greeted: Option<String>,
+    sni: Option<String>,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
     let connection = Arc::new(Connection {
@@ -123,10 +123,10 @@ async fn serve_requests(
         client,
         address: client.from.ip().to_string().try_into().map_err(io::Error::other)?,
         port: client.to.port().into(),
-        greeted,
+        sni,
         upgraded: Mutex::default(),
-        begun: AtomicU64::new(0),
-        ended: AtomicU64::new(0),
+        started: AtomicU64::new(0),
+        finished: AtomicU64::new(0),
     });
     let service = service_fn(|request| exchange::handle(Arc::clone(&connection), request).map(Ok::<_, Infallible>));
     let mut builder = auto::Builder::new(TokioExecutor::new());
@@ -144,7 +144,7 @@ async fn serve_requests(
         () = connection.idle() => None,
         () = stopping => None,
     };
-    if served.transpose().map_err(io::Error::other)?.is_none() && connection.begun.load(Ordering::Relaxed) > 0 {
+    if served.transpose().map_err(io::Error::other)?.is_none() && connection.started.load(Ordering::Relaxed) > 0 {
         serving.as_mut().graceful_shutdown();
         tokio::select! {
             served = serving => served.map_err(io::Error::other)?,

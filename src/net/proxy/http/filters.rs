@@ -30,8 +30,8 @@ type Outcome = Result<Option<Response<ResponseBody>>, u16>;
 
 /// A request passing through its filters.
 pub(super) struct FilterChain<'a> {
-    pub visit: &'a RequestRecord,
-    pub choice: &'a RouteMatch,
+    pub record: &'a RequestRecord,
+    pub route_match: &'a RouteMatch,
     pub host: &'a str,
     pub path: &'a str,
     pub head: Parts,
@@ -42,7 +42,7 @@ pub(super) struct FilterChain<'a> {
 
 impl FilterChain<'_> {
     pub async fn run(&mut self, steps: [&[Filter]; 2]) -> Outcome {
-        let client = *self.visit.connection.client.from.ip();
+        let client = *self.record.connection.client.from.ip();
         for filter in steps[0].iter().chain(steps[1]) {
             let mut own = None;
             match filter {
@@ -51,7 +51,7 @@ impl FilterChain<'_> {
                 Filter::Deny(ranges) if ranges.iter().any(|range| range.contains(&client)) => return Err(403),
                 Filter::Redirect(to) => return redirect(&self.location(to), to.status),
                 Filter::Location(url, status) => return redirect(&self.expand(url), *status),
-                Filter::Secure if self.visit.connection.greeted.is_none() && !self.path.starts_with(CHALLENGE_PATH) => {
+                Filter::Secure if self.record.connection.sni.is_none() && !self.path.starts_with(CHALLENGE_PATH) => {
                     return redirect(&self.expand("https://$host$request_uri"), 308);
                 }
                 Filter::BodyLimit(most) => self.limit(*most)?,
@@ -98,15 +98,15 @@ impl FilterChain<'_> {
     /// Returns the path and the query.
     fn target(&self, new: Option<&PathRewrite>) -> String {
         let mut target = new
-            .map_or_else(|| self.visit.uri.path().to_owned(), |new| self.choice.rewritten(self.visit.uri.path(), new));
-        if let Some(query) = self.visit.uri.query().filter(|_| !new.is_some_and(PathRewrite::drops_query)) {
+            .map_or_else(|| self.record.uri.path().to_owned(), |new| self.route_match.rewritten(self.record.uri.path(), new));
+        if let Some(query) = self.record.uri.query().filter(|_| !new.is_some_and(PathRewrite::drops_query)) {
             target.extend([if target.contains('?') { "&" } else { "?" }, query]);
         }
         target
     }
 
     fn location(&self, to: &Redirect) -> String {
-        let connection = &self.visit.connection;
+        let connection = &self.record.connection;
         let scheme = to.scheme.as_deref().unwrap_or(connection.scheme());
         let port = to.port.or(to.scheme.is_none().then_some(connection.client.to.port()));
         let port =
@@ -124,9 +124,9 @@ impl FilterChain<'_> {
         let target = self.target(None);
         let escaped = utf8_percent_encode(&target, NON_ALPHANUMERIC).to_string();
         let values: [&str; VARIABLES.len()] = [
-            self.visit.connection.scheme(),
+            self.record.connection.scheme(),
             self.host,
-            self.visit.authority(),
+            self.record.authority(),
             self.head.method.as_str(),
             &target,
             &escaped,
@@ -167,7 +167,7 @@ impl FilterChain<'_> {
     }
 
     async fn authorize(&mut self, auth: &Auth) -> Outcome {
-        let (rule, head) = (Rule { whole: Some(SUBREQUEST_TIMEOUT), ..Rule::default() }, self.auth_request(auth).ok_or(500_u16)?);
+        let (rule, head) = (Rule { request_timeout: Some(SUBREQUEST_TIMEOUT), ..Rule::default() }, self.auth_request(auth).ok_or(500_u16)?);
         // Many servers treat underscores in header names as dashes.
         let is_vouched = |name: &HeaderName| {
             auth.headers
@@ -177,10 +177,10 @@ impl FilterChain<'_> {
         for forged in self.head.headers.keys().filter(|name| is_vouched(name)).cloned().collect::<Vec<_>>() {
             self.head.headers.remove(forged);
         }
-        let refusals = &self.visit.connection.shared.gateway.refusals;
-        let verdict = upstream::send(&self.visit.connection, &auth.to, &rule, head, RequestBody::Buffered(Bytes::new()))
+        let refusals = &self.record.connection.shared.gateway.refusals;
+        let verdict = upstream::send(&self.record.connection, &auth.to, &rule, head, RequestBody::Buffered(Bytes::new()))
             .await
-            .map_err(|error| if refusals.record(&self.visit.route, &error) { 503_u16 } else { 500 })?;
+            .map_err(|error| if refusals.record(&self.record.route, &error) { 503_u16 } else { 500 })?;
         let said = verdict.headers();
         let mut answer = match (verdict.status().as_u16(), &auth.sign_in) {
             (200..300, _) => {
@@ -226,7 +226,7 @@ impl FilterChain<'_> {
             RequestBody::Buffered(bytes) => drop(whole.send(bytes.clone())),
             RequestBody::Streaming(coming) => coming.mirrors.push(whole),
         }
-        let (connection, head) = (Arc::clone(&self.visit.connection), self.head.clone());
+        let (connection, head) = (Arc::clone(&self.record.connection), self.head.clone());
         tokio::spawn(tokio::time::timeout(SUBREQUEST_TIMEOUT, async move {
             let mut answer = upstream::send(&connection, &to, &Rule::default(), head, RequestBody::Buffered(body.await.ok()?))
                 .await

@@ -95,19 +95,19 @@ pub(super) struct Pool(Mutex<Idle>);
 #[derive(Default)]
 struct Idle {
     /// Idle connections, most recently used last.
-    lines: BTreeMap<Key, Vec<(Instant, BackendConn)>>,
+    conns: BTreeMap<Key, Vec<(Instant, BackendConn)>>,
     count: usize,
 }
 
 impl Pool {
     pub fn take(&self, key: &Key, repeatable: bool) -> Option<BackendConn> {
-        let Idle { lines, count } = &mut *lock(&self.0);
-        let lines = lines.get_mut(key)?;
+        let Idle { conns, count } = &mut *lock(&self.0);
+        let conns = conns.get_mut(key)?;
         if key.1.h2 {
-            return lines.iter_mut().find_map(|(used, line)| line.share().inspect(|_| *used = Instant::now()));
+            return conns.iter_mut().find_map(|(used, line)| line.share().inspect(|_| *used = Instant::now()));
         }
         loop {
-            let (_, mut line) = lines.pop_if(|(used, _)| repeatable || used.elapsed() < MAX_IDLE_WITHOUT_RETRY)?;
+            let (_, mut line) = conns.pop_if(|(used, _)| repeatable || used.elapsed() < MAX_IDLE_WITHOUT_RETRY)?;
             *count -= 1;
             if line.is_ready() {
                 return Some(line);
@@ -119,15 +119,15 @@ impl Pool {
         let mut idle = lock(&self.0);
         if idle.count < MAX_IDLE_CONNECTIONS {
             idle.count += 1;
-            idle.lines.entry(key).or_default().push((Instant::now(), line));
+            idle.conns.entry(key).or_default().push((Instant::now(), line));
         }
     }
 
     pub fn prune(&self) {
-        let Idle { lines, count } = &mut *lock(&self.0);
-        lines.values_mut().for_each(|lines| lines.retain_mut(|(used, line)| used.elapsed() < IDLE_TIMEOUT && line.is_ready()));
-        lines.retain(|_, lines| !lines.is_empty());
-        *count = lines.values().map(Vec::len).sum();
+        let Idle { conns, count } = &mut *lock(&self.0);
+        conns.values_mut().for_each(|conns| conns.retain_mut(|(used, line)| used.elapsed() < IDLE_TIMEOUT && line.is_ready()));
+        conns.retain(|_, conns| !conns.is_empty());
+        *count = conns.values().map(Vec::len).sum();
     }
 }
 
@@ -136,7 +136,7 @@ pub(super) struct PooledConn {
     pub address: SocketAddrV4,
     pub pick: Option<Pick>,
     pub is_new: bool,
-    line: Option<BackendConn>,
+    conn: Option<BackendConn>,
     return_to: Option<(Arc<Shared>, Upstream)>,
 }
 
@@ -150,16 +150,16 @@ impl PooledConn {
         pool: Option<&Arc<Shared>>,
     ) -> Self {
         if let Some((shared, twin)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, line.share()?))) {
-            shared.gateway.lines.put((address, upstream.clone()), twin);
+            shared.gateway.pool.put((address, upstream.clone()), twin);
         }
         let return_to = pool.filter(|_| !upstream.h2).map(|shared| (Arc::clone(shared), upstream));
-        Self { address, pick, is_new, line: Some(line), return_to }
+        Self { address, pick, is_new, conn: Some(line), return_to }
     }
 
     /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
     /// socket needs to wake the task.
     pub fn poll_with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        let Some(line @ BackendConn::Http1(..)) = &mut self.line else { return poll(cx) };
+        let Some(line @ BackendConn::Http1(..)) = &mut self.conn else { return poll(cx) };
         let mut quiet = || {
             std::pin::pin!(tokio::task::unconstrained(poll_fn(&mut poll))).poll(&mut Context::from_waker(Waker::noop()))
         };
@@ -172,7 +172,7 @@ impl PooledConn {
     }
 
     pub fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = io::Result<Response<Incoming>>> + Unpin {
-        let mut answer = match self.line.as_mut().expect("connection is present until drop") {
+        let mut answer = match self.conn.as_mut().expect("connection is present until drop") {
             BackendConn::Http1(sender, _) => sender.send_request(request).boxed(),
             BackendConn::Http2(sender, _) => sender.send_request(request).boxed(),
         };
@@ -182,10 +182,10 @@ impl PooledConn {
 
 impl Drop for PooledConn {
     fn drop(&mut self) {
-        if let (Some(mut line), Some((shared, upstream))) = (self.line.take(), self.return_to.take())
+        if let (Some(mut line), Some((shared, upstream))) = (self.conn.take(), self.return_to.take())
             && line.is_ready()
         {
-            shared.gateway.lines.put((self.address, upstream), line);
+            shared.gateway.pool.put((self.address, upstream), line);
         }
     }
 }

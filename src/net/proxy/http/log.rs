@@ -97,14 +97,14 @@ pub(super) struct RequestRecord {
     pub pod: Option<SocketAddrV4>,
     pub error: Option<String>,
     method: Method,
-    began: Instant,
+    started: Instant,
 }
 
 impl RequestRecord {
     pub fn start<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
         /// nginx's status for a client that closed the connection before the response.
         const CLIENT_CLOSED_REQUEST: u16 = 499;
-        connection.begun.fetch_add(1, Ordering::Relaxed);
+        connection.started.fetch_add(1, Ordering::Relaxed);
         let (method, uri, host) = (request.method().clone(), request.uri().clone(), HeaderValue::from_static(""));
         Box::new(Self {
             connection,
@@ -116,7 +116,7 @@ impl RequestRecord {
             pod: None,
             error: None,
             method,
-            began: Instant::now(),
+            started: Instant::now(),
         })
     }
 
@@ -128,7 +128,7 @@ impl RequestRecord {
 
 impl Drop for RequestRecord {
     fn drop(&mut self) {
-        self.connection.ended.fetch_add(1, Ordering::Relaxed);
+        self.connection.finished.fetch_add(1, Ordering::Relaxed);
         let Some(log) = &self.connection.shared.gateway.log else { return };
         log.add(&LogEntry {
             time: jiff::Timestamp::now(),
@@ -138,7 +138,7 @@ impl Drop for RequestRecord {
             path: self.uri.path(),
             status: self.status,
             bytes: self.bytes,
-            micros: self.began.elapsed().as_micros().try_into().unwrap_or(u64::MAX),
+            micros: self.started.elapsed().as_micros().try_into().unwrap_or(u64::MAX),
             route: &self.route,
             pod: self.pod,
             error: self.error.as_deref(),

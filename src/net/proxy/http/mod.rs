@@ -25,7 +25,7 @@ pub use trust::system_roots;
 /// Gateway state shared between requests.
 pub(super) struct Gateway {
     pub refusals: resolve::Refusals,
-    lines: lines::Pool,
+    pool: lines::Pool,
     certificates: tls::Certificates,
     connectors: trust::Connectors,
     log: Option<std::sync::Arc<log::Log>>,
@@ -33,13 +33,13 @@ pub(super) struct Gateway {
 
 impl Gateway {
     pub fn new(access_log: Option<PathBuf>) -> Self {
-        let (refusals, lines, certificates, connectors) = Default::default();
-        Self { refusals, lines, certificates, connectors, log: access_log.map(log::Log::new) }
+        let (refusals, pool, certificates, connectors) = Default::default();
+        Self { refusals, pool, certificates, connectors, log: access_log.map(log::Log::new) }
     }
 
     /// Drops idle connections and cached TLS state that is no longer used.
     pub fn prune(&self, web: &GatewayConfig) {
-        self.lines.prune();
+        self.pool.prune();
         self.certificates.prune(web);
         self.connectors.prune();
     }

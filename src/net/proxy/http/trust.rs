@@ -67,7 +67,7 @@ fn config(judge: BackendVerifier, h2: bool) -> Arc<ClientConfig> {
 struct BackendVerifier {
     roots: Option<RootCertStore>,
     /// The certificates named by the policy. A backend may present one of them directly.
-    given: Vec<CertificateDer<'static>>,
+    pinned: Vec<CertificateDer<'static>>,
     names: Vec<String>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -75,20 +75,20 @@ struct BackendVerifier {
 impl BackendVerifier {
     /// Creates a verifier. Fails if the CA bundle has left the routes since the request matched its rule.
     fn of(trust: &BackendTls, web: &GatewayConfig) -> io::Result<Self> {
-        let mut given = Vec::new();
+        let mut pinned = Vec::new();
         let roots = match &trust.roots {
             Roots::Any => None,
             Roots::System => Some(system_roots()),
             Roots::Given(hash) => {
                 let (pem, mut roots) =
                     (web.authorities.get(hash).ok_or(io::ErrorKind::NotFound)?, RootCertStore::empty());
-                given.extend(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-                roots.add_parsable_certificates(given.iter().cloned());
+                pinned.extend(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+                roots.add_parsable_certificates(pinned.iter().cloned());
                 Some(roots)
             }
         };
-        let names = if trust.others.is_empty() { vec![trust.name.clone()] } else { trust.others.clone() };
-        Ok(Self { roots, given, names, algorithms: ring::default_provider().signature_verification_algorithms })
+        let names = if trust.alt_names.is_empty() { vec![trust.name.clone()] } else { trust.alt_names.clone() };
+        Ok(Self { roots, pinned, names, algorithms: ring::default_provider().signature_verification_algorithms })
     }
 
     /// Returns whether the policy names this exact certificate and it is currently valid. `openssl req -x509` marks its
@@ -98,7 +98,7 @@ impl BackendVerifier {
             let life = parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp();
             life.contains(&now.as_secs().cast_signed())
         };
-        self.given.iter().any(|given| given[..] == leaf[..])
+        self.pinned.iter().any(|given| given[..] == leaf[..])
             && x509_parser::parse_x509_certificate(leaf).is_ok_and(is_valid)
     }
 }
@@ -179,7 +179,7 @@ mod tests {
             (&own, "a.test", 2031, false),
         ] {
             let judge =
-                BackendVerifier::of(&BackendTls { name: name.into(), others: Vec::new(), roots: Roots::Given("own".into()) }, &web)
+                BackendVerifier::of(&BackendTls { name: name.into(), alt_names: Vec::new(), roots: Roots::Given("own".into()) }, &web)
                     .unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
             let verdict = judge.verify_server_cert(shown.der(), &[], &name.try_into().unwrap(), &[], now);

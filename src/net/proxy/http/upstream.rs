@@ -53,7 +53,7 @@ pub(super) async fn send(
     mut head: Parts,
     mut body: RequestBody,
 ) -> io::Result<Response<ResponseBody>> {
-    let deadline = rule.whole.map(|whole| Instant::now() + whole);
+    let deadline = rule.request_timeout.map(|whole| Instant::now() + whole);
     let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { DEFAULT_RETRIES } else { 0 });
     if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
         let until = deadline.into_iter().fold(Instant::now() + BODY_BUFFER_TIMEOUT, Instant::min);
@@ -65,8 +65,8 @@ pub(super) async fn send(
     loop {
         let again =
             if let (1.., RequestBody::Buffered(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
-        let until = deadline.into_iter().chain(rule.attempt.map(|attempt| Instant::now() + attempt)).min();
-        let connected = until.into_iter().chain(rule.connect.map(|connect| Instant::now() + connect)).min();
+        let until = deadline.into_iter().chain(rule.attempt_timeout.map(|attempt| Instant::now() + attempt)).min();
+        let connected = until.into_iter().chain(rule.connect_timeout.map(|connect| Instant::now() + connect)).min();
         // Dial errors are not retried: the dial has already tried all endpoints.
         let line = match pooled(connection, to, again.is_some()) {
             Ok(line) => line,
@@ -75,7 +75,7 @@ pub(super) async fn send(
         if !connection.shared.config.pods.contains(line.address.ip()) {
             head.headers.append(HOPS, HeaderValue::from_static("1"));
         }
-        let outcome = attempt(line, Request::from_parts(head, body), until, rule.silence).await;
+        let outcome = attempt(line, Request::from_parts(head, body), until, rule.idle_timeout).await;
         let has_failed = match &outcome {
             Ok(answer) => rule.retry_codes.contains(&answer.status().as_u16()),
             Err(error) => error.kind() != ErrorKind::TimedOut || rule.retries.is_some(),
@@ -155,9 +155,9 @@ fn pooled(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<Po
     let key = (pick.address, to.clone());
     match shared
         .access
-        .check(Protocol::Tcp, client.who, pick.address)
+        .check(Protocol::Tcp, client.identity, pick.address)
         .ok()
-        .and_then(|()| shared.gateway.lines.take(&key, repeatable))
+        .and_then(|()| shared.gateway.pool.take(&key, repeatable))
     {
         Some(line) => {
             pick.succeeded();
@@ -209,10 +209,10 @@ async fn connect(
 }
 
 async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repeatable: bool) -> io::Result<PooledConn> {
-    if let Some(line) = shared.gateway.lines.take(&key, repeatable) {
+    if let Some(line) = shared.gateway.pool.take(&key, repeatable) {
         return Ok(PooledConn::new(line, key, None, false, Some(shared)));
     }
-    let stream = timeout(shared.config.give_up, shared.access.tcp(client.who, key.0)).await?.inspect(prepare)?;
+    let stream = timeout(shared.config.dial_timeout, shared.access.tcp(client.identity, key.0)).await?.inspect(prepare)?;
     Ok(PooledConn::new(open(shared, Box::new(stream), &key.1).await?, key, None, true, Some(shared)))
 }
 

@@ -58,7 +58,7 @@ impl Node {
     /// A message that names the owner and the limit, if the write does not fit.
     pub(crate) fn charge_register(&mut self, demand: Demand) -> Result<(), String> {
         let charge = self.check_register(&demand)?;
-        self.cluster.leading.budget.usage.record(demand.register, charge);
+        self.cluster.leadership.budget.usage.record(demand.register, charge);
         Ok(())
     }
 
@@ -81,7 +81,7 @@ impl Node {
 
     /// Starts a new term if tombstones keep a write from fitting, because only a new term drops them.
     pub(super) fn compact_registers(&mut self, now: Now) {
-        let leading = &self.cluster.leading;
+        let leading = &self.cluster.leadership;
         let is_needed = leading.budget.term == leading.leads() && leading.budget.usage.needs_compaction;
         let is_rotating = self.trust_state().summary.seals.len() > 1;
         let interval = if is_rotating { COMPACTION_INTERVAL_IN_ROTATION } else { COMPACTION_INTERVAL };
@@ -93,7 +93,7 @@ impl Node {
     }
 
     fn check_register(&mut self, demand: &Demand) -> Result<Charge, String> {
-        let leading = &mut self.cluster.leading;
+        let leading = &mut self.cluster.leadership;
         if leading.budget.term != leading.leads() {
             let usage = count(leading.election.held(), self.ledger.store.snapshot());
             leading.budget = Budget { term: leading.leads(), usage };

@@ -32,14 +32,14 @@ pub enum LeaseRequester {
 impl Node {
     /// Handles a Lease write from another member.
     pub(crate) fn on_lease_request(&mut self, now: Now, from: NodeId, id: u64, write: LeaseWrite) {
-        let taken = self.cluster.leases.taken.entry(from).or_default();
+        let taken = self.cluster.leases.recent_ids.entry(from).or_default();
         if !taken.insert(id) {
             return;
         }
         if taken.len() > MAX_RECENT_IDS {
             taken.pop_first();
         }
-        if self.cluster.leading.is_leader() && !self.authorize_lease_write(now, from, &write) {
+        if self.cluster.leadership.is_leader() && !self.authorize_lease_write(now, from, &write) {
             return self.answer_lease(now, LeaseRequester::Remote(from, id), Err(Refusal::Stale));
         }
         self.submit_lease_write(now, LeaseRequester::Remote(from, id), write);
@@ -47,13 +47,13 @@ impl Node {
 
     /// Proposes a write, or queues it behind those in flight for the same Lease.
     pub(super) fn submit_lease_write(&mut self, now: Now, asker: LeaseRequester, write: LeaseWrite) {
-        if !self.cluster.leading.is_leader() {
+        if !self.cluster.leadership.is_leader() {
             return self.answer_lease(now, asker, Err(Refusal::NotLeader));
         }
         if !write.is_valid() {
             return self.answer_lease(now, asker, Err(Refusal::Malformed));
         }
-        if !self.cluster.leases.deciding.contains_key(&write.register) {
+        if !self.cluster.leases.proposed.contains_key(&write.register) {
             return self.propose_lease(now, asker, write);
         }
         let queued = self.cluster.leases.queue.iter().map(|(_, write)| write.register.as_str());
@@ -65,7 +65,7 @@ impl Node {
 
     fn propose_lease(&mut self, now: Now, asker: LeaseRequester, write: LeaseWrite) {
         let LeaseWrite { register: key, expected, record } = write;
-        let registers = self.cluster.leading.registers();
+        let registers = self.cluster.leadership.registers();
         // The committed value is current: this leader is established, and no other write to this register is in flight.
         let is = registers.get(&key).and_then(|register| version_of(&register.value));
         if is != expected {
@@ -77,17 +77,17 @@ impl Node {
         {
             return self.answer_lease(now, asker, Err(Refusal::OverBudget(message)));
         }
-        let id = self.cluster.leading.next_proposal_id();
-        self.cluster.leases.deciding.insert(key.clone(), (id, asker));
+        let id = self.cluster.leadership.next_proposal_id();
+        self.cluster.leases.proposed.insert(key.clone(), (id, asker));
         self.elect(now, election::Input::Propose { id, key, value });
     }
 
     /// Handles the outcome of a proposal.
     pub(crate) fn lease_decided(&mut self, now: Now, id: ProposalId, result: Result<(), ProposalError>) {
-        let found = self.cluster.leases.deciding.iter().find(|(_, (deciding, _))| *deciding == id);
+        let found = self.cluster.leases.proposed.iter().find(|(_, (deciding, _))| *deciding == id);
         let Some((key, asker)) = found.map(|(key, (_, asker))| (key.clone(), *asker)) else { return };
-        self.cluster.leases.deciding.remove(&key);
-        let stamp = self.cluster.leading.registers().get(&key).map(|register| register.stamp).unwrap_or_default();
+        self.cluster.leases.proposed.remove(&key);
+        let stamp = self.cluster.leadership.registers().get(&key).map(|register| register.stamp).unwrap_or_default();
         let answer = match result {
             Ok(()) => Ok(stamp),
             Err(ProposalError::NotLeader) => Err(Refusal::NotLeader),
@@ -95,7 +95,7 @@ impl Node {
             Err(ProposalError::OutOfBounds) => Err(Refusal::NoRoom),
         };
         self.answer_lease(now, asker, answer);
-        while !self.cluster.leases.deciding.contains_key(&key) {
+        while !self.cluster.leases.proposed.contains_key(&key) {
             let Some(next) = self.cluster.leases.queue.iter().position(|(_, write)| write.register == key) else {
                 break;
             };

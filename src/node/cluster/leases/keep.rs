@@ -24,7 +24,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 impl Cluster {
     /// Publishes all Leases in the registers loaded from disk.
     pub fn publish_all_leases(&mut self, now: Now, ledger: &mut Ledger) {
-        let all = self.leading.registers().clone();
+        let all = self.leadership.registers().clone();
         self.publish_leases(now, ledger, &all);
     }
 
@@ -53,7 +53,7 @@ impl Cluster {
 impl Node {
     /// Leader only: runs the Lease maintenance if it is due.
     pub(crate) fn maintain_leases(&mut self, now: Now) {
-        if !self.cluster.leading.is_leader()
+        if !self.cluster.leadership.is_leader()
             || now.mono < self.cluster.leases.next_check
             || !self.may_use(Feature::Leases)
         {
@@ -101,7 +101,7 @@ impl Node {
 
     /// Deletes Leases that were created while their namespace was being deleted.
     fn delete_orphaned_leases(&mut self, now: Now) {
-        let registers = self.cluster.leading.registers().range(REGISTERS.to_owned()..);
+        let registers = self.cluster.leadership.registers().range(REGISTERS.to_owned()..);
         let leases = registers.take_while(|(key, _)| key.starts_with(REGISTERS));
         // `kube-system` is never deleted, and holds thousands of volume bindings.
         let leases = leases.filter(|(key, _)| split_register(key).0 != "kube-system");

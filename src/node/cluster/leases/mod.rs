@@ -51,19 +51,19 @@ pub(crate) struct Leases {
     /// The version last passed to the store, by register.
     shown: BTreeMap<String, (Key, Version)>,
     /// Writes that this node has sent to the leader.
-    asked: BTreeMap<u64, PendingLeaseWrite>,
+    pending: BTreeMap<u64, PendingLeaseWrite>,
     /// ID of the last request. IDs of a later run are higher.
-    asks: u64,
+    last_id: u64,
     /// Leader only: the proposal in flight for each register.
-    deciding: BTreeMap<String, (ProposalId, LeaseRequester)>,
+    proposed: BTreeMap<String, (ProposalId, LeaseRequester)>,
     /// Leader only: writes that wait for a proposal to the same register.
     queue: VecDeque<(LeaseRequester, LeaseWrite)>,
     /// Leader only: each member's recent request IDs, to drop duplicated frames.
-    taken: BTreeMap<NodeId, BTreeSet<u64>>,
+    recent_ids: BTreeMap<NodeId, BTreeSet<u64>>,
     next_check: Mono,
     /// Whether the startup grace period is running, and its end.
-    is_young: bool,
-    young_until: Option<Mono>,
+    is_starting: bool,
+    starting_until: Option<Mono>,
 }
 
 /// A write that this node has sent to the leader.
@@ -76,7 +76,7 @@ struct PendingLeaseWrite {
     /// The response to use if another write becomes visible before this one ever did.
     outcome: Committed,
     /// The resulting version, or `None` for a deletion.
-    makes: Option<Version>,
+    result_version: Option<Version>,
     /// The stamp at which the write was committed.
     decided: Option<Stamp>,
 }
@@ -84,7 +84,7 @@ struct PendingLeaseWrite {
 impl Leases {
     /// Creates the state for the agent run numbered `incarnation`.
     pub fn new(incarnation: u64) -> Self {
-        Self { asks: incarnation << 32, is_young: true, ..Self::default() }
+        Self { last_id: incarnation << 32, is_starting: true, ..Self::default() }
     }
 }
 
@@ -92,15 +92,15 @@ impl Cluster {
     /// Returns whether `key` is a Lease that is, or will be, stored in a quorum register.
     pub fn is_quorum_lease(&self, key: &Key) -> bool {
         let is_lease = *key.kind == kinds::LEASE && !class::is_projection(key, None);
-        let known = self.leading.may_use(Feature::Leases) || self.leases.shown.contains_key(&register_of(key));
+        let known = self.leadership.may_use(Feature::Leases) || self.leases.shown.contains_key(&register_of(key));
         is_lease && (known || self.may_have_missed_leases())
     }
 
     /// Returns whether the cluster may keep Leases in registers without this node knowing: it has just started, perhaps
     /// as a new member, and has not received the committed state yet.
     fn may_have_missed_leases(&self) -> bool {
-        let heard = self.leading.commit_stamp() != Stamp::default() && !self.leases.is_young;
-        Feature::Leases.is_enabled(self.levels.own) && !self.leading.may_use(Feature::Leases) && !heard
+        let heard = self.leadership.commit_stamp() != Stamp::default() && !self.leases.is_starting;
+        Feature::Leases.is_enabled(self.levels.own) && !self.leadership.may_use(Feature::Leases) && !heard
     }
 
     fn prepare(&mut self, now: Now, ledger: &mut Ledger, change: Change) -> Result<PreparedWrite, Rejected> {
@@ -122,12 +122,12 @@ impl Cluster {
             // The leader will soon migrate the document, which would undo a deletion made now.
             return Err(no_leader(&key, "it is being moved to the voters' registers: try again"));
         }
-        let Some(leader) = self.leading.leader(ledger.store.node_id()) else {
+        let Some(leader) = self.leadership.leader(ledger.store.node_id()) else {
             return Err(no_leader(&key, NO_LEADER_MESSAGE));
         };
-        let makes = record.is_some().then_some(Version { uid: decision.uid, number });
+        let result_version = record.is_some().then_some(Version { uid: decision.uid, number });
         let write = LeaseWrite { register, expected, record };
-        Ok(PreparedWrite::Send(Box::new(OutgoingWrite { key, creates, leader, outcome, makes, write })))
+        Ok(PreparedWrite::Send(Box::new(OutgoingWrite { key, creates, leader, outcome, result_version, write })))
     }
 }
 
@@ -137,18 +137,18 @@ impl Node {
         match self.cluster.prepare(now, &mut self.ledger, change)? {
             PreparedWrite::Unchanged(committed) => self.notify_committed(now, waiter, committed),
             PreparedWrite::Send(ask) => {
-                let OutgoingWrite { key, creates, leader, outcome, makes, write } = *ask;
+                let OutgoingWrite { key, creates, leader, outcome, result_version, write } = *ask;
                 // Rejecting synchronously makes a controller back off before it retries.
-                if let Some(value) = write.record.as_deref().filter(|_| creates && self.cluster.leading.is_leader())
+                if let Some(value) = write.record.as_deref().filter(|_| creates && self.cluster.leadership.is_leader())
                     && let Err(message) = self.charge_lease(now, &write.register, value, true)
                 {
                     return Err(Rejected::NoSpace { key, message });
                 }
-                self.cluster.leases.asks += 1;
-                let id = self.cluster.leases.asks;
+                self.cluster.leases.last_id += 1;
+                let id = self.cluster.leases.last_id;
                 let until = now.mono + WRITE_TIMEOUT;
-                let asked = PendingLeaseWrite { key, creates, leader, until, waiter, outcome, makes, decided: None };
-                self.cluster.leases.asked.insert(id, asked);
+                let asked = PendingLeaseWrite { key, creates, leader, until, waiter, outcome, result_version, decided: None };
+                self.cluster.leases.pending.insert(id, asked);
                 if leader == self.ledger.store.node_id() {
                     self.submit_lease_write(now, LeaseRequester::Local(id), write);
                 } else {
@@ -161,7 +161,7 @@ impl Node {
 
     /// Handles the leader's response.
     pub(crate) fn on_lease_response(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
-        let Some(asked) = self.cluster.leases.asked.get_mut(&id).filter(|asked| asked.leader == from) else { return };
+        let Some(asked) = self.cluster.leases.pending.get_mut(&id).filter(|asked| asked.leader == from) else { return };
         match answer {
             Ok(stamp) => asked.decided = asked.decided.or(Some(stamp)),
             Err(refusal) if asked.decided.is_none() => self.refuse_lease(now, id, refusal),
@@ -170,7 +170,7 @@ impl Node {
     }
 
     fn refuse_lease(&mut self, now: Now, id: u64, refusal: Refusal) {
-        let Some(asked) = self.cluster.leases.asked.remove(&id) else { return };
+        let Some(asked) = self.cluster.leases.pending.remove(&id) else { return };
         let key = asked.key;
         let rejected = match refusal {
             Refusal::Stale if asked.creates => Rejected::AlreadyExists { key },
@@ -197,24 +197,24 @@ impl Node {
 
     /// Acknowledges the writes that are committed and visible here, or already superseded.
     pub(crate) fn complete_lease_writes(&mut self, now: Now) {
-        if self.cluster.leases.asked.is_empty() {
+        if self.cluster.leases.pending.is_empty() {
             return;
         }
-        let in_effect = self.cluster.leading.commit_stamp();
+        let in_effect = self.cluster.leadership.commit_stamp();
         let done = |asked: &PendingLeaseWrite| asked.decided.is_some_and(|stamp| stamp <= in_effect);
         let done: Vec<u64> = self
             .cluster
             .leases
-            .asked
+            .pending
             .iter()
             .filter(|(_, a)| done(a) && self.ledger.store.is_decided_published(&a.key))
             .map(|(id, _)| *id)
             .collect();
         for id in done {
-            let Some(asked) = self.cluster.leases.asked.remove(&id) else { continue };
+            let Some(asked) = self.cluster.leases.pending.remove(&id) else { continue };
             let shown = self.cluster.leases.shown.get(&register_of(&asked.key)).map(|(_, version)| *version);
             let entry =
-                self.ledger.store.snapshot().get(&asked.key).filter(|_| asked.makes.is_some() && shown == asked.makes);
+                self.ledger.store.snapshot().get(&asked.key).filter(|_| asked.result_version.is_some() && shown == asked.result_version);
             // Never return a later write by another client: the caller would mistake it for its own.
             let committed = entry.map(|entry| Committed { entry: Arc::clone(entry), removed: false });
             self.notify_committed(now, asked.waiter, committed.unwrap_or(asked.outcome));
@@ -223,14 +223,14 @@ impl Node {
 
     /// Fails the writes that have timed out or whose leader has changed.
     pub(crate) fn expire_lease_writes(&mut self, now: Now) {
-        let until = *self.cluster.leases.young_until.get_or_insert(now.mono + STARTUP_GRACE_PERIOD);
-        self.cluster.leases.is_young = now.mono < until;
-        let leader = self.cluster.leading.leader(self.ledger.store.node_id());
+        let until = *self.cluster.leases.starting_until.get_or_insert(now.mono + STARTUP_GRACE_PERIOD);
+        self.cluster.leases.is_starting = now.mono < until;
+        let leader = self.cluster.leadership.leader(self.ledger.store.node_id());
         let lost = |asked: &PendingLeaseWrite| {
             asked.until <= now.mono || asked.decided.is_none() && leader.is_some_and(|leader| leader != asked.leader)
         };
         let lost: Vec<u64> =
-            self.cluster.leases.asked.iter().filter(|(_, asked)| lost(asked)).map(|(id, _)| *id).collect();
+            self.cluster.leases.pending.iter().filter(|(_, asked)| lost(asked)).map(|(id, _)| *id).collect();
         for id in lost {
             self.refuse_lease(now, id, Refusal::Unknown);
         }
@@ -257,7 +257,7 @@ struct OutgoingWrite {
     creates: bool,
     leader: NodeId,
     outcome: Committed,
-    makes: Option<Version>,
+    result_version: Option<Version>,
     write: LeaseWrite,
 }
 

@@ -34,13 +34,13 @@ struct Check {
     /// The Kubernetes minor version that introduced the check.
     since: u64,
     /// ID of the [`BASELINE`] check that this check overrides.
-    instead_of: &'static str,
+    overrides: &'static str,
     /// Evaluates a pod by the rules of the given minor version.
     find: fn(&Pod<'_>, u64) -> Option<Violation>,
 }
 
 const fn check(id: &'static str, since: u64, find: fn(&Pod<'_>, u64) -> Option<Violation>) -> Check {
-    Check { id, since, instead_of: "", find }
+    Check { id, since, overrides: "", find }
 }
 
 static BASELINE: [Check; 12] = [
@@ -61,14 +61,14 @@ static BASELINE: [Check; 12] = [
 static RESTRICTED: [Check; 7] = [
     check("allowPrivilegeEscalation", 8, privileges::escalation),
     Check {
-        instead_of: "capabilities_baseline",
+        overrides: "capabilities_baseline",
         ..check("capabilities_restricted", 22, privileges::kept_capabilities)
     },
-    Check { instead_of: "procMount", ..check("procMount_restricted", 35, profiles::proc_mount) },
-    Check { instead_of: "hostPathVolumes", ..check("restrictedVolumes", 0, volumes::restricted) },
+    Check { overrides: "procMount", ..check("procMount_restricted", 35, profiles::proc_mount) },
+    Check { overrides: "hostPathVolumes", ..check("restrictedVolumes", 0, volumes::restricted) },
     check("runAsNonRoot", 0, privileges::non_root),
     check("runAsUser", 23, privileges::user),
-    Check { instead_of: "seccompProfile_baseline", ..check("seccompProfile_restricted", 19, profiles::seccomp_given) },
+    Check { overrides: "seccompProfile_baseline", ..check("seccompProfile_restricted", 19, profiles::seccomp_given) },
 ];
 
 /// Returns the violations of `standard` by `pod`.
@@ -79,7 +79,7 @@ pub(super) fn violations(standard: Standard, pod: &Pod<'_>) -> Vec<Violation> {
     };
     let restricted: &[Check] = if standard.level == Level::Restricted { &RESTRICTED[..] } else { &[] };
     let restricted = restricted.iter().filter(|check| check.since <= minor);
-    let replaced: BTreeSet<_> = restricted.clone().map(|check| check.instead_of).collect();
+    let replaced: BTreeSet<_> = restricted.clone().map(|check| check.overrides).collect();
     let baseline: &[Check] = if standard.level == Level::Privileged { &[] } else { &BASELINE[..] };
     let baseline = baseline.iter().filter(|check| check.since <= minor && !replaced.contains(check.id));
     baseline.chain(restricted).filter_map(|check| (check.find)(pod, minor)).collect()

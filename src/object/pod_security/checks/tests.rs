@@ -53,7 +53,7 @@ fn the_tables_are_in_upstreams_order() {
     for table in [&BASELINE[..], &RESTRICTED[..]] {
         assert!(table.is_sorted_by_key(|check| check.id));
     }
-    assert!(RESTRICTED.iter().all(|c| c.instead_of.is_empty() || BASELINE.iter().any(|b| b.id == c.instead_of)));
+    assert!(RESTRICTED.iter().all(|c| c.overrides.is_empty() || BASELINE.iter().any(|b| b.id == c.overrides)));
 }
 
 #[test]

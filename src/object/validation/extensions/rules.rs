@@ -26,7 +26,7 @@ impl Checker<'_> {
     /// Checks the rules of `schema` and its nested schemas. `uncorrelatable` is the path of an enclosing list whose
     /// elements cannot be correlated with old values.
     fn level(&mut self, place: &Field<'_>, schema: &Schema, shape: StaticType<'_>, lost: Option<&str>) {
-        if !schema.is_ruled {
+        if !schema.has_cel_rules {
             return;
         }
         for (rule, field) in schema.validations.iter().zip(place.child(RULES).items()) {

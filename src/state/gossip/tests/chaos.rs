@@ -9,7 +9,7 @@ use super::world::*;
 
 #[derive(Debug, Default)]
 struct Faults {
-    cuts: usize,
+    partitions: usize,
     restarts: usize,
     writes: usize,
 }
@@ -17,14 +17,14 @@ struct Faults {
 fn storm(seed: u64) -> (World, Faults) {
     let mut world = World::connected(3 + u8::try_from(seed % 3).unwrap(), seed);
     let mut faults = Faults::default();
-    world.weather = LinkFaults { lost: 100, twice: 50, delay: ms(1), jitter: ms(60) };
+    world.faults = LinkFaults { lost: 100, duplicated: 50, delay: ms(1), jitter: ms(60) };
     for _ in 0..60 {
         let at = world.random.random_range(0..world.nodes.len());
         let other = world.random.random_range(0..world.nodes.len());
         match world.random.random_range(0..10) {
             0 if at != other => {
                 world.disconnect(at, other);
-                faults.cuts += 1;
+                faults.partitions += 1;
             }
             1 | 2 if at != other => world.connect(at, other),
             3 if world.random.random_ratio(1, 4) => {
@@ -60,7 +60,7 @@ fn all_agree_after_a_storm() {
         // The links are still lossy.
         let took = world.settle(ms(40_000));
         worst = worst.max(took);
-        world.weather = NO_FAULTS;
+        world.faults = NO_FAULTS;
         world.run(ms(20_000));
         let numbers: Vec<_> = (0..world.nodes.len()).map(|at| numbers(&world, at)).collect();
         assert!(numbers.iter().all(|of| *of == numbers[0]), "seed {seed}: {numbers:?}");
@@ -68,13 +68,13 @@ fn all_agree_after_a_storm() {
         world.sent.clear();
         world.run(ms(5_000));
         assert_eq!(world.count("pull"), 0, "seed {seed}: quiet again");
-        sum.cuts += faults.cuts;
+        sum.partitions += faults.partitions;
         sum.restarts += faults.restarts;
         sum.writes += faults.writes;
         exchanges += world.nodes.iter().map(|node| node.exchanged.len()).sum::<usize>();
     }
     println!("{sum:?}, {exchanges} exchanges, {pulls} pulls; worst heal {worst:?}");
-    assert!(sum.cuts > 0 && sum.restarts > 0 && exchanges > 0 && pulls > 0);
+    assert!(sum.partitions > 0 && sum.restarts > 0 && exchanges > 0 && pulls > 0);
 }
 
 #[test]

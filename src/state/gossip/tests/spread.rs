@@ -40,7 +40,7 @@ struct Cluster {
     writes: BTreeMap<RecordId, (Mono, Verified)>,
     /// For each record, the time from its publication until the last member had it on disk.
     slowest: BTreeMap<RecordId, Duration>,
-    shown: usize,
+    delivered: usize,
     sent: usize,
     next_tick: Mono,
     ticks: u64,
@@ -65,7 +65,7 @@ impl Cluster {
             random,
             writes: BTreeMap::new(),
             slowest: BTreeMap::new(),
-            shown: 0,
+            delivered: 0,
             sent: 0,
             next_tick: now,
             ticks: 0,
@@ -105,7 +105,7 @@ impl Cluster {
         let took = self.now.since(self.writes[&record.id()].0) + DISK_LATENCY;
         let slowest = self.slowest.entry(record.id()).or_default();
         *slowest = took.max(*slowest);
-        self.shown += 1;
+        self.delivered += 1;
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
@@ -210,7 +210,7 @@ impl Cluster {
 
     /// Runs until every member has every record, and returns the sorted latencies.
     fn times(&mut self) -> Vec<Duration> {
-        while self.shown < self.writes.len() * (self.members.len() - 1) {
+        while self.delivered < self.writes.len() * (self.members.len() - 1) {
             self.run(ms(10));
         }
         let mut times: Vec<Duration> = std::mem::take(&mut self.slowest).into_values().collect();

@@ -49,16 +49,16 @@ fn a_chain_passes_batches_on_within_a_second() {
 fn a_lost_batch_is_pulled_within_a_second() {
     let mut world = World::connected(3, 1);
     world.sent.clear();
-    world.swallow = |_, to, message| to == 2 && matches!(message, Message::Batches { .. });
+    world.drop_if = |_, to, message| to == 2 && matches!(message, Message::Batches { .. });
     world.publish(0, 1, 100);
     world.publish(1, 1, 100);
-    world.swallow = |_, _, _| false;
+    world.drop_if = |_, _, _| false;
     let took = world.settle(ms(1_000));
     println!("a lost batch: {took:?}");
     // Lose a batch that is followed by another one.
-    world.swallow = |_, to, message| to == 2 && matches!(message, Message::Batches { .. });
+    world.drop_if = |_, to, message| to == 2 && matches!(message, Message::Batches { .. });
     world.publish(0, 1, 100);
-    world.swallow = |_, _, _| false;
+    world.drop_if = |_, _, _| false;
     world.publish(0, 1, 100);
     world.settle(ms(1_000));
     assert_eq!(world.count("begin"), 0, "{:?}", world.sent);
@@ -69,7 +69,7 @@ fn a_lost_batch_is_pulled_within_a_second() {
 fn a_batch_that_is_merely_late_is_not_pulled() {
     let mut world = World::connected(3, 1);
     world.sent.clear();
-    world.weather = LinkFaults { jitter: ms(150), ..NO_FAULTS };
+    world.faults = LinkFaults { jitter: ms(150), ..NO_FAULTS };
     for _ in 0..50 {
         world.publish(0, 1, 100);
         world.run(ms(170));
@@ -82,9 +82,9 @@ fn a_batch_that_is_merely_late_is_not_pulled() {
 fn a_long_outage_of_batches_is_made_good_by_pulls_in_bounded_messages() {
     let mut world = World::connected(2, 1);
     world.sent.clear();
-    world.swallow = |_, _, message| matches!(message, Message::Batches { .. });
+    world.drop_if = |_, _, message| matches!(message, Message::Batches { .. });
     (0..30).for_each(|_| world.publish(0, 1, 30_000));
-    world.swallow = |_, _, _| false;
+    world.drop_if = |_, _, _| false;
     world.settle(ms(2_000));
     assert!(world.count("batches") > 30 + 3 && world.count("begin") == 0, "{:?}", world.sent);
 }
@@ -92,9 +92,9 @@ fn a_long_outage_of_batches_is_made_good_by_pulls_in_bounded_messages() {
 #[test]
 fn what_nobody_keeps_any_more_is_exchanged() {
     let mut world = World::connected(2, 1);
-    world.swallow = |_, _, message| matches!(message, Message::Batches { .. });
+    world.drop_if = |_, _, message| matches!(message, Message::Batches { .. });
     (0..300).for_each(|_| world.publish(0, 1, 10));
-    world.swallow = |_, _, _| false;
+    world.drop_if = |_, _, _| false;
     world.sent.clear();
     world.settle(ms(3_000));
     assert!(world.count("lacking") >= 1 && world.count("records") >= 1, "{:?}", world.sent);
@@ -166,7 +166,7 @@ fn of_two_that_begin_at_once_neither_waits_for_what_the_other_gave_up() {
     let mut slowest = Duration::ZERO;
     for seed in 0..200 {
         let mut world = World::connected(2, seed);
-        world.weather = LinkFaults { jitter: ms(20), ..NO_FAULTS };
+        world.faults = LinkFaults { jitter: ms(20), ..NO_FAULTS };
         for (at, peer) in [(1, 0), (0, 1)] {
             world.input(at, Input::Exchange(world.nodes[peer].id));
             world.run(ms(seed % 20));
@@ -190,10 +190,10 @@ fn an_exchange_asked_for_before_the_connection_begins_with_it() {
     world.input(1, Input::Exchange(world.nodes[0].id));
     world.run(ms(500));
     assert_eq!(world.count("begin"), 0);
-    world.swallow = |from, _, message| from == 0 && kind(message) == "begin";
+    world.drop_if = |from, _, message| from == 0 && kind(message) == "begin";
     world.connect(0, 1);
     world.run(ms(50));
-    world.swallow = |_, _, _| false;
+    world.drop_if = |_, _, _| false;
     world.settle(ms(5_000));
 }
 
@@ -230,7 +230,7 @@ fn an_exchange_that_lost_a_message_begins_again() {
         let mut world = World::new(2, 1);
         world.write(0, 10, 100);
         world.write(1, 10, 100);
-        world.swallow = match lost {
+        world.drop_if = match lost {
             "begin" => |_, _, message| kind(message) == "begin",
             "reply" => |_, _, message| kind(message) == "reply",
             "ids" => |_, _, message| kind(message) == "ids",
@@ -240,7 +240,7 @@ fn an_exchange_that_lost_a_message_begins_again() {
         };
         world.connect(0, 1);
         world.run(ms(50));
-        world.swallow = |_, _, _| false;
+        world.drop_if = |_, _, _| false;
         let took = world.settle(ms(4_500));
         println!("{lost} lost: {took:?}");
         world.run(ms(5_000));
@@ -255,7 +255,7 @@ fn a_newcomer_among_many_is_served_though_few_exchanges_go_at_a_time() {
     world.run(ms(100));
     world.restart(7);
     world.nodes[7].held = TestRecords::default();
-    world.weather = LinkFaults { delay: ms(20), ..NO_FAULTS };
+    world.faults = LinkFaults { delay: ms(20), ..NO_FAULTS };
     (0..7).for_each(|other| world.connect(other, 7));
     world.run(ms(2_500));
     let with: BTreeSet<usize> = world.nodes[7].exchanged.iter().map(|(_, peer)| *peer).collect();

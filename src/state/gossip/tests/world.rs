@@ -90,13 +90,13 @@ pub struct Node {
 pub struct LinkFaults {
     /// The number of messages per thousand that are lost, and that are duplicated.
     pub lost: u32,
-    pub twice: u32,
+    pub duplicated: u32,
     pub delay: Duration,
     /// Maximum random extra delay.
     pub jitter: Duration,
 }
 
-pub const NO_FAULTS: LinkFaults = LinkFaults { lost: 0, twice: 0, delay: Duration::from_millis(1), jitter: Duration::ZERO };
+pub const NO_FAULTS: LinkFaults = LinkFaults { lost: 0, duplicated: 0, delay: Duration::from_millis(1), jitter: Duration::ZERO };
 
 enum Event {
     Message(usize, usize, Vec<u8>),
@@ -106,7 +106,7 @@ enum Event {
 pub struct World {
     pub now: Mono,
     pub nodes: Vec<Node>,
-    pub weather: LinkFaults,
+    pub faults: LinkFaults,
     pub random: StdRng,
     /// The connected pairs, smaller index first, with their connection number.
     links: BTreeMap<(usize, usize), u64>,
@@ -118,7 +118,7 @@ pub struct World {
     pub sent: BTreeMap<&'static str, usize>,
     pub bytes: usize,
     /// Selects messages that are always dropped, regardless of the fault model.
-    pub swallow: fn(usize, usize, &Message) -> bool,
+    pub drop_if: fn(usize, usize, &Message) -> bool,
 }
 
 impl World {
@@ -142,7 +142,7 @@ impl World {
         Self {
             now,
             nodes: keys.into_iter().map(node).collect(),
-            weather: NO_FAULTS,
+            faults: NO_FAULTS,
             random: StdRng::seed_from_u64(seed),
             links: BTreeMap::new(),
             queue: BTreeMap::new(),
@@ -151,7 +151,7 @@ impl World {
             next_probe: now,
             sent: BTreeMap::new(),
             bytes: 0,
-            swallow: |_, _, _| false,
+            drop_if: |_, _, _| false,
         }
     }
 
@@ -239,7 +239,7 @@ impl World {
                 *self.sent.entry(kind(&message)).or_default() += 1;
                 let bytes = message.to_bytes();
                 self.bytes += bytes.len();
-                if !(self.swallow)(at, to, &message) {
+                if !(self.drop_if)(at, to, &message) {
                     self.post(at, to, || Event::Message(at, to, bytes.clone()));
                 }
             }
@@ -269,8 +269,8 @@ impl World {
 
     fn post(&mut self, from: usize, to: usize, event: impl Fn() -> Event) {
         let Some(link) = self.links.get(&(from.min(to), from.max(to))).copied() else { return };
-        let LinkFaults { lost, twice, delay, jitter } = self.weather;
-        let copies = 1 + usize::from(self.random.random_ratio(twice, 1_000));
+        let LinkFaults { lost, duplicated, delay, jitter } = self.faults;
+        let copies = 1 + usize::from(self.random.random_ratio(duplicated, 1_000));
         for _ in 0..copies {
             if self.random.random_ratio(lost, 1_000) {
                 continue;

@@ -87,7 +87,7 @@ impl Store {
         let drafted = plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
         let seen = self.objects.get(&plan.uid).and_then(observation);
         let value = render(plan.uid, &plan.after, drafted.as_ref().or(seen));
-        let value = self.sights.project(&plan.key, self.decrypted(&plan.after, value));
+        let value = self.reachability.project(&plan.key, self.decrypted(&plan.after, value));
         let entry = match old {
             Some(old) => entry_of(&plan.key, old.revision, value),
             // An object that was never created has no resourceVersion.
@@ -97,7 +97,7 @@ impl Store {
     }
 
     fn unchanged(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
-        let waits = self.steps.has(uid);
+        let waits = self.publish_queue.has(uid);
         match self.committed(key, uid) {
             Some(committed) if !waits => Receipt::Unchanged(committed),
             // The matching state is not durable yet, so the response must wait for it.
@@ -106,34 +106,34 @@ impl Store {
     }
 
     pub(super) fn perform(&mut self, plan: Plan) -> Receipt {
-        let Plan { key, uid, born, mut after, observed, writes } = plan;
-        if born {
+        let Plan { key, uid, is_new, mut after, observed, writes } = plan;
+        if is_new {
             self.objects.insert(uid, Object::new(after.clone()));
             self.register_birth(uid, &after.birth.clone());
         }
         self.reallocate(uid, &key, Some(&after));
-        let asks = writes
+        let changes_intent = writes
             .iter()
             .any(|write| !matches!(write, Write::Decide(Slot::Status | Slot::CaretakerStatus, ..) | Write::ClientStatus(..)));
         let durable = !writes.is_empty();
         for write in writes {
-            self.write(uid, born, &mut after, write);
+            self.write(uid, is_new, &mut after, write);
         }
         let object = self.objects.get_mut(&uid).expect("the planned object exists");
         object.working = after.clone();
-        object.pending += u32::from(asks);
+        object.pending += u32::from(changes_intent);
         if let Some(value) = observed {
             self.observe(uid, value);
         }
         if durable {
-            Receipt::Pending(self.queue_publish(&key, PublishAction::Parts { uid, parts: Box::new(after), asks }))
+            Receipt::Pending(self.queue_publish(&key, PublishAction::Parts { uid, parts: Box::new(after), changes_intent }))
         } else {
             self.publish_now(&key, uid)
         }
     }
 
     fn publish_now(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
-        let shown = self.objects.get(&uid).is_some_and(|object| object.shown.is_some());
+        let shown = self.objects.get(&uid).is_some_and(|object| object.published.is_some());
         if !shown || !self.revisions.has(2) {
             return self.respond_when_durable(key, uid);
         }
@@ -145,7 +145,7 @@ impl Store {
     /// Executes a plan without a waiting caller.
     pub(in crate::store) fn perform_detached(&mut self, plan: Plan) {
         if let Receipt::Pending(ticket) = self.perform(plan) {
-            self.steps.detach(ticket);
+            self.publish_queue.detach(ticket);
         }
     }
 
@@ -157,7 +157,7 @@ impl Store {
         change: Change,
     ) -> Result<(), Rejected> {
         if let Receipt::Pending(ticket) = self.commit(self.now, author, term, change)? {
-            self.steps.detach(ticket);
+            self.publish_queue.detach(ticket);
         }
         Ok(())
     }
@@ -195,7 +195,7 @@ impl Store {
         if let Some(after) = after.filter(|after| !after.gone)
             && self.allocations.claim(uid, &after.intent())
         {
-            self.disorder.touch(self.now.mono);
+            self.unresolved.touch(self.now.mono);
         }
     }
 

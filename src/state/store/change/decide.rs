@@ -64,7 +64,7 @@ impl Store {
     /// Removes projected values from a status that a caller has read and is writing back.
     fn strip_projected(&self, key: &Key, uid: Uid, found: &Object, given: Map<String, Value>) -> Map<String, Value> {
         let own = render(uid, &found.working, observation(found));
-        let shown = self.sights.project(key, own.clone());
+        let shown = self.reachability.project(key, own.clone());
         if shown["status"] == own["status"] {
             return given;
         }

@@ -35,7 +35,7 @@ pub(in crate::store) struct Plan {
     pub key: Key,
     pub uid: Uid,
     /// Whether the object is new.
-    pub born: bool,
+    pub is_new: bool,
     /// The object's state after the change.
     pub after: Parts,
     /// The status observed by the kubelet, as JSON.
@@ -79,7 +79,7 @@ impl Planned {
 
 impl Plan {
     fn of(key: Key, uid: Uid, object: &Object) -> Self {
-        Self { key, uid, born: false, after: object.working.clone(), observed: None, writes: Vec::new() }
+        Self { key, uid, is_new: false, after: object.working.clone(), observed: None, writes: Vec::new() }
     }
 
     fn done(self) -> Planned {
@@ -149,7 +149,7 @@ impl Store {
         let leaves = self.leaves_of(&key, &intent)?;
         let observed = status.filter(|s| s.as_object().is_some_and(|s| !s.is_empty())).map(|s| to_json(&s).to_vec());
         let writes = vec![Write::Intent { leaves, spec }];
-        let mut plan = Plan { key, uid, born: true, after, observed, writes };
+        let mut plan = Plan { key, uid, is_new: true, after, observed, writes };
         if let Some(spec) = decided {
             self.decide(&mut plan, Slot::Spec, term, to_json(&spec).to_vec())?;
         }
@@ -182,7 +182,7 @@ impl Store {
             }
         }
         let mut intent = Value::Object(intent);
-        if let Some(shown) = found.shown.as_ref().filter(|shown| shown.intent != found.working.intent) {
+        if let Some(shown) = found.published.as_ref().filter(|shown| shown.intent != found.working.intent) {
             intent = self.rebase_onto_pending(&key, shown, &found.working, &intent);
         }
         let bytes = to_json(&intent);

@@ -53,7 +53,7 @@ impl Store {
 pub(super) fn without_clients_conditions(found: &Object, mut given: Fields) -> Fields {
     let is_from_client = |condition: &Value| {
         let part = part_of_condition(condition["type"].as_str().unwrap_or_default());
-        let said = found.shown.iter().chain([&found.working]).filter_map(|parts| parts.client_status.get(&part)?.value.as_ref());
+        let said = found.published.iter().chain([&found.working]).filter_map(|parts| parts.client_status.get(&part)?.value.as_ref());
         said.filter_map(|json| serde_json::from_slice::<Value>(json).ok()).any(|said| said == *condition)
     };
     if !found.working.client_status.is_empty() {

@@ -56,11 +56,11 @@ impl Store {
         let rivals = after.0.conflicts().into_iter().filter(|rival| ours.contains(&rival.loser) && !reported.contains(rival));
         let gave_way = rivals.map(|rival| (rival.path.clone(), "MergeConflict", conflict(key, &rival)));
         let shape = self.shape(key);
-        let homeless = after.1.strays.difference(&before.1.strays);
+        let homeless = after.1.dropped.difference(&before.1.dropped);
         let homeless = homeless.filter(|path| after.0.author(path).is_some_and(|author| ours.contains(&author)));
         let homeless = homeless.map(|path| (path.clone(), "MergeRepaired", stray(shape, path, after.0)));
         let mut losses: Vec<_> = gave_way.filter(|(path, ..)| !is_order(path)).chain(homeless).take(MAX_LOSSES).collect();
-        if after.1.alone.is_some() && before.1.alone.is_none() && self.lost_to_fallback(uid, after.1) {
+        if after.1.fallback.is_some() && before.1.fallback.is_none() && self.lost_to_fallback(uid, after.1) {
             let message = format!(
                 "concurrent changes merge into an invalid {}: the last writer's version is kept, and this node's \
                  changes are dropped",
@@ -91,7 +91,7 @@ impl Store {
         let last = object.changes.iter().rfind(|kept| {
             Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|record| record.author == self.record_writer.node)
         });
-        last.is_some_and(|kept| Some(kept.hash) != settled.alone)
+        last.is_some_and(|kept| Some(kept.hash) != settled.fallback)
     }
 }
 

@@ -53,14 +53,14 @@ pub(in crate::store) struct Unresolved {
     /// Keys that may have a conflict.
     unsettled: BTreeSet<Key>,
     /// Dependents of owners that were deleted without ever being published here.
-    bereaved: BTreeSet<Key>,
+    orphans: BTreeSet<Key>,
     /// The time at which the latest conflict was recorded.
     last: Mono,
 }
 
 impl Unresolved {
     pub(in crate::store) fn new(now: Mono) -> Self {
-        Self { unsettled: BTreeSet::new(), bereaved: BTreeSet::new(), last: now }
+        Self { unsettled: BTreeSet::new(), orphans: BTreeSet::new(), last: now }
     }
 
     /// Records that a new conflict appeared at `now`.
@@ -71,22 +71,22 @@ impl Unresolved {
     /// Discards the entries for a key that no longer has an object.
     fn forget(&mut self, key: &Key) {
         self.unsettled.remove(key);
-        self.bereaved.remove(key);
+        self.orphans.remove(key);
     }
 }
 
 impl Store {
     /// Returns the time of the latest unresolved conflict, or `None` if there is none.
     pub fn unresolved_since(&self) -> Option<Mono> {
-        let Unresolved { unsettled, bereaved, last } = &self.disorder;
-        let any = !(unsettled.is_empty() && bereaved.is_empty()) || self.allocations.is_contested();
+        let Unresolved { unsettled, orphans, last } = &self.unresolved;
+        let any = !(unsettled.is_empty() && orphans.is_empty()) || self.allocations.is_contested();
         any.then_some(*last)
     }
 
     /// Marks a key as possibly having a conflict.
     pub(in crate::store) fn mark_unresolved(&mut self, key: &Key) {
-        if self.disorder.unsettled.insert(key.clone()) {
-            self.disorder.touch(self.now.mono);
+        if self.unresolved.unsettled.insert(key.clone()) {
+            self.unresolved.touch(self.now.mono);
         }
     }
 
@@ -94,8 +94,8 @@ impl Store {
     /// deletion, so the garbage collector would otherwise miss them.
     pub(in crate::store) fn queue_orphans(&mut self, uid: Uid) {
         for owned in self.snapshot.owned_by(uid) {
-            if self.disorder.bereaved.insert(owned.key.clone()) {
-                self.disorder.touch(self.now.mono);
+            if self.unresolved.orphans.insert(owned.key.clone()) {
+                self.unresolved.touch(self.now.mono);
             }
         }
     }
@@ -103,7 +103,7 @@ impl Store {
     /// Removes an object from the name index. If no other object has the name, its pending conflicts are discarded.
     pub(in crate::store) fn remove_name(&mut self, key: &Key, uid: Uid) {
         if self.names.remove(key, uid) {
-            self.disorder.forget(key);
+            self.unresolved.forget(key);
         }
     }
 
@@ -121,12 +121,12 @@ impl Store {
     /// Runs one conflict resolution pass.
     pub fn resolve_conflicts(&mut self, now: Now, term: Term) -> Resolution {
         self.advance(now);
-        let release = std::mem::take(&mut self.disorder.bereaved).into_iter().collect();
+        let release = std::mem::take(&mut self.unresolved.orphans).into_iter().collect();
         let mut orders = Resolution { notes: Vec::new(), release };
-        let keys: Vec<Key> = self.disorder.unsettled.iter().take(MAX_NAMES_PER_PASS).cloned().collect();
+        let keys: Vec<Key> = self.unresolved.unsettled.iter().take(MAX_NAMES_PER_PASS).cloned().collect();
         for key in keys {
             if let Progress::Done = self.resolve_name(term, &key, &mut orders) {
-                self.disorder.unsettled.remove(&key);
+                self.unresolved.unsettled.remove(&key);
             }
         }
         self.resolve_allocations(&mut orders);
@@ -137,7 +137,7 @@ impl Store {
         let uids = self.names.of(key);
         let mut alive: Vec<(Uid, &Object)> = uids.filter_map(|uid| Some((uid, self.objects.get(&uid)?))).collect();
         alive.retain(|(_, object)| !object.working.gone);
-        if alive.iter().any(|(_, object)| object.shown.is_none() || object.pending > 0) {
+        if alive.iter().any(|(_, object)| object.published.is_none() || object.pending > 0) {
             return Progress::Wait;
         }
         let homeless = |object: &Object| object.working.birth.namespace.is_some_and(|ns| self.tombstones.has(ns));
@@ -235,7 +235,7 @@ impl Store {
         let at = if key.kind.namespaced && self.namespace_for(&own).is_ok() { own } else { copy_key(key, uid, FALLBACK_NAMESPACE) };
         if let Some((copy_uid, found)) = self.holder(&at) {
             return match of_intent(&found.working.intent()) {
-                Some(of) if of == uid => Ok(found.shown.is_some().then_some((at, copy_uid))),
+                Some(of) if of == uid => Ok(found.published.is_some().then_some((at, copy_uid))),
                 _ => Err(format!("{at} already exists and is not its copy")),
             };
         }

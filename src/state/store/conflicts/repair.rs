@@ -28,9 +28,9 @@ pub struct Repaired {
     /// The object without its server-managed fields.
     pub intent: Value,
     /// Paths of the document's leaves that are not part of the repaired object.
-    pub strays: BTreeSet<String>,
+    pub dropped: BTreeSet<String>,
     /// The head of the branch that was used as a fallback, or `None` if the merged object is used.
-    pub alone: Option<Hash>,
+    pub fallback: Option<Hash>,
 }
 
 /// Builds an object's intent from its document, repairing it if necessary.
@@ -39,17 +39,17 @@ pub fn materialize(shape: Shape, key: &Key, document: &Document) -> Repaired {
     // Skip encrypted Secrets: not every node can decrypt them, and all nodes must get the same result.
     let is_sealed = || *key.kind == kinds::SECRET && merged.get(ENCRYPTED_FIELD).is_some();
     if !document.is_forked() || class::has_decided_spec(key.kind) || is_sealed() {
-        return Repaired { intent: merged, strays: BTreeSet::new(), alone: None };
+        return Repaired { intent: merged, dropped: BTreeSet::new(), fallback: None };
     }
     if let Some(intent) = repaired(key, merged.clone()) {
-        let strays = dropped_leaves(shape, document.leaves(), &intent);
-        return Repaired { intent, strays, alone: None };
+        let dropped = dropped_leaves(shape, document.leaves(), &intent);
+        return Repaired { intent, dropped, fallback: None };
     }
     let valid = |side: crate::store::document::Branch| Some((side.head, repaired(key, inflate(shape, &side.leaves))?));
     match document.branches().into_iter().find_map(valid) {
-        Some((head, intent)) => Repaired { intent, strays: BTreeSet::new(), alone: Some(head) },
+        Some((head, intent)) => Repaired { intent, dropped: BTreeSet::new(), fallback: Some(head) },
         // No branch is valid either, so keep the merged object.
-        None => Repaired { intent: merged, strays: BTreeSet::new(), alone: None },
+        None => Repaired { intent: merged, dropped: BTreeSet::new(), fallback: None },
     }
 }
 

@@ -20,7 +20,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub struct Cache {
     /// The cached documents, least recently used first.
-    alive: VecDeque<(Uid, Document)>,
+    entries: VecDeque<(Uid, Document)>,
     /// The total size of their changes, in bytes.
     bytes: usize,
     /// The time of the last idle sweep.
@@ -32,22 +32,22 @@ pub struct Cache {
 impl Cache {
     /// Removes and returns a document if it is cached.
     pub fn take(&mut self, uid: Uid) -> Option<Document> {
-        let at = self.alive.iter().rposition(|(u, _)| *u == uid)?;
+        let at = self.entries.iter().rposition(|(u, _)| *u == uid)?;
         self.remove(at)
     }
 
     /// Inserts a document as the most recently used one.
     pub fn put(&mut self, uid: Uid, document: Document) {
         self.bytes += document.bytes;
-        self.alive.push_back((uid, document));
-        while self.alive.len() > MAX_DOCUMENTS || self.bytes > MAX_BYTES && self.alive.len() > 1 {
+        self.entries.push_back((uid, document));
+        while self.entries.len() > MAX_DOCUMENTS || self.bytes > MAX_BYTES && self.entries.len() > 1 {
             self.remove(0);
         }
     }
 
     /// Returns whether a document is cached.
     pub fn has(&self, uid: Uid) -> bool {
-        self.alive.iter().any(|(alive, _)| *alive == uid)
+        self.entries.iter().any(|(alive, _)| *alive == uid)
     }
 
     /// Evicts idle documents.
@@ -58,11 +58,11 @@ impl Cache {
         for _ in 0..self.idle {
             self.remove(0);
         }
-        (self.swept, self.idle) = (now, self.alive.len());
+        (self.swept, self.idle) = (now, self.entries.len());
     }
 
     fn remove(&mut self, at: usize) -> Option<Document> {
-        let (_, document) = self.alive.remove(at)?;
+        let (_, document) = self.entries.remove(at)?;
         self.bytes -= document.bytes;
         self.idle -= usize::from(at < self.idle);
         Some(document)

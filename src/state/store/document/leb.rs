@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
 /// Decodes a run-length encoded column of at most `max` rows. Null rows, which Skein never writes, are malformed.
 fn rle<'a, T: Clone>(
     column: &'a [u8],
-    most: usize,
+    max: usize,
     read: impl Fn(&mut Reader<'a>) -> Result<T, ScanError>,
 ) -> Result<Vec<T>, ScanError> {
     let mut column = Reader(column);
@@ -79,8 +79,8 @@ fn rle<'a, T: Clone>(
     while !column.0.is_empty() {
         let run = column.signed()?;
         let length = usize::try_from(run.unsigned_abs()).unwrap_or(usize::MAX);
-        if length > most - rows.len() {
-            return Err(ScanError::TooManyRows { most });
+        if length > max - rows.len() {
+            return Err(ScanError::TooManyRows { max });
         }
         match run {
             0 => return Err(ScanError::Malformed),
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn columns_unfold_to_their_rows_and_no_further_than_the_bound() {
         assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 5), Ok(vec![7, 7, 7, 1, 2]));
-        assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 4), Err(ScanError::TooManyRows { most: 4 }));
+        assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 4), Err(ScanError::TooManyRows { max: 4 }));
         assert_eq!(deltas(&[2, 3, 1, 0x7f], 9), Ok(vec![3, 6, 5]));
         assert_eq!(deltas(&[1, 0x7f], 9), Err(ScanError::Malformed), "below zero");
         assert_eq!(texts(&[0x7e, 1, b'a', 0], 9), Ok(vec!["a", ""]));

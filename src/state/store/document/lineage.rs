@@ -23,7 +23,7 @@ pub enum LineageError {
 /// The dependency graph of a document's changes. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
-    places: OrdMap<Hash, Arc<ChangeNode>>,
+    nodes: OrdMap<Hash, Arc<ChangeNode>>,
     by_number: OrdMap<(ActorId, u64), Hash>,
 }
 
@@ -42,7 +42,7 @@ impl Lineage {
         loop {
             let before = left.len();
             left.retain(|change| {
-                let stands = change.deps().iter().all(|parent| self.places.contains_key(&parent.0));
+                let stands = change.deps().iter().all(|parent| self.nodes.contains_key(&parent.0));
                 if stands {
                     self.add_one(change);
                 }
@@ -59,7 +59,7 @@ impl Lineage {
         self.by_number.insert((actor.clone(), change.seq()), hash);
         let parents = change.deps().iter().map(|parent| parent.0).collect();
         let place = ChangeNode { actor, seq: change.seq(), last_op: change.max_op(), parents };
-        self.places.insert(hash, Arc::new(place));
+        self.nodes.insert(hash, Arc::new(place));
     }
 
     /// Checks that a change whose parents are all present can be added.
@@ -78,7 +78,7 @@ impl Lineage {
         // A parent's last operation number is higher than those of all its ancestors.
         let mut last = 0;
         for parent in &parents {
-            let place = self.places.get(parent).ok_or(LineageError::Invalid("a parent is missing"))?;
+            let place = self.nodes.get(parent).ok_or(LineageError::Invalid("a parent is missing"))?;
             last = last.max(place.last_op);
         }
         if change.start_op().get() != last.saturating_add(1) {
@@ -100,7 +100,7 @@ impl Lineage {
         let mut seen: BTreeSet<Hash> = from.iter().copied().collect();
         let mut queue = VecDeque::from(from);
         let mut last = 0;
-        while let Some(place) = queue.pop_front().and_then(|hash| self.places.get(&hash)) {
+        while let Some(place) = queue.pop_front().and_then(|hash| self.nodes.get(&hash)) {
             if place.actor == *actor {
                 last = last.max(place.seq);
                 if last >= expected && expected > 0 {
@@ -118,7 +118,7 @@ impl Lineage {
         loop {
             let builds = |place: &ChangeNode| place.parents.iter().any(|parent| found.contains(parent));
             let more: Vec<Hash> =
-                self.places.iter().filter(|(h, p)| !found.contains(*h) && builds(p)).map(|(h, _)| *h).collect();
+                self.nodes.iter().filter(|(h, p)| !found.contains(*h) && builds(p)).map(|(h, _)| *h).collect();
             if more.is_empty() {
                 return found;
             }

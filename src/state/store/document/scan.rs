@@ -36,10 +36,10 @@ pub enum ScanError {
     #[error("unsupported change chunk with {0}")]
     Unsupported(&'static str),
     /// A column expands to too many rows.
-    #[error("change expands to more than {most} rows")]
+    #[error("change expands to more than {max} rows")]
     TooManyRows {
         /// The row limit.
-        most: usize,
+        max: usize,
     },
     /// A list or string in the chunk exceeds its limit.
     #[error("change chunk with too many or too long {0}")]
@@ -250,9 +250,9 @@ mod tests {
     #[test]
     fn a_short_chunk_that_unfolds_to_millions_is_refused() {
         const MILLIONS: [u8; 6] = [0x80, 0xa8, 0xd6, 0xb9, 0x07, 0x00];
-        assert_eq!(refusal(&[(0x15, &MILLIONS)]), Some(ScanError::TooManyRows { most: MAX_ROWS }));
+        assert_eq!(refusal(&[(0x15, &MILLIONS)]), Some(ScanError::TooManyRows { max: MAX_ROWS }));
         let one: [(u8, &[u8]); 2] = [(0x15, &[1, 1, b'a']), (0x34, &[1])];
-        assert_eq!(refusal(&[one[0], one[1], (0x42, &MILLIONS)]), Some(ScanError::TooManyRows { most: 1 }));
+        assert_eq!(refusal(&[one[0], one[1], (0x42, &MILLIONS)]), Some(ScanError::TooManyRows { max: 1 }));
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub struct Assembled {
     /// The number of changes that touched the spec.
     pub spec_changes: u64,
     /// The changes that could not be placed, by index in the input.
-    pub left: Vec<(usize, ImageError)>,
+    pub unplaced: Vec<(usize, ImageError)>,
 }
 
 /// Builds the document from the changes in `found`, given in any order, in the highest of `epochs`.
@@ -47,7 +47,7 @@ pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[ChangeRecord]) -> Assembl
         sole: None,
         changes: Vec::new(),
         former: Vec::new(),
-        left: Vec::new(),
+        unplaced: Vec::new(),
     };
     if let (None, [found]) = (&out.epoch, found)
         && let (Some(_), None, Some(leaves)) = (&found.birth, found.base, found.chunk.sole_leaves())
@@ -95,7 +95,7 @@ impl Assembled {
                 _ if change.base == Some(epoch.name) => true,
                 Coverage::Late => true,
                 Coverage::TooLate => {
-                    self.left.push((*at, ImageError::TooLate));
+                    self.unplaced.push((*at, ImageError::TooLate));
                     false
                 }
                 Coverage::Covered => {
@@ -140,7 +140,7 @@ impl Assembled {
                 }
             });
             if late.len() == before {
-                self.left.extend(late);
+                self.unplaced.extend(late);
                 return made;
             }
         }
@@ -165,7 +165,7 @@ impl Assembled {
             } else if self.document.has(hash) {
                 self.keep(&found[*at], image);
             } else {
-                self.left.push((*at, ImageError::Missing));
+                self.unplaced.push((*at, ImageError::Missing));
             }
         }
         self.spec_changes = decided + spec_changes(&self.changes);

@@ -37,7 +37,7 @@ pub struct CompactionCandidate {
 impl CompactionCandidate {
     /// Captures the state of an object's history. Returns `None` if the object is deleted or not yet published.
     pub(in crate::store) fn of(uid: Uid, object: &Object) -> Option<Self> {
-        let stands = !object.working.gone && object.shown.is_some();
+        let stands = !object.working.gone && object.published.is_some();
         stands.then(|| Self { uid, epoch: number(object), changes: object.changes.len() })
     }
 }

@@ -181,7 +181,7 @@ impl Store {
         let found = |record: Record| Some((ChangeRecord::of(&record)?.ok()?, record));
         let (found, records): (Vec<ChangeRecord>, Vec<Record>) = records.into_iter().filter_map(found).unzip();
         let mut made = assemble(uid, epochs, &found);
-        for (at, why) in made.left {
+        for (at, why) in made.unplaced {
             match why {
                 ImageError::Missing | ImageError::Unreadable => {
                     // Retain the record so that it keeps waiting after a restart.

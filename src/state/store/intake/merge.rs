@@ -261,14 +261,14 @@ impl Store {
     }
 
     /// Queues an object's merged parts for publication, and deletes the object if nothing blocks its deletion any more.
-    pub(in crate::store) fn commit_merged(&mut self, uid: Uid, after: Parts, asks: bool) {
+    pub(in crate::store) fn commit_merged(&mut self, uid: Uid, after: Parts, changes_intent: bool) {
         let key = after.birth.key.clone();
         let Some(object) = self.objects.get_mut(&uid) else { return };
-        object.pending += u32::from(asks);
+        object.pending += u32::from(changes_intent);
         object.working = after.clone();
         let finished = self.is_finished(&after);
         let held = after.mark.as_ref().is_some_and(|mark| !mark.finalizers.is_empty());
-        self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), asks });
+        self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), changes_intent });
         if finished && held {
             // The finalizers may have been removed, or may not have arrived yet. The leader decides after syncing with
             // all members.
@@ -311,7 +311,7 @@ impl Store {
                 object.working.gone = true;
                 object.pending += 1;
             }
-            self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), asks: true });
+            self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), changes_intent: true });
         }
         Merged::New
     }
@@ -366,7 +366,7 @@ impl Store {
         self.held.remove_all(before.iter().filter_map(|register| register.record.as_ref()));
         record.iter().for_each(|record| self.index_record(uid, record));
         let Some(object) = self.objects.get(&uid) else { return false };
-        let shown = object.shown.as_ref().map(|shown| shown.birth.key.clone());
+        let shown = object.published.as_ref().map(|shown| shown.birth.key.clone());
         if author == self.record_writer.node {
             self.forget_observation(uid);
         }

@@ -52,7 +52,7 @@ pub(in crate::store) struct Quarantine {
     by_author: BTreeMap<NodeId, VecDeque<RecordId>>,
     /// The number of refusals per author since startup.
     counts: BTreeMap<NodeId, u64>,
-    untold: Vec<Quarantined>,
+    unreported: Vec<Quarantined>,
 }
 
 impl Quarantine {
@@ -77,8 +77,8 @@ impl Quarantine {
         if self.counts.len() < MAX_AUTHORS || self.counts.contains_key(&author) {
             *self.counts.entry(author).or_default() += 1;
         }
-        if self.untold.len() < MAX_UNREPORTED {
-            self.untold.push(refused);
+        if self.unreported.len() < MAX_UNREPORTED {
+            self.unreported.push(refused);
         }
         true
     }
@@ -112,8 +112,8 @@ impl Quarantine {
 
     /// Releases all refused records but keeps the counters.
     pub fn forget(&mut self) {
-        let Self { counts, untold, .. } = std::mem::take(self);
-        *self = Self { counts, untold, ..Self::default() };
+        let Self { counts, unreported, .. } = std::mem::take(self);
+        *self = Self { counts, unreported, ..Self::default() };
     }
 
     /// Returns whether a record is quarantined.
@@ -145,7 +145,7 @@ impl Store {
 
     /// Takes the refusals since the last call, at most 64, for reporting.
     pub fn take_refused(&mut self) -> Vec<Quarantined> {
-        std::mem::take(&mut self.quarantine.untold)
+        std::mem::take(&mut self.quarantine.unreported)
     }
 
     /// Quarantines a validly signed record for the given reason.
@@ -264,7 +264,7 @@ mod tests {
                 quarantine.add(refused(author, n), Some([author; 32]));
             }
         }
-        assert!(quarantine.held.len() <= MAX_QUARANTINED && quarantine.untold.len() == MAX_UNREPORTED);
+        assert!(quarantine.held.len() <= MAX_QUARANTINED && quarantine.unreported.len() == MAX_UNREPORTED);
         assert!(quarantine.changes.len() <= quarantine.held.len());
         assert!(quarantine.has(refused(1, 0).id), "the author with the fewest entries keeps them");
     }

@@ -85,14 +85,14 @@ impl Store {
         let Some(object) = self.objects.get(&uid) else { return };
         let former = object.working.birth.key.clone();
         self.reallocate(uid, &former, None);
-        self.steps.forget_parts(uid);
+        self.publish_queue.forget_parts(uid);
         let Some(object) = self.objects.get_mut(&uid) else { return };
         let gone = std::mem::take(&mut object.changes);
         (object.epoch, object.former) = (None, Vec::new());
         object.working.birth = Arc::new(birth.clone());
         object.working.intent = to_json(&Value::Object(Map::new()));
         object.working.spec_changes = 0;
-        (object.shown, object.pending) = (None, 0);
+        (object.published, object.pending) = (None, 0);
         self.remove_name(&former, uid);
         self.register_birth(uid, birth);
         self.queue_publish_detached(&former, PublishAction::Refresh);

@@ -219,7 +219,7 @@ pub struct Object {
     /// The latest state, including changes that are not durable yet.
     pub working: Parts,
     /// The durable state, or `None` until the object's creation is durable.
-    pub shown: Option<Parts>,
+    pub published: Option<Parts>,
     /// The number of changes to the intent that are not durable yet.
     pub pending: u32,
     /// The document's epoch, or `None` for the first.
@@ -239,7 +239,7 @@ impl Object {
     pub fn new(working: Parts) -> Self {
         Self {
             working,
-            shown: None,
+            published: None,
             pending: 0,
             epoch: None,
             changes: Vec::new(),

@@ -84,7 +84,7 @@ impl Store {
     fn visit_held_of(&self, uid: Uid, visit: &mut dyn FnMut(&Arc<[u8]>)) {
         let Some(object) = self.objects.get(&uid) else { return };
         // Skip an object whose first change is not durable.
-        let Some(shown) = &object.shown else { return };
+        let Some(shown) = &object.published else { return };
         let mut saved = |record: &Arc<[u8]>| {
             if self.is_saved(record) {
                 visit(record);
@@ -152,7 +152,7 @@ impl Store {
             return true;
         }
         let Some(object) = self.objects.get(&uid) else { return false };
-        let Some(shown) = &object.shown else { return false };
+        let Some(shown) = &object.published else { return false };
         let mut found = object.observed.values().any(|register| register.record.as_ref().is_some_and(is))
             || object.epoch.as_ref().is_some_and(|epoch| is(&epoch.record))
             || object.changes.iter().rev().any(|kept| is(&kept.record))

@@ -19,11 +19,11 @@ pub(in crate::store) struct PendingNews {
     /// Records that must be durable before they are sent, with their batch, oldest first.
     durable: Vec<(PersistId, Arc<[u8]>)>,
     /// Objects with a new observation by this node's kubelet.
-    seen: BTreeSet<Uid>,
+    observed: BTreeSet<Uid>,
     /// Objects whose latest observation has not been handed to the disk yet.
     unwritten: BTreeSet<Uid>,
     /// Events that this node wrote or deleted.
-    passed: BTreeSet<Key>,
+    events: BTreeSet<Key>,
 }
 
 impl PendingNews {
@@ -39,7 +39,7 @@ impl PendingNews {
 
     /// Records that this node wrote or deleted an Event.
     pub fn add_event(&mut self, key: &Key) {
-        self.passed.insert(key.clone());
+        self.events.insert(key.clone());
     }
 }
 
@@ -70,12 +70,12 @@ impl Store {
     }
 
     fn fresh_observations(&mut self) -> Vec<Verified> {
-        let seen = std::mem::take(&mut self.news.seen);
+        let seen = std::mem::take(&mut self.news.observed);
         seen.into_iter().filter_map(|uid| self.signed_observation(uid)).map(Verified::own).collect()
     }
 
     fn fresh_events(&mut self) -> Vec<Verified> {
-        let passed = std::mem::take(&mut self.news.passed);
+        let passed = std::mem::take(&mut self.news.events);
         let (node, record_writer) = (self.record_writer.node, &mut self.record_writer);
         let ours =
             passed.iter().filter_map(|key| Some((key, self.ephemerals.last(key).filter(|e| e.stamp.author == node)?)));
@@ -95,7 +95,7 @@ impl Store {
         let before = object.observed.insert(author, Register::draft(stamp, value));
         self.held.remove_all(before.iter().filter_map(|register| register.record.as_ref()));
         self.news.unwritten.insert(uid);
-        self.news.seen.insert(uid);
+        self.news.observed.insert(uid);
     }
 
     /// Returns the signed record of this node's observation of an object. It is signed only once, so the disk and peers
@@ -117,7 +117,7 @@ impl Store {
     /// Cancels the pending write and broadcast of an observation.
     pub(in crate::store) fn forget_observation(&mut self, uid: Uid) {
         self.news.unwritten.remove(&uid);
-        self.news.seen.remove(&uid);
+        self.news.observed.remove(&uid);
     }
 
     /// Returns the number and total size in bytes of the records that are waiting to become durable. Observations are

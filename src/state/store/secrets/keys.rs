@@ -27,7 +27,7 @@ const MAX_VALUES_IN_BLOCKS: usize = 1_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecretKeys {
     /// The cluster keys, from which every Secret's key is derived.
-    pub whole: Vec<EncryptionKey>,
+    pub cluster: Vec<EncryptionKey>,
     /// The cluster key used for encryption. If `None`, Secrets are stored in plaintext.
     pub current: Option<KeyId>,
     /// Keys for individual Secrets, by the id of the cluster key they are derived from and then by
@@ -57,7 +57,7 @@ impl SecretKeys {
 
     pub(super) fn granted(&self, id: &str, secret: &Key) -> Option<EncryptionKey> {
         let name = Self::name_of(secret);
-        let whole = self.whole.iter().find(|encryption_key| encryption_key.id() == id);
+        let whole = self.cluster.iter().find(|encryption_key| encryption_key.id() == id);
         whole.map(|encryption_key| encryption_key.derive(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
     }
 
@@ -104,7 +104,7 @@ impl SecretKeys {
         let is_clean = is_all_encrypted(&mut old, pads);
         // The writer saw the published state, so a value that it leaves unchanged must not undo a change that is still
         // waiting for the disk.
-        let states = before.into_iter().flat_map(|object| object.shown.iter().chain([&object.working]));
+        let states = before.into_iter().flat_map(|object| object.published.iter().chain([&object.working]));
         let states: Vec<_> = states.map(|parts| (parts, encrypted_values(&mut parts.intent()))).collect();
         let values = text::values(intent, pads);
         let block = if values.len() <= MAX_VALUES_IN_BLOCKS { BLOCK_BYTES } else { 1 };

@@ -254,13 +254,13 @@ proptest! {
                 Op::Bind(n) => rig.try_as(Author::Leader, bind(&key(n), "n1")),
                 Op::See(n, v) => rig.try_as(Author::Kubelet, status(&key(n), json!({"phase": "Running", "v": v}))),
                 Op::Take => {
-                    if rig.flying.is_none() {
-                        rig.flying = rig.store.take_batch();
+                    if rig.in_flight.is_none() {
+                        rig.in_flight = rig.store.take_batch();
                     }
                     continue;
                 }
                 Op::Persist => {
-                    if let Some(batch) = rig.flying.take() {
+                    if let Some(batch) = rig.in_flight.take() {
                         rig.disk.extend(batch.records);
                         for (ticket, committed) in rig.store.persisted(batch.id) {
                             prop_assert!(open.remove(&ticket));
@@ -291,7 +291,7 @@ proptest! {
         }
         prop_assert!(open.is_empty(), "tickets without an answer: {:?}", open);
         prop_assert!(rig.store.objects.values().all(|object| object.pending == 0));
-        prop_assert_eq!(rig.store.steps.count(), 0);
+        prop_assert_eq!(rig.store.publish_queue.count(), 0);
     }
 }
 

@@ -166,7 +166,7 @@ fn the_oldest_go_when_there_are_too_many() {
 #[test]
 fn an_event_before_the_first_ceiling_is_shown_with_it() {
     let (store, _) = Store::open(config(1, 1), Rig::new(1).disk, start());
-    let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), flying: None };
+    let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), in_flight: None };
     let Ok(Receipt::Pending(ticket)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
     assert_eq!(rig.get(&key("e")), None);
     let answers = rig.flush();

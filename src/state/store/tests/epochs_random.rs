@@ -41,13 +41,13 @@ struct World {
     notes: BTreeMap<usize, CompactionCandidate>,
     /// The acknowledged writes that are never overwritten.
     written: Vec<(String, String)>,
-    cuts: usize,
+    compactions: usize,
     /// Whether a node compacts only changes that a majority holds.
-    by_the_rule: bool,
+    needs_majority: bool,
 }
 
 impl World {
-    fn new(count: usize, by_the_rule: bool) -> Self {
+    fn new(count: usize, needs_majority: bool) -> Self {
         let mut first = Rig::new(1);
         first.create(config_map("x", json!({"k": "0"})));
         let others = (2..=count).map(|n| {
@@ -57,7 +57,7 @@ impl World {
         });
         let others: Vec<Rig> = others.collect();
         let nodes = std::iter::once(first).chain(others).collect();
-        Self { nodes, notes: BTreeMap::new(), written: Vec::new(), cuts: 0, by_the_rule }
+        Self { nodes, notes: BTreeMap::new(), written: Vec::new(), compactions: 0, needs_majority }
     }
 
     fn both(&mut self, a: usize, b: usize) {
@@ -98,10 +98,10 @@ impl World {
                 self.notes.insert(node, self.note(node));
             }
             Step::Compact { node } => {
-                let free = (!self.by_the_rule).then(|| self.note(node));
+                let free = (!self.needs_majority).then(|| self.note(node));
                 if let Some(at) = self.notes.remove(&node).or(free) {
                     let rig = &mut self.nodes[node];
-                    self.cuts += usize::from(rig.store.compact(rig.now, at));
+                    self.compactions += usize::from(rig.store.compact(rig.now, at));
                     rig.flush();
                 }
             }
@@ -134,15 +134,15 @@ impl World {
         for node in &mut self.nodes {
             assert_eq!(node.crash().refused, []);
             node.flush();
-            assert!(node.store.waiting() == 0 || !self.by_the_rule);
+            assert!(node.store.waiting() == 0 || !self.needs_majority);
         }
-        if !self.by_the_rule {
+        if !self.needs_majority {
             // A WAL that has not been rewritten yet may hold changes that decisions on both sides of a partition
             // dropped.
             converge(&mut self.nodes);
         }
         assert_converged(&self.nodes);
-        if self.by_the_rule {
+        if self.needs_majority {
             let data = &self.nodes[0].get(&map_key("x")).unwrap()["data"];
             for (key, value) in &self.written {
                 assert_eq!(data[key], **value, "{key} was acknowledged");
@@ -156,7 +156,7 @@ fn run_scenario(nodes: usize, by_the_rule: bool, steps: Vec<Step>) -> usize {
     for step in steps {
         world.take(step);
     }
-    let cuts = world.cuts;
+    let cuts = world.compactions;
     world.end();
     cuts
 }
@@ -224,7 +224,7 @@ fn what_waits_for_another_epoch_is_not_counted_with_what_its_author_writes_next(
     ];
     let mut world = World::new(3, false);
     steps.into_iter().for_each(|step| world.take(step));
-    assert!(world.cuts > 1, "both sides compact, and one compacts again");
+    assert!(world.compactions > 1, "both sides compact, and one compacts again");
     let (written, mut nodes) = (world.written.clone(), Vec::new());
     std::mem::swap(&mut nodes, &mut world.nodes);
     converge(&mut nodes);

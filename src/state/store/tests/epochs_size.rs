@@ -12,10 +12,10 @@ const CHECKS_PER_DAY: usize = 10;
 /// online and write; the rest return days later.
 struct LongRun {
     nodes: Vec<Rig>,
-    there: [usize; 3],
+    online: [usize; 3],
     days: usize,
     objects: usize,
-    cuts: usize,
+    compactions: usize,
     edits: usize,
     /// The total size of all records ever written, in bytes.
     written: usize,
@@ -36,15 +36,15 @@ impl LongRun {
         let others: Vec<Rig> = others.collect();
         let mut nodes: Vec<Rig> = std::iter::once(first).chain(others).collect();
         nodes.iter_mut().for_each(|node| node.disk.clear());
-        Self { nodes, there: [0; 3], days: 0, objects, cuts: 0, edits: 0, written: 0 }
+        Self { nodes, online: [0; 3], days: 0, objects, compactions: 0, edits: 0, written: 0 }
     }
 
     /// Replaces two online nodes with two others, which catch up on what they missed.
     fn change_shifts(&mut self) {
         let others = self.nodes.len() - 2;
-        self.there = [0, 1 + self.days % others, 1 + (self.days + others / 2) % others];
+        self.online = [0, 1 + self.days % others, 1 + (self.days + others / 2) % others];
         let (leader, others) = self.nodes.split_at_mut(1);
-        for at in &self.there[1..] {
+        for at in &self.online[1..] {
             send_missing(&leader[0], &mut others[at - 1]);
             others[at - 1].disk.clear();
         }
@@ -54,7 +54,7 @@ impl LongRun {
     fn broadcast(&mut self, from: usize) {
         let records = std::mem::take(&mut self.nodes[from].disk);
         self.written += records.iter().map(Vec::len).sum::<usize>();
-        for at in self.there.into_iter().filter(|at| *at != from) {
+        for at in self.online.into_iter().filter(|at| *at != from) {
             let node = &mut self.nodes[at];
             for record in &records {
                 let merged = node.merge(record).unwrap();
@@ -78,7 +78,7 @@ impl LongRun {
             }
             for at in self.nodes[0].store.compaction_candidates(usize::MAX) {
                 let leader = &mut self.nodes[0];
-                self.cuts += usize::from(leader.store.compact(leader.now, at));
+                self.compactions += usize::from(leader.store.compact(leader.now, at));
             }
             persist(&mut self.nodes[0]);
             self.broadcast(0);
@@ -87,7 +87,7 @@ impl LongRun {
 
     fn edit(&mut self, object: usize) {
         self.edits += 1;
-        let node = self.there[self.edits % 3];
+        let node = self.online[self.edits % 3];
         let rig = &mut self.nodes[node];
         let mut value = rig.get(&map_key(&format!("m{object}"))).unwrap();
         value["data"][format!("key-{}", self.edits % 8)] = format!("{:040}", self.edits).into();
@@ -130,7 +130,7 @@ impl LongRun {
              freshly created, {} more; total written: {}",
             self.edits,
             self.nodes.len(),
-            self.cuts,
+            self.compactions,
             held - fresh,
             self.written
         );

@@ -35,7 +35,7 @@ impl Replica {
         let mut own = config(n, 1);
         own.list_keys = schema::list_map_keys;
         let (store, _) = Store::open(own, [], start());
-        let rig = Rig { store, now: start(), n, disk: Vec::new(), flying: None };
+        let rig = Rig { store, now: start(), n, disk: Vec::new(), in_flight: None };
         Self { rig, taken: vec![0; of] }
     }
 
@@ -45,7 +45,7 @@ impl Replica {
         own.list_keys = schema::list_map_keys;
         let (store, report) = Store::open(own, self.rig.disk.clone(), self.rig.now);
         assert_eq!(report.refused, []);
-        Rig { store, now: self.rig.now, n: self.rig.n, disk: self.rig.disk.clone(), flying: None }
+        Rig { store, now: self.rig.now, n: self.rig.n, disk: self.rig.disk.clone(), in_flight: None }
     }
 }
 

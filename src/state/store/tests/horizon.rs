@@ -30,10 +30,10 @@ struct World {
     /// The value of the quorum register.
     register: Watermark,
     /// The uids in the batches that the register names.
-    sealed: BTreeMap<u64, Vec<Uid>>,
+    batched: BTreeMap<u64, Vec<Uid>>,
     /// The node that is offline.
     asleep: Option<usize>,
-    flying: Vec<Frame>,
+    in_flight: Vec<Frame>,
     /// The deleted objects.
     deleted: BTreeSet<Uid>,
     /// The number of local-only changes that rejoining nodes reported.
@@ -67,9 +67,9 @@ impl World {
             random,
             rigs,
             register,
-            sealed: BTreeMap::new(),
+            batched: BTreeMap::new(),
             asleep: None,
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             deleted,
             displaced: 0,
             number: 0,
@@ -134,18 +134,18 @@ impl World {
             if self.random.random_bool(0.3) {
                 records.reverse();
             }
-            self.flying.push(Frame { to, from, progress, records });
+            self.in_flight.push(Frame { to, from, progress, records });
         }
     }
 
     fn arrive(&mut self) {
-        if self.flying.is_empty() {
+        if self.in_flight.is_empty() {
             return;
         }
-        let at = self.random.random_range(0..self.flying.len());
+        let at = self.random.random_range(0..self.in_flight.len());
         let twice = self.random.random_bool(0.5);
         let lost = self.random.random_bool(0.1);
-        let Frame { to, from, progress, records } = &self.flying[at];
+        let Frame { to, from, progress, records } = &self.in_flight[at];
         let (to, progress) = (*to, *progress);
         let gone = self.asleep == Some(to) || self.asleep == Some(*from);
         if !lost && !gone && !self.rigs[to].store.is_too_old() && self.accepts(to, progress) {
@@ -155,7 +155,7 @@ impl World {
             self.rigs[to].flush();
         }
         if !twice || lost || gone {
-            self.flying.swap_remove(at);
+            self.in_flight.swap_remove(at);
         }
     }
 
@@ -204,7 +204,7 @@ impl World {
         self.rigs[old].flush();
         assert_eq!(self.rigs[old].visible(), self.rigs[other].visible());
         // A deletion that only nodes beyond the watermark knew about is discarded.
-        let sealed: BTreeSet<Uid> = self.sealed.values().flatten().copied().collect();
+        let sealed: BTreeSet<Uid> = self.batched.values().flatten().copied().collect();
         let store = &self.rigs[old].store;
         let forgotten = gone.iter().filter(|uid| !store.tombstones.has(**uid) && !sealed.contains(*uid));
         for uid in forgotten {
@@ -244,8 +244,8 @@ impl World {
     fn decide(&mut self, leader: usize, batch: RecordId) {
         let acked = self.rigs[leader].store.watermark_progress().acked;
         self.register = self.register.advanced(acked, batch);
-        self.sealed.retain(|number, _| *number <= acked);
-        self.sealed.insert(self.register.number, self.rigs[leader].store.batches.uids(batch));
+        self.batched.retain(|number, _| *number <= acked);
+        self.batched.insert(self.register.number, self.rigs[leader].store.batches.uids(batch));
         self.learn(leader);
         self.rigs[leader].store.ack(self.register.number);
         self.rigs[leader].flush();
@@ -310,13 +310,13 @@ impl World {
 
     fn settle(&mut self) {
         self.asleep = None;
-        self.flying.clear();
+        self.in_flight.clear();
         for _ in 0..4 {
             for index in 0..self.rigs.len() {
                 self.broadcast(index);
                 self.learn(index);
             }
-            self.flying.clear();
+            self.in_flight.clear();
             for a in 0..self.rigs.len() {
                 for b in 0..a {
                     self.exchange(a, b);

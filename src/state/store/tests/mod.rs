@@ -65,7 +65,7 @@ pub struct Rig {
     /// The durable records.
     pub disk: Vec<Vec<u8>>,
     /// The batch that was taken but is not durable yet.
-    pub flying: Option<Batch>,
+    pub in_flight: Option<Batch>,
 }
 
 pub fn config(n: u8, incarnation: u64) -> Config {
@@ -100,7 +100,7 @@ impl Rig {
     pub fn bare(n: u8) -> Self {
         let (store, report) = Store::open(config(n, 1), [], start());
         assert_eq!(report, OpenReport::default());
-        let mut rig = Self { store, now: start(), n, disk: Vec::new(), flying: None };
+        let mut rig = Self { store, now: start(), n, disk: Vec::new(), in_flight: None };
         rig.flush();
         rig
     }
@@ -112,7 +112,7 @@ impl Rig {
     /// Makes everything durable and returns the responses.
     pub fn flush(&mut self) -> Vec<(Ticket, Committed)> {
         let mut answers = Vec::new();
-        while let Some(batch) = self.flying.take().or_else(|| self.store.take_batch()) {
+        while let Some(batch) = self.in_flight.take().or_else(|| self.store.take_batch()) {
             self.disk.extend(batch.records);
             answers.extend(self.store.persisted(batch.id));
         }
@@ -138,7 +138,7 @@ impl Rig {
         self.wait(Duration::from_millis(1));
         let (store, report) = Store::open(config(self.n, incarnation), self.disk.clone(), self.now);
         self.store = store;
-        self.flying = None;
+        self.in_flight = None;
         self.check_index();
         report
     }

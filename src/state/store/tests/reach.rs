@@ -196,7 +196,7 @@ fn a_status_written_back_does_not_store_what_is_projected() {
 #[test]
 fn a_store_without_revisions_shows_a_flip_with_its_first_batch() {
     let (store, _) = Store::open(config(1, 2), rig().disk, start());
-    let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), flying: None };
+    let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), in_flight: None };
     reach(&mut rig, Reach::Lost);
     rig.flush();
     assert_eq!(rig.get(&pod_key("p")).unwrap()["status"]["reason"], "NodeLost");

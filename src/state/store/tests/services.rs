@@ -63,7 +63,7 @@ fn all_of_a_small_range_is_used_but_for_reserved_and_edge_addresses() {
     let mut small = config(1, 1);
     small.service_range = "10.96.0.0/28".parse().unwrap();
     let (store, _) = Store::open(small, [], start());
-    let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), flying: None };
+    let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), in_flight: None };
     rig.create(namespace("shop"));
     let mut given = std::collections::BTreeSet::new();
     for i in 0..13 {

@@ -25,7 +25,7 @@ pub(in crate::store) struct GcState {
     /// The latest record of this node's progress.
     ack: Option<Arc<[u8]>>,
     /// The progress in records that are not durable yet.
-    arriving: VecDeque<(PersistId, WatermarkProgress)>,
+    unsaved: VecDeque<(PersistId, WatermarkProgress)>,
     /// The progress in the latest durable record.
     durable: WatermarkProgress,
 }
@@ -48,7 +48,7 @@ pub(super) struct DueWork {
     /// The objects whose tombstones are to be dropped.
     pub dropped: Vec<Uid>,
     /// The batches that are to be discarded.
-    pub over: Vec<GcBatch>,
+    pub obsolete: Vec<GcBatch>,
 }
 
 impl GcState {
@@ -108,12 +108,12 @@ impl GcState {
     /// Sets the latest progress record, and the WAL batch that it is written in.
     pub(super) fn set_progress_record(&mut self, record: Arc<[u8]>, batch: PersistId) {
         self.ack = Some(record);
-        self.arriving.push_back((batch, self.progress()));
+        self.unsaved.push_back((batch, self.progress()));
     }
 
     /// Marks all WAL batches up to `id` as durable.
     pub fn persisted(&mut self, id: PersistId) {
-        while let Some((_, progress)) = self.arriving.pop_front_if(|(batch, _)| *batch <= id) {
+        while let Some((_, progress)) = self.unsaved.pop_front_if(|(batch, _)| *batch <= id) {
             self.durable = progress;
         }
     }
@@ -192,14 +192,14 @@ impl GcState {
                 dropped.extend(batch.uids.iter().copied());
             }
         }
-        let over = self.by_id.iter().filter(|(id, batch)| self.is_obsolete(**id, batch.number));
-        let over: Vec<RecordId> = over.map(|(id, _)| *id).collect();
-        let over: Vec<GcBatch> = over.iter().filter_map(|id| self.by_id.remove(id)).collect();
-        if !dropped.is_empty() || !over.is_empty() {
+        let obsolete = self.by_id.iter().filter(|(id, batch)| self.is_obsolete(**id, batch.number));
+        let obsolete: Vec<RecordId> = obsolete.map(|(id, _)| *id).collect();
+        let obsolete: Vec<GcBatch> = obsolete.iter().filter_map(|id| self.by_id.remove(id)).collect();
+        if !dropped.is_empty() || !obsolete.is_empty() {
             let still = self.by_id.values().filter(|batch| batch.dropped);
             self.collected = still.flat_map(|batch| batch.uids.iter().copied()).collect();
         }
-        DueWork { dropped, over }
+        DueWork { dropped, obsolete }
     }
 
     #[cfg(test)]

@@ -154,8 +154,8 @@ impl Store {
         if self.is_too_old() {
             return;
         }
-        let DueWork { dropped, over } = self.batches.take_due();
-        if dropped.is_empty() && over.is_empty() {
+        let DueWork { dropped, obsolete } = self.batches.take_due();
+        if dropped.is_empty() && obsolete.is_empty() {
             return;
         }
         for uid in dropped {
@@ -165,7 +165,7 @@ impl Store {
             }
             self.purge_collected(uid);
         }
-        for batch in over {
+        for batch in obsolete {
             self.held.remove(&batch.record);
             batch.uids.iter().for_each(|uid| self.snapshot.forget_gone(*uid));
         }
@@ -199,7 +199,7 @@ impl Store {
         self.unindex_object(uid);
         self.objects.remove(&uid);
         self.remove_name(&key, uid);
-        self.steps.object_removed(uid, last.as_ref());
+        self.publish_queue.object_removed(uid, last.as_ref());
         Some(key)
     }
 }

@@ -52,13 +52,13 @@ struct ReachState {
     /// The time at which the node entered this state.
     since: Wall,
     /// The time at which the node stopped responding. Meaningful only while it is unreachable or lost.
-    dark: Wall,
+    unreachable_since: Wall,
 }
 
 impl ReachState {
     fn next(last: Option<&Self>, reach: Reach, now: Wall) -> Self {
         let was_dark = last.filter(|last| last.is_unreachable());
-        Self { reach, since: now, dark: was_dark.map_or(now, |last| last.dark) }
+        Self { reach, since: now, unreachable_since: was_dark.map_or(now, |last| last.unreachable_since) }
     }
 
     fn is_unreachable(&self) -> bool {
@@ -71,9 +71,9 @@ impl ReachState {
         match self.reach {
             Reach::Reachable => Vec::new(),
             Reach::Returning => vec![taint(RETURNING, "NoSchedule", self.since)],
-            Reach::Unreachable => vec![taint(UNREACHABLE, "NoSchedule", self.dark)],
+            Reach::Unreachable => vec![taint(UNREACHABLE, "NoSchedule", self.unreachable_since)],
             Reach::Lost => {
-                vec![taint(UNREACHABLE, "NoSchedule", self.dark), taint(UNREACHABLE, "NoExecute", self.since)]
+                vec![taint(UNREACHABLE, "NoSchedule", self.unreachable_since), taint(UNREACHABLE, "NoExecute", self.since)]
             }
         }
     }
@@ -123,7 +123,7 @@ impl Store {
     /// it. Nodes are reachable by default.
     pub fn set_reach(&mut self, now: Now, node: &str, reach: Reach) {
         self.advance(now);
-        if !self.sights.set(node, reach, now.wall) {
+        if !self.reachability.set(node, reach, now.wall) {
             return;
         }
         let pods: Vec<Key> = self.snapshot.on_node(node).map(|entry| entry.key.clone()).collect();
@@ -153,7 +153,7 @@ fn project_node(sight: &ReachState, object: &mut Value) {
             conditions.push(json!({
                 "type": name, "status": "Unknown", "reason": "NodeStatusNeverUpdated",
                 "message": "Kubelet never posted node status.",
-                "lastHeartbeatTime": created, "lastTransitionTime": sight.dark.to_string(),
+                "lastHeartbeatTime": created, "lastTransitionTime": sight.unreachable_since.to_string(),
             }));
             continue;
         };
@@ -161,7 +161,7 @@ fn project_node(sight: &ReachState, object: &mut Value) {
             condition["status"] = "Unknown".into();
             condition["reason"] = "NodeStatusUnknown".into();
             condition["message"] = "Kubelet stopped posting node status.".into();
-            condition["lastTransitionTime"] = sight.dark.to_string().into();
+            condition["lastTransitionTime"] = sight.unreachable_since.to_string().into();
         }
     }
 }
@@ -179,7 +179,7 @@ fn project_pod(sight: &ReachState, node: &str, pod: &str, object: &mut Value) {
                 ready["reason"] = NODE_UNREACHABLE.into();
             }
             ready["status"] = "False".into();
-            ready["lastTransitionTime"] = sight.dark.to_string().into();
+            ready["lastTransitionTime"] = sight.unreachable_since.to_string().into();
         }
     }
     if sight.reach == Reach::Lost {

@@ -28,9 +28,9 @@ pub struct Revisions {
     /// The highest number that may be published.
     ceiling: u64,
     /// The highest ceiling submitted to the disk.
-    asked: u64,
+    requested: u64,
     /// Submitted ceilings that are not durable yet, with their batch.
-    asking: VecDeque<(PersistId, u64)>,
+    pending: VecDeque<(PersistId, u64)>,
     /// The record of the last ceiling.
     record: Option<Arc<[u8]>>,
 }
@@ -38,7 +38,7 @@ pub struct Revisions {
 impl Revisions {
     /// Creates an allocator that continues above `ceiling`, the highest one on disk, which is stored in `record`.
     pub fn new(tag: u16, ceiling: u64, record: Option<Arc<[u8]>>) -> Self {
-        Self { tag, last: ceiling.max(1), ceiling: 0, asked: 0, asking: VecDeque::new(), record }
+        Self { tag, last: ceiling.max(1), ceiling: 0, requested: 0, pending: VecDeque::new(), record }
     }
 
     /// Returns the most recently allocated revision.
@@ -69,22 +69,22 @@ impl Revisions {
 
     /// Returns the new ceiling to persist so that `count` more revisions are available, or `None` if enough are left.
     pub fn wanted(&mut self, now: Wall, count: u64) -> Option<u64> {
-        if self.asked.saturating_sub(self.last) >= BLOCK / 2 + count {
+        if self.requested.saturating_sub(self.last) >= BLOCK / 2 + count {
             return None;
         }
-        self.asked = self.last.max(millis(now)) + BLOCK + count;
-        Some(self.asked)
+        self.requested = self.last.max(millis(now)) + BLOCK + count;
+        Some(self.requested)
     }
 
     /// Records that `batch` contains the record of a new ceiling.
     pub fn ceiling_submitted(&mut self, batch: PersistId, ceiling: u64, record: Arc<[u8]>) {
-        self.asking.push_back((batch, ceiling));
+        self.pending.push_back((batch, ceiling));
         self.record = Some(record);
     }
 
     /// Marks all batches up to `batch` as durable.
     pub fn persisted(&mut self, batch: PersistId) {
-        while let Some((_, ceiling)) = self.asking.pop_front_if(|(asked, _)| *asked <= batch) {
+        while let Some((_, ceiling)) = self.pending.pop_front_if(|(asked, _)| *asked <= batch) {
             self.reserved(ceiling);
         }
     }

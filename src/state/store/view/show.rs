@@ -20,7 +20,7 @@ impl Store {
     /// Takes the records added since the last call, or returns `None` if there is nothing to write. The caller must
     /// persist batches in order.
     pub fn take_batch(&mut self) -> Option<Batch> {
-        let wanted = self.revisions.wanted(self.now.wall, 2 * self.steps.count() as u64);
+        let wanted = self.revisions.wanted(self.now.wall, 2 * self.publish_queue.count() as u64);
         let ceiling = wanted.map(|ceiling| {
             let record = self.record_writer.write(Draft::Ceiling(ceiling));
             self.revisions.ceiling_submitted(self.outbox.next(), ceiling, Arc::clone(&record));
@@ -38,7 +38,7 @@ impl Store {
         let saved = self.outbox.persisted(id);
         self.batches.persisted(id);
         let mut answers = Vec::new();
-        while let Some(step) = self.steps.pop(id) {
+        while let Some(step) = self.publish_queue.pop(id) {
             let answer = self.run_publication(&step);
             answers.extend(step.ticket.zip(answer));
         }
@@ -51,15 +51,15 @@ impl Store {
     fn run_publication(&mut self, step: &Publication) -> Option<Committed> {
         let last = self.snapshot.get(&step.key).cloned();
         let gone = |entry| Committed { entry, removed: true };
-        match &step.what {
-            PublishAction::Parts { uid, parts, asks } => {
+        match &step.action {
+            PublishAction::Parts { uid, parts, changes_intent } => {
                 let hidden = parts.gone.then(|| self.committed(&step.key, *uid)).flatten();
-                self.apply_durable(*uid, parts, *asks);
+                self.apply_durable(*uid, parts, *changes_intent);
                 self.publish(&step.key);
                 step.ticket?;
                 let shown = hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&step.key, *uid));
                 shown.or_else(|| {
-                    let value = self.sights.project(&step.key, self.decrypted(parts, render(*uid, parts, None)));
+                    let value = self.reachability.project(&step.key, self.decrypted(parts, render(*uid, parts, None)));
                     let entry = last.filter(|last| last.uid == *uid);
                     Some(gone(entry.unwrap_or_else(|| entry_of(&step.key, self.snapshot.revision(), value))))
                 })
@@ -90,7 +90,7 @@ impl Store {
         let Some(object) = self.objects.get_mut(&uid) else { return };
         object.pending -= u32::from(asks);
         if !parts.gone {
-            let before = object.shown.replace(parts.clone());
+            let before = object.published.replace(parts.clone());
             match before {
                 Some(before) => self.unindex_replaced(&before, parts),
                 None => self.index_object(uid),
@@ -108,12 +108,12 @@ impl Store {
 
     /// Queues a change for publication once it is durable.
     pub(in crate::store) fn queue_publish(&mut self, key: &Key, what: PublishAction) -> Ticket {
-        self.steps.push(self.outbox.last(), key, what)
+        self.publish_queue.push(self.outbox.last(), key, what)
     }
 
     /// Queues a merged record for publication once it is durable, without a waiting caller.
     pub(in crate::store) fn queue_publish_detached(&mut self, key: &Key, what: PublishAction) {
-        self.steps.push_detached(self.outbox.last(), key, what);
+        self.publish_queue.push_detached(self.outbox.last(), key, what);
     }
 
     /// Defers the response until all pending writes are durable.
@@ -177,7 +177,7 @@ impl Store {
     /// Decrypts the visible object at `key`, and records in the snapshot whether that failed.
     pub(in crate::store) fn decrypt_visible(&mut self, key: &Key, uid: Uid, value: Value) -> Option<Value> {
         // An Event may have the uid of a Secret, and must not be decrypted with that Secret's key.
-        let parts = self.objects.get(&uid).and_then(|object| object.shown.as_ref());
+        let parts = self.objects.get(&uid).and_then(|object| object.published.as_ref());
         let Some(parts) = parts.filter(|parts| parts.birth.key == *key) else { return Some(value) };
         let opened = self.try_decrypt(parts, value);
         self.snapshot.set_undecryptable(key, opened.is_none());
@@ -191,7 +191,7 @@ impl Store {
         }
         self.snapshot.set_displaced(visible, false);
         for uid in self.names.of(key).filter(|uid| *uid != visible) {
-            let shown = self.objects.get(&uid).is_some_and(|object| object.shown.is_some());
+            let shown = self.objects.get(&uid).is_some_and(|object| object.published.is_some());
             self.snapshot.set_displaced(uid, shown);
         }
     }
@@ -206,11 +206,11 @@ impl Store {
         }
         let durable = self.names.of(key).filter_map(|uid| {
             let object = self.objects.get(&uid)?;
-            let shown = object.shown.as_ref()?;
+            let shown = object.published.as_ref()?;
             Some(((shown.birth.created, uid), shown, object))
         });
         if let Some(((_, uid), shown, object)) = durable.min_by_key(|(seniority, ..)| *seniority) {
-            return Some((uid, self.sights.project(key, render(uid, shown, observation(object)))));
+            return Some((uid, self.reachability.project(key, render(uid, shown, observation(object)))));
         }
         if let Some(found) = self.ephemerals.get(key) {
             return Some(found);

@@ -145,7 +145,7 @@ pub struct Snapshot {
     /// Objects, deleted or not, that lost their name to an older one.
     displaced: OrdSet<Uid>,
     /// Secrets that this node cannot decrypt.
-    sealed: OrdSet<Key>,
+    undecryptable: OrdSet<Key>,
     /// Whether records were lost on disk, so that a missing object may still exist.
     lost: bool,
     /// Whether other members may hold records that this node has not received.
@@ -215,18 +215,18 @@ impl Snapshot {
 
     /// Returns whether `key` is a Secret whose current state this node cannot decrypt.
     pub fn is_undecryptable(&self, key: &Key) -> bool {
-        self.sealed.contains(key)
+        self.undecryptable.contains(key)
     }
 
     pub(in crate::store) fn undecryptable(&self) -> OrdSet<Key> {
-        self.sealed.clone()
+        self.undecryptable.clone()
     }
 
     pub(in crate::store) fn set_undecryptable(&mut self, key: &Key, sealed: bool) {
         if sealed {
-            self.sealed.insert(key.clone());
-        } else if self.sealed.contains(key) {
-            self.sealed.remove(key);
+            self.undecryptable.insert(key.clone());
+        } else if self.undecryptable.contains(key) {
+            self.undecryptable.remove(key);
         }
     }
 

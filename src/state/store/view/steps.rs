@@ -18,7 +18,7 @@ pub struct Publication {
     /// The key to publish.
     pub key: Key,
     /// The action to perform.
-    pub what: PublishAction,
+    pub action: PublishAction,
     /// The ticket of the waiting caller, if any.
     pub ticket: Option<Ticket>,
 }
@@ -33,7 +33,7 @@ pub enum PublishAction {
         /// The object's parts after the change.
         parts: Box<Parts>,
         /// Whether the change touched the intent, which makes the published revision stale until then.
-        asks: bool,
+        changes_intent: bool,
     },
     /// Responds with the object's state at that time.
     Current {
@@ -50,7 +50,7 @@ pub enum PublishAction {
 
 impl Publication {
     fn is_about(&self, uid: Uid) -> bool {
-        matches!(&self.what, PublishAction::Parts { uid: u, .. } | PublishAction::Current { uid: u, .. } if *u == uid)
+        matches!(&self.action, PublishAction::Parts { uid: u, .. } | PublishAction::Current { uid: u, .. } if *u == uid)
     }
 }
 
@@ -64,16 +64,16 @@ pub(in crate::store) struct PublishQueue {
 
 impl PublishQueue {
     /// Queues an action until `batch` is durable, and returns the ticket that is answered then.
-    pub fn push(&mut self, batch: PersistId, key: &Key, what: PublishAction) -> Ticket {
+    pub fn push(&mut self, batch: PersistId, key: &Key, action: PublishAction) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        self.queue.push_back(Publication { batch, key: key.clone(), what, ticket: Some(ticket) });
+        self.queue.push_back(Publication { batch, key: key.clone(), action, ticket: Some(ticket) });
         ticket
     }
 
     /// Queues an action until `batch` is durable, without a ticket.
-    pub fn push_detached(&mut self, batch: PersistId, key: &Key, what: PublishAction) {
-        self.queue.push_back(Publication { batch, key: key.clone(), what, ticket: None });
+    pub fn push_detached(&mut self, batch: PersistId, key: &Key, action: PublishAction) {
+        self.queue.push_back(Publication { batch, key: key.clone(), action, ticket: None });
     }
 
     /// Removes `ticket` from the most recent publication, if it has that ticket.
@@ -95,7 +95,7 @@ impl PublishQueue {
 
     /// Lists the objects with queued changes, once per change.
     pub fn changed_objects(&self) -> impl Iterator<Item = Uid> {
-        self.queue.iter().filter_map(|step| if let PublishAction::Parts { uid, .. } = step.what { Some(uid) } else { None })
+        self.queue.iter().filter_map(|step| if let PublishAction::Parts { uid, .. } = step.action { Some(uid) } else { None })
     }
 
     /// Returns whether an object has a queued publication.
@@ -107,14 +107,14 @@ impl PublishQueue {
     /// with `last`.
     pub fn object_removed(&mut self, uid: Uid, last: Option<&Arc<Entry>>) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.what = PublishAction::Current { uid, last: last.cloned() };
+            step.action = PublishAction::Current { uid, last: last.cloned() };
         }
     }
 
     /// Discards an object's queued states. Waiting callers get its state at the time of publication.
     pub fn forget_parts(&mut self, uid: Uid) {
         for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.what = if step.ticket.is_some() { PublishAction::Current { uid, last: None } } else { PublishAction::Refresh };
+            step.action = if step.ticket.is_some() { PublishAction::Current { uid, last: None } } else { PublishAction::Refresh };
         }
     }
 }

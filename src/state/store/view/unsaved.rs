@@ -29,7 +29,7 @@ impl Store {
     /// Returns whether they differ from those attached before.
     pub fn attach_unsaved(&mut self, wanted: impl Fn(&Key, bool) -> bool) -> bool {
         let mut unsaved = BTreeMap::new();
-        for uid in self.steps.changed_objects() {
+        for uid in self.publish_queue.changed_objects() {
             let (Some(shown), Some(object)) = (self.snapshot.by_uid(uid), self.objects.get(&uid)) else { continue };
             let (key, parts) = (&shown.key, &object.working);
             if !unsaved.contains_key(key) && wanted(key, parts.gone || parts.mark.is_some()) {

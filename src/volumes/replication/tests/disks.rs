@@ -54,6 +54,6 @@ fn long_a_copys_disk_that_stalls_holds_up_the_round_and_not_the_pod() {
     let copied = second.is_ok().then(|| listing(&pair.to.data()));
     shell("umount -l to").unwrap();
     let report = second.unwrap();
-    assert!(report.frozen < stall / 2 && report.of.elapsed() > stall / 2, "{report:?}");
+    assert!(report.frozen < stall / 2 && report.as_of.elapsed() > stall / 2, "{report:?}");
     assert_eq!(copied, Some(listing(&pair.from)));
 }

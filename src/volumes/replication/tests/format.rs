@@ -32,7 +32,7 @@ fn journal() -> Vec<Message> {
 
 /// The contents of the golden file `talk`: all other messages.
 fn control_messages() -> Vec<Message> {
-    let item = IndexEntry { shape: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
+    let item = IndexEntry { kind: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
     let has = [None, Some(7)].map(|job| Message::Hello(job, None));
     has.into_iter()

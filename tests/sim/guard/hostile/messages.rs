@@ -54,11 +54,11 @@ impl Attacker {
                 self.gossip(world, kind)
             }
             MessageKind::Standing => {
-                let standing =
+                let progress =
                     WatermarkProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
-                let lie = Message::Progress { said: ProgressReport { standing, blank: self.chance(0.3) }, ask: self.chance(0.5) };
+                let lie = Message::Progress { report: ProgressReport { progress, blank: self.chance(0.3) }, ask: self.chance(0.5) };
                 // A high floor would block the worker's own records, so usually follow up with the truth.
-                let truth = self.chance(0.9).then_some(Message::Progress { said: ProgressReport::default(), ask: false });
+                let truth = self.chance(0.9).then_some(Message::Progress { report: ProgressReport::default(), ask: false });
                 [lie].into_iter().chain(truth).collect()
             }
             MessageKind::Ask => {

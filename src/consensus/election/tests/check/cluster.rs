@@ -29,7 +29,7 @@ pub struct Bounds {
     /// Maximum number of crashes.
     pub crashes: u8,
     /// Whether a node runs a pre-vote before it campaigns. If not, the pre-vote is assumed to succeed.
-    pub asks: bool,
+    pub pre_vote: bool,
     /// Whether other events, including a crash, can happen while a save is in flight. If not, saves are instant.
     pub slow: bool,
     pub broken: Option<Rule>,
@@ -65,7 +65,7 @@ pub struct State {
     /// The register's committed value, or 0 for none.
     value: u8,
     crashes: u8,
-    harm: Option<Violation>,
+    violation: Option<Violation>,
 }
 
 /// An action: a node, numbered from 0, and the event that happens to it.
@@ -199,21 +199,21 @@ impl State {
         if let Some(term) = outcome.leads {
             let known = &mut self.leaders[usize::from(term)];
             if *known != 0 && *known != n + 1 {
-                self.harm = Some(Violation::TwoLeaders);
+                self.violation = Some(Violation::TwoLeaders);
             }
             *known = n + 1;
         }
         for value in &outcome.shown {
             if self.value != 0 && self.value != *value {
-                self.harm = Some(Violation::TwoValues);
+                self.violation = Some(Violation::TwoValues);
             }
             self.value = *value;
         }
         if outcome.established.is_some_and(|known| self.value != 0 && known != Some(self.value)) {
-            self.harm = self.harm.or(Some(Violation::DecisionLost));
+            self.violation = self.violation.or(Some(Violation::DecisionLost));
         }
         if outcome.regressed {
-            self.harm = self.harm.or(Some(Violation::WentBack));
+            self.violation = self.violation.or(Some(Violation::WentBack));
         }
     }
 }
@@ -225,11 +225,11 @@ impl Model for Cluster {
     fn init_states(&self) -> Vec<State> {
         let mut memory = self.memory.write().expect("the lock is not poisoned");
         let nodes = [1, 2, 3].map(|n| memory.local_number(Local::new(n, &self.bounds)));
-        vec![State { nodes, sent: Vec::new(), leaders: [0; 8], value: 0, crashes: 0, harm: None }]
+        vec![State { nodes, sent: Vec::new(), leaders: [0; 8], value: 0, crashes: 0, violation: None }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.harm.is_some() {
+        if state.violation.is_some() {
             return;
         }
         for n in 0..NODES {
@@ -259,10 +259,10 @@ impl Model for Cluster {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(INVARIANTS[0].0, |_, state: &State| state.harm != Some(INVARIANTS[0].1)),
-            Property::always(INVARIANTS[1].0, |_, state: &State| state.harm != Some(INVARIANTS[1].1)),
-            Property::always(INVARIANTS[2].0, |_, state: &State| state.harm != Some(INVARIANTS[2].1)),
-            Property::always(INVARIANTS[3].0, |_, state: &State| state.harm != Some(INVARIANTS[3].1)),
+            Property::always(INVARIANTS[0].0, |_, state: &State| state.violation != Some(INVARIANTS[0].1)),
+            Property::always(INVARIANTS[1].0, |_, state: &State| state.violation != Some(INVARIANTS[1].1)),
+            Property::always(INVARIANTS[2].0, |_, state: &State| state.violation != Some(INVARIANTS[2].1)),
+            Property::always(INVARIANTS[3].0, |_, state: &State| state.violation != Some(INVARIANTS[3].1)),
             Property::sometimes("something is decided", |_, state: &State| state.value != 0),
         ]
     }

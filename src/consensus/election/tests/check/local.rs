@@ -92,7 +92,7 @@ impl Local {
         let all: BTreeSet<NodeId> = nodes(1..=bounds.members);
         local.input(
             NOW,
-            Input::Members { all: all.clone(), reachable: all, witnesses: BTreeSet::new(), most: MAX_VOTERS },
+            Input::Members { all: all.clone(), reachable: all, witnesses: BTreeSet::new(), max_voters: MAX_VOTERS },
             &mut step,
         );
         (local, step)
@@ -105,23 +105,23 @@ impl Local {
             retiring: false,
             me: from.me,
             timing: from.timing,
-            most: from.most,
-            able: from.able,
+            max_voters: from.max_voters,
+            eligible: from.eligible,
             now: from.now,
-            pace: from.pace.clone(),
+            timeout: from.timeout.clone(),
             ballot: from.ballot.clone(),
-            holding: from.holding.clone(),
+            registers: from.registers.clone(),
             capacity: from.capacity,
             state_sent: from.state_sent.clone(),
             members: from.members.clone(),
             reachable: from.reachable.clone(),
             witnesses: from.witnesses.clone(),
-            part: from.part.clone(),
+            state: from.state.clone(),
             saver: from.saver.clone(),
             recall: from.recall.clone(),
             peer_acks: from.peer_acks.clone(),
             rng: StdRng::seed_from_u64(0),
-            shown: from.shown,
+            reported_role: from.reported_role,
             out: Vec::new(),
             broken: from.broken,
         };
@@ -153,7 +153,7 @@ impl Local {
             }
             Event::Propose => {
                 let leader = self.leader()?;
-                if !leader.established || self.machine.holding.all().contains_key(KEY) {
+                if !leader.established || self.machine.registers.all().contains_key(KEY) {
                     return None;
                 }
                 let value = vec![self.machine.me.0[0] * 16 + self.term()];
@@ -172,7 +172,7 @@ impl Local {
             if !self.machine.votes() || self.term() > bounds.elections {
                 return None;
             }
-            if !bounds.asks {
+            if !bounds.pre_vote {
                 // As if the pre-vote had succeeded, which is always possible.
                 self.machine.campaign();
                 self.input(NOW, Input::Tick, step);
@@ -227,10 +227,10 @@ impl Local {
         machine.now = NOW;
         machine.rng = StdRng::seed_from_u64(0);
         machine.peer_acks.clear();
-        machine.pace = AdaptiveTimeout::default();
+        machine.timeout = AdaptiveTimeout::default();
         machine.recall = recalled();
         machine.saver.renumber();
-        match &mut machine.part {
+        match &mut machine.state {
             // A recent heartbeat prevents no vote, because the request could just as well arrive later.
             RoleState::Follower(follower) => {
                 *follower = Follower { leader: follower.leader, heard: None, gone: false, deadline: Some(LATE) };
@@ -261,7 +261,7 @@ impl Local {
     }
 
     pub fn leader(&self) -> Option<&Leader> {
-        match &self.machine.part {
+        match &self.machine.state {
             RoleState::Leader(leader) => Some(leader),
             _ => None,
         }

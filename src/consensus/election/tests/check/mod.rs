@@ -17,7 +17,7 @@ use cluster::{Bounds, Cluster};
 
 /// Three voters and no membership change.
 const STEADY: Bounds =
-    Bounds { voters: 3, members: 3, elections: 1, versions: 1, crashes: 0, asks: false, slow: false, broken: None };
+    Bounds { voters: 3, members: 3, elections: 1, versions: 1, crashes: 0, pre_vote: false, slow: false, broken: None };
 /// Two voters, and a third member to be added.
 const GROWING: Bounds = Bounds { voters: 2, versions: 2, ..STEADY };
 /// Three voters, one of which is no longer a member. Removing it leaves a surplus voter.
@@ -66,6 +66,6 @@ fn long_slow_disks_and_torn_saves_do_no_harm() {
 #[test]
 #[ignore = "long: ten million states of machines"]
 fn long_two_elections_with_questions_slow_disks_and_crashes_do_no_harm() {
-    let bounds = Bounds { elections: 2, versions: 2, crashes: 2, asks: true, slow: true, ..SHRINKING };
+    let bounds = Bounds { elections: 2, versions: 2, crashes: 2, pre_vote: true, slow: true, ..SHRINKING };
     assert!(count(bounds, 60_000_000) >= 10_000_000);
 }

@@ -155,15 +155,15 @@ async fn wait_for_clock(dir: &DataDir, joins: bool) -> anyhow::Result<()> {
     if clock::is_set() {
         return Ok(());
     }
-    let says = clock::now().wall;
+    let host_time = clock::now().wall;
     if genesis::cluster_in(&dir.files()?)?.is_some() {
         let last = clock::resume_from_last_write(dir.path());
-        tracing::warn!("the clock is not set (it reads {says}): resuming from {last} until a member or the network provides \
+        tracing::warn!("the clock is not set (it reads {host_time}): resuming from {last} until a member or the network provides \
              the time");
     } else if joins {
         clock::guess_to_join();
     } else {
-        waiting::until(&format!("the clock to be set: it reads {says}"), clock::is_set).await;
+        waiting::until(&format!("the clock to be set: it reads {host_time}"), clock::is_set).await;
     }
     Ok(())
 }
@@ -216,10 +216,10 @@ fn log_startup(config: &Config, genesis: &BootState, address: Ipv4Addr) {
 fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
-    let draft = path.with_extension("tmp");
+    let temp_path = path.with_extension("tmp");
     let mut options = std::fs::OpenOptions::new();
-    options.create(true).truncate(true).write(true).mode(0o600).open(&draft)?.write_all(bytes)?;
-    std::fs::rename(draft, path)
+    options.create(true).truncate(true).write(true).mode(0o600).open(&temp_path)?.write_all(bytes)?;
+    std::fs::rename(temp_path, path)
 }
 
 /// Notifies systemd once the node is Ready, or after `READY_TIMEOUT` with a status that says it is not.

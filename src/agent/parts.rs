@@ -96,73 +96,73 @@ type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<JoinResult>)>;
 ///
 /// # Errors
 /// Fails if a component cannot start.
-pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
-    let (address, seeds) = site.find_addresses();
-    log_startup(site.config, site.boot, address);
-    let (node, log, damage) = site.open_node(address, seeds)?;
+pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
+    let (address, seeds) = startup.find_addresses();
+    log_startup(startup.config, startup.boot, address);
+    let (node, log, damage) = startup.open_node(address, seeds)?;
     let (handle, inbox) = handle::channel(node.snapshot().clone());
     inbox.trust_state.send_replace(node.trust_state());
-    let (identity, ca_key) = (&site.boot.identity, site.boot.authority_key());
-    let keyholder = CaProvider::new(site.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
+    let (identity, ca_key) = (&startup.boot.identity, startup.boot.authority_key());
+    let ca_provider = CaProvider::new(startup.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
     let (observer, observations) = mpsc::channel(OBSERVATION_QUEUE_CAPACITY);
 
-    let own = address::to_dial(address, site.config.mesh_port, site.config.address);
+    let own = address::to_dial(address, startup.config.mesh_port, startup.config.address);
     let watched = Watched {
         address: watch::Sender::new(address),
         directory: watch::Sender::default(),
         places: watch::Sender::new(AddressBook::of(own, &Directory::default())),
     };
     let (events_in, events) = mpsc::channel(frames::EVENT_QUEUE_CAPACITY);
-    let mesh = site.start_mesh(events_in).await?;
+    let mesh = startup.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
-    let (exit, feed) = site.start_traffic(&handle, Arc::clone(&calls), keyholder.clone(), &watched).await?;
-    let (runtime, local, volume_manager) = site.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
-    let reach = ClusterContainers { node: site.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
-    let api = site.api(&handle, Arc::new(reach))?;
+    let (exit, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
+    let (runtime, local, volume_manager) = startup.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
+    let reach = ClusterContainers { node: startup.config.node_name.clone(), local: Arc::clone(&local), calls: Arc::clone(&calls) };
+    let api = startup.api(&handle, Arc::new(reach))?;
     let relays = api::Relays::default();
-    if site.is_trusted() {
-        let certificates = site.certificates(keyholder.clone(), calls, &watched)?;
-        site.serve_api(listener, &handle, Arc::clone(&api), certificates, relays.clone(), &watched).await?;
+    if startup.is_trusted() {
+        let certificates = startup.certificates(ca_provider.clone(), calls, &watched)?;
+        startup.serve_api(listener, &handle, Arc::clone(&api), certificates, relays.clone(), &watched).await?;
     } else {
-        site.until_shutdown(relay::run(listener, handle.clone(), calls));
+        startup.until_shutdown(relay::run(listener, handle.clone(), calls));
     }
 
     let (joins_in, joins) = mpsc::channel(JOIN_QUEUE_CAPACITY);
     let (urgent_in, urgent) = mpsc::channel(frames::URGENT_QUEUE_CAPACITY);
     let (bulk_in, bulk) = mpsc::channel(frames::BULK_QUEUE_CAPACITY);
-    let at = SocketAddrV4::new(site.config.listen, site.config.api_port);
-    let at = site.is_trusted().then(|| relay::RelayServer::new(at, relays));
-    let (dir, name) = (site.dir.path().to_owned(), site.config.node_name.clone());
-    let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), site.stop_signals.upgrade_trial.clone());
-    let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(site.config)?));
+    let at = SocketAddrV4::new(startup.config.listen, startup.config.api_port);
+    let at = startup.is_trusted().then(|| relay::RelayServer::new(at, relays));
+    let (dir, name) = (startup.dir.path().to_owned(), startup.config.node_name.clone());
+    let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), startup.stop_signals.upgrade_trial.clone());
+    let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(startup.config)?));
     let local =
         LocalServices { exit, containers: local, volume_manager, handle: handle.clone(), api: at, upgrader: Arc::clone(&upgrader) };
-    let callee = site.call_server(local, keyholder.clone(), joins_in, &watched);
-    site.until_shutdown(farewell::poll(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
-    site.until_shutdown(authority::sync_identity(handle.clone(), site.files()?, identity.clone(), ca_key));
+    let call_server = startup.call_server(local, ca_provider.clone(), joins_in, &watched);
+    startup.until_shutdown(farewell::poll(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
+    startup.until_shutdown(authority::sync_identity(handle.clone(), startup.files()?, identity.clone(), ca_key));
     let calls = Arc::new(mesh.clone());
-    let admin_server = orders::AdminServer { node: name, handle: handle.clone(), ca_provider: keyholder.clone(), calls, upgrader, feed };
-    site.until_shutdown(admin_server.serve(dir));
-    site.until_shutdown(firewalld::trust([site.config.api_port, site.config.mesh_port]));
+    let admin_server = orders::AdminServer { node: name, handle: handle.clone(), ca_provider: ca_provider.clone(), calls, upgrader, feed };
+    startup.until_shutdown(admin_server.serve(dir));
+    startup.until_shutdown(firewalld::trust([startup.config.api_port, startup.config.mesh_port]));
     let inlets = PeerInputs { urgent: urgent_in, bulk: bulk_in };
-    site.tasks.spawn(frames::run(events, inlets, callee, site.tasks.clone(), site.shutdown.clone()));
+    startup.tasks.spawn(frames::run(events, inlets, call_server, startup.tasks.clone(), startup.shutdown.clone()));
 
     let (reporter, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
-    let also = reporter.clone();
+    let vote_reporter = reporter.clone();
     // Sending only fails at shutdown, when nothing waits for the report.
     let writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
-    let (vote, registers) = (site.boot.vote.clone(), site.boot.registers.clone());
-    let (files, owed) = (site.files()?, site.boot.vote_unsaved);
-    let votes = VoteWriter::spawn(files, vote, registers, owed, move |report| drop(also.blocking_send(report)));
+    let (vote, registers) = (startup.boot.vote.clone(), startup.boot.registers.clone());
+    let (files, owed) = (startup.files()?, startup.boot.vote_unsaved);
+    let votes = VoteWriter::spawn(files, vote, registers, owed, move |report| drop(vote_reporter.blocking_send(report)));
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
-    site.watch(watched);
-    let (resolver_in, resolver) = watch::channel(machine::resolv_conf(site.config.dns_address()));
-    site.tasks.spawn(machine::follow_resolver(site.config.dns_address(), resolver_in, site.shutdown.clone()));
+    startup.watch(watched);
+    let (resolver_in, resolver) = watch::channel(machine::resolv_conf(startup.config.dns_address()));
+    startup.tasks.spawn(machine::follow_resolver(startup.config.dns_address(), resolver_in, startup.shutdown.clone()));
     let driver = Driver {
         node,
         inbox,
-        displaced_files: DisplacedFiles::new(site.dir.path().to_owned()),
-        data: site.dir.path().to_owned(),
+        displaced_files: DisplacedFiles::new(startup.dir.path().to_owned()),
+        data: startup.dir.path().to_owned(),
         writer,
         votes,
         damage,
@@ -170,24 +170,24 @@ pub async fn start(site: &StartupContext<'_>, listener: TcpListener) -> anyhow::
         reports,
         observations,
         runtime,
-        deadlines: DeadlineFile::new(site.dir.path()),
+        deadlines: DeadlineFile::new(startup.dir.path()),
         mesh,
         urgent,
         bulk,
         joins,
         address,
-        pods: site.boot.identity.pod_range,
+        pods: startup.boot.identity.pod_range,
         resolver,
         directory,
         api,
         reviews: JoinSet::new(),
-        unsigned: site.start_token_writer(&handle, keyholder),
+        unsigned: startup.start_token_writer(&handle, ca_provider),
         watchdog: Watchdog::default(),
     };
-    site.tasks.spawn(driver.run(site.stop_signals.clone(), site.shutdown.clone()));
-    let (name, dir) = (site.config.node_name.clone(), site.config.static_pods.clone());
-    site.tasks.spawn(static_pods::reconcile(handle.clone(), name, dir, site.shutdown.clone()));
-    notify_systemd(&handle, site.config.node_name.clone(), site.tasks, site.shutdown);
+    startup.tasks.spawn(driver.run(startup.stop_signals.clone(), startup.shutdown.clone()));
+    let (name, dir) = (startup.config.node_name.clone(), startup.config.static_pods.clone());
+    startup.tasks.spawn(static_pods::reconcile(handle.clone(), name, dir, startup.shutdown.clone()));
+    notify_systemd(&handle, startup.config.node_name.clone(), startup.tasks, startup.shutdown);
     Ok(handle)
 }
 
@@ -283,7 +283,7 @@ impl StartupContext<'_> {
         &self,
         handle: &Handle,
         calls: Arc<dyn Calls>,
-        keyholder: CaProvider,
+        ca_provider: CaProvider,
         watched: &Watched,
     ) -> anyhow::Result<(DataPathClient, Arc<RouteFeed>)> {
         let door = DataPathClient::new(settings::data_path(self.config, self.boot)?);
@@ -301,7 +301,7 @@ impl StartupContext<'_> {
                 extra_names(&given, view, &name)
             }));
         }
-        let authority = Box::new(move || keyholder.public_signer());
+        let authority = Box::new(move || ca_provider.public_signer());
         self.until_shutdown(CertIssuer { handle, node, authority, clock: || clock::now().wall }.run());
         Ok((door, feed))
     }
@@ -312,14 +312,14 @@ impl StartupContext<'_> {
 
     fn certificates(
         &self,
-        keyholder: CaProvider,
+        ca_provider: CaProvider,
         calls: Arc<dyn Calls>,
         watched: &Watched,
     ) -> anyhow::Result<NodeCertManager> {
         let node = (self.boot.node_id(), self.config.node_name.clone(), self.config.api_address());
         Ok(NodeCertManager::open(
             node,
-            keyholder,
+            ca_provider,
             calls,
             watched.directory.subscribe(),
             Box::new(self.files()?),
@@ -386,14 +386,14 @@ impl StartupContext<'_> {
     }
 
     /// Starts the task that fills service account token Secrets, and returns its request queue.
-    fn start_token_writer(&self, handle: &Handle, keyholder: CaProvider) -> mpsc::Sender<Unsigned> {
-        let filler = TokenSecretWriter { handle: handle.clone(), issuer: Issuer::new(self.boot.key.clone()), keyholder };
+    fn start_token_writer(&self, handle: &Handle, ca_provider: CaProvider) -> mpsc::Sender<Unsigned> {
+        let token_writer = TokenSecretWriter { handle: handle.clone(), issuer: Issuer::new(self.boot.key.clone()), keyholder: ca_provider };
         let (wanted_in, wanted) = mpsc::channel(account_secrets::QUEUE_CAPACITY);
-        self.tasks.spawn(filler.run(wanted, self.shutdown.clone()));
+        self.tasks.spawn(token_writer.run(wanted, self.shutdown.clone()));
         wanted_in
     }
 
-    fn call_server(&self, local: LocalServices, keyholder: CaProvider, joins: Joins, watched: &Watched) -> CallServer {
+    fn call_server(&self, local: LocalServices, ca_provider: CaProvider, joins: Joins, watched: &Watched) -> CallServer {
         let identity = &self.boot.identity;
         let join_server = JoinServer {
             chain: identity.chain.clone(),
@@ -404,7 +404,7 @@ impl StartupContext<'_> {
             joins,
         };
         let places = watched.places.subscribe();
-        CallServer::new(local, keyholder, join_server, places, self.tasks.clone(), self.shutdown.clone())
+        CallServer::new(local, ca_provider, join_server, places, self.tasks.clone(), self.shutdown.clone())
     }
 
     /// Starts the tasks that poll this host's address and store the address book.

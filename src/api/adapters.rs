@@ -37,11 +37,11 @@ const TOKEN_TTL: Duration = Duration::from_secs(600);
 /// Runs all metric queries of the autoscalers.
 pub async fn query_all(api: &Api, questions: BTreeSet<MetricQuery>) -> BTreeMap<MetricQuery, MetricResult> {
     let until = Instant::now() + QUERY_TIMEOUT;
-    let asked = stream::iter(questions).map(|question| async move {
+    let queries = stream::iter(questions).map(|question| async move {
         let answer = timeout_at(until, query(api, &question)).await;
         (question, answer.unwrap_or_else(|_| Err("the adapter did not answer in time".into())))
     });
-    asked.buffer_unordered(MAX_CONCURRENT_QUERIES).collect().await
+    queries.buffer_unordered(MAX_CONCURRENT_QUERIES).collect().await
 }
 
 async fn query(api: &Api, MetricQuery { group, path }: &MetricQuery) -> MetricResult {
@@ -68,8 +68,8 @@ pub async fn proxy(api: &Api, call: Call) -> Result<Response<Body>, Status> {
         Some((group, registered(api, group, version)?))
     });
     // The adapter would resolve `..` to a path outside the group and serve it with the autoscaler's permissions.
-    let climbs = percent_decode_str(call.head.uri.path()).decode_utf8_lossy().split('/').any(|step| step == "..");
-    let found = found.filter(|_| call.head.method == Method::GET && !climbs);
+    let has_dot_dot = percent_decode_str(call.head.uri.path()).decode_utf8_lossy().split('/').any(|step| step == "..");
+    let found = found.filter(|_| call.head.method == Method::GET && !has_dot_dot);
     let (group, adapter) = found.ok_or_else(Status::no_such_path)?;
     api.authorize(&call.identity, &RequestInfo { verb: "get".into(), group, resource: "*", ..RequestInfo::default() })?;
     let (status, body) = get(api, &adapter, path).await.map_err(Status::unavailable)?;
@@ -105,6 +105,6 @@ fn token(api: &Api) -> Option<String> {
     let (issuer, account) = (&api.tokens.as_ref()?.issuer, adapter::account());
     let uid = api.handle.snapshot().get(&account)?.uid.to_string();
     let serviceaccount = BoundObject { name: account.name, uid };
-    let whose = KubernetesClaims { namespace: account.namespace, node: None, pod: None, secret: None, serviceaccount };
-    Some(issuer.sign(&Claims::new(issuer.id(), whose, vec![ISSUER.to_owned()], now(), Some(TOKEN_TTL))))
+    let identity = KubernetesClaims { namespace: account.namespace, node: None, pod: None, secret: None, serviceaccount };
+    Some(issuer.sign(&Claims::new(issuer.id(), identity, vec![ISSUER.to_owned()], now(), Some(TOKEN_TTL))))
 }

@@ -106,13 +106,13 @@ fn check_bound_objects(view: &Snapshot, claims: &Claims) -> Result<(), String> {
 /// # Errors
 /// 401 if the credentials are invalid.
 pub fn user(
-    shown: &ClientCert,
+    client_cert: &ClientCert,
     headers: &HeaderMap,
     tokens: Option<&Tokens>,
     view: &Snapshot,
     now: Wall,
 ) -> Result<User, Status> {
-    if let ClientCert::Valid(user) = shown {
+    if let ClientCert::Valid(user) = client_cert {
         return Ok(user.clone().authenticated());
     }
     if let Some(token) = bearer(headers) {
@@ -126,7 +126,7 @@ pub fn user(
         }
         return Ok(claims.user());
     }
-    if *shown == ClientCert::Invalid { Err(Status::unauthorized()) } else { Ok(User::anonymous()) }
+    if *client_cert == ClientCert::Invalid { Err(Status::unauthorized()) } else { Ok(User::anonymous()) }
 }
 
 /// Reads `Authorization: Bearer ...`. Other schemes are ignored, as upstream.

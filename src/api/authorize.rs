@@ -29,24 +29,24 @@ impl Api {
     }
 
     /// Decides whether `user` may perform the request.
-    pub(super) fn decide(&self, user: &User, asked: &Attributes<'_>) -> Decision {
+    pub(super) fn decide(&self, user: &User, attributes: &Attributes<'_>) -> Decision {
         // Most requests come from an admin or a component and need no rule index.
         if user.is_admin() {
             return Decision { allowed: true, reason: String::new() };
         }
-        self.rules().1.decide(user, asked)
+        self.rules().1.decide(user, attributes)
     }
 
     /// Authorizes a request and returns the reason for allowing it.
     ///
     /// # Errors
     /// 403 with upstream's message.
-    pub(super) fn authorize(&self, user: &User, asked: &RequestInfo) -> Result<String, Status> {
+    pub(super) fn authorize(&self, user: &User, info: &RequestInfo) -> Result<String, Status> {
         // A WebSocket session starts with a GET, but is more than a read.
-        let opened = is_session(asked).then(|| RequestInfo { verb: "create".into(), ..asked.clone() });
-        let asked = opened.as_ref().unwrap_or(asked);
-        let decision = self.decide(user, &asked.attributes());
-        if decision.allowed { Ok(decision.reason) } else { Err(refused(user, asked, &decision.reason)) }
+        let opened = is_session(info).then(|| RequestInfo { verb: "create".into(), ..info.clone() });
+        let info = opened.as_ref().unwrap_or(info);
+        let decision = self.decide(user, &info.attributes());
+        if decision.allowed { Ok(decision.reason) } else { Err(refused(user, info, &decision.reason)) }
     }
 
     /// Checks that `user` does not escalate privileges by replacing `before` with `after`.
@@ -128,26 +128,26 @@ impl Api {
     }
 }
 
-fn is_session(asked: &RequestInfo) -> bool {
+fn is_session(info: &RequestInfo) -> bool {
     let sessions = [Subresource::Exec, Subresource::Attach, Subresource::PortForward].map(subresource_name);
-    asked.resource == "pods" && asked.verb == "get" && sessions.contains(&asked.subresource.as_str())
+    info.resource == "pods" && info.verb == "get" && sessions.contains(&info.subresource.as_str())
 }
 
 /// Builds the 403 for a denied request.
-pub(super) fn refused(user: &User, asked: &RequestInfo, reason: &str) -> Status {
-    let attributes = asked.attributes();
+pub(super) fn refused(user: &User, info: &RequestInfo, reason: &str) -> Status {
+    let attributes = info.attributes();
     let mut text = attributes.refusal(&user.name);
     if !reason.is_empty() {
         text = format!("{text}: {reason}");
     }
-    if asked.path.is_some() {
+    if info.path.is_some() {
         return Status::access_denied(format!("forbidden: {text}"), Details::default());
     }
-    let dot = if asked.group.is_empty() { "" } else { "." };
-    let mut what = format!("{}{dot}{}", asked.resource, asked.group);
-    if !asked.name.is_empty() {
-        what = format!("{what} {:?}", asked.name);
+    let dot = if info.group.is_empty() { "" } else { "." };
+    let mut what = format!("{}{dot}{}", info.resource, info.group);
+    if !info.name.is_empty() {
+        what = format!("{what} {:?}", info.name);
     }
-    let details = Details { name: asked.name.clone(), group: asked.group, kind: asked.resource, ..Details::default() };
+    let details = Details { name: info.name.clone(), group: info.group, kind: info.resource, ..Details::default() };
     Status::access_denied(format!("{what} is forbidden: {text}"), details)
 }

@@ -62,13 +62,13 @@ impl QuotaUsage {
             let used = view.tally(namespace).map(|tally| quota.used(tally, now)).unwrap_or_default();
             Some((quota, entry.uid, used))
         });
-        let mut book = Self(quotas.collect());
+        let mut usage = Self(quotas.collect());
         for charge in charges {
             if let Some(open) = outstanding(view, charge) {
-                book.add(&charge.cost, &open);
+                usage.add(&charge.cost, &open);
             }
         }
-        book
+        usage
     }
 
     fn add(&mut self, cost: &Cost, more: &Resources) {
@@ -165,11 +165,11 @@ impl Charges {
         loop {
             let (sender, mut answer) = oneshot::channel();
             lock(&queue.waiting).push((request.clone(), sender));
-            let mut notes = queue.state.lock().await;
+            let mut state = queue.state.lock().await;
             // The previous lock holder may have processed this request too.
             match answer.try_recv() {
                 Ok(answer) => return answer,
-                Err(oneshot::error::TryRecvError::Empty) => queue.process(&mut notes, handle, &request.key.namespace).await,
+                Err(oneshot::error::TryRecvError::Empty) => queue.process(&mut state, handle, &request.key.namespace).await,
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
             if let Ok(answer) = answer.try_recv() {
@@ -196,39 +196,39 @@ impl Charges {
 
 impl NamespaceQueue {
     /// Processes all pending requests as one batch. A request that gets no result has to be resubmitted.
-    async fn process(&self, notes: &mut LocalState, handle: &Handle, namespace: &str) {
+    async fn process(&self, state: &mut LocalState, handle: &Handle, namespace: &str) {
         let mut waiting = std::mem::take(&mut *lock(&self.waiting));
         waiting.retain(|(_, sender)| !sender.is_closed());
         // A write that is retried after a conflict requests the same charge again, so do not count it twice.
-        let asked: BTreeSet<Uid> = waiting.iter().map(|(request, _)| request.uid).collect();
+        let retried: BTreeSet<Uid> = waiting.iter().map(|(request, _)| request.uid).collect();
         let until = Instant::now() + RESERVE_TIMEOUT;
         let mut snapshots = handle.snapshots();
         loop {
             let view = snapshots.borrow_and_update().clone();
-            let charges = self.charges(notes, &view, namespace);
-            let others = charges.0.iter().chain(&notes.own).filter(|charge| !asked.contains(&charge.uid));
-            let mut book = QuotaUsage::of(&view, namespace, others);
-            let judged: Vec<ReserveResult> = waiting.iter().map(|(request, _)| book.take(request)).collect();
+            let charges = self.charges(state, &view, namespace);
+            let others = charges.0.iter().chain(&state.own).filter(|charge| !retried.contains(&charge.uid));
+            let mut usage = QuotaUsage::of(&view, namespace, others);
+            let results: Vec<ReserveResult> = waiting.iter().map(|(request, _)| usage.take(request)).collect();
             let granted: Vec<Charge> = waiting
                 .iter()
-                .zip(&judged)
+                .zip(&results)
                 .filter(|(_, answer)| answer.is_ok())
-                .map(|((w, _), _)| charge(&book, w))
+                .map(|((w, _), _)| charge(&usage, w))
                 .filter(|charge| !charge.cost.usage.is_empty())
                 .collect();
             let written = match granted.is_empty() {
                 true => Ok(()),
-                false => write(handle, &view, namespace, &book, charges, &granted).await,
+                false => write(handle, &view, namespace, &usage, charges, &granted).await,
             };
             match written {
-                Ok(()) => return send_results(waiting, judged),
+                Ok(()) => return send_results(waiting, results),
                 Err(LedgerError::NoLeader) if has_caretaker(&view) => {
-                    notes.own.extend(granted);
-                    return send_results(waiting, judged);
+                    state.own.extend(granted);
+                    return send_results(waiting, results);
                 }
                 Err(LedgerError::Failed(status)) => {
-                    let judged = judged.into_iter().map(|answer| answer.and(Err(status.clone()))).collect();
-                    return send_results(waiting, judged);
+                    let results = results.into_iter().map(|answer| answer.and(Err(status.clone()))).collect();
+                    return send_results(waiting, results);
                 }
                 Err(LedgerError::TooMany | LedgerError::OverBudget(_)) if waiting.len() > 1 => {
                     waiting.truncate(waiting.len() / 2);
@@ -238,9 +238,9 @@ impl NamespaceQueue {
                         LedgerError::OverBudget(limit) => format!("failed to reserve quota in a Lease: {limit}"),
                         _ => format!("failed to check the quotas of namespace {namespace:?}: try again"),
                     };
-                    let judged =
-                        judged.into_iter().map(|answer| answer.and(Err(Status::unavailable(&*text)))).collect();
-                    return send_results(waiting, judged);
+                    let results =
+                        results.into_iter().map(|answer| answer.and(Err(Status::unavailable(&*text)))).collect();
+                    return send_results(waiting, results);
                 }
                 Err(_) => drop(tokio::time::timeout(RETRY_INTERVAL, snapshots.changed()).await),
             }
@@ -248,36 +248,36 @@ impl NamespaceQueue {
     }
 
     /// Returns the charges that still count, and drops the others.
-    fn charges(&self, notes: &mut LocalState, view: &Snapshot, namespace: &str) -> Ledger {
+    fn charges(&self, state: &mut LocalState, view: &Snapshot, namespace: &str) -> Ledger {
         let lease = view.get(&ledger_of(namespace)).map(|lease| lease.value());
         let mut ledger = lease.map(|lease| Ledger::of(&lease, now())).unwrap_or_default();
         let at = Instant::now();
-        let all = || ledger.0.iter().chain(&notes.own).map(|charge| charge.uid);
+        let all = || ledger.0.iter().chain(&state.own).map(|charge| charge.uid);
         let mut void = lock(&self.cancelled);
         void.retain(|uid| all().any(|known| known == *uid));
-        notes.seen = all().map(|uid| (uid, notes.seen.get(&uid).copied().unwrap_or(at))).collect();
+        state.seen = all().map(|uid| (uid, state.seen.get(&uid).copied().unwrap_or(at))).collect();
         let counts = |charge: &Charge| {
-            let age = at.duration_since(notes.seen[&charge.uid]);
+            let age = at.duration_since(state.seen[&charge.uid]);
             let is_open = || outstanding(view, charge).is_some_and(|open| !open.is_empty());
             !void.contains(&charge.uid) && (age < REPLICATION_GRACE || age < CHARGE_TTL && is_open())
         };
         ledger.0.retain(counts);
-        notes.own.retain(counts);
+        state.own.retain(counts);
         ledger
     }
 }
 
-fn send_results(waiting: Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>, judged: Vec<ReserveResult>) {
-    for ((_, sender), answer) in waiting.into_iter().zip(judged) {
+fn send_results(waiting: Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>, results: Vec<ReserveResult>) {
+    for ((_, sender), answer) in waiting.into_iter().zip(results) {
         // The requester may have disconnected.
         drop(sender.send(answer));
     }
 }
 
 /// Builds the charge for a request, with only the resources that a quota limits.
-fn charge(book: &QuotaUsage, request: &QuotaRequest) -> Charge {
+fn charge(usage: &QuotaUsage, request: &QuotaRequest) -> Charge {
     let mut cost = request.cost.clone();
-    cost.usage.retain(|name, _| book.limits(name));
+    cost.usage.retain(|name, _| usage.limits(name));
     Charge { uid: request.uid, key: request.by_key.then(|| request.key.stored()), at: now(), cost, grows: request.grows }
 }
 
@@ -285,7 +285,7 @@ async fn write(
     handle: &Handle,
     view: &Snapshot,
     namespace: &str,
-    book: &QuotaUsage,
+    usage: &QuotaUsage,
     mut ledger: Ledger,
     granted: &[Charge],
 ) -> Result<(), LedgerError> {
@@ -294,7 +294,7 @@ async fn write(
     ledger.0.extend(granted.iter().cloned());
     let key = ledger_of(namespace);
     let lease = view.get(&key);
-    let quotas: Vec<(String, Uid)> = book.0.iter().map(|(quota, uid, _)| (quota.name.clone(), *uid)).collect();
+    let quotas: Vec<(String, Uid)> = usage.0.iter().map(|(quota, uid, _)| (quota.name.clone(), *uid)).collect();
     let object = ledger.to_lease(&key, lease.map(|lease| lease.value()), &quotas).ok_or(LedgerError::TooMany)?;
     let change = match lease {
         Some(lease) => Change::Update { key, object, when: Precondition::unchanged(lease) },

@@ -20,26 +20,26 @@ impl Api {
     ///
     /// # Errors
     /// 403 if the class does not exist or the object's values contradict it.
-    pub(super) fn classify(&self, asked: &ProposedWrite<'_>, object: &mut Value) -> Result<(), Status> {
-        if asked.operation != Operation::Create || asked.part != Part::Spec {
+    pub(super) fn classify(&self, proposed: &ProposedWrite<'_>, object: &mut Value) -> Result<(), Status> {
+        if proposed.operation != Operation::Create || proposed.part != Part::Spec {
             return Ok(());
         }
         let view = self.handle.snapshot();
-        storage::admit(&view, asked.key.kind, object);
-        skein_routing::http::admit(&view, asked.key.kind, object);
-        if *asked.key.kind != POD {
+        storage::admit(&view, proposed.key.kind, object);
+        skein_routing::http::admit(&view, proposed.key.kind, object);
+        if *proposed.key.kind != POD {
             return Ok(());
         }
-        classify(&view, object).map_err(|why| Status::forbidden(asked.key, &why))
+        classify(&view, object).map_err(|why| Status::forbidden(proposed.key, &why))
     }
 
     /// Allows a bound claim to grow only if its class allows volume expansion.
     ///
     /// # Errors
     /// 403 if it does not.
-    pub(super) fn check_growth(&self, asked: &ProposedWrite<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+    pub(super) fn check_growth(&self, proposed: &ProposedWrite<'_>, new: &Value, old: &Value) -> Result<(), Status> {
         let size = |claim: &Value| storage::bytes(&claim["spec"]["resources"]["requests"]["storage"]);
-        if *asked.key.kind != PERSISTENT_VOLUME_CLAIM || old["status"]["phase"] != "Bound" || size(new) <= size(old) {
+        if *proposed.key.kind != PERSISTENT_VOLUME_CLAIM || old["status"]["phase"] != "Bound" || size(new) <= size(old) {
             return Ok(());
         }
         let class = class::named_by(old).and_then(|name| Class::named(&self.handle.snapshot(), name));
@@ -47,23 +47,23 @@ impl Api {
             return Ok(());
         }
         let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
-        Err(Status::forbidden(asked.key, why))
+        Err(Status::forbidden(proposed.key, why))
     }
 
     /// Rejects a second PriorityClass with `globalDefault`.
     ///
     /// # Errors
     /// 403 if a default class already exists.
-    pub(super) fn check_default_class(&self, asked: &ProposedWrite<'_>, object: &Value) -> Result<(), Status> {
-        if *asked.key.kind != PRIORITY_CLASS || object["globalDefault"] != true {
+    pub(super) fn check_default_class(&self, proposed: &ProposedWrite<'_>, object: &Value) -> Result<(), Status> {
+        if *proposed.key.kind != PRIORITY_CLASS || object["globalDefault"] != true {
             return Ok(());
         }
         let view = self.handle.snapshot();
         let all = view.list(&PRIORITY_CLASS, None).map(|class| class.value()).collect();
         match classes::default_class(all).as_ref().and_then(|class| class["metadata"]["name"].as_str()) {
-            Some(name) if name != asked.key.name => {
+            Some(name) if name != proposed.key.name => {
                 let why = format!("PriorityClass {name} is already marked as default. Only one default can exist");
-                Err(Status::forbidden(asked.key, &why))
+                Err(Status::forbidden(proposed.key, &why))
             }
             _ => Ok(()),
         }

@@ -37,24 +37,24 @@ impl Api {
 
     /// Handles a request on a connection with the given client certificate. The client's address may be in the
     /// request's extensions.
-    pub async fn handle_request(&self, request: Request<Body>, shown: &ClientCert) -> Response<Body> {
+    pub async fn handle_request(&self, request: Request<Body>, client_cert: &ClientCert) -> Response<Body> {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let from = request.extensions().get::<SocketAddr>().copied();
-        let outside = self.audit.as_ref().map(|_| HttpInfo::of(request.uri(), request.headers(), from, now()));
-        let mut pending = Pending::new(self.audit.as_ref().zip(outside));
+        let http = self.audit.as_ref().map(|_| HttpInfo::of(request.uri(), request.headers(), from, now()));
+        let mut pending = Pending::new(self.audit.as_ref().zip(http));
         if let Some(relay) = request.extensions().get::<Relay>() {
             pending.trace.annotations.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
         }
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, shown, &mut pending.trace)).await;
+        let reply = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, client_cert, &mut pending.trace)).await;
         let late = || Status::timeout("request did not complete within the allotted timeout");
-        let answer = answer.unwrap_or_else(|_| Err(late())).unwrap_or_else(|status| status.response());
-        let (code, user) = (answer.status().as_u16(), pending.trace.user.as_ref().map_or("", |user| &user.name));
+        let reply = reply.unwrap_or_else(|_| Err(late())).unwrap_or_else(|status| status.response());
+        let (code, user) = (reply.status().as_u16(), pending.trace.user.as_ref().map_or("", |user| &user.name));
         tracing::debug!(%method, path, user, code, "request");
         pending.finish(code);
-        answer
+        reply
     }
 
-    async fn route(&self, request: Request<Body>, shown: &ClientCert, trace: &mut Trace) -> Result<Response<Body>, Status> {
+    async fn route(&self, request: Request<Body>, client_cert: &ClientCert, trace: &mut Trace) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         let params = Params::parse(head.uri.query().unwrap_or_default());
         let path = head.uri.path().to_owned();
@@ -63,13 +63,13 @@ impl Api {
         // still rejected on every path.
         let open = matches!(route, Some(Route::Health(_) | Route::Version));
         let identity = if open {
-            authenticate::user(shown, &head.headers, self.tokens.as_ref(), &self.handle.snapshot(), now())?
+            authenticate::user(client_cert, &head.headers, self.tokens.as_ref(), &self.handle.snapshot(), now())?
         } else {
-            let asked = RequestInfo::of(route.as_ref(), &head.method, &path, &params);
-            trace.long = asked.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if is_long_running(*sub, &params));
-            let entitled = self.check_access(&asked, &head, shown, trace);
-            trace.info = Some(asked);
-            entitled?
+            let info = RequestInfo::of(route.as_ref(), &head.method, &path, &params);
+            trace.long = info.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if is_long_running(*sub, &params));
+            let authorized = self.check_access(&info, &head, client_cert, trace);
+            trace.info = Some(info);
+            authorized?
         };
         // Requests proxied to a pod must not carry credentials.
         impersonate::strip_credentials(&mut head.headers);
@@ -77,8 +77,8 @@ impl Api {
         let call = Call { head, params, body, user: identity.name.clone(), identity };
         let kind = route.as_ref().and_then(Route::kind);
         let Some(route) = route else { return adapters::proxy(self, call).await };
-        let answer = self.dispatch(route, call).await?;
-        Ok(self.warn_of_version(kind, answer))
+        let reply = self.dispatch(route, call).await?;
+        Ok(self.warn_of_version(kind, reply))
     }
 
     /// Adds the deprecation warning of a custom resource version.
@@ -129,12 +129,12 @@ impl Api {
     }
 
     /// Authenticates, applies impersonation and authorizes. Returns the effective user.
-    fn check_access(&self, asked: &RequestInfo, head: &Parts, shown: &ClientCert, trace: &mut Trace) -> Result<User, Status> {
+    fn check_access(&self, info: &RequestInfo, head: &Parts, client_cert: &ClientCert, trace: &mut Trace) -> Result<User, Status> {
         let view = self.handle.snapshot();
-        let user = authenticate::user(shown, &head.headers, self.tokens.as_ref(), &view, now())?;
+        let user = authenticate::user(client_cert, &head.headers, self.tokens.as_ref(), &view, now())?;
         trace.user = Some(user.clone());
-        if let Some(place) = head.extensions.get::<Arc<ConnPermit>>().filter(|_| !user.is_anonymous()) {
-            place.promote();
+        if let Some(conn) = head.extensions.get::<Arc<ConnPermit>>().filter(|_| !user.is_anonymous()) {
+            conn.promote();
         }
         let user = match impersonate::requested_user(&head.headers)? {
             None => user,
@@ -144,7 +144,7 @@ impl Api {
                 other
             }
         };
-        trace.reason = self.authorize(&user, asked)?;
+        trace.reason = self.authorize(&user, info)?;
         trace.allowed = true;
         Ok(user)
     }

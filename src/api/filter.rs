@@ -50,9 +50,9 @@ impl Filter {
         kind: &'static Kind,
         namespace: Option<&'a str>,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + 'a {
-        let few = self.from_index(snapshot, kind, namespace);
-        let all = few.is_none().then(|| snapshot.list(kind, namespace));
-        few.into_iter().flatten().chain(all.into_iter().flatten()).filter(|entry| self.matches(entry))
+        let candidates = self.from_index(snapshot, kind, namespace);
+        let all = candidates.is_none().then(|| snapshot.list(kind, namespace));
+        candidates.into_iter().flatten().chain(all.into_iter().flatten()).filter(|entry| self.matches(entry))
     }
 
     /// Returns the candidates from an index, if one applies.
@@ -79,12 +79,12 @@ impl Filter {
 
     /// Returns whether the object matches. Parses it only if the entry's cached fields do not decide.
     pub fn matches(&self, entry: &Entry) -> bool {
-        let asked = |label: &str, has: &str| self.fields.required(label).is_none_or(|wanted| wanted == has);
+        let field_matches = |label: &str, has: &str| self.fields.required(label).is_none_or(|wanted| wanted == has);
         self.labels.matches(&entry.labels)
             && (self.fields.is_everything()
-                || asked("metadata.name", &entry.key.name)
-                    && asked("metadata.namespace", &entry.key.namespace)
-                    && asked("spec.nodeName", entry.node.as_deref().unwrap_or_default())
+                || field_matches("metadata.name", &entry.key.name)
+                    && field_matches("metadata.namespace", &entry.key.namespace)
+                    && field_matches("spec.nodeName", entry.node.as_deref().unwrap_or_default())
                     && self.fields.matches(&entry.value()))
     }
 }

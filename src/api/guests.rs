@@ -33,23 +33,23 @@ impl ClientTracker {
     }
 
     /// Registers a new connection and verifies its certificate chain.
-    pub fn register(&self, place: &Arc<ConnPermit>, chain: Chain) -> ClientCert {
+    pub fn register(&self, conn: &Arc<ConnPermit>, chain: Chain) -> ClientCert {
         // Hold the lock while verifying, so that a concurrent revocation is seen either here or by `watch`.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        let shown = self.verify(&chain, &self.handle.trust_state());
+        let client_cert = self.verify(&chain, &self.handle.trust_state());
         if all.len() == all.capacity() {
-            all.retain(|(place, _)| place.strong_count() > 0);
+            all.retain(|(conn, _)| conn.strong_count() > 0);
         }
-        all.push((Arc::downgrade(place), if shown == ClientCert::Invalid { Chain::new() } else { chain }));
-        shown
+        all.push((Arc::downgrade(conn), if client_cert == ClientCert::Invalid { Chain::new() } else { chain }));
+        client_cert
     }
 
     fn verify(&self, chain: &Chain, trust_state: &TrustState) -> ClientCert {
-        let (shown, credential) = self.verifier.authenticate(chain, trust_state, now());
+        let (client_cert, credential) = self.verifier.authenticate(chain, trust_state, now());
         if let Some(credential) = credential.filter(|credential| trust_state.credentials.should_record_use(credential, now())) {
             self.handle.try_order(Order::Seen(credential));
         }
-        shown
+        client_cert
     }
 
     /// Rechecks all connections whenever the trust state changes, until the node's event loop exits.
@@ -59,11 +59,11 @@ impl ClientTracker {
             let trust_state = self.handle.trust_state();
             // It is unknown which connections use tokens signed by a removed member, so close all without a
             // certificate. Clients reconnect.
-            let tokens_end = std::mem::replace(&mut removed, trust_state.members.removed().count()) != removed;
+            let member_removed = std::mem::replace(&mut removed, trust_state.members.removed().count()) != removed;
             let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            for (place, chain) in all.iter().filter_map(|(place, chain)| Some((place.upgrade()?, chain))) {
-                if if chain.is_empty() { tokens_end } else { self.verify(chain, &trust_state) == ClientCert::Invalid } {
-                    place.ended.cancel();
+            for (conn, chain) in all.iter().filter_map(|(conn, chain)| Some((conn.upgrade()?, chain))) {
+                if if chain.is_empty() { member_removed } else { self.verify(chain, &trust_state) == ClientCert::Invalid } {
+                    conn.ended.cancel();
                 }
             }
         }

@@ -59,10 +59,10 @@ impl Api {
     /// # Errors
     /// 403 with upstream's message.
     pub(super) fn impersonate(&self, user: &User, mut other: User) -> Result<User, Status> {
-        for asked in rights(&other) {
-            let decision = self.decide(user, &asked.attributes());
+        for info in rights(&other) {
+            let decision = self.decide(user, &info.attributes());
             if !decision.allowed {
-                return Err(refused(user, &asked, &decision.reason));
+                return Err(refused(user, &info, &decision.reason));
             }
         }
         if other.groups.is_empty()

@@ -100,7 +100,7 @@ fn resources(amounts: ResourceUsage) -> Resources {
 
 /// Queries the usage of `nodes` concurrently.
 async fn node_usage(api: &Api, nodes: BTreeSet<String>) -> BTreeMap<String, Usage> {
-    let asked = nodes.into_iter().map(|node| async move {
+    let queries = nodes.into_iter().map(|node| async move {
         match api.containers.usage(&node).await {
             Ok(usage) => Some((node, usage)),
             Err(error) => {
@@ -109,7 +109,7 @@ async fn node_usage(api: &Api, nodes: BTreeSet<String>) -> BTreeMap<String, Usag
             }
         }
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(queries).await.into_iter().flatten().collect()
 }
 
 /// Builds the metrics object of a node or pod, or returns `None` if there is no measurement.

@@ -26,9 +26,9 @@ pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Re
     if view.get(&Key::new(&SERVICE, namespace, name)).is_none() {
         return Err(format!("service {name:?} not found"));
     }
-    let place =
+    let backend =
         find(&view, &Key::new(&SERVICE, namespace, format!("{name}:{port}"))).map_err(|status| status.message)?;
-    place.connect(&api.containers).await
+    backend.connect(&api.containers).await
 }
 
 /// Performs a TLS handshake, verifying `host` against the PEM certificates in `ca_bundle`.

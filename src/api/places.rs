@@ -40,9 +40,9 @@ struct LimiterState {
 
 impl LimiterState {
     fn leave(&mut self, from: IpAddr, seq: u64) -> Option<CancellationToken> {
-        let of_one = self.unauthenticated.get_mut(&from)?;
-        let left = of_one.remove(&seq);
-        if of_one.is_empty() {
+        let of_address = self.unauthenticated.get_mut(&from)?;
+        let left = of_address.remove(&seq);
+        if of_address.is_empty() {
             self.unauthenticated.remove(&from);
         }
         left
@@ -50,8 +50,8 @@ impl LimiterState {
 
     /// Returns the oldest connection of the address that has the most.
     fn next_to_evict(&self) -> Option<(IpAddr, u64)> {
-        let (from, of_one) = self.unauthenticated.iter().max_by_key(|(_, of_one)| of_one.len())?;
-        Some((*from, *of_one.keys().next()?))
+        let (from, of_address) = self.unauthenticated.iter().max_by_key(|(_, of_address)| of_address.len())?;
+        Some((*from, *of_address.keys().next()?))
     }
 }
 
@@ -67,19 +67,19 @@ impl ConnLimiter {
     /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.
     pub fn admit(self: &Arc<Self>, from: IpAddr) -> Arc<ConnPermit> {
         let (from, ended) = (host(from), CancellationToken::new());
-        let mut taken = self.lock_state();
-        taken.last_seq += 1;
-        let seq = taken.last_seq;
-        let of_one = taken.unauthenticated.entry(from).or_default();
-        of_one.insert(seq, ended.clone());
-        let oldest = of_one.keys().next().filter(|_| of_one.len() > self.max_unauthenticated.div_ceil(2)).copied();
-        let full = taken.unauthenticated.values().map(BTreeMap::len).sum::<usize>() > self.max_unauthenticated;
-        let goes = oldest.map(|seq| (from, seq)).or_else(|| taken.next_to_evict().filter(|_| full));
-        if let Some(gone) = goes.and_then(|(from, seq)| taken.leave(from, seq)) {
+        let mut state = self.lock_state();
+        state.last_seq += 1;
+        let seq = state.last_seq;
+        let of_address = state.unauthenticated.entry(from).or_default();
+        of_address.insert(seq, ended.clone());
+        let oldest = of_address.keys().next().filter(|_| of_address.len() > self.max_unauthenticated.div_ceil(2)).copied();
+        let full = state.unauthenticated.values().map(BTreeMap::len).sum::<usize>() > self.max_unauthenticated;
+        let goes = oldest.map(|seq| (from, seq)).or_else(|| state.next_to_evict().filter(|_| full));
+        if let Some(gone) = goes.and_then(|(from, seq)| state.leave(from, seq)) {
             gone.cancel();
-            taken.leaving += 1;
+            state.leaving += 1;
         }
-        drop(taken);
+        drop(state);
         Arc::new(ConnPermit { limiter: Arc::clone(self), from, seq, ended })
     }
 
@@ -117,21 +117,21 @@ pub struct ConnPermit {
 impl ConnPermit {
     /// Moves the connection to the authenticated pool, if that has room.
     pub fn promote(&self) {
-        let mut taken = self.limiter.lock_state();
-        if taken.authenticated < self.limiter.max_authenticated && taken.leave(self.from, self.seq).is_some() {
-            taken.authenticated += 1;
+        let mut state = self.limiter.lock_state();
+        if state.authenticated < self.limiter.max_authenticated && state.leave(self.from, self.seq).is_some() {
+            state.authenticated += 1;
         }
     }
 }
 
 impl Drop for ConnPermit {
     fn drop(&mut self) {
-        let mut taken = self.limiter.lock_state();
+        let mut state = self.limiter.lock_state();
         if self.ended.is_cancelled() {
-            taken.leaving -= 1;
+            state.leaving -= 1;
             self.limiter.gone.notify_one();
-        } else if taken.leave(self.from, self.seq).is_none() {
-            taken.authenticated -= 1;
+        } else if state.leave(self.from, self.seq).is_none() {
+            state.authenticated -= 1;
         }
     }
 }
@@ -144,45 +144,45 @@ mod tests {
         address.parse().unwrap()
     }
 
-    fn open(places: &[Arc<ConnPermit>]) -> usize {
-        places.iter().filter(|place| !place.ended.is_cancelled()).count()
+    fn open(limiter: &[Arc<ConnPermit>]) -> usize {
+        limiter.iter().filter(|permit| !permit.ended.is_cancelled()).count()
     }
 
     #[test]
     fn strangers_give_way_the_oldest_of_the_most_first() {
-        let places = ConnLimiter::new(200);
-        let first = places.admit(at("192.0.2.1"));
-        let many: Vec<_> = (0..1_400).map(|_| places.admit(at("192.0.2.2"))).collect();
+        let limiter = ConnLimiter::new(200);
+        let first = limiter.admit(at("192.0.2.1"));
+        let many: Vec<_> = (0..1_400).map(|_| limiter.admit(at("192.0.2.2"))).collect();
         assert_eq!((open(&many), many[1_399].ended.is_cancelled()), (50, false), "half of the shared pool");
-        let others: Vec<_> = (3..100).map(|n| places.admit(at(&format!("192.0.2.{n}")))).collect();
+        let others: Vec<_> = (3..100).map(|n| limiter.admit(at(&format!("192.0.2.{n}")))).collect();
         assert_eq!((open(&others), open(&many)), (97, 2), "the busiest address is evicted first");
         assert!(!first.ended.is_cancelled(), "one of one address stays");
     }
 
     #[test]
     fn the_known_are_not_pushed_out() {
-        let places = ConnLimiter::new(200);
-        let known: Vec<_> = (0..100).map(|_| places.admit(at("192.0.2.1"))).inspect(|place| place.promote()).collect();
-        let more: Vec<_> = (0..100).map(|_| places.admit(at("192.0.2.1"))).inspect(|place| place.promote()).collect();
+        let limiter = ConnLimiter::new(200);
+        let known: Vec<_> = (0..100).map(|_| limiter.admit(at("192.0.2.1"))).inspect(|permit| permit.promote()).collect();
+        let more: Vec<_> = (0..100).map(|_| limiter.admit(at("192.0.2.1"))).inspect(|permit| permit.promote()).collect();
         assert_eq!((open(&known), open(&more)), (100, 50), "the overflow stays in the shared pool");
         drop(known);
-        let place = places.admit(at("192.0.2.1"));
-        place.promote();
-        place.promote();
-        let _strangers: Vec<_> = (0..200).map(|_| places.admit(at("192.0.2.1"))).collect();
-        assert!(!place.ended.is_cancelled(), "released slots are reused");
-        assert_eq!(places.lock_state().authenticated, 1);
+        let permit = limiter.admit(at("192.0.2.1"));
+        permit.promote();
+        permit.promote();
+        let _strangers: Vec<_> = (0..200).map(|_| limiter.admit(at("192.0.2.1"))).collect();
+        assert!(!permit.ended.is_cancelled(), "released slots are reused");
+        assert_eq!(limiter.lock_state().authenticated, 1);
     }
 
     #[test]
     fn nothing_is_left_behind() {
-        let places = ConnLimiter::new(8);
+        let limiter = ConnLimiter::new(8);
         for round in 0..100 {
-            let some: Vec<_> = (0..10).map(|_| places.admit(at("::1"))).collect();
-            some.iter().filter(|_| round % 2 == 0).for_each(|place| place.promote());
+            let some: Vec<_> = (0..10).map(|_| limiter.admit(at("::1"))).collect();
+            some.iter().filter(|_| round % 2 == 0).for_each(|permit| permit.promote());
         }
-        let taken = places.lock_state();
-        assert_eq!((taken.authenticated, taken.unauthenticated.len(), taken.leaving), (0, 0, 0));
+        let state = limiter.lock_state();
+        assert_eq!((state.authenticated, state.unauthenticated.len(), state.leaving), (0, 0, 0));
     }
 
     #[test]

@@ -25,18 +25,18 @@ impl Api {
     /// 403 for a pod that violates its namespace's level, 422 for a namespace with invalid labels.
     pub(super) fn check_pod_security(
         &self,
-        asked: &ProposedWrite<'_>,
+        proposed: &ProposedWrite<'_>,
         objects: Objects<'_>,
         notes: Option<&AuditAnnotations>,
     ) -> Result<Vec<String>, Status> {
-        let kind = asked.key.kind.stored();
-        let verdict = match asked.part {
-            Part::Spec if *kind == NAMESPACE => return self.check_namespace(&asked.key.name, objects),
+        let kind = proposed.key.kind.stored();
+        let verdict = match proposed.part {
+            Part::Spec if *kind == NAMESPACE => return self.check_namespace(&proposed.key.name, objects),
             Part::Spec | Part::EphemeralContainers if *kind == POD => {
-                self.rules_of(&asked.key.namespace)?.on_pod(objects.new, objects.old, &self.dir)
+                self.rules_of(&proposed.key.namespace)?.on_pod(objects.new, objects.old, &self.dir)
             }
             Part::Spec => match pod_security::template(kind, objects.new) {
-                Some(template) => self.rules_of(&asked.key.namespace)?.on_template(template, &self.dir),
+                Some(template) => self.rules_of(&proposed.key.namespace)?.on_template(template, &self.dir),
                 None => return Ok(Vec::new()),
             },
             _ => return Ok(Vec::new()),
@@ -45,7 +45,7 @@ impl Api {
         if let Some(notes) = notes {
             notes.add(annotations);
         }
-        refused.map_or(Ok(warnings), |why| Err(Status::forbidden(asked.key, &why)))
+        refused.map_or(Ok(warnings), |why| Err(Status::forbidden(proposed.key, &why)))
     }
 
     fn rules_of(&self, namespace: &str) -> Result<Rules, Status> {

@@ -21,14 +21,14 @@ use super::status::Status;
 
 impl Api {
     /// Returns whether a LimitRange may apply defaults to the object.
-    pub(super) fn has_limit_defaults(&self, asked: &ProposedWrite<'_>) -> bool {
-        *asked.key.kind == POD && asked.operation == Operation::Create && !self.ranges(asked).is_empty()
+    pub(super) fn has_limit_defaults(&self, proposed: &ProposedWrite<'_>) -> bool {
+        *proposed.key.kind == POD && proposed.operation == Operation::Create && !self.ranges(proposed).is_empty()
     }
 
     /// Applies LimitRange defaults to a new pod.
-    pub(super) fn apply_limit_defaults(&self, asked: &ProposedWrite<'_>, object: &mut Value) {
-        if *asked.key.kind == POD && asked.operation == Operation::Create {
-            for range in self.ranges(asked) {
+    pub(super) fn apply_limit_defaults(&self, proposed: &ProposedWrite<'_>, object: &mut Value) {
+        if *proposed.key.kind == POD && proposed.operation == Operation::Create {
+            for range in self.ranges(proposed) {
                 limits::apply_defaults(&range, object);
             }
         }
@@ -38,19 +38,19 @@ impl Api {
     ///
     /// # Errors
     /// 403 with upstream's message.
-    pub(super) fn check_limits(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<(), Status> {
-        if !matches!(asked.part, Part::Spec | Part::Resize) || !limits::applies_to(asked.key.kind) {
+    pub(super) fn check_limits(&self, proposed: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<(), Status> {
+        if !matches!(proposed.part, Part::Spec | Part::Resize) || !limits::applies_to(proposed.key.kind) {
             return Ok(());
         }
         // A resized pod is validated like a new one.
-        let old = if asked.part == Part::Resize { &Value::Null } else { objects.old };
-        let breach = |range: LimitRange| limits::violation(&range, asked.key.kind, objects.new, old);
-        self.ranges(asked).into_iter().find_map(breach).map_or(Ok(()), |why| Err(Status::forbidden(asked.key, &why)))
+        let old = if proposed.part == Part::Resize { &Value::Null } else { objects.old };
+        let breach = |range: LimitRange| limits::violation(&range, proposed.key.kind, objects.new, old);
+        self.ranges(proposed).into_iter().find_map(breach).map_or(Ok(()), |why| Err(Status::forbidden(proposed.key, &why)))
     }
 
-    fn ranges(&self, asked: &ProposedWrite<'_>) -> Vec<LimitRange> {
+    fn ranges(&self, proposed: &ProposedWrite<'_>) -> Vec<LimitRange> {
         let view = self.handle.snapshot();
-        view.list(&LIMIT_RANGE, Some(&asked.key.namespace)).filter_map(|entry| entry.typed()).collect()
+        view.list(&LIMIT_RANGE, Some(&proposed.key.namespace)).filter_map(|entry| entry.typed()).collect()
     }
 
     /// Charges a write against the quotas of its namespace. Returns the uid that a new object must get, by which other
@@ -58,32 +58,32 @@ impl Api {
     ///
     /// # Errors
     /// 403 with upstream's message if a quota is exceeded; 503 if the ledger is unavailable.
-    pub(super) async fn charge(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Option<Uid>, Status> {
-        let (kind, view) = (asked.key.kind.stored(), self.handle.snapshot());
+    pub(super) async fn charge(&self, proposed: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Option<Uid>, Status> {
+        let (kind, view) = (proposed.key.kind.stored(), self.handle.snapshot());
         let grows = !objects.old.is_null();
         // A pod's usage changes only on create and resize.
         let counts = is_counted(kind) && !(grows && (*kind == POD || !may_grow(kind)));
-        if !(asked.part == Part::Resize || asked.part == Part::Spec && counts)
-            || view.tally(&asked.key.namespace).is_none()
+        if !(proposed.part == Part::Resize || proposed.part == Part::Spec && counts)
+            || view.tally(&proposed.key.namespace).is_none()
         {
             return Ok(None);
         }
         let (cost, before) =
             (Cost::of(kind, objects.new), if grows { Cost::of(kind, objects.old) } else { Cost::default() });
         let increase = cost.increase_over(&before);
-        let quotas = view.list(&RESOURCE_QUOTA, Some(&asked.key.namespace));
+        let quotas = view.list(&RESOURCE_QUOTA, Some(&proposed.key.namespace));
         let quotas = quotas.filter_map(|entry| Some(Quota::of(entry.typed::<ResourceQuota>()?)));
         let concerned: Vec<Quota> = quotas.filter(|quota| quota.counts(cost.class.as_ref())).collect();
         if *kind == POD
             && let Some(why) = concerned.iter().find_map(|quota| quota.missing_resources(objects.new))
         {
-            return Err(Status::forbidden(asked.key, &why));
+            return Err(Status::forbidden(proposed.key, &why));
         }
         if !concerned.iter().any(|quota| increase.keys().any(|name| quota.hard.contains_key(name))) {
             return Ok(None);
         }
-        let key = asked.key.stored();
-        if !grows && !asked.dry_run && view.get(&key).is_some() {
+        let key = proposed.key.stored();
+        if !grows && !proposed.dry_run && view.get(&key).is_some() {
             // The store will reject the duplicate.
             return Ok(None);
         }
@@ -94,8 +94,8 @@ impl Api {
             false => objects.old["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok()),
         };
         let uid = known.map_or_else(fresh, Ok)?;
-        let request = QuotaRequest { key: asked.key.clone(), uid, by_key, cost, increase, grows };
-        if asked.dry_run {
+        let request = QuotaRequest { key: proposed.key.clone(), uid, by_key, cost, increase, grows };
+        if proposed.dry_run {
             return check_quota(&view, &request).map(|()| None);
         }
         self.charges.charge(&self.handle, request).await?;

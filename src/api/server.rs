@@ -134,8 +134,8 @@ impl Server {
                 Ok((stream, from)) => {
                     let relay = server.relays.get(&from);
                     let from = relay.as_ref().and_then(|relay| relay.address).map_or(from, |ip| SocketAddr::new(ip, 0));
-                    let place = server.limiter.admit(from.ip());
-                    tasks.spawn(Arc::clone(&server).connection(stream, from, relay, place, shutdown.clone()));
+                    let permit = server.limiter.admit(from.ip());
+                    tasks.spawn(Arc::clone(&server).connection(stream, from, relay, permit, shutdown.clone()));
                     // Evicted connections still hold file descriptors, so let them close before accepting many more.
                     let _ = tokio::time::timeout(ACCEPT_BACKOFF, server.limiter.settled()).await;
                 }
@@ -156,42 +156,42 @@ impl Server {
         stream: TcpStream,
         from: SocketAddr,
         relay: Option<Relay>,
-        place: Arc<ConnPermit>,
+        permit: Arc<ConnPermit>,
         shutdown: CancellationToken,
     ) {
         keep_alive(&stream);
         let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream));
         let stream = tokio::select! {
             () = shutdown.cancelled() => return,
-            () = place.ended.cancelled() => return,
+            () = permit.ended.cancelled() => return,
             done = handshake => match done {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
                 Err(_) => return tracing::debug!("TLS handshake timed out"),
             },
         };
-        let shown =
-            Arc::new(self.clients.register(&place, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
-        if matches!(*shown, ClientCert::Valid(_)) {
-            place.promote();
+        let client_cert =
+            Arc::new(self.clients.register(&permit, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
+        if matches!(*client_cert, ClientCert::Valid(_)) {
+            permit.promote();
         }
-        let socket = Socket::new(stream, Arc::clone(&place));
+        let socket = Socket::new(stream, Arc::clone(&permit));
         let service = service_fn(|mut request: Request<Incoming>| {
             request.extensions_mut().insert(from);
             if let Some(relay) = &relay {
                 request.extensions_mut().insert(relay.clone());
             }
-            request.extensions_mut().insert(Arc::clone(&place));
-            let (api, shown) = (Arc::clone(&self.api), Arc::clone(&shown));
+            request.extensions_mut().insert(Arc::clone(&permit));
+            let (api, client_cert) = (Arc::clone(&self.api), Arc::clone(&client_cert));
             // Box the future so that it is freed once the response starts. Otherwise each of thousands of watches would
             // retain its full size.
-            async move { Ok::<_, Infallible>(Box::pin(api.handle_request(request.map(Body::new), &shown)).await) }
+            async move { Ok::<_, Infallible>(Box::pin(api.handle_request(request.map(Body::new), &client_cert)).await) }
         });
         let connection = self.connections.serve_connection_with_upgrades(TokioIo::new(socket), service);
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = place.ended.cancelled() => return tracing::debug!(%from, "connection closed: evicted, or its credentials are no longer valid"),
+            () = permit.ended.cancelled() => return tracing::debug!(%from, "connection closed: evicted, or its credentials are no longer valid"),
             () = shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 match tokio::time::timeout(DRAIN_TIMEOUT, connection).await {

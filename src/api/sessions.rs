@@ -125,7 +125,7 @@ async fn relay(socket: WebSocket, talk: SessionChannel, node: &str) {
     close(sink, stream).await;
 }
 
-async fn relay_input(stream: &mut SplitStream<WebSocket>, say: mpsc::Sender<Frame>) {
+async fn relay_input(stream: &mut SplitStream<WebSocket>, input: mpsc::Sender<Frame>) {
     while let Some(Ok(message)) = stream.next().await {
         let frame = match message {
             Message::Binary(bytes) => frame_of(&bytes),
@@ -136,7 +136,7 @@ async fn relay_input(stream: &mut SplitStream<WebSocket>, say: mpsc::Sender<Fram
         };
         if let Some(frame) = frame {
             // A closed input does not end the session, because the last output may still be in transit to the client.
-            let _ = say.send(frame).await;
+            let _ = input.send(frame).await;
         }
     }
 }
@@ -156,9 +156,9 @@ fn frame_of(message: &Bytes) -> Option<Frame> {
     }
 }
 
-async fn relay_output(sink: &mut SplitSink<WebSocket, Message>, mut hear: mpsc::Receiver<Frame>, node: &str) {
+async fn relay_output(sink: &mut SplitSink<WebSocket, Message>, mut output: mpsc::Receiver<Frame>, node: &str) {
     let ended = loop {
-        let (channel, bytes) = match hear.recv().await {
+        let (channel, bytes) = match output.recv().await {
             Some(Frame::Output(bytes)) => (STDOUT, bytes),
             Some(Frame::Error(bytes)) => (STDERR, bytes),
             Some(Frame::Ended(ended)) => break ended,
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(read(b"\0ls\n"), Some(Frame::Input("ls\n".into())));
         assert_eq!(read(b"\x04{\"Width\":80,\"Height\":24}"), Some(Frame::Resize(80, 24)));
         assert_eq!(read(b"\xff\0"), Some(Frame::InputEnd));
-        for nonsense in [
+        for invalid in [
             &b""[..],
             b"\x04",
             b"\x04{\"Width\":-1}",
@@ -216,7 +216,7 @@ mod tests {
             b"\x07x",
             b"\x01out",
         ] {
-            assert_eq!(frame_of(&Bytes::from_static(nonsense)), None, "{nonsense:?}");
+            assert_eq!(frame_of(&Bytes::from_static(invalid)), None, "{invalid:?}");
         }
     }
 

@@ -88,16 +88,16 @@ impl Drop for Socket {
         if self.peer_closed || self.permit.ended.is_cancelled() {
             return;
         }
-        let place = Arc::clone(&self.permit);
+        let permit = Arc::clone(&self.permit);
         runtime.spawn(async move {
-            let hearing_out = async {
+            let drain = async {
                 stream.shutdown().await?;
                 let (stream, _) = stream.into_inner();
                 tokio::io::copy(&mut stream.take(MAX_LINGER_BYTES), &mut tokio::io::sink()).await
             };
             tokio::select! {
-                _ = tokio::time::timeout(LINGER_TIMEOUT, hearing_out) => {}
-                () = place.ended.cancelled() => {}
+                _ = tokio::time::timeout(LINGER_TIMEOUT, drain) => {}
+                () = permit.ended.cancelled() => {}
             }
         });
     }

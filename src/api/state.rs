@@ -150,11 +150,11 @@ impl Api {
     /// # Errors
     /// As [`Renderer::of`]; 404 if the kind's CRD has just been deleted.
     pub(super) fn renderer(&self, kind: &'static Kind, headers: &HeaderMap, params: &Params) -> Result<Renderer, Status> {
-        let lens = Renderer::of(kind, headers, params, now())?;
+        let renderer = Renderer::of(kind, headers, params, now())?;
         if !kind.is_custom() {
-            return Ok(lens);
+            return Ok(renderer);
         }
         let version = self.crds().catalog.version(kind).cloned();
-        Ok(lens.of_version(version.ok_or_else(Status::no_such_path)?))
+        Ok(renderer.of_version(version.ok_or_else(Status::no_such_path)?))
     }
 }

@@ -288,8 +288,8 @@ impl Status {
     }
 
     /// 504: the requested revision is newer than the current one.
-    pub fn too_large_revision(asked: u64, current: u64) -> Self {
-        let mut status = Self::timeout(&format!("Too large resource version: {asked}, current: {current}"));
+    pub fn too_large_revision(requested: u64, current: u64) -> Self {
+        let mut status = Self::timeout(&format!("Too large resource version: {requested}, current: {current}"));
         let message = "Too large resource version".into();
         let cause = Cause { reason: "ResourceVersionTooLarge".into(), message, field: String::new() };
         status.details.get_or_insert_default().causes.push(cause);

@@ -56,7 +56,7 @@ pub fn message(channel: u8, bytes: &[u8]) -> Message {
 pub async fn close(mut sink: SplitSink<WebSocket, Message>, mut stream: SplitStream<WebSocket>) {
     let close = CloseFrame { code: close_code::NORMAL, reason: "".into() };
     // If the client sent Close first, it has its reply once the stream ends.
-    let said = async { drop(sink.send(Message::Close(Some(close))).await) };
-    let answered = async { while let Some(Ok(_)) = stream.next().await {} };
-    let _ = tokio::time::timeout(CLOSE_TIMEOUT, async { tokio::join!(said, answered) }).await;
+    let sent = async { drop(sink.send(Message::Close(Some(close))).await) };
+    let drained = async { while let Some(Ok(_)) = stream.next().await {} };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, async { tokio::join!(sent, drained) }).await;
 }

@@ -40,13 +40,13 @@ impl EncryptionKey {
 
     /// Encrypts `text`, with `label` as associated data. Decryption requires the same `label`.
     pub fn encrypt(&self, label: &str, text: &[u8]) -> Vec<u8> {
-        let sealed = self.cipher().encrypt(&Nonce::default(), Payload { msg: text, aad: label.as_bytes() });
-        sealed.expect("plaintext is below the cipher's 64 GiB limit")
+        let ciphertext = self.cipher().encrypt(&Nonce::default(), Payload { msg: text, aad: label.as_bytes() });
+        ciphertext.expect("plaintext is below the cipher's 64 GiB limit")
     }
 
     /// Decrypts `ciphertext`. Returns `None` if the key or label is wrong or the data was modified.
-    pub fn decrypt(&self, label: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-        self.cipher().decrypt(&Nonce::default(), Payload { msg: sealed, aad: label.as_bytes() }).ok()
+    pub fn decrypt(&self, label: &str, ciphertext: &[u8]) -> Option<Vec<u8>> {
+        self.cipher().decrypt(&Nonce::default(), Payload { msg: ciphertext, aad: label.as_bytes() }).ok()
     }
 
     fn cipher(&self) -> Aes256GcmSiv {
@@ -68,16 +68,16 @@ mod tests {
     fn it_seals_as_the_standard_says() {
         // The vectors in RFC 8452 C.2 use the nonce 03 00 ...; the counter-wrap vectors in C.3 use our all-zero nonce.
         let text = hex::decode("eb3640277c7ffd1303c7a542d02d3e4c0000000000000000").unwrap();
-        let sealed = "18ce4f0b8cb4d0cac65fea8f79257b20888e53e72299e56dffffffff000000000000000000000000";
-        assert_eq!(hex::encode(EncryptionKey([0; 32]).encrypt("", &text)), sealed);
+        let ciphertext = "18ce4f0b8cb4d0cac65fea8f79257b20888e53e72299e56dffffffff000000000000000000000000";
+        assert_eq!(hex::encode(EncryptionKey([0; 32]).encrypt("", &text)), ciphertext);
     }
 
     #[test]
     fn only_the_same_key_and_label_open() {
-        let (key, sealed) = (EncryptionKey([1; 32]), EncryptionKey([1; 32]).encrypt("a", b"word"));
-        assert_eq!(key.decrypt("a", &sealed).unwrap(), b"word");
+        let (key, ciphertext) = (EncryptionKey([1; 32]), EncryptionKey([1; 32]).encrypt("a", b"word"));
+        assert_eq!(key.decrypt("a", &ciphertext).unwrap(), b"word");
         assert_eq!(
-            [key.decrypt("b", &sealed), key.derive("a").decrypt("a", &sealed), key.decrypt("a", &sealed[1..])],
+            [key.decrypt("b", &ciphertext), key.derive("a").decrypt("a", &ciphertext), key.decrypt("a", &ciphertext[1..])],
             [None, None, None]
         );
     }

@@ -72,12 +72,12 @@ pub fn leave(dir: &Path) -> anyhow::Result<()> {
     // Ask first, because a removed agent has no state left. Older builds do not support this request.
     let held = orders::request(dir, &AdminCommand::HeldSecrets).unwrap_or_default();
     // The agent exits without responding if it learns of its removal first.
-    let asked = orders::request(dir, &AdminCommand::Remove { node: None, lost: false });
-    let is_refused = asked.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
+    let result = orders::request(dir, &AdminCommand::Remove { node: None, lost: false });
+    let is_refused = result.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
     let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVE_TIMEOUT };
     while farewell::read(dir).is_none() || dir.join("identity").exists() {
         if Instant::now() >= end {
-            asked?;
+            result?;
             anyhow::bail!("this machine was removed, but its agent did not exit within {} s", LEAVE_TIMEOUT.as_secs());
         }
         std::thread::sleep(Duration::from_millis(100));

@@ -13,11 +13,11 @@ use super::{kubeconfig, volume};
 
 /// Writes a backup and prints a summary.
 pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
-    let made = backup::create(dir, to, key)?;
-    for damage in &made.damage {
+    let report = backup::create(dir, to, key)?;
+    for damage in &report.damage {
         eprintln!("agent: the log is damaged, so the backup is incomplete: {damage}");
     }
-    let (header, objects) = (&made.header, made.header.objects.values().sum::<usize>());
+    let (header, objects) = (&report.header, report.header.objects.values().sum::<usize>());
     println!("wrote {objects} objects of cluster {} to {}", short(&header.cluster), to.display());
     Ok(())
 }

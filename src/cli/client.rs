@@ -114,10 +114,10 @@ fn reason(body: &[u8]) -> String {
 ///
 /// # Errors
 /// Returns the request's error, or a timeout error.
-pub fn wait<T>(asked: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub fn wait<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let asked = async { tokio::time::timeout(REQUEST_TIMEOUT, asked).await };
-    runtime.block_on(asked).map_err(|_| anyhow!("the agent did not answer within {REQUEST_TIMEOUT:?}"))?
+    let request = async { tokio::time::timeout(REQUEST_TIMEOUT, request).await };
+    runtime.block_on(request).map_err(|_| anyhow!("the agent did not answer within {REQUEST_TIMEOUT:?}"))?
 }
 
 fn text(value: &Value) -> String {

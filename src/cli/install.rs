@@ -127,20 +127,20 @@ fn has_systemd() -> bool {
 
 fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
     let done = Command::new("systemctl").args(arguments).output().context("systemctl")?;
-    let said = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.success(), "systemctl {}: {}", arguments.join(" "), said.lines().next().unwrap_or_default());
+    let stderr = String::from_utf8_lossy(&done.stderr);
+    ensure!(done.status.success(), "systemctl {}: {}", arguments.join(" "), stderr.lines().next().unwrap_or_default());
     Ok(())
 }
 
 /// Replaces a file atomically, which also works for a running program.
 fn write(path: &str, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
     let written = || {
-        let draft = format!("{path}.new");
+        let temp_path = format!("{path}.new");
         Path::new(path).parent().map(std::fs::create_dir_all).transpose()?;
-        std::fs::write(&draft, bytes)?;
-        std::fs::set_permissions(&draft, std::fs::Permissions::from_mode(mode))?;
-        std::fs::File::open(&draft)?.sync_all()?;
-        std::fs::rename(draft, path)
+        std::fs::write(&temp_path, bytes)?;
+        std::fs::set_permissions(&temp_path, std::fs::Permissions::from_mode(mode))?;
+        std::fs::File::open(&temp_path)?.sync_all()?;
+        std::fs::rename(temp_path, path)
     };
     written().with_context(|| format!("failed to write {path}"))
 }

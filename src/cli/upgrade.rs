@@ -74,10 +74,10 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
 async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut SkippedNodes) {
     let reconnected = Instant::now() + RECONNECT_GRACE;
     for node in nodes {
-        let mut answer = node.request(&UpgradeRequest::Status).await.map(|(standing, _)| standing);
+        let mut answer = node.request(&UpgradeRequest::Status).await.map(|(status, _)| status);
         while answer.is_err() && Instant::now() < reconnected {
             sleep(Duration::from_millis(200)).await;
-            answer = node.request(&UpgradeRequest::Status).await.map(|(standing, _)| standing);
+            answer = node.request(&UpgradeRequest::Status).await.map(|(status, _)| status);
         }
         let Ok(before) = answer else {
             left_out.silent.push(node.name);
@@ -175,22 +175,22 @@ impl Node<'_> {
             .context("failed to send the build")?;
         timeout(STALL_TIMEOUT, answer(&mut stream)).await.context("it does not answer")??;
         drop(stream);
-        let is_well = |now: &UpgradeStatus| now.build == *build && (now.ready || !before.ready);
-        self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_well(now) && now.on_trial).await?;
+        let is_healthy = |now: &UpgradeStatus| now.build == *build && (now.ready || !before.ready);
+        self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_healthy(now) && now.on_trial).await?;
         self.request(&UpgradeRequest::Keep).await?;
-        let after = self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_well(now) && !now.on_trial).await?;
+        let after = self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_healthy(now) && !now.on_trial).await?;
         Ok(format!("upgraded from {} to {}", before.version.escape_debug(), after.version.escape_debug()))
     }
 
     /// Waits until `condition` has held for `MIN_HEALTHY_DURATION`, for at most `limit`.
-    async fn until(&self, limit: Duration, is_so: impl Fn(&UpgradeStatus) -> bool) -> anyhow::Result<UpgradeStatus> {
+    async fn until(&self, limit: Duration, condition: impl Fn(&UpgradeStatus) -> bool) -> anyhow::Result<UpgradeStatus> {
         let (end, mut since) = (Instant::now() + limit, None);
         while Instant::now() < end {
-            match self.request(&UpgradeRequest::Status).await.map(|(standing, _)| standing) {
+            match self.request(&UpgradeRequest::Status).await.map(|(status, _)| status) {
                 Ok(UpgradeStatus { failed: Some(why), .. }) => {
                     bail!("it rolled back to its previous build because the new one failed: {}", why.escape_debug())
                 }
-                Ok(now) if is_so(&now) => {
+                Ok(now) if condition(&now) => {
                     if since.get_or_insert_with(Instant::now).elapsed() >= MIN_HEALTHY_DURATION {
                         return Ok(now);
                     }
@@ -203,12 +203,12 @@ impl Node<'_> {
     }
 
     async fn request(&self, step: &UpgradeRequest) -> anyhow::Result<(UpgradeStatus, UnixStream)> {
-        let asked = async {
+        let exchange = async {
             let (_, mut stream) = orders::send(self.dir, &AdminCommand::Upgrade(self.name.clone())).await?;
             wire::write(&mut stream, step).await?;
             Ok((answer(&mut stream).await?, stream))
         };
-        timeout(RESPONSE_TIMEOUT, asked).await.context("it does not answer")?
+        timeout(RESPONSE_TIMEOUT, exchange).await.context("it does not answer")?
     }
 }
 
@@ -245,9 +245,9 @@ mod tests {
             "refuser" => build("arm64", "old"),
             _ => build("arm64", "new"),
         };
-        let standing = UpgradeStatus { build, version: "1".into(), on_trial: false, ready: true, failed: None };
+        let status = UpgradeStatus { build, version: "1".into(), on_trial: false, ready: true, failed: None };
         let is_query = matches!(wire::read(&mut stream).await?, UpgradeRequest::Status);
-        wire::write(&mut stream, &if is_query { Ok(standing) } else { Err("no") }).await
+        wire::write(&mut stream, &if is_query { Ok(status) } else { Err("no") }).await
     }
 
     #[tokio::test]

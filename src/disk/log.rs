@@ -90,8 +90,8 @@ impl<F: Files> Wal<F> {
         unless_read_only(files.sync_dir())?;
         let mut segments = read_segments(&files)?;
         let dead = take_superseded(&mut segments).into_iter().map(segment_name);
-        let drafts = files.list()?.into_iter().filter(|name| name.ends_with(".tmp"));
-        for name in dead.chain(drafts) {
+        let temp_files = files.list()?.into_iter().filter(|name| name.ends_with(".tmp"));
+        for name in dead.chain(temp_files) {
             // On a read-only disk the file stays, which is harmless.
             let _ = files.remove(&name);
         }
@@ -201,16 +201,16 @@ impl<F: Files> Wal<F> {
 
     /// Writes a segment atomically, through a synced temporary file.
     fn replace(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
-        let (name, draft) = (segment_name(number), format!("{}.tmp", segment_name(number)));
-        let made = remove_if_exists(&mut self.files, &draft)
-            .and_then(|()| self.files.append(&draft, bytes))
-            .and_then(|()| self.files.sync(&draft));
-        if let Err(error) = made {
+        let (name, temp_name) = (segment_name(number), format!("{}.tmp", segment_name(number)));
+        let written = remove_if_exists(&mut self.files, &temp_name)
+            .and_then(|()| self.files.append(&temp_name, bytes))
+            .and_then(|()| self.files.sync(&temp_name));
+        if let Err(error) = written {
             // Free the space, since the disk may be full.
-            let _ = self.files.remove(&draft);
+            let _ = self.files.remove(&temp_name);
             return Err(error);
         }
-        self.files.rename(&draft, &name)?;
+        self.files.rename(&temp_name, &name)?;
         self.files.sync_dir()
     }
 
@@ -264,11 +264,11 @@ fn unless_read_only(synced: io::Result<()>) -> io::Result<()> {
 fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     let mut recovered = Recovered::default();
     // Segments that a compaction replaced do not count as missing.
-    let whole = segments.first().filter(|(_, found)| found.header.as_ref().is_some_and(|preface| preface.compacted));
-    let first = whole.map_or(0, |(number, _)| *number);
-    let said = segments.iter().filter_map(|(_, found)| found.header.as_ref()).flat_map(|p| p.before.iter().copied());
+    let compacted = segments.first().filter(|(_, found)| found.header.as_ref().is_some_and(|preface| preface.compacted));
+    let first = compacted.map_or(0, |(number, _)| *number);
+    let listed_before = segments.iter().filter_map(|(_, found)| found.header.as_ref()).flat_map(|p| p.before.iter().copied());
     let mut promised = std::collections::BTreeMap::<u64, u64>::new();
-    for (number, good) in said.filter(|(number, good)| *number >= first && *good > 0) {
+    for (number, good) in listed_before.filter(|(number, good)| *number >= first && *good > 0) {
         let known = promised.entry(number).or_default();
         *known = good.max(*known);
     }

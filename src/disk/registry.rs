@@ -85,10 +85,10 @@ impl RegistryWriter {
         // Take the journal, so that after any failure the next save writes a checkpoint.
         let journal = self.journal.take();
         let keys = |registry: &Registry| registry.registers.get(KEYS).map(|register| register.value.clone());
-        let has_turned = keys(&self.durable) != keys(registry);
+        let has_rotated = keys(&self.durable) != keys(registry);
         let save = catch_up(&mut self.durable, registry);
         self.journal = Some(match (journal, save) {
-            (Some(journal), Some(save)) if journal.bytes < journal.max_bytes && !has_turned => {
+            (Some(journal), Some(save)) if journal.bytes < journal.max_bytes && !has_rotated => {
                 journal.append(files, &save)?
             }
             _ => {

@@ -40,8 +40,8 @@ pub fn write<T: Serialize>(files: &mut dyn Files, name: &str, content: &T) -> Re
     let body = serde_json::to_vec_pretty(content).expect("our own types serialise");
     let mut bytes = header_line(name, &body).into_bytes();
     bytes.extend_from_slice(&body);
-    let draft = format!("{name}.tmp");
-    replace(files, name, &draft, &bytes).map_err(|error| FileError::Io { name: name.to_owned(), error })
+    let temp_name = format!("{name}.tmp");
+    replace(files, name, &temp_name, &bytes).map_err(|error| FileError::Io { name: name.to_owned(), error })
 }
 
 /// Reads the file `name`. Returns `None` if it does not exist.
@@ -93,11 +93,11 @@ fn other_version(line: &[u8], name: &str) -> Option<u32> {
     (version != VERSION && rest.starts_with("crc32 ")).then_some(version)
 }
 
-fn replace(files: &mut dyn Files, name: &str, draft: &str, bytes: &[u8]) -> io::Result<()> {
-    remove_if_exists(files, draft)?;
-    files.append(draft, bytes)?;
-    files.sync(draft)?;
-    files.rename(draft, name)?;
+fn replace(files: &mut dyn Files, name: &str, temp_name: &str, bytes: &[u8]) -> io::Result<()> {
+    remove_if_exists(files, temp_name)?;
+    files.append(temp_name, bytes)?;
+    files.sync(temp_name)?;
+    files.rename(temp_name, name)?;
     files.sync_dir()
 }
 

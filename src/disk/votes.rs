@@ -264,14 +264,14 @@ mod tests {
         let files = MemoryFiles::default();
         files.fail_after(0);
         let (reports, seen) = channel();
-        let owed = Vote { incarnation: 9, ballot: Some(ballot(3)), ..Vote::default() };
-        let votes = VoteWriter::spawn(files.clone(), owed.clone(), Registers::new(), true, move |r| drop(reports.send(r)));
+        let vote_unsaved = Vote { incarnation: 9, ballot: Some(ballot(3)), ..Vote::default() };
+        let votes = VoteWriter::spawn(files.clone(), vote_unsaved.clone(), Registers::new(), true, move |r| drop(reports.send(r)));
         assert!(matches!(seen.recv().expect("a report"), DiskReport::Failed(WriterKind::Votes, _)), "reported immediately");
         votes.save(SaveId(1), None, Some(registers(1)));
         files.repair();
         assert_eq!(seen.recv().expect("a report"), DiskReport::Recovered(WriterKind::Votes));
         assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
-        assert_eq!(vote(&files), owed);
+        assert_eq!(vote(&files), vote_unsaved);
     }
 
     #[test]

@@ -114,10 +114,10 @@ impl Handle {
 
     /// Waits for a snapshot of which something holds; `None` when the node's loop has ended. For tasks that wait for what is rare: a
     /// busy node shows thousands of snapshots a second, and waking every task for each costs more than making them.
-    pub async fn wait_until(&self, mut holds: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
+    pub async fn wait_until(&self, mut predicate: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
         let (mut views, mut was_woken) = (self.snapshots(), false);
         loop {
-            if let Some(view) = Some(views.borrow_and_update().clone()).filter(&mut holds) {
+            if let Some(view) = Some(views.borrow_and_update().clone()).filter(&mut predicate) {
                 return Some(view);
             }
             if std::mem::replace(&mut was_woken, true) {

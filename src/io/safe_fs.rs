@@ -106,9 +106,9 @@ pub fn create_dirs(root: &Dir, path: &Path, finish: impl Fn(&Path) -> io::Result
 /// If there is space, `path` is first moved into `trash`, so that it disappears atomically. `trash` must be on the same
 /// file system, hidden from pods and otherwise unused; the next call removes what a crash left there. On a full disk,
 /// `path` is deleted in place.
-pub fn delete(path: &Path, heap: &Path) -> io::Result<()> {
+pub fn delete(path: &Path, trash: &Path) -> io::Result<()> {
     // On an NFS export, other clients can replace the trash directory with a symlink.
-    let moved = create_and_open(heap).and_then(|opened| {
+    let moved = create_and_open(trash).and_then(|opened| {
         let target = fd_path(&opened).join("0");
         delete_in_place(&target)?;
         ignore_not_found(fs::rename(path, target))
@@ -119,7 +119,7 @@ pub fn delete(path: &Path, heap: &Path) -> io::Result<()> {
         }
         other => drop(other?),
     }
-    delete_in_place(heap)
+    delete_in_place(trash)
 }
 
 /// One directory on the stack of a recursive delete.
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn a_tree_of_any_depth_is_deleted_and_what_its_links_name_stays() {
         let keep = tempfile::tempdir().unwrap();
-        let (tree, heap, other) = (keep.path().join("tree"), keep.path().join("heap"), keep.path().join("other"));
+        let (tree, trash, other) = (keep.path().join("tree"), keep.path().join("heap"), keep.path().join("other"));
         fs::create_dir_all(&other).unwrap();
         fs::write(other.join("precious"), "x").unwrap();
         fs::create_dir(&tree).unwrap();
@@ -213,17 +213,17 @@ mod tests {
         symlink(&other, tree.join("link")).unwrap();
         fs::write(tree.join("file"), "x").unwrap();
         // Simulate the leftovers of a crash.
-        fs::create_dir_all(heap.join("7/0")).unwrap();
+        fs::create_dir_all(trash.join("7/0")).unwrap();
 
         // The stack is too small for one call per level.
         let small = std::thread::Builder::new().stack_size(64 << 10);
-        std::thread::scope(|scope| small.spawn_scoped(scope, || delete(&tree, &heap)).unwrap().join())
+        std::thread::scope(|scope| small.spawn_scoped(scope, || delete(&tree, &trash)).unwrap().join())
             .unwrap()
             .unwrap();
-        assert!(!tree.exists() && !heap.exists());
+        assert!(!tree.exists() && !trash.exists());
         assert!(other.join("precious").exists());
-        delete(&tree, &heap).unwrap();
-        delete(&other.join("precious"), &heap).unwrap();
+        delete(&tree, &trash).unwrap();
+        delete(&other.join("precious"), &trash).unwrap();
         assert!(!other.join("precious").exists(), "a file is deleted too");
     }
 }

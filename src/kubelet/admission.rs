@@ -41,20 +41,20 @@ pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, 
 /// other pods.
 pub(super) fn resize_refusal(capacity: Capacity, workers: &BTreeMap<Uid, Worker>, uid: Uid) -> Option<Refusal> {
     let worker = workers.get(&uid)?;
-    let (asked, has) = (fit::requests(worker.spec()?), fit::requests(&*worker.allocated()?));
+    let (wanted, has) = (fit::requests(worker.spec()?), fit::requests(&*worker.allocated()?));
     let others = usage_of(workers.values().filter(|other| other.pod.uid != uid)).requested;
     let all =
         [("cpu", i64::from(capacity.cpus) * 1_000), ("memory", i64::try_from(capacity.memory).unwrap_or(i64::MAX))];
     let refusals = all.into_iter().filter_map(|(name, all)| {
-        let [asked, has, used] =
-            [&asked, &has, &others].map(|of| upstream_units(name, of.get(name).copied().unwrap_or_default()));
-        if asked > all {
+        let [wanted, has, used] =
+            [&wanted, &has, &others].map(|of| upstream_units(name, of.get(name).copied().unwrap_or_default()));
+        if wanted > all {
             return Some((
                 "Infeasible",
-                format!("Node didn't have enough capacity: {name}, requested: {asked}, capacity: {all}"),
+                format!("Node didn't have enough capacity: {name}, requested: {wanted}, capacity: {all}"),
             ));
         }
-        (asked > has && asked > all - used).then(|| ("Deferred", insufficient(name, asked, used, all).1))
+        (wanted > has && wanted > all - used).then(|| ("Deferred", insufficient(name, wanted, used, all).1))
     });
     refusals.max_by_key(|(reason, _)| *reason == "Infeasible")
 }

@@ -159,7 +159,7 @@ impl Worker {
             self.wake(at);
             return None;
         }
-        let lasting = self.find_persistent(cx, pod)?;
+        let persistent = self.find_persistent(cx, pod)?;
         let volumes = self.resolve_volumes(cx, pod)?;
         if !self.host_network() && self.address.is_none() {
             self.address = cx.addresses.allocate(self.pod.uid);
@@ -172,8 +172,8 @@ impl Worker {
         }
         self.volumes.written = Some(volumes.clone());
         let address = self.address.filter(|_| !self.host_network());
-        let made = sandbox_spec(cx.config, pod, spec, address, [volumes, lasting].concat());
-        Some((PendingStep::Sandbox, PodStep::CreateSandbox(SandboxSpec { held: self.slot.is_some(), ..made })))
+        let sandbox = sandbox_spec(cx.config, pod, spec, address, [volumes, persistent].concat());
+        Some((PendingStep::Sandbox, PodStep::CreateSandbox(SandboxSpec { held: self.slot.is_some(), ..sandbox })))
     }
 
     /// Resolves the pod's persistent volumes. `FailedMount` is emitted only from the second try, since a new claim

@@ -49,7 +49,7 @@ impl Worker {
 /// `None` while a previously evicted pod has not released its resources.
 pub(super) fn victim(
     resource: &str,
-    lack: Shortage,
+    shortage: Shortage,
     used: &BTreeMap<Uid, u64>,
     workers: &BTreeMap<Uid, Worker>,
 ) -> Option<(Uid, String)> {
@@ -64,9 +64,9 @@ pub(super) fn victim(
         (over > Quantity::ZERO).then_some((spec.priority.unwrap_or_default(), Reverse(over), *uid, requested))
     });
     let (.., uid, requested) = candidates.min()?;
-    let [least, available, used] = [lack.threshold, lack.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
+    let [threshold, available, used] = [shortage.threshold, shortage.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
     let message = format!(
-        "The node was low on resource: {resource}. Threshold quantity: {least}, available: {available}. \
+        "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. \
          The pod was using {used}, request is {requested}."
     );
     Some((uid, message))
@@ -80,17 +80,17 @@ pub(super) fn has_storage_limit(spec: &PodSpec) -> bool {
 /// Returns upstream's eviction message if the pod exceeds one of its storage limits.
 pub(super) fn over_limit(worker: &Worker, files: &DiskUsage) -> Option<String> {
     let spec = worker.spec().filter(|_| worker.holds_resources() && !worker.is_critical())?;
-    let exceeds = |used: Option<&u64>, most: Quantity| !most.is_zero() && used.is_some_and(|used| bytes(*used) > most);
-    if let Some((name, most)) = volume_limits(spec).find(|(name, most)| exceeds(files.volumes.get(*name), *most)) {
-        return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{most}\"."));
+    let exceeds = |used: Option<&u64>, max: Quantity| !max.is_zero() && used.is_some_and(|used| bytes(*used) > max);
+    if let Some((name, max)) = volume_limits(spec).find(|(name, max)| exceeds(files.volumes.get(*name), *max)) {
+        return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{max}\"."));
     }
     let all = files.volumes.values().chain(files.containers.values()).sum();
-    if let Some(most) = fit::limits(spec).get(STORAGE).filter(|most| exceeds(Some(&all), **most)) {
-        return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {most}."));
+    if let Some(max) = fit::limits(spec).get(STORAGE).filter(|max| exceeds(Some(&all), **max)) {
+        return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {max}."));
     }
     worker.slots.iter().find_map(|slot| {
-        let most = limit(&slot.container, STORAGE).filter(|most| exceeds(files.containers.get(slot.name()), *most))?;
-        Some(format!("Container {} exceeded its local ephemeral storage limit \"{most}\".", slot.name()))
+        let max = limit(&slot.container, STORAGE).filter(|max| exceeds(files.containers.get(slot.name()), *max))?;
+        Some(format!("Container {} exceeded its local ephemeral storage limit \"{max}\".", slot.name()))
     })
 }
 

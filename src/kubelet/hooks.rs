@@ -42,11 +42,11 @@ impl Worker {
         let address = self.probe_address(cx.config);
         let slot = &mut self.slots[i];
         let Some(run) = slot.run.as_mut() else { return };
-        let asked = ProbeTarget { container: &slot.container, id: &run.id, attempt: run.attempt, address, up: cx.up };
-        let questions = run.probes.take_due(cx.now.mono, &asked);
+        let target = ProbeTarget { container: &slot.container, id: &run.id, attempt: run.attempt, address, up: cx.up };
+        let specs = run.probes.take_due(cx.now.mono, &target);
         let (due, name) = (run.probes.due(cx.up), slot.container.name.clone());
-        for question in questions {
-            match question {
+        for spec in specs {
+            match spec {
                 Ok(probe) => self.send(cx, PodStep::Probe(probe)),
                 Err((kind, message)) => {
                     let message = format!("{} probe errored: {message}", kind_name(kind));
@@ -61,8 +61,8 @@ impl Worker {
 
     /// Handles the result of a probe or hook.
     pub fn on_probe_result(&mut self, cx: &mut Context<'_>, id: &ProbeId, ok: bool, message: &str) {
-        let asked = |s: &ContainerSlot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
-        let Some(i) = self.slots.iter().position(asked) else { return };
+        let target = |s: &ContainerSlot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
+        let Some(i) = self.slots.iter().position(target) else { return };
         self.dirty = true;
         match id.probe {
             ProbeKind::PostStart => self.post_started(cx, i, ok),

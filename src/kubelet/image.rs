@@ -83,8 +83,8 @@ impl Puller {
 
     /// Records a failure. Returns `false` if it was only the local check finding that a pull is needed.
     pub fn failed(&mut self, container: &Container, kind: ImageError, message: String, now: Mono) -> bool {
-        let looked = policy(container) == "IfNotPresent" && self.stage == Stage::Unchecked;
-        if kind == ImageError::NeverPull && looked {
+        let was_local_check = policy(container) == "IfNotPresent" && self.stage == Stage::Unchecked;
+        if kind == ImageError::NeverPull && was_local_check {
             self.stage = Stage::Absent;
             return false;
         }

@@ -26,8 +26,8 @@ pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Ve
             None => missing.push(name),
         }
     }
-    found.retain(|(place, _)| matches_image(place, image));
-    found.sort_by_key(|(place, _)| Reverse(parts(place).1.len()));
+    found.retain(|(scope, _)| matches_image(scope, image));
+    found.sort_by_key(|(scope, _)| Reverse(parts(scope).1.len()));
     (found.into_iter().map(|(_, login)| login).collect(), missing)
 }
 
@@ -39,7 +39,7 @@ fn entries(secret: &Secret) -> Option<Vec<(String, RegistryAuth)>> {
         "kubernetes.io/dockercfg" => read(".dockercfg")?,
         _ => return None,
     };
-    Some(all.as_object()?.iter().filter_map(|(place, entry)| Some((place.clone(), login(entry)?))).collect())
+    Some(all.as_object()?.iter().filter_map(|(scope, entry)| Some((scope.clone(), login(entry)?))).collect())
 }
 
 fn login(entry: &Value) -> Option<RegistryAuth> {
@@ -53,9 +53,9 @@ fn login(entry: &Value) -> Option<RegistryAuth> {
 }
 
 /// Splits a scope, which may be a registry API URL, into registry and path.
-fn parts(place: &str) -> (&str, &str) {
-    let place = place.split_once("://").map_or(place, |(_, rest)| rest);
-    let (registry, path) = place.split_once('/').unwrap_or((place, ""));
+fn parts(scope: &str) -> (&str, &str) {
+    let scope = scope.split_once("://").map_or(scope, |(_, rest)| rest);
+    let (registry, path) = scope.split_once('/').unwrap_or((scope, ""));
     let path = ["v1/", "v2/"].iter().find_map(|api| path.strip_prefix(api)).unwrap_or(path);
     (canonical(registry), path)
 }
@@ -66,11 +66,11 @@ fn canonical(registry: &str) -> &str {
 
 /// Returns whether an image matches a scope: same port, same host (`*` is a wildcard within one label), and the scope's
 /// path as a prefix.
-fn matches_image(place: &str, image: &str) -> bool {
+fn matches_image(scope: &str, image: &str) -> bool {
     let is_host =
         |first: &str| first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase);
     let (registry, path) = image.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or((HUB[0], image));
-    let (pattern, prefix) = parts(place);
+    let (pattern, prefix) = parts(scope);
     let [(pattern, wanted), (host, port)] =
         [pattern, canonical(registry)].map(|at| at.split_once(':').unwrap_or((at, "")));
     let matches = |(pattern, part): (&str, &str)| match pattern.split_once('*') {
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_password_goes_to_its_registry_alone() {
-        for (place, image, expected) in [
+        for (scope, image, expected) in [
             ("https://index.docker.io/v1/", "nginx:1", true),
             ("docker.io", "team/app", true),
             ("https://index.docker.io/v1/", "r.example/team/app", false),
@@ -108,7 +108,7 @@ mod tests {
             ("r.example/team", "r.example/team/app", true),
             ("r.example/team", "r.example/other/app", false),
         ] {
-            assert_eq!(matches_image(place, image), expected, "{place} {image}");
+            assert_eq!(matches_image(scope, image), expected, "{scope} {image}");
         }
     }
 

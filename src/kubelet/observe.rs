@@ -115,7 +115,7 @@ impl Worker {
 
     /// Completes the in-flight pull of `image` and returns the name of its container.
     fn complete_pull(&mut self, image: &str) -> Option<String> {
-        let doing = self.complete_step(|d| matches!(d, PendingStep::Image { image: asked, .. } if asked == image))?;
+        let doing = self.complete_step(|d| matches!(d, PendingStep::Image { image: expected, .. } if expected == image))?;
         let PendingStep::Image { container, .. } = doing else { return None };
         // The manifest may name a different image by now.
         let slot = self.slot_mut(&container)?;
@@ -146,9 +146,9 @@ impl Worker {
         image_id: String,
         started: Wall,
     ) {
-        let asked =
+        let expected =
             |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
-        let settled = self.complete_step(asked);
+        let settled = self.complete_step(expected);
         let early = self.early.take_if(|(early, _)| *early == id);
         let Some(i) = self.slots.iter().position(|s| s.name() == name) else { return };
         let slot = &mut self.slots[i];
@@ -185,9 +185,9 @@ impl Worker {
     }
 
     fn container_failed(&mut self, cx: &mut Context<'_>, name: &str, attempt: u32, created: bool, message: &str) {
-        let asked =
+        let expected =
             |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
-        if self.complete_step(asked).is_none() {
+        if self.complete_step(expected).is_none() {
             return;
         }
         let Some(slot) = self.slots.iter_mut().find(|s| s.name() == name) else { return };

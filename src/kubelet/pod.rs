@@ -279,8 +279,8 @@ impl Worker {
         let Some(spec) = spec else { return };
         let init = spec.init_containers.iter().flatten().map(|c| (c.clone(), ContainerList::Init));
         let main = spec.containers.iter().map(|c| (c.clone(), ContainerList::Main));
-        let looking = spec.ephemeral_containers.iter().flatten().filter_map(ephemeral::as_container);
-        let all = init.chain(main).chain(looking.map(|c| (c, ContainerList::Ephemeral)));
+        let debug = spec.ephemeral_containers.iter().flatten().filter_map(ephemeral::as_container);
+        let all = init.chain(main).chain(debug.map(|c| (c, ContainerList::Ephemeral)));
         let mut old = std::mem::take(&mut self.slots);
         for (container, list) in all {
             let known = old.iter().position(|s| s.name() == container.name).map(|i| old.remove(i));
@@ -370,15 +370,15 @@ impl Worker {
         } else {
             self.check_active_deadline(cx);
             if self.in_flight.is_none()
-                && let Some((doing, step)) = self.decide(cx)
+                && let Some((pending, step)) = self.decide(cx)
             {
-                self.begin(cx, doing, step);
+                self.begin(cx, pending, step);
             }
             self.probe(cx);
         }
         self.publish(cx);
-        if let Some(under_way) = &self.in_flight {
-            self.wake(under_way.until);
+        if let Some(in_flight) = &self.in_flight {
+            self.wake(in_flight.until);
         }
     }
 
@@ -418,9 +418,9 @@ impl Worker {
 
     /// Completes and returns the in-flight step if it matches `is`.
     pub fn complete_step(&mut self, is: impl Fn(&PendingStep) -> bool) -> Option<PendingStep> {
-        let under_way = self.in_flight.take_if(|u| is(&u.pending))?;
+        let in_flight = self.in_flight.take_if(|u| is(&u.pending))?;
         self.dirty = true;
-        Some(under_way.pending)
+        Some(in_flight.pending)
     }
 
     /// Schedules the worker to run no later than `at`.

@@ -71,8 +71,8 @@ impl Pressure {
     ) -> Vec<HostAction> {
         self.memory.read(now.mono, options.min_free_memory, gauges.memory.unwrap_or(u64::MAX));
         for (signal, space) in self.disks.iter_mut().zip([gauges.volumes, gauges.containers]) {
-            let (least, available) = space.map_or((0, 0), |space| (disk_threshold(options, space), space.available));
-            signal.read(now.mono, least, available);
+            let (threshold, available) = space.map_or((0, 0), |space| (disk_threshold(options, space), space.available));
+            signal.read(now.mono, threshold, available);
         }
         let running = || workers.values().filter(|worker| worker.is_alive() && worker.holds_resources());
         let mut actions = Vec::new();
@@ -85,8 +85,8 @@ impl Pressure {
             actions.push(HostAction::RemoveImages(images));
         } else if now.mono >= self.next[1] {
             let short = self.disks.iter().any(|disk| disk.shortage.is_some());
-            let weighed = running().filter(|worker| short || worker.spec().is_some_and(eviction::has_storage_limit));
-            let pods: Vec<_> = weighed.map(|worker| worker.pod.clone()).collect();
+            let measured = running().filter(|worker| short || worker.spec().is_some_and(eviction::has_storage_limit));
+            let pods: Vec<_> = measured.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
                 self.next[1] = now.mono + MEASURE_TIMEOUT;
                 actions.push(HostAction::MeasureDisk(pods));
@@ -118,8 +118,8 @@ impl Pressure {
     }
 
     /// Handles measured pod usage. Returns the pods to evict, each with its message.
-    pub fn on_usage(&mut self, now: Mono, weights: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
-        let files = match weights {
+    pub fn on_usage(&mut self, now: Mono, usage: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
+        let files = match usage {
             PodUsage::Disk(files) => files,
             PodUsage::Memory(used) => {
                 self.next[0] = now;

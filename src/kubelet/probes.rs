@@ -79,21 +79,21 @@ impl Probes {
     }
 
     /// Returns the probes that are due at `now`, with an error for each that cannot be built.
-    pub fn take_due(&mut self, now: Mono, asked: &ProbeTarget<'_>) -> Vec<Result<ProbeSpec, (ProbeKind, String)>> {
+    pub fn take_due(&mut self, now: Mono, target: &ProbeTarget<'_>) -> Vec<Result<ProbeSpec, (ProbeKind, String)>> {
         let mut out = Vec::new();
-        let (started, condemned) = (self.started, self.failed);
+        let (started, failed) = (self.started, self.failed);
         for p in &mut self.probers {
-            let active = !condemned && (p.kind == ProbeKind::Startup) != started;
-            if !active || p.deadline.is_some() || p.next > now || !asked.up && p.needs_runtime() {
+            let active = !failed && (p.kind == ProbeKind::Startup) != started;
+            if !active || p.deadline.is_some() || p.next > now || !target.up && p.needs_runtime() {
                 continue;
             }
             let timeout = secs(p.probe.timeout_seconds, 1);
             p.next = now + secs(p.probe.period_seconds, 10);
-            out.push(match handler(&p.probe, asked.container, asked.address) {
+            out.push(match handler(&p.probe, target.container, target.address) {
                 Ok(handler) => {
                     p.deadline = Some(now + timeout + RESULT_GRACE);
-                    let id = ProbeId { container: asked.container.name.clone(), attempt: asked.attempt, probe: p.kind };
-                    Ok(ProbeSpec { id, container: asked.id.to_owned(), handler, timeout })
+                    let id = ProbeId { container: target.container.name.clone(), attempt: target.attempt, probe: p.kind };
+                    Ok(ProbeSpec { id, container: target.id.to_owned(), handler, timeout })
                 }
                 Err(message) => Err((p.kind, message)),
             });
@@ -273,8 +273,8 @@ mod tests {
     }
 
     fn due_kinds(probes: &mut Probes, container: &Container, secs: u64) -> Vec<ProbeKind> {
-        let asked = ProbeTarget { container, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: true };
-        probes.take_due(at(secs), &asked).into_iter().map(|q| q.unwrap().id.probe).collect()
+        let target = ProbeTarget { container, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: true };
+        probes.take_due(at(secs), &target).into_iter().map(|q| q.unwrap().id.probe).collect()
     }
 
     const TCP: &str = r#"{"tcpSocket": {"port": 80}, "periodSeconds": 5, "initialDelaySeconds": 2}"#;
@@ -332,8 +332,8 @@ mod tests {
         for t in [2, 7, 12, 17] {
             assert_eq!(probes.record(at(t), ProbeKind::Liveness, false, false), ProbeOutcome::Nothing);
             assert_eq!(probes.due(false), Some(at(t + 5)), "exec probes are not scheduled");
-            let asked = ProbeTarget { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: false };
-            let kinds = probes.take_due(at(t + 5), &asked).into_iter().map(|q| q.unwrap().id.probe);
+            let target = ProbeTarget { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: false };
+            let kinds = probes.take_due(at(t + 5), &target).into_iter().map(|q| q.unwrap().id.probe);
             assert_eq!(kinds.collect::<Vec<_>>(), [ProbeKind::Liveness]);
         }
         assert_eq!(due_kinds(&mut probes, &web, 23), [ProbeKind::Readiness]);

@@ -53,9 +53,9 @@ impl Worker {
 
     /// Records whether the spec's resources differ from the allocated ones.
     pub fn check_resize(&mut self) {
-        let asked = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
+        let desired = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
         self.resize.requested =
-            asked.zip(&self.slots).any(|(asked, slot)| differences(asked, &slot.container).next().is_some());
+            desired.zip(&self.slots).any(|(desired, slot)| differences(desired, &slot.container).next().is_some());
         self.resize.pending.take_if(|_| !self.resize.requested);
     }
 
@@ -71,8 +71,8 @@ impl Worker {
             self.resize.pending = refusal;
             return;
         }
-        let asked = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
-        asked.zip(&mut self.slots).for_each(|(asked, slot)| slot.container.resources.clone_from(&asked.resources));
+        let desired = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
+        desired.zip(&mut self.slots).for_each(|(desired, slot)| slot.container.resources.clone_from(&desired.resources));
         self.resize = Resize::default();
     }
 

@@ -34,8 +34,8 @@ pub(super) fn limit(container: &Container, resource: &str) -> Option<Quantity> {
 
 /// Returns a container's request, defaulting to its limit as the API does.
 pub(super) fn request(container: &Container, resource: &str) -> Option<Quantity> {
-    let asked = amount(container.resources.as_ref()?.requests.as_ref(), resource);
-    asked.or_else(|| limit(container, resource))
+    let requested = amount(container.resources.as_ref()?.requests.as_ref(), resource);
+    requested.or_else(|| limit(container, resource))
 }
 
 /// Translates a container's resources for the runtime.
@@ -59,8 +59,8 @@ fn oom_score_adj(pod: &PodSpec, container: &Container, capacity: Capacity) -> i6
         "Guaranteed" => OOM_GUARANTEED,
         "BestEffort" => OOM_BEST_EFFORT,
         _ => {
-            let asked = i128::from(request(container, "memory").map_or(0, Quantity::value));
-            let share = 1000 * asked / i128::from(capacity.memory.max(1));
+            let requested = i128::from(request(container, "memory").map_or(0, Quantity::value));
+            let share = 1000 * requested / i128::from(capacity.memory.max(1));
             (1000 - i64::try_from(share).unwrap_or(1000)).clamp(1000 + OOM_GUARANTEED, OOM_BEST_EFFORT - 1)
         }
     }

@@ -284,10 +284,10 @@ impl ContainerSlot {
 
     /// Records the exit of the latest run.
     pub fn end(&mut self, state: ContainerStateTerminated, at: Mono) {
-        let revive = self.kill.take().map(|kill| kill.restart).unwrap_or_default();
+        let restart = self.kill.take().map(|kill| kill.restart).unwrap_or_default();
         if let Some(run) = self.running_mut() {
             run.end = Some(RunEnd { state, at });
-            self.restart = revive;
+            self.restart = restart;
         }
     }
 
@@ -305,7 +305,7 @@ impl ContainerSlot {
     }
 
     /// Syncs the slot with the runtime's containers for it, given oldest first.
-    pub fn adopt(&mut self, listed: &[&ListedContainer], here: bool, now: Now) {
+    pub fn adopt(&mut self, listed: &[&ListedContainer], in_sandbox: bool, now: Now) {
         self.blockers = ids(listed.iter().filter(|c| c.state == ContainerState::Created));
         let mut runs: Vec<&ListedContainer> =
             listed.iter().copied().filter(|c| c.state != ContainerState::Created).collect();
@@ -314,7 +314,7 @@ impl ContainerSlot {
         let known = self.run.as_ref().map(|run| run.attempt);
         let newest = runs.pop_if(|c| known.is_none_or(|attempt| c.attempt >= attempt));
         match newest {
-            Some(newest) => self.adopt_run(newest, here, now),
+            Some(newest) => self.adopt_run(newest, in_sandbox, now),
             None if self.running().is_some() => self.end(vanished(self.run.as_ref()), now.mono),
             None => {}
         }
@@ -326,7 +326,7 @@ impl ContainerSlot {
         self.garbage = ids(runs.iter());
     }
 
-    fn adopt_run(&mut self, listed: &ListedContainer, here: bool, now: Now) {
+    fn adopt_run(&mut self, listed: &ListedContainer, in_sandbox: bool, now: Now) {
         let same = self.run.as_ref().is_some_and(|run| run.id == listed.id);
         let alive = matches!(listed.state, ContainerState::Running { .. });
         // The listing is authoritative: a run recorded as exited but listed as running is adopted again.
@@ -334,7 +334,7 @@ impl ContainerSlot {
             if alive {
                 self.devices.clone_from(&listed.devices);
             }
-            self.run = Some(run_of(listed, &self.container, here, now));
+            self.run = Some(run_of(listed, &self.container, in_sandbox, now));
             self.kill = None;
         }
         if let (ContainerState::Exited(exit), true) = (&listed.state, self.running().is_some()) {

@@ -49,19 +49,19 @@ pub fn read(node: &str, file: &str, text: &[u8]) -> Result<Value, String> {
 /// Returns the changes that reconcile a Node's static pods with its manifests, each with its file name. An invalid file
 /// keeps its existing pod.
 pub fn plan(view: &Snapshot, node: &Entry, manifests: &Manifests) -> Vec<(String, Change)> {
-    let (mut changes, mut there) = (Vec::new(), BTreeSet::new());
+    let (mut changes, mut existing) = (Vec::new(), BTreeSet::new());
     for entry in view.controlled_by(node.uid, &kinds::POD) {
-        let said = entry.value()["metadata"]["annotations"].take();
-        let Some(file) = said[FILE].as_str() else { continue };
+        let annotations = entry.value()["metadata"]["annotations"].take();
+        let Some(file) = annotations[FILE].as_str() else { continue };
         let is_current =
-            |read: &Result<Value, String>| read.iter().all(|pod| pod["metadata"]["annotations"][HASH] == said[HASH]);
+            |read: &Result<Value, String>| read.iter().all(|pod| pod["metadata"]["annotations"][HASH] == annotations[HASH]);
         if !entry.terminating && !manifests.get(file).is_some_and(is_current) {
             let options = DeleteOptions { when: Precondition::same(entry), grace_seconds: None, propagation: None };
             changes.push((file.to_owned(), Change::Delete { key: entry.key.clone(), options }));
         }
-        there.insert(file.to_owned());
+        existing.insert(file.to_owned());
     }
-    for (file, read) in manifests.iter().filter(|(file, _)| !there.contains(*file)) {
+    for (file, read) in manifests.iter().filter(|(file, _)| !existing.contains(*file)) {
         let Some((key, mut object)) = read.as_ref().ok().and_then(|pod| Some((Key::of(pod)?, pod.clone()))) else {
             continue;
         };

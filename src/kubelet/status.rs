@@ -84,13 +84,13 @@ impl Worker {
         if let Some((reason, message)) = self.failure.as_ref().filter(|_| !self.admitted) {
             return refused(pod, start_time, reason, message);
         }
-        let (mut init, mut main, mut looking) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut init, mut main, mut debug) = (Vec::new(), Vec::new(), Vec::new());
         for i in 0..self.slots.len() {
             let status = self.container_status(cx, i);
             match self.slots[i].role {
                 Role::Init | Role::Sidecar => init.push(status),
                 Role::Main => main.push(status),
-                Role::Ephemeral => looking.push(status),
+                Role::Ephemeral => debug.push(status),
             }
         }
         let phase = self.phase(cx);
@@ -107,7 +107,7 @@ impl Worker {
             conditions: Some(self.conditions(cx, pod, phase)),
             container_statuses: Some(main),
             init_container_statuses: Some(init).filter(|list| !list.is_empty()),
-            ephemeral_container_statuses: Some(looking).filter(|list| !list.is_empty()),
+            ephemeral_container_statuses: Some(debug).filter(|list| !list.is_empty()),
             host_ip: Some(host_ip.clone()),
             host_ips: Some(vec![HostIP { ip: host_ip }]),
             message: self.failure.as_ref().map(|(_, message)| message.clone()),

@@ -87,10 +87,10 @@ impl Worker {
         if !forced && self.in_flight.is_none() && self.stop_before_sidecars(cx, teardown.deadline) {
             return;
         }
-        let least = if hooked { MIN_GRACE_AFTER_HOOK } else { MIN_GRACE };
-        let grace = teardown.deadline.since(cx.now.mono).max(least);
-        let doing = PendingStep::RemovePod { deadline: teardown.deadline };
-        self.begin(cx, doing, PodStep::RemovePod { grace });
+        let min_grace = if hooked { MIN_GRACE_AFTER_HOOK } else { MIN_GRACE };
+        let grace = teardown.deadline.since(cx.now.mono).max(min_grace);
+        let pending = PendingStep::RemovePod { deadline: teardown.deadline };
+        self.begin(cx, pending, PodStep::RemovePod { grace });
     }
 
     fn pre_stops(&mut self, cx: &mut Context<'_>, deadline: Mono) -> bool {
@@ -107,8 +107,8 @@ impl Worker {
     fn stop_before_sidecars(&mut self, cx: &mut Context<'_>, deadline: Mono) -> bool {
         let running = |role: Role| self.slots.iter().rposition(move |s| s.role == role && s.running().is_some());
         let (Some(_), Some(main)) = (running(Role::Sidecar), running(Role::Main)) else { return false };
-        let Some((doing, step)) = self.stop(cx, main, deadline) else { return false };
-        self.begin(cx, doing, step);
+        let Some((pending, step)) = self.stop(cx, main, deadline) else { return false };
+        self.begin(cx, pending, step);
         true
     }
 

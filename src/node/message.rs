@@ -460,8 +460,8 @@ struct ProgressBody {
     ask: bool,
 }
 
-fn encode_progress(said: ProgressReport, ask: bool) -> Vec<u8> {
-    let ProgressReport { progress: WatermarkProgress { acked, floor, cleared }, blank } = said;
+fn encode_progress(report: ProgressReport, ask: bool) -> Vec<u8> {
+    let ProgressReport { progress: WatermarkProgress { acked, floor, cleared }, blank } = report;
     let body = ProgressBody { acked, floor, cleared, blank, ask };
     minicbor::to_vec(body).expect("writing to a Vec cannot fail")
 }

@@ -56,11 +56,11 @@ fn published(count: usize, bytes: usize) -> Vec<Message> {
     machine.handle(now, gossip::Input::Connected(peer), &NoRecords);
     let publish = gossip::Input::Publish((0..count).map(|_| record()).collect());
     let outputs = machine.handle(now, publish, &NoRecords);
-    let said = outputs.into_iter().filter_map(|output| match output {
+    let decoded = outputs.into_iter().filter_map(|output| match output {
         gossip::Output::Send { message, .. } => Some(Message::Gossip(message)),
         _ => None,
     });
-    said.collect()
+    decoded.collect()
 }
 
 fn one_of_each() -> Vec<Message> {
@@ -107,9 +107,9 @@ fn messages_come_back_in_order() {
     let read = decode(&encode(&messages)).unwrap();
     // Decoded messages encode to the same bytes.
     assert_eq!(encode(&read), encode(&messages));
-    let said: Vec<_> = read[1..].iter().map(|m| format!("{m:?}")).collect();
-    let meant: Vec<_> = messages[1..].iter().map(|m| format!("{m:?}")).collect();
-    assert_eq!(said, meant);
+    let decoded: Vec<_> = read[1..].iter().map(|m| format!("{m:?}")).collect();
+    let expected: Vec<_> = messages[1..].iter().map(|m| format!("{m:?}")).collect();
+    assert_eq!(decoded, expected);
     assert_eq!(decode(&encode(&[])).unwrap().len(), 0);
 }
 

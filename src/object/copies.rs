@@ -40,8 +40,8 @@ impl ReplicaPolicy {
     pub fn of(annotations: &Value, parameters: &Value) -> Self {
         let mut policy = Self::default();
         for name in SETTINGS {
-            let said = [&parameters[name], &annotations[format!("{PREFIX}{name}")]];
-            for text in said.into_iter().filter_map(Value::as_str) {
+            let sources = [&parameters[name], &annotations[format!("{PREFIX}{name}")]];
+            for text in sources.into_iter().filter_map(Value::as_str) {
                 policy.set(name, text).ok();
             }
         }

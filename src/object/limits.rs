@@ -61,22 +61,22 @@ fn fill(container: &mut Value, part: &str, defaults: &Resources) -> Vec<String> 
 /// Returns the error message if `new` violates `range`. `old` is the previous object, or null on creation; unchanged
 /// requests stay allowed.
 pub fn violation(range: &LimitRange, kind: &Kind, new: &Value, old: &Value) -> Option<String> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     if *kind == kinds::POD && old.is_null() {
-        check_pod(range, &Pod::deserialize(new).ok()?, &mut faults);
+        check_pod(range, &Pod::deserialize(new).ok()?, &mut errors);
     } else if *kind == kinds::PERSISTENT_VOLUME_CLAIM && !old["metadata"]["deletionTimestamp"].is_string() {
-        let asked = |object: &Value| {
+        let requests_of = |object: &Value| {
             let claim = PersistentVolumeClaim::deserialize(object).unwrap_or_default();
             amounts(claim.spec.and_then(|spec| spec.resources?.requests).as_ref())
         };
-        let (new, old) = (asked(new), asked(old));
+        let (new, old) = (requests_of(new), requests_of(old));
         if new != old {
-            items(range, "PersistentVolumeClaim").for_each(|item| check_claim(item, &new, &mut faults));
+            items(range, "PersistentVolumeClaim").for_each(|item| check_claim(item, &new, &mut errors));
         }
     }
     let mut seen = BTreeSet::new();
-    faults.retain(|fault| seen.insert(fault.clone()));
-    match faults.as_slice() {
+    errors.retain(|error| seen.insert(error.clone()));
+    match errors.as_slice() {
         [] => None,
         [one] => Some(one.clone()),
         many => Some(format!("[{}]", many.join(", "))),
@@ -87,16 +87,16 @@ fn items<'a>(range: &'a LimitRange, of: &'a str) -> impl Iterator<Item = &'a Lim
     range.spec.iter().flat_map(|spec| &spec.limits).filter(move |item| item.type_ == of)
 }
 
-fn check_pod(range: &LimitRange, pod: &Pod, faults: &mut Vec<String>) {
+fn check_pod(range: &LimitRange, pod: &Pod, errors: &mut Vec<String>) {
     let Some(spec) = &pod.spec else { return };
     for item in range.spec.iter().flat_map(|spec| &spec.limits) {
         match item.type_.as_str() {
             "Container" => {
                 for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-                    check_item(item, &container_resources(container), faults);
+                    check_item(item, &container_resources(container), errors);
                 }
             }
-            "Pod" => check_item(item, &without_overhead(spec), faults),
+            "Pod" => check_item(item, &without_overhead(spec), errors),
             _ => {}
         }
     }
@@ -107,28 +107,28 @@ fn container_resources(container: &Container) -> [Resources; 2] {
     [resources.and_then(|r| r.requests.as_ref()), resources.and_then(|r| r.limits.as_ref())].map(amounts)
 }
 
-fn check_item(item: &LimitRangeItem, [requests, limits]: &[Resources; 2], faults: &mut Vec<String>) {
-    for (name, least) in amounts(item.min.as_ref()) {
-        faults.extend(min_constraint(item, &name, least, requests.get(&name), limits.get(&name)));
+fn check_item(item: &LimitRangeItem, [requests, limits]: &[Resources; 2], errors: &mut Vec<String>) {
+    for (name, min) in amounts(item.min.as_ref()) {
+        errors.extend(min_constraint(item, &name, min, requests.get(&name), limits.get(&name)));
     }
-    for (name, most) in amounts(item.max.as_ref()) {
-        faults.extend(max_constraint(item, &name, most, requests.get(&name), limits.get(&name)));
+    for (name, max) in amounts(item.max.as_ref()) {
+        errors.extend(max_constraint(item, &name, max, requests.get(&name), limits.get(&name)));
     }
-    for (name, most) in amounts(item.max_limit_request_ratio.as_ref()) {
-        faults.extend(ratio_constraint(item, &name, most, requests.get(&name), limits.get(&name)));
+    for (name, max) in amounts(item.max_limit_request_ratio.as_ref()) {
+        errors.extend(ratio_constraint(item, &name, max, requests.get(&name), limits.get(&name)));
     }
 }
 
 /// Checks a claim against `item`. Only its requests count.
-fn check_claim(item: &LimitRangeItem, requests: &Resources, faults: &mut Vec<String>) {
-    for (name, least) in amounts(item.min.as_ref()) {
-        faults.extend(min_constraint(item, &name, least, requests.get(&name), None));
+fn check_claim(item: &LimitRangeItem, requests: &Resources, errors: &mut Vec<String>) {
+    for (name, min) in amounts(item.min.as_ref()) {
+        errors.extend(min_constraint(item, &name, min, requests.get(&name), None));
     }
-    for (name, most) in amounts(item.max.as_ref()) {
-        let limit = format!("maximum {name} usage per {} is {most}", item.type_);
+    for (name, max) in amounts(item.max.as_ref()) {
+        let limit = format!("maximum {name} usage per {} is {max}", item.type_);
         match requests.get(&name) {
-            None => faults.push(format!("{limit}.  No request is specified")),
-            Some(request) if *request > most => faults.push(format!("{limit}, but request is {request}")),
+            None => errors.push(format!("{limit}.  No request is specified")),
+            Some(request) if *request > max => errors.push(format!("{limit}, but request is {request}")),
             Some(_) => {}
         }
     }
@@ -136,28 +136,28 @@ fn check_claim(item: &LimitRangeItem, requests: &Resources, faults: &mut Vec<Str
 
 type Amount<'a> = Option<&'a Quantity>;
 
-fn min_constraint(item: &LimitRangeItem, name: &str, least: Quantity, request: Amount, limit: Amount) -> Option<String> {
-    let text = format!("minimum {name} usage per {} is {least}", item.type_);
+fn min_constraint(item: &LimitRangeItem, name: &str, min: Quantity, request: Amount, limit: Amount) -> Option<String> {
+    let text = format!("minimum {name} usage per {} is {min}", item.type_);
     match (request, limit) {
         (None, _) => Some(format!("{text}.  No request is specified")),
-        (Some(request), _) if *request < least => Some(format!("{text}, but request is {request}")),
-        (_, Some(limit)) if *limit < least => Some(format!("{text}, but limit is {limit}")),
+        (Some(request), _) if *request < min => Some(format!("{text}, but request is {request}")),
+        (_, Some(limit)) if *limit < min => Some(format!("{text}, but limit is {limit}")),
         _ => None,
     }
 }
 
-fn max_constraint(item: &LimitRangeItem, name: &str, most: Quantity, request: Amount, limit: Amount) -> Option<String> {
-    let text = format!("maximum {name} usage per {} is {most}", item.type_);
+fn max_constraint(item: &LimitRangeItem, name: &str, max: Quantity, request: Amount, limit: Amount) -> Option<String> {
+    let text = format!("maximum {name} usage per {} is {max}", item.type_);
     match (request, limit) {
         (_, None) => Some(format!("{text}.  No limit is specified")),
-        (_, Some(limit)) if *limit > most => Some(format!("{text}, but limit is {limit}")),
-        (Some(request), _) if *request > most => Some(format!("{text}, but request is {request}")),
+        (_, Some(limit)) if *limit > max => Some(format!("{text}, but limit is {limit}")),
+        (Some(request), _) if *request > max => Some(format!("{text}, but request is {request}")),
         _ => None,
     }
 }
 
-fn ratio_constraint(item: &LimitRangeItem, name: &str, most: Quantity, request: Amount, limit: Amount) -> Option<String> {
-    let text = format!("{name} max limit to request ratio per {} is {most}", item.type_);
+fn ratio_constraint(item: &LimitRangeItem, name: &str, max: Quantity, request: Amount, limit: Amount) -> Option<String> {
+    let text = format!("{name} max limit to request ratio per {} is {max}", item.type_);
     let Some(request) = request.filter(|request| !request.is_zero()) else {
         return Some(format!("{text}, but no request is specified or request is 0"));
     };
@@ -165,7 +165,7 @@ fn ratio_constraint(item: &LimitRangeItem, name: &str, most: Quantity, request: 
         return Some(format!("{text}, but no limit is specified or limit is 0"));
     };
     let ratio = limit.as_f64() / request.as_f64();
-    (ratio > most.as_f64()).then(|| format!("{text}, but provided ratio is {ratio:.6}"))
+    (ratio > max.as_f64()).then(|| format!("{text}, but provided ratio is {ratio:.6}"))
 }
 
 #[cfg(test)]
@@ -210,9 +210,9 @@ mod tests {
     #[test]
     fn breaches_are_said_as_upstream_says_them() {
         let one = |part: &str, cpu: &str, kind: &str| json!([{"type": kind, part: {"cpu": cpu}}]);
-        let asks = |request: &str, limit: &str| json!({"requests": {"cpu": request}, "limits": {"cpu": limit}});
+        let resources = |request: &str, limit: &str| json!({"requests": {"cpu": request}, "limits": {"cpu": limit}});
         let table = [
-            (one("min", "100m", "Container"), vec![asks("100m", "1")], None),
+            (one("min", "100m", "Container"), vec![resources("100m", "1")], None),
             (
                 one("min", "100m", "Container"),
                 vec![json!({})],
@@ -220,7 +220,7 @@ mod tests {
             ),
             (
                 one("min", "100m", "Container"),
-                vec![asks("50m", "1"), asks("60m", "1")],
+                vec![resources("50m", "1"), resources("60m", "1")],
                 Some(
                     "[minimum cpu usage per Container is 100m, but request is 50m, \
                      minimum cpu usage per Container is 100m, but request is 60m]",
@@ -233,12 +233,12 @@ mod tests {
             ),
             (
                 one("max", "1", "Pod"),
-                vec![asks("100m", "600m"), asks("100m", "600m")],
+                vec![resources("100m", "600m"), resources("100m", "600m")],
                 Some("maximum cpu usage per Pod is 1, but limit is 1200m"),
             ),
             (
                 one("maxLimitRequestRatio", "2", "Container"),
-                vec![asks("200m", "500m")],
+                vec![resources("200m", "500m")],
                 Some("cpu max limit to request ratio per Container is 2, but provided ratio is 2.500000"),
             ),
             (

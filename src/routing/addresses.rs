@@ -84,7 +84,7 @@ pub(super) struct AddressRequest {
 impl AddressRequest {
     /// Returns whether the address of `member` satisfies the request.
     pub fn accepts(&self, member: &Member) -> bool {
-        self.requested.as_ref().is_none_or(|asked| asked.parse() == Ok(member.address))
+        self.requested.as_ref().is_none_or(|requested| requested.parse() == Ok(member.address))
     }
 }
 
@@ -95,22 +95,22 @@ pub(super) enum Allocation {
 }
 
 /// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
-pub(super) fn allocate(wishes: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, String>> {
+pub(super) fn allocate(requests: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, String>> {
     let mut ledger = Allocator { pool: Pool::of(members), members, assigned: BTreeMap::new() };
-    let mut answers = vec![Ok(Allocation::Nodes); wishes.len()];
+    let mut results = vec![Ok(Allocation::Nodes); requests.len()];
     let mut rest = Vec::new();
-    for (request, answer) in wishes.iter().zip(&mut answers) {
+    for (request, result) in requests.iter().zip(&mut results) {
         match ledger.reusable(request) {
-            Some(kept) => *answer = Ok(ledger.assign(request, kept)),
-            None => rest.push((request, answer)),
+            Some(kept) => *result = Ok(ledger.assign(request, kept)),
+            None => rest.push((request, result)),
         }
     }
     // Serve requests for a specific address first.
     rest.sort_by_key(|(request, _)| request.requested.is_none());
-    for (request, answer) in rest {
-        *answer = ledger.find(request).map(|found| ledger.assign(request, found));
+    for (request, result) in rest {
+        *result = ledger.find(request).map(|found| ledger.assign(request, found));
     }
-    answers
+    results
 }
 
 struct Allocator<'a> {
@@ -120,28 +120,28 @@ struct Allocator<'a> {
 }
 
 impl<'a> Allocator<'a> {
-    fn assign(&mut self, request: &'a AddressRequest, place: Allocation) -> Allocation {
-        self.assigned.entry(place).or_default().push(request);
-        place
+    fn assign(&mut self, request: &'a AddressRequest, allocation: Allocation) -> Allocation {
+        self.assigned.entry(allocation).or_default().push(request);
+        allocation
     }
 
     fn reusable(&self, request: &AddressRequest) -> Option<Allocation> {
         let is_right = match request.current? {
             Allocation::Nodes => self.pool.0.is_empty() && request.requested.is_none(),
             Allocation::Lan(has) => {
-                self.is_usable(has) && request.requested.as_ref().is_none_or(|asked| asked.parse() == Ok(has))
+                self.is_usable(has) && request.requested.as_ref().is_none_or(|requested| requested.parse() == Ok(has))
             }
         };
         self.fits(request, request.current?).ok().filter(|_| is_right)
     }
 
     fn find(&self, request: &AddressRequest) -> Result<Allocation, String> {
-        if let Some(asked) = &request.requested {
-            return match asked.parse() {
+        if let Some(requested) = &request.requested {
+            return match requested.parse() {
                 Ok(address) if self.is_usable(address) => self.fits(request, Allocation::Lan(address)),
                 Ok(address) if self.is_node(address) => self.fits(request, Allocation::Nodes),
-                _ if asked.contains(',') => Err(format!("only one of the addresses {asked:?} can be assigned")),
-                _ => Err(format!("the address {asked:?} is neither a node address nor within --lan-addresses")),
+                _ if requested.contains(',') => Err(format!("only one of the addresses {requested:?} can be assigned")),
+                _ => Err(format!("the address {requested:?} is neither a node address nor within --lan-addresses")),
             };
         }
         if self.pool.0.is_empty() {
@@ -153,7 +153,7 @@ impl<'a> Allocator<'a> {
             .filter(|(_, all)| request.sharing.is_some() && all.iter().any(|o| o.sharing == request.sharing));
         let free =
             self.pool.iter().filter(|a| self.is_usable(*a)).map(Allocation::Lan).filter(|a| !self.assigned.contains_key(a));
-        let found = shared.map(|(place, _)| *place).chain(free).find_map(|place| self.fits(request, place).ok());
+        let found = shared.map(|(allocation, _)| *allocation).chain(free).find_map(|allocation| self.fits(request, allocation).ok());
         found.ok_or_else(|| "all addresses in --lan-addresses are taken".to_owned())
     }
 
@@ -165,9 +165,9 @@ impl<'a> Allocator<'a> {
         self.pool.contains(address) && !self.is_node(address)
     }
 
-    fn fits(&self, request: &AddressRequest, place: Allocation) -> Result<Allocation, String> {
-        for other in self.assigned.get(&place).into_iter().flatten() {
-            let at = match place {
+    fn fits(&self, request: &AddressRequest, allocation: Allocation) -> Result<Allocation, String> {
+        for other in self.assigned.get(&allocation).into_iter().flatten() {
+            let at = match allocation {
                 Allocation::Nodes if request.is_web || other.is_web => continue,
                 Allocation::Nodes => "the nodes' addresses".to_owned(),
                 Allocation::Lan(address) => address.to_string(),
@@ -175,7 +175,7 @@ impl<'a> Allocator<'a> {
             if let Some(port) = request.ports.iter().find(|port| other.ports.contains(port)) {
                 return Err(format!("{port} of {at} is taken by {}", other.owner));
             }
-            if place != Allocation::Nodes && request.needs_pods != other.needs_pods {
+            if allocation != Allocation::Nodes && request.needs_pods != other.needs_pods {
                 return Err(format!(
                     "{at} is taken by {}: with externalTrafficPolicy Local, only Services that select the same \
                      pods can share an address",
@@ -183,6 +183,6 @@ impl<'a> Allocator<'a> {
                 ));
             }
         }
-        Ok(place)
+        Ok(allocation)
     }
 }

@@ -116,14 +116,14 @@ fn when_all_have_failed_one_is_tried_all_the_same() {
 fn a_client_keeps_its_endpoint_for_as_long_as_asked() {
     let mut balancer = Balancer::new(7);
     let backends = Backends { affinity_seconds: Some(10), ..backends(8) };
-    let mut pick = |now, who| balancer.pick(now, client(who), &backends, &[]).expect("an endpoint").address;
-    let first: Vec<_> = (0..20).map(|who| pick(at(0), who)).collect();
+    let mut pick = |now, client_id| balancer.pick(now, client(client_id), &backends, &[]).expect("an endpoint").address;
+    let first: Vec<_> = (0..20).map(|client_id| pick(at(0), client_id)).collect();
     // Each connection restarts the timeout.
     for t in [9_000, 18_000, 27_000] {
-        let again: Vec<_> = (0..20).map(|who| pick(at(t), who)).collect();
+        let again: Vec<_> = (0..20).map(|client_id| pick(at(t), client_id)).collect();
         assert_eq!(first, again);
     }
-    let later: Vec<_> = (0..20).map(|who| pick(at(60_000), who)).collect();
+    let later: Vec<_> = (0..20).map(|client_id| pick(at(60_000), client_id)).collect();
     assert_ne!(first, later, "affinity should expire");
 }
 
@@ -159,8 +159,8 @@ fn not_more_clients_are_remembered_than_the_limit() {
     let mut balancer = Balancer::new(1);
     let backends = Backends { affinity_seconds: Some(600), ..backends(2) };
     for i in 0..u32::try_from(MAX_AFFINITY_ENTRIES).expect("it fits") + 10 {
-        let who = Ipv4Addr::from(0x0a00_0000 + i);
-        let chosen = balancer.pick(at(u64::from(i)), who, &backends, &[]).expect("an endpoint");
+        let client_id = Ipv4Addr::from(0x0a00_0000 + i);
+        let chosen = balancer.pick(at(u64::from(i)), client_id, &backends, &[]).expect("an endpoint");
         balancer.closed(chosen.address);
     }
     assert_eq!(balancer.sticky.len(), MAX_AFFINITY_ENTRIES);

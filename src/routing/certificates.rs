@@ -192,22 +192,22 @@ pub fn orders(reader: &Reader) -> Vec<Order> {
 }
 
 /// Returns all managed certificates, and warnings for those that cannot be issued.
-pub(super) fn plan(reader: &Reader, needs: Vec<CertRequest>) -> (Vec<Order>, Vec<Note>) {
+pub(super) fn plan(reader: &Reader, requests: Vec<CertRequest>) -> (Vec<Order>, Vec<Note>) {
     let mut merged: BTreeMap<Key, CertRequest> = BTreeMap::new();
-    for mut need in needs {
-        if let Some(older) = merged.remove(&need.secret) {
-            need = CertRequest { hosts: &older.hosts | &need.hosts, issuer: older.issuer.or(need.issuer), ..older };
+    for mut request in requests {
+        if let Some(older) = merged.remove(&request.secret) {
+            request = CertRequest { hosts: &older.hosts | &request.hosts, issuer: older.issuer.or(request.issuer), ..older };
         }
-        merged.insert(need.secret.clone(), need);
+        merged.insert(request.secret.clone(), request);
     }
     let members = if merged.is_empty() { Vec::new() } else { members::all(reader) };
     let (state, mut orders, mut notes) = (OrderState::read(reader), Vec::new(), Vec::new());
-    for need in merged.into_values() {
-        let secret = reader.get(&kinds::SECRET, &need.secret.namespace, &need.secret.name).map(|secret| secret.value());
+    for request in merged.into_values() {
+        let secret = reader.get(&kinds::SECRET, &request.secret.namespace, &request.secret.name).map(|secret| secret.value());
         if secret.as_ref().is_some_and(|secret| !is_ours(secret)) {
             continue;
         }
-        let order = order(&need, &members).map_err(|why| notes.push(warning(&need.by, "CertificateFailed", why)));
+        let order = order(&request, &members).map_err(|why| notes.push(warning(&request.by, "CertificateFailed", why)));
         let Ok(Some(mut order)) = order else { continue };
         let current = secret.filter(|secret| secret["metadata"]["annotations"][ISSUED_ANNOTATION] == order.terms());
         if let Some(secret) =
@@ -217,7 +217,7 @@ pub(super) fn plan(reader: &Reader, needs: Vec<CertRequest>) -> (Vec<Order>, Vec
         }
         if let Some(refusal) = state.refusals.get(&order.name()).filter(|refusal| refusal.terms == order.terms()) {
             order.due = order.due.max(Wall(refusal.until));
-            notes.push(warning(&need.by, "CertificateFailed", refusal.to_string()));
+            notes.push(warning(&request.by, "CertificateFailed", refusal.to_string()));
         }
         orders.push(order);
     }
@@ -254,20 +254,20 @@ fn is_ours(secret: &Value) -> bool {
     annotations[ISSUED_ANNOTATION].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
 }
 
-fn order(need: &CertRequest, members: &[Member]) -> Result<Option<Order>, String> {
+fn order(request: &CertRequest, members: &[Member]) -> Result<Option<Order>, String> {
     let server = members.iter().find_map(|member| member.annotation(ACME));
     let is_public = |host: &String| host.rsplit_once('.').is_some_and(|(_, last)| !PRIVATE_TLDS.contains(&last));
-    let acme = match (need.issuer.as_deref(), server) {
+    let acme = match (request.issuer.as_deref(), server) {
         (Some("none"), _) | (None, None) => return Ok(None),
         (Some("cluster"), _) => None,
         (Some("acme"), _) => server.or(Some(LETS_ENCRYPT)),
-        (None, Some(_)) => server.filter(|_| need.hosts.iter().all(is_public)),
+        (None, Some(_)) => server.filter(|_| request.hosts.iter().all(is_public)),
         (Some(other), _) => return Err(format!("{ISSUER_ANNOTATION} is {other:?}; expected acme, cluster or none")),
     };
     // Wildcards would require a DNS-01 challenge.
-    let hosts: Vec<_> = need.hosts.iter().filter(|host| acme.is_none() || !host.starts_with('*')).cloned().collect();
+    let hosts: Vec<_> = request.hosts.iter().filter(|host| acme.is_none() || !host.starts_with('*')).cloned().collect();
     if hosts.is_empty() {
-        return Err(format!("Secret {} has no host for which a certificate can be issued", need.secret.name));
+        return Err(format!("Secret {} has no host for which a certificate can be issued", request.secret.name));
     }
     if let Some(host) = hosts.iter().find(|host| acme.is_none() && is_reserved(host, members)) {
         return Err(format!(
@@ -275,8 +275,8 @@ fn order(need: &CertRequest, members: &[Member]) -> Result<Option<Order>, String
         ));
     }
     Ok(Some(Order {
-        by: Arc::clone(&need.by),
-        secret: need.secret.clone(),
+        by: Arc::clone(&request.by),
+        secret: request.secret.clone(),
         hosts,
         acme: acme.map(str::to_owned),
         due: Wall(0),

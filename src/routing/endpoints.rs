@@ -72,7 +72,7 @@ fn subsets(slices: &[Value]) -> (Vec<Value>, bool) {
     }
     let all: usize = slices.iter().filter_map(|slice| slice["endpoints"].as_array()).map(Vec::len).sum();
     let filled = by_ports.into_values().filter(|(_, ready, other)| !ready.is_empty() || !other.is_empty());
-    let made = filled.map(|(ports, ready, other)| {
+    let built = filled.map(|(ports, ready, other)| {
         let mut subset = json!({"ports": ports});
         for (name, list) in [("addresses", ready), ("notReadyAddresses", other)] {
             if !list.is_empty() {
@@ -81,7 +81,7 @@ fn subsets(slices: &[Value]) -> (Vec<Value>, bool) {
         }
         subset
     });
-    (made.collect(), all <= MAX_ADDRESSES)
+    (built.collect(), all <= MAX_ADDRESSES)
 }
 
 fn port(port: &Value) -> Value {
@@ -144,12 +144,12 @@ mod tests {
             slice(80, &json!([end("10.0.0.3", true, false)])),
             slice(81, &json!([end("10.0.0.4", false, true)])),
         ];
-        let made = endpoints(&view(&[service()]), &key(), &slices).unwrap();
+        let built = endpoints(&view(&[service()]), &key(), &slices).unwrap();
         let address = |ip: &str| json!({"ip": ip, "nodeName": "n1"});
         let subset = json!([{"addresses": [address("10.0.0.1"), address("10.0.0.3")], "notReadyAddresses": [address("10.0.0.2")],
             "ports": [{"port": 80, "protocol": "TCP"}]}]);
-        assert_eq!(made["subsets"], subset);
-        assert_eq!(made["metadata"]["labels"], json!({"a": "b", MANAGED_BY: MANAGER}));
+        assert_eq!(built["subsets"], subset);
+        assert_eq!(built["metadata"]["labels"], json!({"a": "b", MANAGED_BY: MANAGER}));
         let none = endpoints(&view(&[service()]), &key(), &[slice(80, &json!([]))]).unwrap();
         assert!(none["subsets"].is_null(), "{none}");
     }
@@ -165,8 +165,8 @@ mod tests {
     fn more_than_a_thousand_are_cut_off_and_said() {
         let many: Vec<Value> =
             (0..1100).map(|n| json!({"addresses": [format!("10.0.{}.{}", n / 256, n % 256)]})).collect();
-        let made = endpoints(&view(&[service()]), &key(), &[slice(80, &json!(many))]).unwrap();
-        assert_eq!(made["subsets"][0]["addresses"].as_array().unwrap().len(), MAX_ADDRESSES);
-        assert_eq!(made["metadata"]["annotations"][OVER_CAPACITY], "truncated");
+        let built = endpoints(&view(&[service()]), &key(), &[slice(80, &json!(many))]).unwrap();
+        assert_eq!(built["subsets"][0]["addresses"].as_array().unwrap().len(), MAX_ADDRESSES);
+        assert_eq!(built["metadata"]["annotations"][OVER_CAPACITY], "truncated");
     }
 }

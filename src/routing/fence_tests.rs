@@ -39,9 +39,9 @@ fn fenced() -> Fence {
 fn only_a_newer_generation_fences_and_a_late_answer_does_not_lift_it() {
     let mut fence = Fence::default();
     fence.on_routes(Mono::default(), &with(vec![writer("db", 2)]));
-    for (heard, blocked) in [(1, 0), (2, 0), (3, 1), (2, 1)] {
-        fence.on_answer(&Answer { generations: at(heard), outdated: false });
-        assert_eq!(fence.addresses().len(), blocked, "after generation {heard}");
+    for (generation, blocked) in [(1, 0), (2, 0), (3, 1), (2, 1)] {
+        fence.on_answer(&Answer { generations: at(generation), outdated: false });
+        assert_eq!(fence.addresses().len(), blocked, "after generation {generation}");
     }
     assert_eq!(fence.freshness(None), Freshness::Outdated);
 }

@@ -49,12 +49,12 @@ pub struct Fitness {
 
 impl Fitness {
     /// Creates a fitness from the values described at [`Claim::visible_nodes`] and [`Claim::missing`].
-    pub fn new(company: usize, missing: usize, freshness: Freshness) -> Self {
+    pub fn new(visible_nodes: usize, missing: usize, freshness: Freshness) -> Self {
         if freshness == Freshness::Outdated {
             return Self { visible_nodes: 0, missing: OUTDATED, may_take_over: false };
         }
         Self {
-            visible_nodes: company.try_into().unwrap_or(u16::MAX),
+            visible_nodes: visible_nodes.try_into().unwrap_or(u16::MAX),
             missing: missing.try_into().unwrap_or(OUTDATED).min(OUTDATED - 1),
             may_take_over: freshness == Freshness::Current,
         }
@@ -181,10 +181,10 @@ impl AddressElection {
 
     /// Handles a received frame and returns the claims to relay, each with its recipient. The caller answers probes
     /// using [`Self::holds`].
-    pub fn receive(&mut self, now: Mono, from: MacAddress, heard: LanEvent) -> Vec<(MacAddress, Claim)> {
-        let is_fresh = |(station, _, at): &(MacAddress, Claim, Mono)| *station != from && now.since(*at) < RELAY_MAX_AGE;
+    pub fn receive(&mut self, now: Mono, from: MacAddress, message: LanEvent) -> Vec<(MacAddress, Claim)> {
+        let is_fresh = |(mac, _, at): &(MacAddress, Claim, Mono)| *mac != from && now.since(*at) < RELAY_MAX_AGE;
         let other_holder = self.last_heartbeat.filter(is_fresh).filter(|_| self.holds().is_none());
-        match heard {
+        match message {
             LanEvent::Probe => return other_holder.map(|(_, claim, _)| (from, claim)).into_iter().collect(),
             LanEvent::Relayed(claim) => self.on_rival(now, Some(claim)),
             LanEvent::Device => self.on_rival(now, None),
@@ -192,8 +192,8 @@ impl AddressElection {
                 self.on_rival(now, Some(claim));
                 self.consider_takeover(now, claim);
                 self.last_heartbeat = Some((from, claim, now));
-                if let Some((station, other, _)) = other_holder {
-                    return vec![(from, other), (station, claim)];
+                if let Some((mac, other, _)) = other_holder {
+                    return vec![(from, other), (mac, claim)];
                 }
             }
         }
@@ -223,8 +223,8 @@ impl AddressElection {
     }
 }
 
-fn stagger(lot: u32) -> Duration {
-    Duration::from_millis(u64::from(lot % 256))
+fn stagger(priority: u32) -> Duration {
+    Duration::from_millis(u64::from(priority % 256))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ impl Segment {
     /// Creates a segment in which node 0 holds the address.
     fn new(nodes: usize) -> Self {
         let now = Mono::default();
-        let elections = [10, 130, 255].into_iter().take(nodes).map(|lot| AddressElection::new(now, lot)).collect();
+        let elections = [10, 130, 255].into_iter().take(nodes).map(|priority| AddressElection::new(now, priority)).collect();
         let (fitness, freshness) = (vec![(nodes, 0); nodes], vec![Freshness::Current; nodes]);
         let mut segment = Self { now, elections, fitness, freshness, broken: Vec::new(), target: None, moves: 0 };
         segment.run(2_000);
@@ -30,28 +30,28 @@ impl Segment {
         for _ in 0..millis {
             self.now = self.now + Duration::from_millis(1);
             for from in 0..self.elections.len() {
-                let (company, missing) = self.fitness[from];
-                let said = self.elections[from].tick(self.now, Fitness::new(company, missing, self.freshness[from]));
-                if matches!(said, Some(LanAction::Announce(_))) && self.target.replace(from) != Some(from) {
+                let (visible_nodes, missing) = self.fitness[from];
+                let action = self.elections[from].tick(self.now, Fitness::new(visible_nodes, missing, self.freshness[from]));
+                if matches!(action, Some(LanAction::Announce(_))) && self.target.replace(from) != Some(from) {
                     self.moves += 1;
                 }
-                let heard = said.map(|said| match said {
+                let event = action.map(|action| match action {
                     LanAction::Probe => LanEvent::Probe,
                     LanAction::Heartbeat(claim) | LanAction::Announce(claim) => LanEvent::Holder(claim),
                 });
-                heard.into_iter().for_each(|heard| (0..self.elections.len()).for_each(|to| self.send(from, to, heard)));
+                event.into_iter().for_each(|event| (0..self.elections.len()).for_each(|to| self.send(from, to, event)));
             }
         }
     }
 
-    fn send(&mut self, from: usize, to: usize, heard: LanEvent) {
+    fn send(&mut self, from: usize, to: usize, event: LanEvent) {
         if from == to || self.broken.iter().any(|link| link.contains(&from) && link.contains(&to)) {
             return;
         }
-        if let (LanEvent::Probe, Some(claim)) = (heard, self.elections[to].holds()) {
+        if let (LanEvent::Probe, Some(claim)) = (event, self.elections[to].holds()) {
             return self.send(to, from, LanEvent::Holder(claim));
         }
-        for (station, claim) in self.elections[to].receive(self.now, [from as u8; 6], heard) {
+        for (station, claim) in self.elections[to].receive(self.now, [from as u8; 6], event) {
             self.send(to, station[0].into(), LanEvent::Relayed(claim));
         }
     }
@@ -69,27 +69,27 @@ impl Segment {
 #[test]
 fn an_address_moves_within_two_seconds_and_stays_whoever_comes_back() {
     for phase in (0..300).step_by(20) {
-        for (cut, next) in [(0, 1), (2, 0)] {
+        for (isolated, next) in [(0, 1), (2, 0)] {
             let mut segment = Segment::new(3);
-            segment.isolate(cut);
+            segment.isolate(isolated);
             segment.run(1_500);
             assert!(segment.holders().contains(&next));
             segment.run(3_000 + phase);
             (segment.broken, segment.fitness, segment.target) = (Vec::new(), vec![(3, 0); 3], Some(next));
             segment.moves = 0;
             segment.run(5_000);
-            assert_eq!((segment.holders(), segment.moves), (vec![next], 0), "{phase} {cut}");
+            assert_eq!((segment.holders(), segment.moves), (vec![next], 0), "{phase} {isolated}");
         }
     }
 }
 
 #[test]
 fn a_device_that_has_the_address_keeps_it() {
-    let mut seat = AddressElection::new(Mono::default(), 0);
+    let mut election = AddressElection::new(Mono::default(), 0);
     for _ in 0..5 {
-        let now = seat.due();
-        assert_eq!(seat.tick(now, Fitness::new(1, 0, Freshness::Current)), Some(LanAction::Probe));
-        seat.receive(now, [9; 6], LanEvent::Device);
+        let now = election.due();
+        assert_eq!(election.tick(now, Fitness::new(1, 0, Freshness::Current)), Some(LanAction::Probe));
+        election.receive(now, [9; 6], LanEvent::Device);
     }
 }
 
@@ -158,6 +158,6 @@ fn outdated_routes_lose_the_address_at_the_next_beat_but_not_to_frozen_ones() {
 fn a_seat_of_an_older_build_is_taken_over() {
     let old = r#"{"claim": {"company": 3, "term": 4, "lot": 9}, "company": 3,
         "stage": {"Holding": {"announcements": 0}}, "due": {"secs": 1, "nanos": 0}}"#;
-    let seat: AddressElection = serde_json::from_str(old).unwrap();
-    assert_eq!(seat.holds(), Some(Claim { visible_nodes: 3, term: 4, priority: 9, missing: 0 }));
+    let election: AddressElection = serde_json::from_str(old).unwrap();
+    assert_eq!(election.holds(), Some(Claim { visible_nodes: 3, term: 4, priority: 9, missing: 0 }));
 }

@@ -126,8 +126,8 @@ impl Routes {
 
     /// Returns the pool addresses that this node may hold, with its fitness for each.
     pub fn lan_fitness(&self, freshness: Freshness) -> BTreeMap<Ipv4Addr, Fitness> {
-        let (usable, company) = (self.lan(), self.machine.visible_nodes);
-        let is_cut_off = company < 2 && self.machine.addresses.len() > 1;
+        let (usable, visible_nodes) = (self.lan(), self.machine.visible_nodes);
+        let is_isolated = visible_nodes < 2 && self.machine.addresses.len() > 1;
         let fitness = |(address, services): (Ipv4Addr, BTreeSet<Listen>)| {
             let all = || services.iter().filter_map(|listen| self.listeners.get(listen));
             // A node with an unwritable WAL drops deleted pods but cannot learn of their replacements.
@@ -135,13 +135,13 @@ impl Routes {
             let affected = || all().filter(|backends| backends.node_unreachable || is_blind(backends));
             // An isolated node cannot learn that another holds the address, so it must not attract clients that it
             // cannot serve.
-            let is_useless = is_cut_off && affected().next().is_some() && all().all(|it| it.endpoints.is_empty());
-            if usable.get(&address) != Some(&true) || is_useless || freshness == Freshness::Expired && company > 1 {
+            let is_useless = is_isolated && affected().next().is_some() && all().all(|it| it.endpoints.is_empty());
+            if usable.get(&address) != Some(&true) || is_useless || freshness == Freshness::Expired && visible_nodes > 1 {
                 return None;
             }
             // A standby endpoint is better than none.
             let missing: usize = affected().map(|backends| if backends.endpoints.is_empty() { 2 } else { 1 }).sum();
-            Some((address, Fitness::new(company, missing, freshness)))
+            Some((address, Fitness::new(visible_nodes, missing, freshness)))
         };
         self.lan_services().into_iter().filter_map(fitness).collect()
     }

@@ -95,10 +95,10 @@ impl View<'_> {
         let outer = |text: &String| Some(Listen::outside(protocol, Some(self.routable(text)?), at.port()));
         let node_port = port_number(port.node_port).map(|port| Listen::Node { protocol, port });
         let open = node_port.into_iter().chain(self.spec.external_ips.iter().flatten().filter_map(outer));
-        let mut places: Vec<_> = open.map(|listen| (listen, Arc::new(backends()))).collect();
+        let mut listeners: Vec<_> = open.map(|listen| (listen, Arc::new(backends()))).collect();
 
         let status = self.service.status.as_ref().filter(|_| self.spec.type_.as_deref() == Some("LoadBalancer"));
-        let Some(status) = status else { return places };
+        let Some(status) = status else { return listeners };
         let mut conditions = status.conditions.iter().flatten();
         let balanced = if conditions.any(|c| c.type_ == BALANCED && c.reason == addresses::ON_NODES) {
             vec![Listen::Node { protocol, port: at.port() }]
@@ -108,10 +108,10 @@ impl View<'_> {
         };
         let ranges = self.spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty());
         let sources = || ranges.map(|ranges| ranges.iter().filter_map(|range| range.trim().parse().ok()).collect());
-        places.extend(
+        listeners.extend(
             balanced.into_iter().map(|listen| (listen, Arc::new(Backends { sources: sources(), ..backends() }))),
         );
-        places
+        listeners
     }
 
     /// Returns the `healthCheckNodePort` listener. Only ready pods count, so that a load balancer avoids a node whose

@@ -176,39 +176,39 @@ impl<P: Ord + Clone, V: PartialEq> Claims<P, V> {
     /// Replaces the claims of `by` and updates the winners in `held`. Returns whether `held` changed.
     fn replace(&mut self, by: &Arc<Key>, new: Vec<(P, Arc<V>)>, held: &mut OrdMap<P, Arc<V>>) -> bool {
         let mut wanted: BTreeMap<P, Arc<V>> = BTreeMap::new();
-        for (place, value) in new {
-            wanted.entry(place).or_insert(value);
+        for (item, value) in new {
+            wanted.entry(item).or_insert(value);
         }
         let mut touched: Vec<P> = self.by_owner.remove(by).unwrap_or_default();
-        touched.retain(|place| !wanted.contains_key(place));
-        touched.iter().for_each(|place| drop(self.claims.remove(&(place.clone(), Arc::clone(by)))));
+        touched.retain(|item| !wanted.contains_key(item));
+        touched.iter().for_each(|item| drop(self.claims.remove(&(item.clone(), Arc::clone(by)))));
         if !wanted.is_empty() {
             self.by_owner.insert(Arc::clone(by), wanted.keys().cloned().collect());
         }
-        for (place, value) in wanted {
-            let claim = (place.clone(), Arc::clone(by));
+        for (item, value) in wanted {
+            let claim = (item.clone(), Arc::clone(by));
             if self.claims.get(&claim) != Some(&value) {
                 self.claims.insert(claim, value);
-                touched.push(place);
+                touched.push(item);
             }
         }
         let mut is_new = false;
-        for place in touched {
-            let now = self.holder(&place).cloned();
-            if now.as_ref().map(Arc::as_ptr) != held.get(&place).map(Arc::as_ptr) {
+        for item in touched {
+            let now = self.holder(&item).cloned();
+            if now.as_ref().map(Arc::as_ptr) != held.get(&item).map(Arc::as_ptr) {
                 is_new = true;
                 match now {
-                    Some(now) => held.insert(place, now),
-                    None => held.remove(&place),
+                    Some(now) => held.insert(item, now),
+                    None => held.remove(&item),
                 };
             }
         }
         is_new
     }
 
-    fn holder(&self, place: &P) -> Option<&Arc<V>> {
-        let first = (place.clone(), Arc::new(Key::cluster(&kinds::NAMESPACE, "")));
-        self.claims.range(first..).next().filter(|((found, _), _)| found == place).map(|(_, value)| value)
+    fn holder(&self, item: &P) -> Option<&Arc<V>> {
+        let first = (item.clone(), Arc::new(Key::cluster(&kinds::NAMESPACE, "")));
+        self.claims.range(first..).next().filter(|((found, _), _)| found == item).map(|(_, value)| value)
     }
 }
 

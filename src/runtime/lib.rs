@@ -48,7 +48,7 @@ pub trait Traffic: Send + Sync {
 /// Mounts persistent volumes for pods. Errors are one-line messages for the user.
 pub trait Mounts: Send + Sync {
     /// Mounts the volume at the given path, or makes that path a symlink to it. Idempotent.
-    fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, place: &'a Path) -> BoxFuture<'a, Result<(), String>>;
+    fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, target: &'a Path) -> BoxFuture<'a, Result<(), String>>;
 
     /// Undoes the external mounts (CSI publications) for the volumes in a pod's directory.
     fn unmount<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>>;

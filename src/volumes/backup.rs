@@ -39,13 +39,13 @@ pub struct BackupDir {
 
 impl BackupDir {
     /// Returns whether a user-supplied location is a backup directory or URL.
-    pub fn is_location(place: &Path) -> bool {
-        place.is_dir() || place.to_string_lossy().contains("://")
+    pub fn is_location(location: &Path) -> bool {
+        location.is_dir() || location.to_string_lossy().contains("://")
     }
 
     /// Opens a directory, creating it if needed, or `nfs://SERVER/PATH`.
-    pub fn open(place: &Path) -> io::Result<Self> {
-        let mounted = match place.to_string_lossy().split_once("://") {
+    pub fn open(location: &Path) -> io::Result<Self> {
+        let mounted = match location.to_string_lossy().split_once("://") {
             None => None,
             Some(("nfs", rest)) => {
                 let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -55,7 +55,7 @@ impl BackupDir {
                 return Err(Error::other(format!("{other}:// is not supported: use a directory or nfs://SERVER/PATH")));
             }
         };
-        let dir = mounted.as_ref().map_or(place, |visit| &visit.0).to_owned();
+        let dir = mounted.as_ref().map_or(location, |mount| &mount.0).to_owned();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         // NFS forwards only locks on regular files to the server. A read-only backup gets only the directory lock.
         let mut options = fs::File::options();
@@ -106,9 +106,9 @@ impl BackupDir {
         if from.state().is_none() && !from.0.join("committed").exists() {
             return Ok(false);
         }
-        let held = volume_dir.local_state()?;
+        let local = volume_dir.local_state()?;
         // A replica that the lost cluster left here is probably newer than the backup.
-        if !held.generations.is_empty() || held.replica.is_some_and(|copy| copy.is_complete && !copy.is_restored) {
+        if !local.generations.is_empty() || local.replica.is_some_and(|copy| copy.is_complete && !copy.is_restored) {
             return Err(Error::other(format!("{} already exists; move it away", volume_dir.0.display())));
         }
         from.recover()?;

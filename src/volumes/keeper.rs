@@ -96,36 +96,36 @@ impl VolumeManager {
     }
 
     async fn supervise_workers(self: &Arc<Self>) {
-        let (mut news, mut tasks, mut tended) = (self.changes.subscribe(), JoinSet::new(), BTreeMap::new());
+        let (mut changes, mut tasks, mut workers) = (self.changes.subscribe(), JoinSet::new(), BTreeMap::new());
         loop {
             let Config { node, dir, .. } = &self.config;
-            let place = dir.clone();
-            let looked = tokio::task::spawn_blocking(move || (shelf::volumes(&place), shelf::capacity(&place)));
-            let Ok((mut names, capacity)) = looked.await else { return };
+            let root = dir.clone();
+            let scan = tokio::task::spawn_blocking(move || (shelf::volumes(&root), shelf::capacity(&root)));
+            let Ok((mut names, capacity)) = scan.await else { return };
             names.extend(VolumeBinding::of_node(&self.handle.snapshot(), node).map(|binding| binding.volume));
             while tasks.try_join_next().is_some() {}
-            tended.retain(|_, task: &mut tokio::task::AbortHandle| !task.is_finished());
+            workers.retain(|_, task: &mut tokio::task::AbortHandle| !task.is_finished());
             for (volume_dir, name) in names.into_iter().filter_map(|name| Some((self.volume_dir(&name).ok()?, name))) {
-                tended
+                workers
                     .entry(name.clone())
                     .or_insert_with(|| tasks.spawn(VolumeWorker::new(Arc::clone(self), name, volume_dir).run()));
             }
             let updated = self.write(|view| StorageNode::of(view, node)?.update_capacity(capacity?)).await;
             let done = updated.and(self.erase_snapshots().await);
             let done = done.inspect_err(|error| tracing::debug!(%error, "failed to reconcile volumes; will retry"));
-            let is_idle = matches!(done, Ok(0)) && tended.is_empty();
-            timeout_at(Instant::now() + if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }, news.changed()).await.ok();
+            let is_idle = matches!(done, Ok(0)) && workers.is_empty();
+            timeout_at(Instant::now() + if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }, changes.changed()).await.ok();
         }
     }
 
     /// Deletes the data and contents of deleted snapshots. Returns how many were due for deletion.
     async fn erase_snapshots(&self) -> io::Result<usize> {
-        let doomed: Vec<_> = {
+        let deletable: Vec<_> = {
             let view = self.handle.snapshot();
             snapshots::deletable(&view.with_unsaved().unwrap_or(view), &self.config.node).into_iter().cloned().collect()
         };
         let mut erased = Vec::new();
-        for content in &doomed {
+        for content in &deletable {
             // A new volume may be being populated from this snapshot.
             let Ok(_lock) = tokio::time::timeout(DEBOUNCE, self.locks.lock(&content.key.name)).await else { continue };
             let volume_dir = self.volume_dir(&content.key.name)?;
@@ -136,7 +136,7 @@ impl VolumeManager {
         for content in erased {
             self.commit(storage::delete(content)).await?;
         }
-        Ok(doomed.len())
+        Ok(deletable.len())
     }
 
     /// Records in the status of the Node whether a volume cannot be used here.

@@ -28,24 +28,24 @@ impl Mounter {
         Self { dir: config.dir.clone(), drivers: Arc::new(Drivers::new(config.kubelet.clone())) }
     }
 
-    async fn provide(&self, pod: Uid, data: &PersistentSource, place: &Path) -> io::Result<()> {
+    async fn provide(&self, pod: Uid, data: &PersistentSource, target: &Path) -> io::Result<()> {
         let dir = match data {
             PersistentSource::Local { volume, generation } => local(&VolumeDir::of(&self.dir, volume)?, *generation).await?,
             PersistentSource::Dir(path) if Path::new(path).is_dir() => path.into(),
             PersistentSource::Dir(path) => {
                 return Err(io::Error::other(format!("path {path:?} does not exist or is not a directory")));
             }
-            PersistentSource::Csi(volume) => self.drivers.publish(pod, volume, place).await?,
+            PersistentSource::Csi(volume) => self.drivers.publish(pod, volume, target).await?,
             PersistentSource::Nfs(share) => {
-                let (share, place) = (share.clone(), place.to_owned());
-                return run_detached(move || nfs::mount(&share, &place)).await;
+                let (share, target) = (share.clone(), target.to_owned());
+                return run_detached(move || nfs::mount(&share, &target)).await;
             }
         };
-        if std::fs::read_link(place).is_ok_and(|to| to == dir) {
+        if std::fs::read_link(target).is_ok_and(|to| to == dir) {
             return Ok(());
         }
-        ignore_not_found(std::fs::remove_file(place))?;
-        std::os::unix::fs::symlink(dir, place)
+        ignore_not_found(std::fs::remove_file(target))?;
+        std::os::unix::fs::symlink(dir, target)
     }
 }
 
@@ -63,8 +63,8 @@ async fn local(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
 }
 
 impl Mounts for Mounter {
-    fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, place: &'a Path) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async move { self.provide(pod, data, place).await.map_err(|error| error.to_string()) })
+    fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, target: &'a Path) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { self.provide(pod, data, target).await.map_err(|error| error.to_string()) })
     }
 
     fn unmount<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>> {
@@ -83,7 +83,7 @@ mod tests {
         volume_dir.promote(&volume_dir.prepare_new().unwrap(), 0).unwrap();
         let data = local(&volume_dir, 0).await.unwrap();
         std::fs::remove_dir(&data).unwrap();
-        let said = local(&volume_dir, 0).await.unwrap_err().to_string();
-        assert_eq!((said, data.exists()), (format!("the volume's directory {} is gone", data.display()), false));
+        let message = local(&volume_dir, 0).await.unwrap_err().to_string();
+        assert_eq!((message, data.exists()), (format!("the volume's directory {} is gone", data.display()), false));
     }
 }

@@ -20,9 +20,9 @@ const VERSIONS: [&str; 3] = ["vers=4.1", "vers=4.0", "vers=3,tcp,nolock"];
 const MOUNT_TIMEOUT_SECS: &str = "20";
 
 /// Mounts a share at `target`, which is created. Does nothing if something is already mounted there.
-pub fn mount(share: &NfsShare, place: &Path) -> io::Result<()> {
-    fs::create_dir_all(place)?;
-    if fs::metadata(place)?.dev() != fs::metadata(place.join(".."))?.dev() {
+pub fn mount(share: &NfsShare, target: &Path) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    if fs::metadata(target)?.dev() != fs::metadata(target.join(".."))?.dev() {
         return Ok(());
     }
     if !is_in_kernel() {
@@ -36,7 +36,7 @@ pub fn mount(share: &NfsShare, place: &Path) -> io::Result<()> {
     let mut first = None;
     for options in option_sets(share, host)? {
         let mut command = Command::new("timeout");
-        let done = command.args([MOUNT_TIMEOUT_SECS, "mount", "-t", "nfs", "-o", &options, "--", &source]).arg(place).output()?;
+        let done = command.args([MOUNT_TIMEOUT_SECS, "mount", "-t", "nfs", "-o", &options, "--", &source]).arg(target).output()?;
         match String::from_utf8_lossy(&done.stderr).lines().next() {
             _ if done.status.success() => return Ok(()),
             Some(why) => first = first.or(Some(why.to_owned())),
@@ -71,8 +71,8 @@ pub struct TempMount(pub PathBuf);
 impl TempMount {
     /// Mounts the share under /run, where no cleanup would delete its contents if a crash left it mounted.
     pub fn new(share: &NfsShare) -> io::Result<Self> {
-        let visit = Self(format!("/run/skein-nfs-{:x}", rand::random::<u64>()).into());
-        mount(share, &visit.0).map(|()| visit)
+        let temp = Self(format!("/run/skein-nfs-{:x}", rand::random::<u64>()).into());
+        mount(share, &temp.0).map(|()| temp)
     }
 
     /// Creates a volume's directory, writable by any user.
@@ -113,20 +113,20 @@ mod tests {
     #[test]
     fn provisioning_follows_no_symlink_on_the_export() {
         let dir = tempfile::tempdir().unwrap();
-        let (visit, host) = export_and_host(dir.path());
-        symlink(&host, visit.0.join("pvc-1")).unwrap();
-        let created = visit.create("pvc-1");
+        let (temp, host) = export_and_host(dir.path());
+        symlink(&host, temp.0.join("pvc-1")).unwrap();
+        let created = temp.create("pvc-1");
         assert_eq!((fs::metadata(&host).unwrap().mode() & 0o777, created.is_ok()), (0o700, false));
-        visit.create("pvc-2").and_then(|()| visit.create("pvc-2")).unwrap();
-        assert_eq!(fs::metadata(visit.0.join("pvc-2")).unwrap().mode() & 0o777, 0o777);
+        temp.create("pvc-2").and_then(|()| temp.create("pvc-2")).unwrap();
+        assert_eq!(fs::metadata(temp.0.join("pvc-2")).unwrap().mode() & 0o777, 0o777);
     }
 
     #[test]
     fn deletion_follows_no_symlink_on_the_export() {
         let dir = tempfile::tempdir().unwrap();
-        let (visit, host) = export_and_host(dir.path());
-        symlink(&host, visit.0.join("pvc-1.old")).unwrap();
-        let erased = visit.erase("pvc-1");
+        let (temp, host) = export_and_host(dir.path());
+        symlink(&host, temp.0.join("pvc-1.old")).unwrap();
+        let erased = temp.erase("pvc-1");
         assert_eq!((host.join("7").exists(), erased.is_ok()), (true, false));
     }
 }

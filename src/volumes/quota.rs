@@ -57,8 +57,8 @@ pub fn limit(dir: &Path, bytes: u64) -> io::Result<()> {
 fn enforcing(dir: &Path) -> io::Result<File> {
     let (opened, mut state) = (File::open(dir)?, [0_u16; 64]);
     // SAFETY: this command writes a `struct fs_quota_stat`, 80 bytes at most, with the flags in the third and fourth.
-    let asked = unsafe { control(&opened, Q_XGETQSTAT, 0, &mut state) };
-    let enforces = asked.is_ok() && state[1] & FS_QUOTA_PDQ_ENFD != 0;
+    let result = unsafe { control(&opened, Q_XGETQSTAT, 0, &mut state) };
+    let enforces = result.is_ok() && state[1] & FS_QUOTA_PDQ_ENFD != 0;
     enforces
         .then_some(opened)
         .ok_or_else(|| io::Error::other("its file system has no project quotas (XFS or ext4, mounted with prjquota)"))

@@ -47,7 +47,7 @@ impl ReplicaSync {
     fn wait(&self, every: Duration) -> Duration {
         let usual =
             if self.failures > 0 { every.min(Duration::from_millis(500 << self.failures.min(10))) } else { every };
-        self.last.map_or(Duration::ZERO, |(at, least)| usual.max(least).saturating_sub(at.elapsed()))
+        self.last.map_or(Duration::ZERO, |(at, min_delay)| usual.max(min_delay).saturating_sub(at.elapsed()))
     }
 }
 
@@ -91,13 +91,13 @@ impl Replicator {
 
     /// Runs one sync to `node` and reports the result in the claim.
     pub async fn sync(&mut self, volume_manager: &VolumeManager, volume_dir: &VolumeDir, binding: &VolumeBinding, node: &str) -> io::Result<()> {
-        let course = self.replicas.entry(node.to_owned()).or_default();
+        let state = self.replicas.entry(node.to_owned()).or_default();
         let known = |claim: &Claim| copies::known(claim).into_iter().find(|replica| replica.node == node);
         let first = |claim: &Claim| copies::syncing(claim, node, (volume_manager.clock)());
         let began = Instant::now();
         let sent = async {
             report(volume_manager, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
-            send(volume_manager, volume_dir, binding, node, &mut course.index).await
+            send(volume_manager, volume_dir, binding, node, &mut state.index).await
         };
         let (sent, now) = (sent.await, (volume_manager.clock)());
         let cost = match &sent {
@@ -105,9 +105,9 @@ impl Replicator {
             Err(error) if error.kind() == FAILED_AFTER_FREEZE => began.elapsed().min(Duration::from_secs(30)),
             Err(_) => Duration::ZERO,
         };
-        course.last = Some((Instant::now(), cost * MIN_RUN_TO_FREEZE_RATIO));
-        course.failures = if sent.is_ok() { 0 } else { course.failures + 1 };
-        let is_failing = course.failures > 1;
+        state.last = Some((Instant::now(), cost * MIN_RUN_TO_FREEZE_RATIO));
+        state.failures = if sent.is_ok() { 0 } else { state.failures + 1 };
+        let is_failing = state.failures > 1;
         let reported = report(volume_manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_reported =

@@ -182,14 +182,14 @@ impl VolumeDir {
     }
 
     /// Deletes the entries selected by the predicate, and the directory itself if it is then empty.
-    fn delete(&self, goes: impl Fn(&str) -> bool) -> io::Result<()> {
-        if goes("copy") && self.replica().0.exists() {
+    fn delete(&self, should_delete: impl Fn(&str) -> bool) -> io::Result<()> {
+        if should_delete("copy") && self.replica().0.exists() {
             // On a full disk the replica is deleted in place. Its label goes last, so that the deletion resumes after a
             // crash.
             self.replica().invalidate()?;
             safe_fs::delete(&self.replica().data(), &self.0.join("heap"))?;
         }
-        for name in names(&self.0)?.iter().filter(|name| *name == "heap" || goes(name)) {
+        for name in names(&self.0)?.iter().filter(|name| *name == "heap" || should_delete(name)) {
             // Every delete also empties the trash directory, so deleting a nonexistent name clears what a crash left
             // there.
             safe_fs::delete(&self.0.join(if name == "heap" { "nothing" } else { name }), &self.0.join("heap"))?;

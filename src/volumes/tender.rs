@@ -58,23 +58,23 @@ impl VolumeWorker {
 
     /// Runs until there is nothing to do and the node holds no data of the volume.
     pub async fn run(mut self) {
-        let (mut news, mut pause) = (self.volume_manager.changes.subscribe(), SHORT_POLL_INTERVAL);
+        let (mut changes, mut backoff) = (self.volume_manager.changes.subscribe(), SHORT_POLL_INTERVAL);
         loop {
-            let grounds = self.input_revisions();
+            let revisions = self.input_revisions();
             match self.step().await {
                 Ok(None) => return,
                 Ok(Some(wait)) => {
-                    pause = SHORT_POLL_INTERVAL;
-                    let own_news = async { while news.changed().await.is_ok() && self.input_revisions() == grounds {} };
-                    timeout(wait, own_news).await.ok();
+                    backoff = SHORT_POLL_INTERVAL;
+                    let own_change = async { while changes.changed().await.is_ok() && self.input_revisions() == revisions {} };
+                    timeout(wait, own_change).await.ok();
                 }
                 Err((reason, error)) => {
                     // Do not report the first failure: another node may just not have seen the latest change yet.
-                    if pause > SHORT_POLL_INTERVAL {
+                    if backoff > SHORT_POLL_INTERVAL {
                         self.emit_event(Warning, reason, format!("On node {}: {error}", self.volume_manager.config.node));
                     }
-                    sleep(pause).await;
-                    pause = MAX_BACKOFF.min(pause * 2);
+                    sleep(backoff).await;
+                    backoff = MAX_BACKOFF.min(backoff * 2);
                 }
             }
         }
@@ -92,18 +92,18 @@ impl VolumeWorker {
             let may_be_foreign = volume_dir.belongs_to(cluster) != Some(true);
             Ok((chores::LocalState { may_be_foreign, ..volume_dir.local_state()? }, volume_dir.0.exists()))
         };
-        let (held, is_here) = match self.with_dir(read_state).await {
+        let (local, is_here) = match self.with_dir(read_state).await {
             Ok(found) => found,
             // Treat an unreadable disk as holding no usable data.
             Err(_) => (chores::LocalState::default(), true),
         };
-        let volume_action = chores::next(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node, &self.name, &held);
+        let volume_action = chores::next(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node, &self.name, &local);
         if !matches!(volume_action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::ReportMissing(_))) {
             self.runtime_down_since = None;
             self.volume_manager.set_damaged(&self.name, false).await;
         }
         let Some(volume_action) = volume_action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
-        if held.may_be_foreign && matches!(volume_action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::Promote(_)) {
+        if local.may_be_foreign && matches!(volume_action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::Promote(_)) {
             let volume_dir = self.volume_dir.clone();
             tokio::task::spawn_blocking(move || volume_dir.assign_to(cluster)).await.ok();
         }
@@ -175,11 +175,11 @@ impl VolumeWorker {
     }
 
     async fn maintain(&mut self, binding: &VolumeBinding, volume: &Volume) -> io::Result<Duration> {
-        let is_sound = self.check_health(binding).await?;
-        let Some(claim) = self.claim().filter(|_| is_sound) else { return Ok(POLL_INTERVAL) };
+        let is_healthy = self.check_health(binding).await?;
+        let Some(claim) = self.claim().filter(|_| is_healthy) else { return Ok(POLL_INTERVAL) };
         let (generation, size) = (binding.generation, volume.size());
         if self.limited.replace((generation, size)) != Some((generation, size)) {
-            let whose = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
+            let claim_name = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
             if let Err(why) = self.with_dir(move |volume_dir| quota::limit(&volume_dir.data(generation), size.unsigned_abs())).await {
                 let (dir, size) = (self.volume_dir.data(generation), Quantity::binary(size));
                 self.emit_event(
@@ -188,7 +188,7 @@ impl VolumeWorker {
                     format!("{} on node {} can grow beyond {size}: {why}", dir.display(), binding.primary),
                 );
             }
-            self.with_dir(move |volume_dir| volume_dir.label(&whose)).await?;
+            self.with_dir(move |volume_dir| volume_dir.label(&claim_name)).await?;
         }
         if self.snapshots_at <= Instant::now() {
             let wanted = snapshots::pending(&self.volume_manager.handle.snapshot(), &claim);
@@ -205,12 +205,12 @@ impl VolumeWorker {
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
     async fn check_health(&mut self, &VolumeBinding { generation, .. }: &VolumeBinding) -> io::Result<bool> {
         let fault = self.with_dir(move |volume_dir| Ok(volume_dir.fault(generation))).await?.map(|why| (Cause::Volume, why));
-        let is_sound = fault.is_none();
+        let is_healthy = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
         let (volume_manager, fault) = (&self.volume_manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
         volume_manager.set_damaged(&self.name, fault.is_some()).await;
         self.report(|claim| damage::report(claim, &volume_manager.config.node, fault, (volume_manager.clock)())).await?;
-        Ok(is_sound)
+        Ok(is_healthy)
     }
 
     /// Returns why the container runtime is down, once that has lasted for [`RUNTIME_GRACE`].
@@ -220,15 +220,15 @@ impl VolumeWorker {
         self.runtime_down_since = why.map(|_| self.runtime_down_since.unwrap_or_else(Instant::now));
         // A restart of the agent must not restart the wait of `promote-after`.
         let is_reported = || self.claim().is_some_and(|claim| damage::reported(&claim, me).is_some());
-        let is_lasting = self.runtime_down_since?.elapsed() >= RUNTIME_GRACE || is_reported();
-        why.filter(|_| is_lasting).map(|why| format!("the {why}"))
+        let is_persistent = self.runtime_down_since?.elapsed() >= RUNTIME_GRACE || is_reported();
+        why.filter(|_| is_persistent).map(|why| format!("the {why}"))
     }
 
     async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
         let (volume_manager, name) = (&self.volume_manager, snapshots::content_name(snapshot));
         let (_lock, replica) = (volume_manager.locks.lock(&name).await, volume_manager.volume_dir(&name)?.replica());
-        let begun = snapshots::create_content(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
-        volume_manager.commit(begun.map_err(Error::other)?).await?;
+        let create = snapshots::create_content(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
+        volume_manager.commit(create.map_err(Error::other)?).await?;
         if replica.state().is_none() {
             volume_manager.sync_local(self.volume_dir.data(binding.generation), replica).await?;
         }
@@ -259,8 +259,8 @@ impl VolumeWorker {
 
     async fn take_over(&self, binding: &VolumeBinding) -> io::Result<()> {
         let me = &self.volume_manager.config.node;
-        let held = self.with_dir(|volume_dir| volume_dir.replica().recover().and_then(|()| volume_dir.local_state())).await?;
-        if held.replica.is_some_and(|replica| replica.is_restored) {
+        let local = self.with_dir(|volume_dir| volume_dir.replica().recover().and_then(|()| volume_dir.local_state())).await?;
+        if local.replica.is_some_and(|replica| replica.is_restored) {
             self.report(copies::all_dropped).await?;
         }
         if self.volume_manager.commit(binding.take_over(me)).await? {

@@ -45,8 +45,8 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
     };
     TempMount::new(&share("/", "noatime")).unwrap().create("pvc-2").unwrap();
     let (writer, reader) = (Path::new("/run/writer"), Path::new("/run/reader"));
-    for (place, option) in [(writer, "hard"), (writer, "hard"), (reader, "ro")] {
-        nfs::mount(&share("/pvc-2", option), place).unwrap();
+    for (target, option) in [(writer, "hard"), (writer, "hard"), (reader, "ro")] {
+        nfs::mount(&share("/pvc-2", option), target).unwrap();
     }
     fs::write(writer.join("note"), "one").unwrap();
     fs::write(reader.join("note"), "two").unwrap_err();
@@ -54,7 +54,7 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
     let refused = nfs::mount(&share("/none", "hard"), Path::new("/run/none")).unwrap_err().to_string();
     assert!(refused.starts_with("failed to mount 127.0.0.1:/none: "), "{refused}");
 
-    let (vault, run) = (BackupDir::open(Path::new("nfs://127.0.0.1/")).unwrap(), Path::new("/run"));
+    let (backup, run) = (BackupDir::open(Path::new("nfs://127.0.0.1/")).unwrap(), Path::new("/run"));
     for word in ["six", "ten"] {
         fs::write(writer.join("note"), word).unwrap();
         let job = SyncJob {
@@ -63,9 +63,9 @@ fn kernel_mounts_nfs_for_claims_and_backups() {
             index: &Index::temporary(run).unwrap(),
             freeze: &no_freeze,
         };
-        job.copy(&Replica(vault.dir.join("pvc-3"))).unwrap();
+        job.copy(&Replica(backup.dir.join("pvc-3"))).unwrap();
     }
-    assert!(vault.restore("pvc-3", Path::new("/mnt/ext4")).unwrap());
+    assert!(backup.restore("pvc-3", Path::new("/mnt/ext4")).unwrap());
     assert_eq!(fs::read("/mnt/ext4/pvc-3/copy/data/note").unwrap(), b"ten");
     TempMount::new(&share("/", "hard")).unwrap().erase("pvc-2").unwrap();
     assert!(!Path::new("/mnt/xfs/pvc-2").exists());

@@ -180,7 +180,7 @@ impl VolumeManager {
         dir: PathBuf,
         spool: Option<PathBuf>,
         index: Option<Arc<Index>>,
-        make: F,
+        run: F,
     ) -> impl FnOnce() -> io::Result<SyncReport> + use<F> {
         let (writers, executor) = (Arc::clone(&self.writers), tokio::runtime::Handle::current());
         move || {
@@ -200,7 +200,7 @@ impl VolumeManager {
             set_niceness(SYNC_NICENESS);
             let spool = spool.as_deref().or(dir.parent()).unwrap_or(&dir);
             let index = index.map_or_else(|| Index::temporary(spool).map(Arc::new), Ok)?;
-            make(&SyncJob { dir: &dir, spool, index: &index, freeze: &freeze })
+            run(&SyncJob { dir: &dir, spool, index: &index, freeze: &freeze })
         }
     }
 
@@ -245,10 +245,10 @@ impl VolumeManager {
             }
             write_with_timeout(&piece[..length], &mut to, WRITE_TIMEOUT).await?;
             if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
-                let mut paid = self.throttled_until.lock().await;
-                *paid = (*paid).max(Instant::now()) + Duration::from_nanos(nanos);
-                if *paid > Instant::now() + BURST {
-                    sleep_until(*paid - BURST / 2).await;
+                let mut until = self.throttled_until.lock().await;
+                *until = (*until).max(Instant::now()) + Duration::from_nanos(nanos);
+                if *until > Instant::now() + BURST {
+                    sleep_until(*until - BURST / 2).await;
                 }
             }
         }
@@ -256,8 +256,8 @@ impl VolumeManager {
 
     /// Waits until the volume's binding no longer satisfies `holds`.
     async fn wait_while(&self, binding: &VolumeBinding, holds: impl Fn(&VolumeBinding) -> bool) {
-        let mut news = self.changes.subscribe();
-        while self.holds(binding, &holds) && news.changed().await.is_ok() {}
+        let mut changes = self.changes.subscribe();
+        while self.holds(binding, &holds) && changes.changed().await.is_ok() {}
     }
 
     fn holds(&self, binding: &VolumeBinding, holds: &impl Fn(&VolumeBinding) -> bool) -> bool {

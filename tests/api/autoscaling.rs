@@ -47,13 +47,13 @@ async fn an_autoscaler_says_what_it_lacks() {
     }
     let why = "the HPA was unable to compute the replica count: failed to get cpu utilization: missing request for cpu in \
         container main of Pod web-";
-    let says = |scaler: &serde_json::Value, why: &str| {
+    let has_message = |scaler: &serde_json::Value, why: &str| {
         let all = scaler["status"]["conditions"].as_array().into_iter().flatten();
         all.filter_map(|condition| condition["message"].as_str()).any(|message| message.starts_with(why))
     };
-    cluster.until(&format!("{SCALERS}/web"), |scaler| says(scaler, why)).await;
+    cluster.until(&format!("{SCALERS}/web"), |scaler| has_message(scaler, why)).await;
     let why = "the HPA controller was unable to get the target's current scale: deployments.apps \"none\" not found";
-    cluster.until(&format!("{SCALERS}/none"), |scaler| says(scaler, why)).await;
+    cluster.until(&format!("{SCALERS}/none"), |scaler| has_message(scaler, why)).await;
     assert_eq!(cluster.get(&format!("{DEPLOYMENTS}/web")).await.1["spec"]["replicas"], 2);
 }
 

@@ -130,18 +130,18 @@ impl Cluster {
 
     /// Creates an object, asserts success and returns it.
     pub async fn create(&self, path: &str, body: &Value) -> Value {
-        let (code, made) = self.post(path, body).await;
-        assert_eq!(code, 201, "{path}: {made}");
-        made
+        let (code, created) = self.post(path, body).await;
+        assert_eq!(code, 201, "{path}: {created}");
+        created
     }
 
     /// Polls `path` until `predicate` holds, and returns the last response.
-    pub async fn until(&self, path: &str, so: impl Fn(&Value) -> bool) -> Value {
+    pub async fn until(&self, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let mut last = Value::Null;
         let found = async {
             loop {
                 last = self.get(path).await.1;
-                if so(&last) {
+                if predicate(&last) {
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;

@@ -90,7 +90,7 @@ async fn a_quota_follows_the_life_of_all_that_it_counts() {
 
     let plain = json!({"metadata": {"name": "x"}});
     let balancer = json!({"metadata": {"name": "x"}, "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
-    let asks = json!({"resources": {"requests": {"ephemeral-storage": "30Gi"}, "limits": {"example.com/dongle": "2"}}});
+    let resources = json!({"resources": {"requests": {"ephemeral-storage": "30Gi"}, "limits": {"example.com/dongle": "2"}}});
     let controllers = format!("{HERE}/replicationcontrollers");
     for (collection, object, more) in [
         (format!("{HERE}/configmaps"), plain.clone(), json!({"configmaps": "2"})),
@@ -98,7 +98,7 @@ async fn a_quota_follows_the_life_of_all_that_it_counts() {
         (format!("{HERE}/services"), balancer, json!({"services.loadbalancers": "1"})),
         (controllers.clone(), workload(&controllers, "x"), json!({"replicationcontrollers": "1"})),
         (sets.to_owned(), workload(sets, "x"), json!({"count/replicasets.apps": "1"})),
-        (PODS.to_owned(), pod("x", &asks), json!({"ephemeral-storage": "30Gi", "requests.example.com/dongle": "2"})),
+        (PODS.to_owned(), pod("x", &resources), json!({"ephemeral-storage": "30Gi", "requests.example.com/dongle": "2"})),
     ] {
         let mut used = idle.clone();
         json_patch::merge(&mut used, &more);
@@ -119,9 +119,9 @@ async fn a_limit_range_fills_in_what_a_pod_leaves_open_of_each_resource() {
     cluster.create(&format!("{HERE}/limitranges"), &range).await;
     // A limit without a request becomes the request, regardless of the LimitRange's default.
     let some = json!({"requests": {"memory": "150Mi", "ephemeral-storage": "150Gi"}, "limits": {"cpu": "300m"}});
-    let made = cluster.create(PODS, &pod("some", &json!({"resources": some}))).await;
+    let created = cluster.create(PODS, &pod("some", &json!({"resources": some}))).await;
     let filled = json!({"requests": amounts("300m", 150), "limits": amounts("300m", 500)});
-    assert_eq!(made["spec"]["containers"][0]["resources"], filled);
+    assert_eq!(created["spec"]["containers"][0]["resources"], filled);
     let small = pod("small", &json!({"resources": {"requests": amounts("10m", 50)}}));
     assert_eq!(cluster.post(PODS, &small).await.0, 403);
     assert_eq!(cluster.delete(&format!("{HERE}/limitranges/sizes")).await.0, 200);
@@ -135,12 +135,12 @@ async fn a_pod_makes_room_on_a_resource_that_a_client_gave_the_node_and_says_so(
     let more = json!({"status": {"capacity": three, "allocatable": three}});
     let (code, node) = cluster.patch("strategic-merge", &format!("{NODE}/status"), &more).await;
     assert_eq!((code, &node["metadata"]["annotations"]["node.alpha.kubernetes.io/ttl"]), (200, &json!("0")));
-    let asks = json!({"resources": {"limits": {"example.com/dongle": "2"}}});
-    let mut victim = pod("victim", &asks);
+    let resources = json!({"resources": {"limits": {"example.com/dongle": "2"}}});
+    let mut victim = pod("victim", &resources);
     victim["metadata"]["finalizers"] = json!(["example.com/hold"]);
     cluster.create(PODS, &victim).await;
     until_running(&cluster, "victim").await;
-    let mut critical = pod("critical", &asks);
+    let mut critical = pod("critical", &resources);
     critical["spec"]["priorityClassName"] = "system-cluster-critical".into();
     cluster.create(PODS, &critical).await;
     until_running(&cluster, "critical").await;

@@ -30,8 +30,8 @@ async fn started() -> Cluster {
 
 async fn defined() -> Cluster {
     let cluster = started().await;
-    let made = cluster.create(DEFINITIONS, &fixture().0).await;
-    assert_eq!(condition(&made, "Established"), "True", "at once: {made}");
+    let created = cluster.create(DEFINITIONS, &fixture().0).await;
+    assert_eq!(condition(&created, "Established"), "True", "at once: {created}");
     cluster
 }
 
@@ -63,13 +63,13 @@ async fn a_kind_is_served_as_soon_as_it_is_defined() {
     assert_eq!(cluster.get(WIDGETS).await.0, 404);
     let (definition, first) = fixture();
     cluster.create(DEFINITIONS, &definition).await;
-    let made = cluster.create(WIDGETS, &first).await;
+    let created = cluster.create(WIDGETS, &first).await;
     assert_eq!(
-        made["spec"],
+        created["spec"],
         json!({"color": "green", "replicas": 1, "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]})
     );
-    assert_eq!((&made["apiVersion"], &made["kind"]), (&json!("example.com/v1"), &json!("Widget")));
-    assert_eq!(made["metadata"]["generation"], 1);
+    assert_eq!((&created["apiVersion"], &created["kind"]), (&json!("example.com/v1"), &json!("Widget")));
+    assert_eq!(created["metadata"]["generation"], 1);
 
     let groups = cluster.get("/apis").await.1;
     let group = groups["groups"].as_array().unwrap().iter().find(|g| g["name"] == "example.com").unwrap();
@@ -171,12 +171,12 @@ async fn unknown_fields_are_refused_warned_of_or_dropped() {
     assert_eq!(code, 400);
     let message = status["message"].as_str().unwrap();
     assert!(message.ends_with("strict decoding error: unknown field \"spec.colour\""), "{message}");
-    let (code, warnings, made) = post("Warn", &first).await;
+    let (code, warnings, created) = post("Warn", &first).await;
     assert_eq!((code, warnings), (201, vec![r#"299 - "unknown field \"spec.colour\"""#.to_owned()]));
-    assert_eq!((&made["spec"]["colour"], &made["spec"]["extra"]), (&Value::Null, &json!({"anything": {"goes": [1]}})));
+    assert_eq!((&created["spec"]["colour"], &created["spec"]["extra"]), (&Value::Null, &json!({"anything": {"goes": [1]}})));
     first["metadata"]["name"] = json!("second");
-    let (code, warnings, made) = post("Ignore", &first).await;
-    assert_eq!((code, warnings.len(), made["spec"]["colour"].is_null()), (201, 0, true));
+    let (code, warnings, created) = post("Ignore", &first).await;
+    assert_eq!((code, warnings.len(), created["spec"]["colour"].is_null()), (201, 0, true));
 }
 
 #[tokio::test]
@@ -219,8 +219,8 @@ async fn without_a_status_apart_it_is_a_field_like_any_other() {
     version["subresources"].as_object_mut().unwrap().remove("status");
     cluster.create(DEFINITIONS, &definition).await;
     first["status"] = json!({"replicas": 7});
-    let made = cluster.create(WIDGETS, &first).await;
-    assert_eq!(made["status"], json!({"replicas": 7}));
+    let created = cluster.create(WIDGETS, &first).await;
+    assert_eq!(created["status"], json!({"replicas": 7}));
     assert_eq!(cluster.get(&format!("{FIRST}/status")).await.0, 404);
     let (_, changed) = cluster.patch("merge", FIRST, &json!({"status": {"replicas": 8}})).await;
     assert_eq!((&changed["status"]["replicas"], &changed["metadata"]["generation"]), (&json!(8), &json!(2)));
@@ -285,14 +285,14 @@ async fn an_object_is_changed_through_a_version_that_is_not_its_own() {
 async fn an_object_lives_and_dies_and_its_watch_tells() {
     let cluster = defined().await;
     let mut watch = Watch::of(&cluster, WIDGETS).await;
-    let made = cluster.create(WIDGETS, &fixture().1).await;
+    let created = cluster.create(WIDGETS, &fixture().1).await;
     assert_eq!(cluster.post(WIDGETS, &fixture().1).await.0, 409);
     let (code, _) = cluster.patch("strategic-merge", FIRST, &json!({"spec": {"color": "red"}})).await;
     assert_eq!(code, 415);
     let (_, patched) =
         cluster.patch("json", FIRST, &json!([{"op": "replace", "path": "/spec/color", "value": "red"}])).await;
-    assert!(version(&patched) > version(&made));
-    assert_eq!(cluster.put(FIRST, &made).await.0, 409);
+    assert!(version(&patched) > version(&created));
+    assert_eq!(cluster.put(FIRST, &created).await.0, 409);
     let (_, same) = cluster.patch("merge", FIRST, &json!({"spec": {"color": "red"}})).await;
     assert_eq!(version(&same), version(&patched), "nothing was changed");
     let (code, gone) = cluster.delete(FIRST).await;
@@ -351,10 +351,10 @@ async fn who_applies_owns_fields_by_the_schema() {
         cluster.send(Method::PATCH, &path, "application/apply-patch+yaml", object).await
     };
     let object = |spec: Value| json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "first"}, "spec": spec});
-    let (code, made) =
+    let (code, created) =
         apply("a", false, &object(json!({"color": "red", "ports": [{"name": "http", "port": 80}]}))).await;
-    assert_eq!(code, 201, "{made}");
-    let owned = &made["metadata"]["managedFields"][0]["fieldsV1"]["f:spec"];
+    assert_eq!(code, 201, "{created}");
+    let owned = &created["metadata"]["managedFields"][0]["fieldsV1"]["f:spec"];
     assert!(owned["f:ports"]["k:{\"name\":\"http\"}"]["f:port"].is_object(), "{owned}");
     let (code, both) = apply(
         "b",

@@ -35,9 +35,9 @@ fn items(list: &Value) -> Vec<Value> {
 async fn a_job_runs_to_its_end_and_goes_with_its_pods() {
     let cluster = Cluster::new().await;
     set_exit_code(&cluster, "pi:1", 0);
-    let made = cluster.create(JOBS, &job("pi", "pi:1", &json!({"completions": 3, "parallelism": 2}))).await;
-    let uid = made["metadata"]["uid"].as_str().unwrap();
-    let labels = &made["spec"]["template"]["metadata"]["labels"];
+    let created = cluster.create(JOBS, &job("pi", "pi:1", &json!({"completions": 3, "parallelism": 2}))).await;
+    let uid = created["metadata"]["uid"].as_str().unwrap();
+    let labels = &created["spec"]["template"]["metadata"]["labels"];
     assert_eq!((&labels["batch.kubernetes.io/controller-uid"], &labels["job-name"]), (&json!(uid), &json!("pi")));
     let one = format!("{JOBS}/pi");
     let done = cluster.until(&one, |job| condition(job, "Complete") == "True").await;
@@ -145,8 +145,8 @@ async fn a_kind_on_which_nothing_acts_is_stored_with_a_warning() {
         }
     };
     let capacity = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIStorageCapacity", "metadata": {"name": "disks"}, "storageClassName": "disks"});
-    let said = warnings(capacity, "/apis/storage.k8s.io/v1/namespaces/default/csistoragecapacities").await;
-    assert_eq!(said.as_deref(), Some("299 - \"CSIStorageCapacity is stored, but nothing acts on it yet\""));
+    let warning = warnings(capacity, "/apis/storage.k8s.io/v1/namespaces/default/csistoragecapacities").await;
+    assert_eq!(warning.as_deref(), Some("299 - \"CSIStorageCapacity is stored, but nothing acts on it yet\""));
     assert_eq!(warnings(job("pi", "pi:1", &json!({"suspend": true})), JOBS).await, None);
 }
 

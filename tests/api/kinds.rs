@@ -208,11 +208,11 @@ async fn check_lifecycle(cluster: &Cluster, kind: &'static Kind) {
     let mut watch = Watch::of(cluster, &all).await;
 
     assert_eq!(cluster.get(&one).await.0, 404, "{kind}");
-    let made = cluster.create(&all, &manifest).await;
+    let created = cluster.create(&all, &manifest).await;
     let (code, status) = cluster.post(&all, &manifest).await;
     assert_eq!((code, &status["reason"]), (409, &json!("AlreadyExists")), "{kind}");
     let read = settled(cluster, &one).await;
-    assert_eq!((&read["metadata"]["uid"], read.pointer(field)), (&made["metadata"]["uid"], Some(&values[0])), "{kind}");
+    assert_eq!((&read["metadata"]["uid"], read.pointer(field)), (&created["metadata"]["uid"], Some(&values[0])), "{kind}");
     assert_eq!(names(&cluster.get(&all).await.1).iter().filter(|n| **n == name).count(), 1, "{kind}");
 
     let op = json!([{"op": "replace", "path": field, "value": values[1]}]);
@@ -227,10 +227,10 @@ async fn check_lifecycle(cluster: &Cluster, kind: &'static Kind) {
     let (code, again) = cluster.patch("strategic-merge", &one, &patches[2].1).await;
     assert_eq!((code, version(&again)), (200, newest), "{kind}: repeating a patch changes nothing");
 
-    let (code, status) = cluster.put(&one, &made).await;
+    let (code, status) = cluster.put(&one, &created).await;
     assert_eq!((code, &status["reason"]), (409, &json!("Conflict")), "{kind}: {status}");
-    let whole = merged(cluster.get(&one).await.1, &nested(field, &values[4]));
-    let (code, replaced) = cluster.put(&one, &whole).await;
+    let replacement = merged(cluster.get(&one).await.1, &nested(field, &values[4]));
+    let (code, replaced) = cluster.put(&one, &replacement).await;
     assert_eq!((code, replaced.pointer(field)), (200, Some(&values[4])), "{kind}: {replaced}");
 
     assert_eq!(cluster.delete(&one).await.0, 200, "{kind}");
@@ -260,16 +260,16 @@ async fn a_dry_run_of_every_kind_leaves_no_trace() {
         let Sample { manifest, field, values } = sample(kind);
         let all = collection(kind, "default");
         let (one, dry) = (format!("{all}/{}", name(kind)), "dryRun=All");
-        let (code, made) = cluster.post(&format!("{all}?{dry}"), &manifest).await;
-        assert_eq!((code, made.pointer(field)), (201, Some(&values[0])), "{kind}: {made}");
+        let (code, created) = cluster.post(&format!("{all}?{dry}"), &manifest).await;
+        assert_eq!((code, created.pointer(field)), (201, Some(&values[0])), "{kind}: {created}");
         assert_eq!(cluster.get(&one).await.0, 404, "{kind}");
 
         cluster.create(&all, &manifest).await;
         let before = settled(&cluster, &one).await;
         let (code, patched) = cluster.patch("merge", &format!("{one}?{dry}"), &nested(field, &values[1])).await;
         assert_eq!((code, patched.pointer(field)), (200, Some(&values[1])), "{kind}: {patched}");
-        let whole = merged(before.clone(), &nested(field, &values[1]));
-        assert_eq!(cluster.put(&format!("{one}?{dry}"), &whole).await.0, 200, "{kind}");
+        let replacement = merged(before.clone(), &nested(field, &values[1]));
+        assert_eq!(cluster.put(&format!("{one}?{dry}"), &replacement).await.0, 200, "{kind}");
         assert_eq!(cluster.delete(&format!("{one}?{dry}")).await.0, 200, "{kind}");
         assert_eq!(settled(&cluster, &one).await, before, "{kind}");
         assert_eq!(cluster.delete(&one).await.0, 200, "{kind}");
@@ -322,9 +322,9 @@ async fn a_namespace_that_is_finalized_does_not_wait_for_what_is_in_it() {
         "metadata": {"name": "held", "finalizers": ["test.dev/never"]}});
     cluster.create(&format!("{namespace}/configmaps"), &held).await;
     let finalize = async || {
-        let mut asked = cluster.get(namespace).await.1;
-        asked["spec"]["finalizers"] = json!([]);
-        cluster.put(&format!("{namespace}/finalize"), &asked).await
+        let mut request = cluster.get(namespace).await.1;
+        request["spec"]["finalizers"] = json!([]);
+        cluster.put(&format!("{namespace}/finalize"), &request).await
     };
     let (code, alive) = finalize().await;
     assert_eq!((code, &alive["spec"]["finalizers"]), (200, &json!(["kubernetes"])), "the namespace is not being deleted");
@@ -348,16 +348,16 @@ async fn what_every_node_computes_cannot_be_written() {
     ] {
         let before = cluster.until(path, |o| o["metadata"]["uid"].is_string()).await;
         let label = json!({"metadata": {"labels": {"mine": "yes"}}});
-        let mut whole = merged(before.clone(), &label);
+        let mut replacement = merged(before.clone(), &label);
         let mut refused = vec![cluster.patch("merge", path, &label).await];
         assert_eq!(cluster.delete(path).await.0, 200);
         let before = cluster
             .until(path, |o| o["metadata"]["uid"].is_string() && o["metadata"]["uid"] != before["metadata"]["uid"])
             .await;
-        whole["metadata"]["uid"] = before["metadata"]["uid"].clone();
+        replacement["metadata"]["uid"] = before["metadata"]["uid"].clone();
         // A node Lease is renewed constantly, and only its newest version may be replaced.
-        whole["metadata"]["resourceVersion"] = cluster.get(path).await.1["metadata"]["resourceVersion"].take();
-        refused.push(cluster.put(path, &whole).await);
+        replacement["metadata"]["resourceVersion"] = cluster.get(path).await.1["metadata"]["resourceVersion"].take();
+        refused.push(cluster.put(path, &replacement).await);
         for (code, status) in refused {
             assert_eq!((code, &status["reason"]), (405, &json!("MethodNotAllowed")), "{path}: {status}");
         }
@@ -384,15 +384,15 @@ async fn a_status_brings_labels_and_the_like_with_it() {
         let one = format!("{all}/{}", name(kind));
         settled(&cluster, &one).await;
         let mut watch = Watch::of(&cluster, all).await;
-        let said = json!({"metadata": {"labels": {"a": "b"}, "annotations": {"c": "d"}}, "status": status});
-        let (code, answer) = cluster.patch("merge", &format!("{one}/{part}"), &said).await;
+        let patch = json!({"metadata": {"labels": {"a": "b"}, "annotations": {"c": "d"}}, "status": status});
+        let (code, answer) = cluster.patch("merge", &format!("{one}/{part}"), &patch).await;
         assert_eq!(code, 200, "{answer}");
         let first = watch.next().await["object"].take();
         for object in [&answer, &first, &cluster.get(&one).await.1] {
             let found = (&object["metadata"]["labels"]["a"], &object["metadata"]["annotations"]["c"]);
             assert_eq!(found, (&json!("b"), &json!("d")), "{object}");
             let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-            let wanted = &said["status"]["conditions"][0]["type"];
+            let wanted = &patch["status"]["conditions"][0]["type"];
             assert_eq!(conditions.filter(|c| c["type"] == *wanted).count(), 1, "{object}");
         }
     }

@@ -76,8 +76,8 @@ async fn a_pod_that_breaks_what_is_enforced_is_refused() {
 async fn who_only_warns_lets_in() {
     let cluster = Cluster::new().await;
     shop(&cluster, &[("warn", "baseline")]).await;
-    let said = "299 - \"would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)\"";
-    assert_eq!(warned(&cluster, &path("/api/v1", "pods"), &on_host("a")).await, (201, vec![said.to_owned()]));
+    let warning = "299 - \"would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)\"";
+    assert_eq!(warned(&cluster, &path("/api/v1", "pods"), &on_host("a")).await, (201, vec![warning.to_owned()]));
     assert_eq!(warned(&cluster, &path("/api/v1", "pods"), &pod("b")).await, (201, vec![]));
 }
 
@@ -97,8 +97,8 @@ async fn what_controllers_make_is_refused_too_and_their_templates_are_let_in() {
     assert!(message.starts_with("Error creating: pods \"web-") && message.ends_with(end), "{message}");
     assert_eq!(cluster.get(&path("/api/v1", "pods")).await.1["items"], json!([]));
 
-    let mended = json!({"spec": {"template": {"spec": {"hostPID": null}}}});
-    assert_eq!(cluster.patch("merge", &format!("{deployments}/web"), &mended).await.0, 200);
+    let fixed = json!({"spec": {"template": {"spec": {"hostPID": null}}}});
+    assert_eq!(cluster.patch("merge", &format!("{deployments}/web"), &fixed).await.0, 200);
     cluster.until(&format!("{deployments}/web"), |web| web["status"]["readyReplicas"] == 1).await;
 }
 

@@ -36,8 +36,8 @@ async fn pods_get_what_their_classes_say() {
     let why = "priorityclasses.scheduling.k8s.io \"system-node-critical\" is forbidden: this is a system priority class \
         and cannot be deleted";
     assert_eq!((code, &status["message"]), (403, &json!(why)));
-    let made = cluster.create(PODS, &pod("plain", "", "0")).await;
-    assert_eq!((&made["spec"]["priority"], &made["spec"]["priorityClassName"]), (&json!(0), &Value::Null));
+    let created = cluster.create(PODS, &pod("plain", "", "0")).await;
+    assert_eq!((&created["spec"]["priority"], &created["spec"]["priorityClassName"]), (&json!(0), &Value::Null));
 
     let mut usual = class("usual", 5);
     usual["globalDefault"] = true.into();
@@ -49,8 +49,8 @@ async fn pods_get_what_their_classes_say() {
     assert_eq!(refused(&cluster, CLASSES, &second).await, (403, why.to_owned()));
     usual["description"] = "for all".into();
     assert_eq!(cluster.put(&format!("{CLASSES}/usual"), &usual).await.0, 200);
-    let made = cluster.create(PODS, &pod("usual", "", "0")).await;
-    assert_eq!((&made["spec"]["priority"], &made["spec"]["priorityClassName"]), (&json!(5), &json!("usual")));
+    let created = cluster.create(PODS, &pod("usual", "", "0")).await;
+    assert_eq!((&created["spec"]["priority"], &created["spec"]["priorityClassName"]), (&json!(5), &json!("usual")));
     let why = "pods \"none\" is forbidden: no PriorityClass with name none was found";
     assert_eq!(refused(&cluster, PODS, &pod("none", "none", "0")).await, (403, why.to_owned()));
 
@@ -120,6 +120,6 @@ async fn a_node_that_cannot_run_a_pod_refuses_it_and_few_more_are_made() {
     assert_eq!(status["message"], why);
     // Fifty seconds of virtual time.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let made = failed(&cluster.get(PODS).await.1);
-    assert!(made <= 4, "{made}");
+    let created = failed(&cluster.get(PODS).await.1);
+    assert!(created <= 4, "{created}");
 }

@@ -41,28 +41,28 @@ async fn a_quota_is_never_exceeded_and_what_goes_makes_room_at_once() {
     let (code, status) = cluster.post(PODS, &pod("silent", &json!({}))).await;
     let text = "pods \"silent\" is forbidden: failed quota: few: must specify requests.cpu for: main";
     assert_eq!((code, &status["message"]), (403, &json!(text)));
-    let asks = |cpu: &str| json!({"requests": {"cpu": cpu}});
-    let (code, status) = cluster.post(PODS, &pod("large", &asks("1100m"))).await;
+    let requests = |cpu: &str| json!({"requests": {"cpu": cpu}});
+    let (code, status) = cluster.post(PODS, &pod("large", &requests("1100m"))).await;
     let text = "pods \"large\" is forbidden: exceeded quota: few, requested: requests.cpu=1100m, used: requests.cpu=0, \
                 limited: requests.cpu=1";
     assert_eq!((code, &status["reason"], &status["message"]), (403, &json!("Forbidden"), &json!(text)));
 
     // Create all concurrently: none is visible yet when the others are admitted.
     let names: Vec<String> = (0..12).map(|n| format!("p{n}")).collect();
-    let pods: Vec<Value> = names.iter().map(|name| pod(name, &asks("100m"))).collect();
+    let pods: Vec<Value> = names.iter().map(|name| pod(name, &requests("100m"))).collect();
     let answers = join_all(pods.iter().map(|pod| cluster.post(PODS, pod))).await;
-    let made: Vec<&Value> = answers.iter().filter(|(code, _)| *code == 201).map(|(_, pod)| pod).collect();
-    assert_eq!(made.len(), 3, "{answers:?}");
+    let created: Vec<&Value> = answers.iter().filter(|(code, _)| *code == 201).map(|(_, pod)| pod).collect();
+    assert_eq!(created.len(), 3, "{answers:?}");
     assert!(answers.iter().all(|(code, _)| [201, 403].contains(code)));
     used(&cluster, &json!({"pods": "3", "requests.cpu": "300m"})).await;
     // A dry run gets the same response.
-    assert_eq!(cluster.post(&format!("{PODS}?dryRun=All"), &pod("dry", &asks("100m"))).await.0, 403);
+    assert_eq!(cluster.post(&format!("{PODS}?dryRun=All"), &pod("dry", &requests("100m"))).await.0, 403);
 
-    let name = made[0]["metadata"]["name"].as_str().expect("a name");
-    assert_eq!(cluster.post(PODS, &pod(name, &asks("100m"))).await.0, 409, "the pod already exists");
+    let name = created[0]["metadata"]["name"].as_str().expect("a name");
+    assert_eq!(cluster.post(PODS, &pod(name, &requests("100m"))).await.0, 409, "the pod already exists");
     cluster.delete(&format!("{PODS}/{name}?gracePeriodSeconds=0")).await;
     cluster.until_gone(&format!("{PODS}/{name}")).await;
-    cluster.create(PODS, &pod("next", &asks("100m"))).await;
+    cluster.create(PODS, &pod("next", &requests("100m"))).await;
     used(&cluster, &json!({"pods": "3", "requests.cpu": "300m"})).await;
 }
 
@@ -72,8 +72,8 @@ async fn what_a_client_says_of_the_status_is_shown_until_it_is_counted_anew() {
     cluster.create(QUOTAS, &quota(&json!({"pods": "3"}))).await;
     used(&cluster, &json!({"pods": "0"})).await;
     let status = json!({"status": {"hard": {"pods": "7"}}});
-    let (code, said) = cluster.patch("merge", &format!("{QUOTAS}/few/status"), &status).await;
-    assert_eq!((code, &said["status"]["hard"]["pods"]), (200, &json!("7")));
+    let (code, patched) = cluster.patch("merge", &format!("{QUOTAS}/few/status"), &status).await;
+    assert_eq!((code, &patched["status"]["hard"]["pods"]), (200, &json!("7")));
     cluster.until(&format!("{QUOTAS}/few"), |quota| quota["status"]["hard"]["pods"] == "3").await;
 }
 
@@ -162,9 +162,9 @@ async fn a_limit_range_completes_pods_before_anybody_judges_them() {
         "max": {"cpu": "1"}, "min": {"cpu": "100m"}});
     cluster.create(RANGES, &json!({"metadata": {"name": "sizes"}, "spec": {"limits": [item]}})).await;
     cluster.create(QUOTAS, &quota(&json!({"limits.cpu": "1"}))).await;
-    let made = cluster.create(PODS, &pod("silent", &json!({}))).await;
+    let created = cluster.create(PODS, &pod("silent", &json!({}))).await;
     let resources = json!({"limits": {"cpu": "500m"}, "requests": {"cpu": "250m"}});
-    assert_eq!(made["spec"]["containers"][0]["resources"], resources);
+    assert_eq!(created["spec"]["containers"][0]["resources"], resources);
     for (resources, code, text) in [
         (
             json!({"limits": {"cpu": "2"}}),
@@ -184,7 +184,7 @@ async fn a_limit_range_completes_pods_before_anybody_judges_them() {
     }
     cluster.create(DEPLOYMENTS, &deployment("web", 2)).await;
     let pods = format!("{PODS}?labelSelector=app%3Dweb");
-    let made = cluster.until(&pods, |pods| pods["items"].as_array().is_some_and(|pods| pods.len() == 1)).await;
-    assert_eq!(made["items"][0]["spec"]["containers"][0]["resources"], resources, "controllers' pods get the defaults too");
+    let created = cluster.until(&pods, |pods| pods["items"].as_array().is_some_and(|pods| pods.len() == 1)).await;
+    assert_eq!(created["items"][0]["spec"]["containers"][0]["resources"], resources, "controllers' pods get the defaults too");
     used(&cluster, &json!({"limits.cpu": "1"})).await;
 }

@@ -74,7 +74,7 @@ async fn it_is_scaled_and_goes_with_all_that_is_its_own() {
 async fn a_revision_undoes_a_rollout() {
     let cluster = Cluster::new().await;
     cluster.machine().docker.set_image("app:2", Image::default());
-    let made = cluster.create(SETS, &stateful_set(2)).await;
+    let created = cluster.create(SETS, &stateful_set(2)).await;
     cluster.until(DB, |set| is_ready(set, 2)).await;
     let first = items(&cluster.get(REVISIONS).await.1)[0].clone();
     let image = json!({"spec": {"template": {"spec": {"containers": [{"name": "main", "image": "app:2"}]}}}});
@@ -83,7 +83,7 @@ async fn a_revision_undoes_a_rollout() {
     cluster.until(DB, |set| is_done(set) && set["status"]["updateRevision"] != first["metadata"]["name"]).await;
 
     let (code, back) = cluster.patch("strategic-merge", DB, &first["data"]).await;
-    assert_eq!((code, &back["spec"]["template"]), (200, &made["spec"]["template"]));
+    assert_eq!((code, &back["spec"]["template"]), (200, &created["spec"]["template"]));
     cluster.until(DB, |set| is_done(set) && set["status"]["updateRevision"] == first["metadata"]["name"]).await;
     let list = cluster.get(REVISIONS).await.1;
     let mut numbers: Vec<i64> = items(&list).iter().map(|revision| revision["revision"].as_i64().unwrap()).collect();

@@ -23,9 +23,9 @@ pub fn workload(collection: &str, name: &str) -> Value {
 
 /// Patches a status and returns the object from the response.
 async fn patch_status(cluster: &Cluster, path: &str, status: Value) -> Value {
-    let (code, said) = cluster.patch("merge", &format!("{path}/status"), &json!({"status": status})).await;
-    assert_eq!(code, 200, "{said}");
-    said
+    let (code, patched) = cluster.patch("merge", &format!("{path}/status"), &json!({"status": status})).await;
+    assert_eq!(code, 200, "{patched}");
+    patched
 }
 
 #[tokio::test]
@@ -39,22 +39,22 @@ async fn counts_are_shown_until_the_controller_puts_them_right_and_conditions_st
 
         let count = |web: &Value| web["status"][ready].as_i64().unwrap_or(0);
         let mine = |status: &str| json!([{"type": "Mine", "status": status}]);
-        let said = patch_status(&cluster, &path, json!({ready: 0, "availableReplicas": 0, "conditions": mine("True")})).await;
-        assert_eq!((count(&said), &said["status"]["conditions"]), (0, &mine("True")), "{said}");
+        let patched = patch_status(&cluster, &path, json!({ready: 0, "availableReplicas": 0, "conditions": mine("True")})).await;
+        assert_eq!((count(&patched), &patched["status"]["conditions"]), (0, &mine("True")), "{patched}");
         let counted = cluster.until(&path, |web| web["status"][ready] == 1).await;
         assert_eq!(condition(&counted, "Mine"), "True", "{counted}");
 
-        let said =
+        let patched =
             patch_status(&cluster, &path, json!({ready: null, "availableReplicas": null, "conditions": mine("False")})).await;
-        assert_eq!((count(&said), condition(&said, "Mine")), (0, "False"), "{said}");
+        assert_eq!((count(&patched), condition(&patched, "Mine")), (0, "False"), "{patched}");
         cluster.until(&path, |web| web["status"][ready] == 1).await;
         assert_eq!(condition(&patch_status(&cluster, &path, json!({"conditions": null})).await, "Mine"), "");
 
         // A label patch as Go's client serializes it.
         let label =
             json!({"metadata": {"creationTimestamp": null, "labels": {"a": "b"}}, "spec": {}, "status": {ready: 0}});
-        let (code, said) = cluster.patch("strategic-merge", &path, &label).await;
-        assert_eq!((code, count(&said)), (200, 1), "{said}");
+        let (code, patched) = cluster.patch("strategic-merge", &path, &label).await;
+        assert_eq!((code, count(&patched)), (200, 1), "{patched}");
         cluster.delete(&path).await;
     }
 }
@@ -69,18 +69,18 @@ async fn a_job_keeps_its_counts_and_takes_conditions_and_a_cron_job_its_time() {
     cluster.create(JOBS, &json!({"metadata": {"name": "long"}, "spec": spec})).await;
     let path = format!("{JOBS}/long");
     cluster.until(&path, |job| job["status"]["ready"] == 1).await;
-    let said = patch_status(&cluster, &path, json!({"ready": 0, "conditions": [{"type": "Mine", "status": "True"}]})).await;
-    assert_eq!((&said["status"]["ready"], condition(&said, "Mine")), (&json!(1), "True"));
+    let patched = patch_status(&cluster, &path, json!({"ready": 0, "conditions": [{"type": "Mine", "status": "True"}]})).await;
+    assert_eq!((&patched["status"]["ready"], condition(&patched, "Mine")), (&json!(1), "True"));
     // The controller rewrites the status, including the condition that it has read.
     cluster.patch("merge", &path, &json!({"spec": {"parallelism": 0}})).await;
     cluster.until(&path, |job| job["status"]["ready"] == 0).await;
-    let said = patch_status(&cluster, &path, json!({"conditions": [{"type": "Mine", "status": "False"}]})).await;
-    assert_eq!(condition(&said, "Mine"), "False");
+    let patched = patch_status(&cluster, &path, json!({"conditions": [{"type": "Mine", "status": "False"}]})).await;
+    assert_eq!(condition(&patched, "Mine"), "False");
 
     let cron = json!({"metadata": {"name": "tidy"}, "spec": {"schedule": "@every 1s", "jobTemplate": {"spec": spec}}});
     cluster.create(CRON_JOBS, &cron).await;
     let path = format!("{CRON_JOBS}/tidy");
     cluster.until(&path, |cron| cron["status"]["lastScheduleTime"].is_string()).await;
-    let said = patch_status(&cluster, &path, json!({"lastScheduleTime": "2100-01-01T00:00:00Z"})).await;
-    assert_eq!(said["status"]["lastScheduleTime"], "2100-01-01T00:00:00Z");
+    let patched = patch_status(&cluster, &path, json!({"lastScheduleTime": "2100-01-01T00:00:00Z"})).await;
+    assert_eq!(patched["status"]["lastScheduleTime"], "2100-01-01T00:00:00Z");
 }

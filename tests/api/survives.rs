@@ -25,9 +25,9 @@ async fn what_was_acknowledged_survives_a_crash_right_after() {
     let mut newest = 0;
     for round in 0..5 {
         let maps: Vec<_> = (0..10).map(|i| config_map(&format!("m{round}-{i}"))).collect();
-        for (code, made) in join_all(maps.iter().map(|map| cluster.post(MAPS, map))).await {
-            assert_eq!(code, 201, "{made}");
-            acknowledged.insert(made["metadata"]["name"].as_str().unwrap().to_owned(), made);
+        for (code, created) in join_all(maps.iter().map(|map| cluster.post(MAPS, map))).await {
+            assert_eq!(code, 201, "{created}");
+            acknowledged.insert(created["metadata"]["name"].as_str().unwrap().to_owned(), created);
         }
         let (first, second) = (format!("{MAPS}/m{round}-0"), format!("m{round}-1"));
         let (_, patched) = cluster.patch("merge", &first, &json!({"data": {"k": "w"}})).await;

@@ -38,9 +38,9 @@ impl Watch {
                 let line: Vec<u8> = self.rest.drain(..=end).collect();
                 return serde_json::from_slice(&line).expect("a JSON document a line");
             }
-            let piece = tokio::time::timeout(Duration::from_secs(30), self.stream.next()).await;
-            let piece = piece.expect("an event within 30 s").expect("the watch stays open");
-            self.rest.extend_from_slice(&piece.expect("a body chunk"));
+            let chunk = tokio::time::timeout(Duration::from_secs(30), self.stream.next()).await;
+            let chunk = chunk.expect("an event within 30 s").expect("the watch stays open");
+            self.rest.extend_from_slice(&chunk.expect("a body chunk"));
         }
     }
 

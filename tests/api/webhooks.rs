@@ -50,13 +50,13 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let heard = Arc::clone(&requests);
+        let received = Arc::clone(&requests);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, heard) = (acceptor.clone(), Arc::clone(&heard));
+                let (acceptor, received) = (acceptor.clone(), Arc::clone(&received));
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
-                    let service = service_fn(|request| respond(request, answer, &heard));
+                    let service = service_fn(|request| respond(request, answer, &received));
                     hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(stream), service)
                         .await
@@ -83,11 +83,11 @@ impl Server {
 async fn respond(
     request: Request<Incoming>,
     answer: Handler,
-    heard: &Mutex<Vec<Value>>,
+    received: &Mutex<Vec<Value>>,
 ) -> Result<Response<Full<bytes::Bytes>>, hyper::Error> {
     let body = request.into_body().collect().await?.to_bytes();
     let review: Value = serde_json::from_slice(&body).unwrap_or_default();
-    heard.lock().expect("the lock is not poisoned").push(review["request"].clone());
+    received.lock().expect("the lock is not poisoned").push(review["request"].clone());
     let mut response = answer(&review["request"]);
     if response["sleep"] == true {
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -134,18 +134,18 @@ async fn a_webhook_that_judges_refuses_in_upstreams_words() {
     let response = cluster.answer(request.expect("a request")).await;
     assert_eq!(response.status(), 201);
     assert_eq!(response.headers()["warning"], r#"299 - "mind the gap""#);
-    let asked = server.take_requests();
-    let heard = &asked[0];
+    let requests = server.take_requests();
+    let received = &requests[0];
     assert_eq!(
-        (&heard["operation"], &heard["kind"]["kind"], &heard["resource"]["resource"]),
+        (&received["operation"], &received["kind"]["kind"], &received["resource"]["resource"]),
         (&json!("CREATE"), &json!("ConfigMap"), &json!("configmaps"))
     );
     assert_eq!(
-        (&heard["name"], &heard["namespace"], &heard["userInfo"]["username"]),
+        (&received["name"], &received["namespace"], &received["userInfo"]["username"]),
         (&json!("good"), &json!("default"), &json!("admin"))
     );
     assert_eq!(
-        (&heard["object"]["data"], &heard["oldObject"], &heard["dryRun"]),
+        (&received["object"]["data"], &received["oldObject"], &received["dryRun"]),
         (&json!({"k": "v"}), &Value::Null, &json!(false))
     );
 
@@ -163,9 +163,9 @@ async fn a_webhook_that_judges_refuses_in_upstreams_words() {
     assert_eq!(server.take_requests().last().expect("the webhook was called")["oldObject"]["data"], json!({"k": "v"}));
 
     assert_eq!(cluster.delete(&format!("{MAPS}/good")).await.0, 200);
-    let heard = server.take_requests().pop().expect("the webhook was called");
+    let received = server.take_requests().pop().expect("the webhook was called");
     assert_eq!(
-        (&heard["operation"], &heard["object"], &heard["oldObject"]["metadata"]["name"]),
+        (&received["operation"], &received["object"], &received["oldObject"]["metadata"]["name"]),
         (&json!("DELETE"), &Value::Null, &json!("good"))
     );
     let mut elsewhere = map("bad");
@@ -225,8 +225,8 @@ async fn webhooks_change_objects_one_after_another_and_again_if_they_want() {
     cluster.create(MUTATING, &configuration("b-later", &[second.hook("b.test.dev")])).await;
     cluster.create(MUTATING, &configuration("a-first", &[again])).await;
     cluster.create(VALIDATING, &configuration("judge", &[judge.hook("judge.test.dev")])).await;
-    let made = cluster.create(MAPS, &map("x")).await;
-    assert_eq!(made["data"], json!({"k": "v", "a": "1", "b": "2", "again": "yes"}));
+    let created = cluster.create(MAPS, &map("x")).await;
+    assert_eq!(created["data"], json!({"k": "v", "a": "1", "b": "2", "again": "yes"}));
     assert_eq!((first.take_requests().len(), second.take_requests().len(), judge.take_requests().len()), (2, 1, 1));
     let apply = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "y"}, "data": {"k": "v"}});
     let path = format!("{MAPS}/y?fieldManager=me");
@@ -304,11 +304,11 @@ async fn a_dry_run_asks_only_those_without_side_effects_and_configurations_are_n
     cluster.create(VALIDATING, &configuration("all", &[hook])).await;
     assert_eq!(cluster.post(&format!("{MAPS}?dryRun=All"), &map("x")).await.0, 400);
     // The cluster's own controllers may be creating objects at the same time.
-    assert!(server.take_requests().iter().any(|asked| asked["dryRun"] == true));
+    assert!(server.take_requests().iter().any(|requests| requests["dryRun"] == true));
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert_eq!(cluster.patch("merge", &format!("{VALIDATING}/all"), &label).await.0, 200);
     assert_eq!(cluster.delete(&format!("{VALIDATING}/all")).await.0, 200);
-    let about_hooks = |asked: &Value| asked["resource"]["group"] == "admissionregistration.k8s.io";
+    let about_hooks = |requests: &Value| requests["resource"]["group"] == "admissionregistration.k8s.io";
     assert!(!server.take_requests().iter().any(about_hooks), "webhook configurations are exempt from webhooks");
     assert_eq!(cluster.post(MAPS, &map("x")).await.0, 201, "it is gone");
 }
@@ -343,9 +343,9 @@ async fn a_sidecar_is_injected_into_a_deployments_pods() {
         assert_eq!(pod["spec"]["containers"][1]["name"], sidecar["name"]);
         assert_eq!(pod["status"]["containerStatuses"].as_array().map(Vec::len), Some(2), "it runs");
     }
-    let asked = injector.take_requests();
-    let (first, who) = (&asked[0], &asked[0]["userInfo"]);
-    assert_eq!((asked.len(), &first["operation"], &first["object"]["kind"]), (2, &json!("CREATE"), &json!("Pod")));
+    let requests = injector.take_requests();
+    let (first, who) = (&requests[0], &requests[0]["userInfo"]);
+    assert_eq!((requests.len(), &first["operation"], &first["object"]["kind"]), (2, &json!("CREATE"), &json!("Pod")));
     assert_eq!(who["username"], "system:serviceaccount:kube-system:replicaset-controller");
     assert_eq!(first["object"]["metadata"]["ownerReferences"][0]["kind"], "ReplicaSet");
 }

@@ -134,8 +134,8 @@ async fn a_service_has_the_ready_pods_as_endpoints() {
     cluster.create(DEPLOYMENTS, &deployment("web", 2)).await;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
         "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]}});
-    let made = cluster.create("/api/v1/namespaces/default/services", &service).await;
-    assert!(made["spec"]["clusterIP"].as_str().unwrap().starts_with("10.96."), "{made}");
+    let created = cluster.create("/api/v1/namespaces/default/services", &service).await;
+    assert!(created["spec"]["clusterIP"].as_str().unwrap().starts_with("10.96."), "{created}");
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
     let slices = format!("{slices}?labelSelector=kubernetes.io%2Fservice-name%3Dweb");
     let ready = |list: &Value| {
@@ -164,12 +164,12 @@ async fn a_pod_that_fits_nowhere_is_told_why_beside_what_others_say_of_it() {
         let patch = json!({"spec": {"unschedulable": yes}});
         assert_eq!(cluster.patch("merge", "/api/v1/nodes/n1", &patch).await.0, 200);
     };
-    let said = |pod: &Value, name: &str| {
+    let find_condition = |pod: &Value, name: &str| {
         let conditions = pod["status"]["conditions"].as_array();
         conditions.into_iter().flatten().find(|c| c["type"] == name).cloned().unwrap_or_default()
     };
     let about = |pod: &Value, why: &str| {
-        said(pod, "PodScheduled")["message"].as_str().is_some_and(|message| message.contains(why))
+        find_condition(pod, "PodScheduled")["message"].as_str().is_some_and(|message| message.contains(why))
     };
     cordon(true).await;
     let main = json!({"name": "main", "image": "app:1", "resources": {"requests": {"cpu": "1000"}}});
@@ -183,7 +183,7 @@ async fn a_pod_that_fits_nowhere_is_told_why_beside_what_others_say_of_it() {
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     cordon(false).await;
     let after = cluster.until(&big, |pod| about(pod, "Insufficient cpu")).await;
-    let since = |pod: &Value| said(pod, "PodScheduled")["lastTransitionTime"].clone();
+    let since = |pod: &Value| find_condition(pod, "PodScheduled")["lastTransitionTime"].clone();
     assert_eq!(since(&after), since(&before), "it was not scheduled before either");
-    assert_eq!(said(&after, "example.com/gate")["status"], "True");
+    assert_eq!(find_condition(&after, "example.com/gate")["status"], "True");
 }

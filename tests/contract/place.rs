@@ -28,10 +28,10 @@ impl TestHost {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("skc{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let dir = tempfile::Builder::new().prefix("skc").tempdir().expect("a temporary directory");
-        let mut place = Self { name, dir, daemon: None };
-        place.make_network();
-        place.daemon = Some(start_daemon(place.dir.path(), &["nsenter", &place.enter()]));
-        place
+        let mut host = Self { name, dir, daemon: None };
+        host.make_network();
+        host.daemon = Some(start_daemon(host.dir.path(), &["nsenter", &host.enter()]));
+        host
     }
 
     fn enter(&self) -> String {

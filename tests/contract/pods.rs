@@ -65,17 +65,17 @@ fn container_gets_its_pod_configuration(driver: &mut DockerDriver) {
     };
     let (id, _) = pod.start_spec(spec);
     let address = pod.plan.address.to_string();
-    let mut said = |script: &str| pod.probe(&id, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1;
-    assert_eq!(said("echo $A; pwd; hostname"), "x=y z\n/www\ngander\n");
-    assert_eq!(said("id -u; id -g; id -G"), "1234\n5678\n5678 42\n");
-    let hosts = said("cat /etc/hosts");
+    let mut output = |script: &str| pod.probe(&id, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1;
+    assert_eq!(output("echo $A; pwd; hostname"), "x=y z\n/www\ngander\n");
+    assert_eq!(output("id -u; id -g; id -G"), "1234\n5678\n5678 42\n");
+    let hosts = output("cat /etc/hosts");
     assert!(hosts.contains(&format!("{address}\tgander\n")) && hosts.contains("1.2.3.4\tgoose\n"), "{hosts}");
-    let resolver = said("cat /etc/resolv.conf");
+    let resolver = output("cat /etc/resolv.conf");
     for line in ["nameserver 10.96.0.10", "search contract.svc.cluster.local", "options ndots:5"] {
         assert!(resolver.contains(line), "{line} in {resolver}");
     }
-    assert!(said("echo x > /www/y").contains("Read-only"), "the root file system is read-only");
-    assert_eq!(said("cat /proc/self/status").matches("NoNewPrivs:\t1").count(), 1);
+    assert!(output("echo x > /www/y").contains("Read-only"), "the root file system is read-only");
+    assert_eq!(output("cat /proc/self/status").matches("NoNewPrivs:\t1").count(), 1);
 
     let host = pod.driver.inspect(&id).host_config.expect("a host configuration");
     assert_eq!((host.memory, host.memory_swap), (Some(64 << 20), Some(64 << 20)));
@@ -126,10 +126,10 @@ fn volumes_are_shared_kept_and_cleaned_up(driver: &mut DockerDriver) {
     let mut spec = pod.container("writer", 0, &Behaviour::Run);
     spec.mounts = vec![mount("data", ""), mount("memory", ""), mount("host", "made/here")];
     let (writer, _) = pod.start_spec(spec);
-    let mut said = |script: &str| pod.probe(&writer, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT);
-    assert_eq!(said("echo kept > /data/a; echo seen > /host/b"), (true, String::new()));
-    assert!(said("mount").1.contains("tmpfs on /memory type tmpfs"));
-    assert!(!said("dd if=/dev/zero of=/memory/big bs=1M count=2").0, "the tmpfs enforces its size limit");
+    let mut output = |script: &str| pod.probe(&writer, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT);
+    assert_eq!(output("echo kept > /data/a; echo seen > /host/b"), (true, String::new()));
+    assert!(output("mount").1.contains("tmpfs on /memory type tmpfs"));
+    assert!(!output("dd if=/dev/zero of=/memory/big bs=1M count=2").0, "the tmpfs enforces its size limit");
     assert_eq!(fs::read_to_string(own.join("made/here/b")).expect("the sub path was made"), "seen\n");
 
     // The data is visible to another container, and in a second sandbox as after a reboot.
@@ -179,9 +179,9 @@ fn mounting_the_data_dir_needs_permission(driver: &mut DockerDriver) {
         let reason = if name == "own" { "leads out of its volume" } else { "exposes the agent's data directory" };
         assert!(!created && why.contains(reason), "{name} {sub_path}: {why}");
     }
-    for (name, sees_data, file) in [("own", false, "/own/link"), ("link", true, "/link/pods")] {
+    for (name, may_mount_data_dir, file) in [("own", false, "/own/link"), ("link", true, "/link/pods")] {
         let mut spec = pod.container(name, 0, &Behaviour::Run);
-        (spec.mounts, spec.may_mount_data_dir) = (mount(name, ""), sees_data);
+        (spec.mounts, spec.may_mount_data_dir) = (mount(name, ""), may_mount_data_dir);
         let (id, _) = pod.start_spec(spec);
         let look = format!("[ -e {file} ] || [ -h {file} ] && echo there");
         assert_eq!(
@@ -263,8 +263,8 @@ fn commands_probe_containers(driver: &mut DockerDriver) {
     assert_eq!(ask("echo fine", PROBE_TIMEOUT), (true, "fine\n".into()));
     assert_eq!(ask("echo bad >&2; exit 3", PROBE_TIMEOUT), (false, "bad\n".into()));
     assert_eq!(ask("dd if=/dev/zero bs=20k count=1 2>/dev/null", PROBE_TIMEOUT).1.len(), 10 * 1024);
-    let (ok, said) = ask("sleep 30", Duration::from_secs(1));
-    assert_eq!((ok, said.as_str()), (false, "command timed out: \"/bin/sh -c sleep 30\" timed out after 1s"));
+    let (ok, output) = ask("sleep 30", Duration::from_secs(1));
+    assert_eq!((ok, output.as_str()), (false, "command timed out: \"/bin/sh -c sleep 30\" timed out after 1s"));
     pod.remove();
 }
 

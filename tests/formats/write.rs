@@ -347,7 +347,7 @@ fn gossip_messages() -> Vec<gossip::Message> {
             (Gossip::new(Origin { node: id(n), incarnation: 1 }, n as u64), FakeHoldings::default(), record_writer)
         })
         .collect();
-    let mut said = Vec::new();
+    let mut sent = Vec::new();
     let mut queue: Vec<(usize, usize, gossip::Message)> = Vec::new();
     for round in 0..400u64 {
         let at = Mono(std::time::Duration::from_millis(100 * round));
@@ -382,7 +382,7 @@ fn gossip_messages() -> Vec<gossip::Message> {
             for output in machine.handle(at, input, held) {
                 match output {
                     gossip::Output::Send { to, message } => {
-                        said.push(message.clone());
+                        sent.push(message.clone());
                         queue.extend((0..count).find(|m| id(*m) == to).map(|m| (n, m, message)));
                     }
                     gossip::Output::Deliver { records, .. } => {
@@ -393,5 +393,5 @@ fn gossip_messages() -> Vec<gossip::Message> {
             }
         }
     }
-    said
+    sent
 }

@@ -48,7 +48,7 @@ pub fn actor(incarnation: u64) -> [u8; 16] {
 pub fn records(incarnation: u64) -> Vec<Vec<u8>> {
     let config = config_of(&member(FAULTY), key(FAULTY), incarnation, [7; 32]).store;
     let (mut store, _) = Store::open(config, [], fuzzing::now());
-    let mut said = Vec::new();
+    let mut written = Vec::new();
     for change in changes() {
         let author = match &change {
             Change::Bind { .. } => Author::Leader,
@@ -57,14 +57,14 @@ pub fn records(incarnation: u64) -> Vec<Vec<u8>> {
         };
         drop(store.commit(fuzzing::now(), author, Term(1), change));
         for news in store.take_news() {
-            said.extend(news.records.iter().map(|record| record.record().raw.to_vec()));
+            written.extend(news.records.iter().map(|record| record.record().raw.to_vec()));
         }
         while let Some(batch) = store.take_batch() {
             store.persisted(batch.id);
         }
     }
-    assert!(said.len() > 150, "{}", said.len());
-    said
+    assert!(written.len() > 150, "{}", written.len());
+    written
 }
 
 fn changes() -> Vec<Change> {

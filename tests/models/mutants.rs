@@ -30,10 +30,10 @@ fn find_violation(broken: Broken) -> Option<(&'static str, usize)> {
 
 fn assert_caught(rules: &[Broken]) {
     for broken in rules {
-        let begun = Instant::now();
-        let harm = find_violation(*broken);
-        println!("without {broken:?}: {harm:?} after {:?}", begun.elapsed());
-        assert!(harm.is_some(), "disabling {broken:?} violates no invariant");
+        let started = Instant::now();
+        let violation = find_violation(*broken);
+        println!("without {broken:?}: {violation:?} after {:?}", started.elapsed());
+        assert!(violation.is_some(), "disabling {broken:?} violates no invariant");
     }
 }
 

@@ -92,14 +92,14 @@ impl Rules {
         let same_config =
             |server: &Server| server.config_id() == own.config_id() || !self.obeys(Broken::ConfigOnMajority);
         let same_term = |server: &Server| server.term == own.term || !self.obeys(Broken::TermOnMajority);
-        let most = |has: &dyn Fn(&Server) -> bool| {
+        let has_majority = |has: &dyn Fn(&Server) -> bool| {
             let holders = (0..servers.len()).filter(|n| has(&servers[*n])).fold(0, |set, n| set | 1 << n);
             is_quorum(holders & own.config, own.config)
         };
         if self.earlier {
-            return most(&same_config) && most(&same_term);
+            return has_majority(&same_config) && has_majority(&same_term);
         }
-        own.config_term == own.term && most(&|server| same_config(server) && same_term(server))
+        own.config_term == own.term && has_majority(&|server| same_config(server) && same_term(server))
     }
 
     fn may_change(&self, servers: &[Server], leader: usize, config: u8) -> bool {

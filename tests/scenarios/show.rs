@@ -9,7 +9,7 @@ use skein_state::store::Entry;
 pub fn line(entry: &Entry) -> Option<String> {
     let object = entry.value();
     let kind = entry.key.kind;
-    let said = if *kind == kinds::POD {
+    let summary = if *kind == kinds::POD {
         pod(&object)
     } else if *kind == kinds::DEPLOYMENT {
         deployment(&object)
@@ -27,7 +27,7 @@ pub fn line(entry: &Entry) -> Option<String> {
         "is there".to_owned()
     };
     let terminating = if entry.terminating { ", terminating" } else { "" };
-    Some(format!("{}: {said}{terminating}", title(entry)))
+    Some(format!("{}: {summary}{terminating}", title(entry)))
 }
 
 /// Describes an Event.
@@ -56,26 +56,26 @@ fn pod(pod: &Value) -> String {
     let containers = status["containerStatuses"].as_array().map_or(&[][..], Vec::as_slice);
     let ready = containers.iter().filter(|c| c["ready"] == true).count();
     let all = pod["spec"]["containers"].as_array().map_or(0, Vec::len);
-    let mut said = format!("{} {ready}/{all}", text(&status["phase"]));
+    let mut summary = format!("{} {ready}/{all}", text(&status["phase"]));
     for state in containers.iter().map(|c| &c["state"]) {
         let reason = text(&state["waiting"]["reason"]).to_owned() + text(&state["terminated"]["reason"]);
         if !reason.is_empty() {
-            said += &format!(" {reason}");
+            summary += &format!(" {reason}");
         }
         if let Some(code) = state["terminated"]["exitCode"].as_i64() {
-            said += &format!(" {code}");
+            summary += &format!(" {code}");
         }
     }
     let restarts: i64 = containers.iter().map(|c| number(&c["restartCount"])).sum();
     if restarts > 0 {
-        said += &format!(", restarts {restarts}");
+        summary += &format!(", restarts {restarts}");
     }
     for (label, value) in [("at", &status["podIP"]), ("on", &pod["spec"]["nodeName"])] {
         if !text(value).is_empty() {
-            said += &format!(", {label} {}", text(value));
+            summary += &format!(", {label} {}", text(value));
         }
     }
-    said
+    summary
 }
 
 fn deployment(deployment: &Value) -> String {
@@ -95,14 +95,14 @@ fn node(node: &Value) -> String {
 
 fn slice(slice: &Value) -> String {
     let endpoints = slice["endpoints"].as_array().map_or(&[][..], Vec::as_slice);
-    let said: Vec<String> = endpoints
+    let summary: Vec<String> = endpoints
         .iter()
         .map(|endpoint| {
             let not = if endpoint["conditions"]["ready"] == true { "" } else { " not" };
             format!("{}{not} ready", text(&endpoint["addresses"][0]))
         })
         .collect();
-    if said.is_empty() { "no endpoints".into() } else { said.join(", ") }
+    if summary.is_empty() { "no endpoints".into() } else { summary.join(", ") }
 }
 
 fn text(value: &Value) -> &str {

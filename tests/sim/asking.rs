@@ -32,12 +32,12 @@ impl World {
         // Writing the same objects on every node only matters with several nodes.
         let everywhere = !alone && self.random.random_bool(0.3);
         let users = if everywhere { &mut host.shared_users } else { &mut host.users };
-        let asked = if deletes {
+        let action = if deletes {
             users.delete_pod(&mut self.random, &host.view)
         } else {
             users.act(&mut self.random, &host.view)
         };
-        let Some((id, request, what)) = asked else { return Ok(()) };
+        let Some((id, request, what)) = action else { return Ok(()) };
         match &request.change {
             Change::Create { .. } => drop(self.pending_creates.insert((index, id))),
             Change::Delete { options, .. } => self.ledger.delete_requested.extend(options.when.uid),

@@ -82,26 +82,26 @@ impl Absence {
 
 #[test]
 fn many_tombstones_go_at_once_while_all_are_there_and_wait_for_who_is_away() {
-    let mut away = Absence::of(0, SimConfig { tombstones: Some(20), ..SimConfig::default() });
-    away.run(15);
-    let make_and_delete = |away: &mut Absence, round: &str| {
-        (0..25).for_each(|n| away.create(0, &format!("{round}-{n}")));
-        away.run(1);
-        (0..25).for_each(|n| away.delete(0, &format!("{round}-{n}")));
+    let mut scenario = Absence::of(0, SimConfig { tombstones: Some(20), ..SimConfig::default() });
+    scenario.run(15);
+    let create_and_delete = |scenario: &mut Absence, round: &str| {
+        (0..25).for_each(|n| scenario.create(0, &format!("{round}-{n}")));
+        scenario.run(1);
+        (0..25).for_each(|n| scenario.delete(0, &format!("{round}-{n}")));
     };
-    make_and_delete(&mut away, "a");
-    away.run(60);
-    let watermark = away.watermark(0);
+    create_and_delete(&mut scenario, "a");
+    scenario.run(60);
+    let watermark = scenario.watermark(0);
     assert_eq!((watermark.number, watermark.floor), (1, 1), "the watermark advances within a minute instead of a day");
 
-    let cut = away.isolate(2);
-    away.run(10);
-    make_and_delete(&mut away, "b");
-    away.run(30);
-    assert_eq!(away.watermark(0).number, 1, "an absent node must not fall behind the watermark within minutes");
-    away.world.network.heal(cut);
-    away.run(60);
-    let watermark = away.watermark(2);
+    let partition = scenario.isolate(2);
+    scenario.run(10);
+    create_and_delete(&mut scenario, "b");
+    scenario.run(30);
+    assert_eq!(scenario.watermark(0).number, 1, "an absent node must not fall behind the watermark within minutes");
+    scenario.world.network.heal(partition);
+    scenario.run(60);
+    let watermark = scenario.watermark(2);
     assert_eq!((watermark.number, watermark.floor), (2, 2), "all are there again: {watermark:?}");
 }
 
@@ -113,60 +113,60 @@ fn a_node_that_slept_past_the_horizon_brings_nothing_back() {
 }
 
 fn sleep_past_the_watermark(seed: u64) {
-    let mut away = Absence::new(seed);
-    away.run(20);
-    let count = away.world.hosts.len();
-    assert!(away.world.hosts.iter().all(|host| host.node.is_some()), "all have joined");
+    let mut scenario = Absence::new(seed);
+    scenario.run(20);
+    let count = scenario.world.hosts.len();
+    assert!(scenario.world.hosts.iter().all(|host| host.node.is_some()), "all have joined");
     // The founding node leads in the first run.
     let sleeper = usize::try_from(seed).expect("few seeds") % count;
     let awake: Vec<usize> = (0..count).filter(|host| *host != sleeper).collect();
     for n in 0..10 {
-        away.create(0, &format!("old-{n}"));
+        scenario.create(0, &format!("old-{n}"));
     }
-    away.run(10);
-    assert!((0..count).all(|host| away.get(host, "old-9").is_some()));
+    scenario.run(10);
+    assert!((0..count).all(|host| scenario.get(host, "old-9").is_some()));
 
-    let cut = away.isolate(sleeper);
-    away.run(1);
-    away.create(sleeper, "alone");
-    away.change(sleeper, "old-0", "changed alone");
-    away.delete(sleeper, "old-1");
-    away.run(10);
-    assert!(away.get(sleeper, "alone").is_some() && away.get(sleeper, "old-1").is_none());
-    away.world.kill(sleeper).expect("kill succeeds");
-    away.world.network.heal(cut);
+    let partition = scenario.isolate(sleeper);
+    scenario.run(1);
+    scenario.create(sleeper, "alone");
+    scenario.change(sleeper, "old-0", "changed alone");
+    scenario.delete(sleeper, "old-1");
+    scenario.run(10);
+    assert!(scenario.get(sleeper, "alone").is_some() && scenario.get(sleeper, "old-1").is_none());
+    scenario.world.kill(sleeper).expect("kill succeeds");
+    scenario.world.network.heal(partition);
     for n in 2..10 {
-        away.delete(awake[0], &format!("old-{n}"));
+        scenario.delete(awake[0], &format!("old-{n}"));
     }
     for n in 0..60 {
-        away.create(awake[0], &format!("passing-{n}"));
-        away.run(1);
-        away.delete(awake[1], &format!("passing-{n}"));
+        scenario.create(awake[0], &format!("passing-{n}"));
+        scenario.run(1);
+        scenario.delete(awake[1], &format!("passing-{n}"));
     }
-    let watermark = away.watermark(awake[0]);
+    let watermark = scenario.watermark(awake[0]);
     assert!(watermark.floor > 5, "the watermark advanced without the offline node: {watermark:?}");
 
-    away.world.start_agent(sleeper).expect("start succeeds");
-    assert!(away.get(sleeper, "old-5").is_some(), "it does not know yet");
+    scenario.world.start_agent(sleeper).expect("start succeeds");
+    assert!(scenario.get(sleeper, "old-5").is_some(), "it does not know yet");
     // Kill the node as soon as it learns of the watermark. It must still know it after the restart.
-    while away.watermark(sleeper).floor == 0 {
-        let soon = away.world.now + Duration::from_millis(10);
-        away.world.run_until(soon).expect("invariants hold");
+    while scenario.watermark(sleeper).floor == 0 {
+        let soon = scenario.world.now + Duration::from_millis(10);
+        scenario.world.run_until(soon).expect("invariants hold");
     }
-    assert!(away.world.hosts[sleeper].displaced.is_empty(), "it has not taken the cluster's state yet");
-    away.world.kill(sleeper).expect("kill succeeds");
-    away.world.start_agent(sleeper).expect("start succeeds");
-    away.run(30);
-    let check = |away: &Absence| {
-        invariants::converged(&away.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
-        let view = &away.world.hosts[sleeper].view;
+    assert!(scenario.world.hosts[sleeper].displaced.is_empty(), "it has not taken the cluster's state yet");
+    scenario.world.kill(sleeper).expect("kill succeeds");
+    scenario.world.start_agent(sleeper).expect("start succeeds");
+    scenario.run(30);
+    let check = |scenario: &Absence| {
+        invariants::converged(&scenario.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        let view = &scenario.world.hosts[sleeper].view;
         let maps = view.list(&kinds::CONFIG_MAP, Some("default")).map(|entry| entry.key.name.clone());
         let names: BTreeSet<String> = maps.filter(|name| name != skein_state::store::class::ROOT_CA).collect();
         assert_eq!(names, ["old-0".to_owned(), "old-1".to_owned()].into());
-        assert_eq!(away.get(sleeper, "old-0").expect("object exists")["data"]["k"], "0");
+        assert_eq!(scenario.get(sleeper, "old-0").expect("object exists")["data"]["k"], "0");
     };
-    check(&away);
-    let files = &away.world.hosts[sleeper].displaced;
+    check(&scenario);
+    let files = &scenario.world.hosts[sleeper].displaced;
     assert_eq!(files.len(), 1, "it rejoins once");
     let list: Value = serde_json::from_slice(&files[0]).expect("it is JSON");
     let kept: BTreeSet<&str> =
@@ -175,22 +175,22 @@ fn sleep_past_the_watermark(seed: u64) {
     assert_eq!(list["deletedHere"], json!([key("old-1").to_string()]));
 
     // The node is a normal member again, and its disk no longer holds the discarded records.
-    away.create(sleeper, "fresh");
-    away.run(5);
-    assert!((0..count).all(|host| away.get(host, "fresh").is_some()));
-    away.delete(awake[0], "fresh");
-    away.world.kill(sleeper).expect("kill succeeds");
-    away.world.start_agent(sleeper).expect("start succeeds");
-    away.run(60);
-    check(&away);
-    assert_eq!(away.world.hosts[sleeper].displaced.len(), 1);
+    scenario.create(sleeper, "fresh");
+    scenario.run(5);
+    assert!((0..count).all(|host| scenario.get(host, "fresh").is_some()));
+    scenario.delete(awake[0], "fresh");
+    scenario.world.kill(sleeper).expect("kill succeeds");
+    scenario.world.start_agent(sleeper).expect("start succeeds");
+    scenario.run(60);
+    check(&scenario);
+    assert_eq!(scenario.world.hosts[sleeper].displaced.len(), 1);
 
     // A node that has lost its log displaces nothing either, since all records are new to it.
-    away.world.kill(sleeper).expect("kill succeeds");
-    away.world.hosts[sleeper].disk.durable.clear();
-    away.world.hosts[sleeper].newest = skein_base::ids::Revision(0);
-    away.world.start_agent(sleeper).expect("start succeeds");
-    away.run(20);
-    check(&away);
-    assert_eq!(away.world.hosts[sleeper].displaced.len(), 1, "the node had no unshared writes");
+    scenario.world.kill(sleeper).expect("kill succeeds");
+    scenario.world.hosts[sleeper].disk.durable.clear();
+    scenario.world.hosts[sleeper].newest = skein_base::ids::Revision(0);
+    scenario.world.start_agent(sleeper).expect("start succeeds");
+    scenario.run(20);
+    check(&scenario);
+    assert_eq!(scenario.world.hosts[sleeper].displaced.len(), 1, "the node had no unshared writes");
 }

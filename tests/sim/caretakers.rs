@@ -194,19 +194,19 @@ fn a_rollout_waits_for_a_leader_unless_told_otherwise() {
 fn who_stood_still_does_not_conclude_that_nobody_leads() {
     let mut world = world(3);
     let caretaker = Key::new(&kinds::LEASE, "kube-node-lease", "skein-caretaker");
-    for still in (0..3).filter(|host| *host != leader(&world)).collect::<Vec<_>>() {
-        world.hosts[still].stalled = Some(Vec::new());
+    for stalled in (0..3).filter(|host| *host != leader(&world)).collect::<Vec<_>>() {
+        world.hosts[stalled].stalled = Some(Vec::new());
         pass(&mut world, 9);
-        let meanwhile = world.hosts[still].stalled.take().expect("it is stalled");
+        let meanwhile = world.hosts[stalled].stalled.take().expect("it is stalled");
         // The timer fires before the queued messages are read.
         for input in std::iter::once(Input::Tick).chain(meanwhile) {
-            world.deliver(still, input).expect("invariants hold");
-            assert!(world.hosts[still].view.get(&caretaker).is_none(), "n{} sees a caretaker", still + 1);
+            world.deliver(stalled, input).expect("invariants hold");
+            assert!(world.hosts[stalled].view.get(&caretaker).is_none(), "n{} sees a caretaker", stalled + 1);
         }
         // A real loss of contact still makes the node a caretaker.
-        world.isolate(still);
+        world.isolate(stalled);
         pass(&mut world, 10);
-        assert!(world.hosts[still].view.get(&caretaker).is_some());
+        assert!(world.hosts[stalled].view.get(&caretaker).is_some());
         world.heal();
         pass(&mut world, 20);
     }

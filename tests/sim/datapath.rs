@@ -121,8 +121,8 @@ impl DataPaths {
             path.election = None;
             return;
         };
-        let said = path.election.get_or_insert_with(|| AddressElection::new(now, 100 * host as u32)).tick(now, fitness);
-        let heard = match said {
+        let action = path.election.get_or_insert_with(|| AddressElection::new(now, 100 * host as u32)).tick(now, fitness);
+        let event = match action {
             None => return,
             Some(LanAction::Probe) => LanEvent::Probe,
             Some(LanAction::Heartbeat(claim)) => LanEvent::Holder(claim),
@@ -131,18 +131,18 @@ impl DataPaths {
                 LanEvent::Holder(claim)
             }
         };
-        (0..self.paths.len()).for_each(|to| self.send(world, host, to, heard));
+        (0..self.paths.len()).for_each(|to| self.send(world, host, to, event));
     }
 
-    fn send(&mut self, world: &World, from: usize, to: usize, heard: LanEvent) {
-        let Some(seat) = self.paths[to].election.as_mut().filter(|_| linked(world, from, to)) else { return };
-        if let (LanEvent::Probe, Some(claim)) = (heard, seat.holds()) {
+    fn send(&mut self, world: &World, from: usize, to: usize, event: LanEvent) {
+        let Some(election) = self.paths[to].election.as_mut().filter(|_| linked(world, from, to)) else { return };
+        if let (LanEvent::Probe, Some(claim)) = (event, election.holds()) {
             return self.send(world, to, from, LanEvent::Holder(claim));
         }
-        let relays = seat.receive(Mono(world.now), [from as u8; 6], heard);
+        let relays = election.receive(Mono(world.now), [from as u8; 6], event);
         if self.bug != Some(Bug::NoRelay) {
-            for (station, claim) in relays {
-                self.send(world, to, station[0].into(), LanEvent::Relayed(claim));
+            for (mac, claim) in relays {
+                self.send(world, to, mac[0].into(), LanEvent::Relayed(claim));
             }
         }
     }

@@ -44,7 +44,7 @@ fn what_waits_for_a_full_disk_is_bounded_and_all_is_there_in_the_end() {
     pass(&mut world, Duration::from_secs(30));
     world.fill_disk(2, true).expect("invariants hold");
     let key = |n: u64| Key::new(&kinds::CONFIG_MAP, "default", format!("large-{n}"));
-    let mut most = 0;
+    let mut peak = 0;
     for n in 0..150 {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": key(n).name, "namespace": "default"},
             "data": {"text": n.to_string().repeat(LARGE_OBJECT_BYTES / n.to_string().len())}});
@@ -52,13 +52,13 @@ fn what_waits_for_a_full_disk_is_bounded_and_all_is_there_in_the_end() {
         let request = Request { change, dry_run: false, user: None };
         world.deliver(0, Input::Request { id: RequestId(1_000_000 + n), request }).expect("invariants hold");
         pass(&mut world, Duration::from_millis(200));
-        most = most.max(world.hosts[2].node.as_ref().map_or(0, Node::unsaved_bytes));
+        peak = peak.max(world.hosts[2].node.as_ref().map_or(0, Node::unsaved_bytes));
     }
     pass(&mut world, Duration::from_secs(60));
     let there =
         |world: &World, host: usize| (0..150).filter(|n| world.hosts[host].view.get(&key(*n)).is_some()).count();
     assert_eq!((there(&world, 0), there(&world, 1), there(&world, 2)), (150, 150, 0));
-    assert!((MAX_UNSAVED_BYTES / 2..MAX_UNSAVED_BYTES).contains(&most), "{most} bytes waited at most");
+    assert!((MAX_UNSAVED_BYTES / 2..MAX_UNSAVED_BYTES).contains(&peak), "{peak} bytes waited at most");
     world.fill_disk(2, false).expect("invariants hold");
     pass(&mut world, Duration::from_secs(20));
     assert_eq!(there(&world, 2), 150);

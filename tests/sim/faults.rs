@@ -86,10 +86,10 @@ impl World {
         (host + 1) % self.hosts.len()
     }
 
-    fn cut(&mut self, what: &'static str, ways: &[Direction], longest: u64) {
+    fn cut(&mut self, what: &'static str, directions: &[Direction], longest: u64) {
         self.trace.count(what);
-        self.line(format!("{what}: {ways:?}"));
-        let cut = self.network.partition(ways.iter().copied().collect());
+        self.line(format!("{what}: {directions:?}"));
+        let cut = self.network.partition(directions.iter().copied().collect());
         let pause = self.random_delay(200, longest);
         self.schedule(pause, SimEvent::Heal(cut));
     }
@@ -110,8 +110,8 @@ impl World {
         self.cut("partitions", &pairs.collect::<Vec<_>>(), 30_000);
     }
 
-    fn burst(&mut self, what: &'static str, most: u32) {
-        let chance = self.random.random_range(20..most);
+    fn burst(&mut self, what: &'static str, max_permille: u32) {
+        let chance = self.random.random_range(20..max_permille);
         self.line(format!("{what}: {chance} of 1000"));
         if what == "frames lost" {
             self.network.loss = chance;
@@ -200,8 +200,8 @@ impl World {
     /// Partitions a host from all others until the network is healed.
     pub fn isolate(&mut self, host: usize) {
         let others = (0..self.hosts.len()).filter(|other| *other != host);
-        let ways = others.flat_map(|other| [(host, other), (other, host)]).collect();
-        self.network.partition(ways);
+        let directions = others.flat_map(|other| [(host, other), (other, host)]).collect();
+        self.network.partition(directions);
     }
 
     /// Heals all partitions.

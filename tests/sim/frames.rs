@@ -64,8 +64,8 @@ impl World {
 
     /// Decodes a gossip message as the mesh does, which verifies its records. That dominates the run time, so a message
     /// sent to several nodes is decoded once.
-    fn decode(&mut self, said: &gossip::Message) -> Result<gossip::Message, String> {
-        let bytes = said.to_bytes();
+    fn decode(&mut self, original: &gossip::Message) -> Result<gossip::Message, String> {
+        let bytes = original.to_bytes();
         if let Some(known) = self.decoded.get(&bytes) {
             return Ok(known.clone());
         }
@@ -91,9 +91,9 @@ impl World {
     fn refuse(&mut self) -> Result<(), String> {
         let hosts = &self.hosts;
         let dead = |b: &usize| hosts[*b].node.is_none() && !hosts[*b].powered_off;
-        let ways = (0..hosts.len()).filter(dead).flat_map(|b| (0..hosts.len()).map(move |a| (a, b)));
-        let ways: Vec<_> = ways.filter(|(a, b)| hosts[*a].peers.contains(&hosts[*b].id())).collect();
-        for (a, b) in ways {
+        let directions = (0..hosts.len()).filter(dead).flat_map(|b| (0..hosts.len()).map(move |a| (a, b)));
+        let directions: Vec<_> = directions.filter(|(a, b)| hosts[*a].peers.contains(&hosts[*b].id())).collect();
+        for (a, b) in directions {
             if self.network.refuses(self.now, (a, b)) {
                 self.trace.count("hosts that refused");
                 self.deliver(a, Input::Refused(self.hosts[b].id()))?;

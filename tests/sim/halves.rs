@@ -71,8 +71,8 @@ fn write_note(world: &mut World, host: usize, name: &str) {
 
 /// Partitions the hosts `one` from the hosts `other`.
 fn split(world: &mut World, one: &[usize], other: &[usize]) {
-    let ways = one.iter().flat_map(|a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
-    world.network.partition(ways.collect());
+    let directions = one.iter().flat_map(|a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
+    world.network.partition(directions.collect());
 }
 
 /// Returns the running pods that are not terminating according to their own host.
@@ -160,8 +160,8 @@ fn heal(seed: u64) -> Cost {
     for app in seen.values().collect::<BTreeSet<_>>() {
         let of = |apps: &Apps| apps.get(app).cloned().unwrap_or_default();
         let (wanted, there, after) = (wanted(&world, app), of(&there), of(&after));
-        let made = seen.iter().filter(|(uid, of)| *of == app && !at_heal.contains_key(*uid)).count();
-        cost.created += made.saturating_sub(wanted.saturating_sub(there.len()));
+        let created = seen.iter().filter(|(uid, of)| *of == app && !at_heal.contains_key(*uid)).count();
+        cost.created += created.saturating_sub(wanted.saturating_sub(there.len()));
         // After a scale-down, the choice of stopped pods is arbitrary.
         if wanted >= there.values().collect::<BTreeSet<_>>().len() {
             cost.stopped += of(&before).keys().filter(|pod| there.contains_key(pod) && !after.contains_key(pod)).count();

@@ -30,8 +30,8 @@ fn edit(world: &mut World, host: usize, key: &Key, edit: impl FnOnce(&mut Value)
 /// Partitions the hosts `one` from all others.
 fn split(world: &mut World, one: &[usize]) {
     let others = (0..world.hosts.len()).filter(|host| !one.contains(host));
-    let ways = others.flat_map(|other| one.iter().flat_map(move |host| [(*host, other), (other, *host)]));
-    world.network.partition(ways.collect());
+    let directions = others.flat_map(|other| one.iter().flat_map(move |host| [(*host, other), (other, *host)]));
+    world.network.partition(directions.collect());
 }
 
 fn last_partition(world: &World, host: usize) -> &Partition {
@@ -71,14 +71,14 @@ fn each_side_tells_what_both_have_done() {
     }
     submit_change(&mut world, 2, Change::Delete { key: map("old"), options: DeleteOptions::default() });
     pass(&mut world, 20);
-    let lasting = last_partition(&world, 3);
-    assert_eq!((lasting.healed.as_deref(), &*lasting.there), (None, &["n1".to_owned(), "n2".to_owned()][..]));
+    let ongoing = last_partition(&world, 3);
+    assert_eq!((ongoing.healed.as_deref(), &*ongoing.there), (None, &["n1".to_owned(), "n2".to_owned()][..]));
     assert_eq!(
-        (lasting.done_here.made, lasting.done_here.changed, lasting.done_here.deleted),
+        (ongoing.done_here.made, ongoing.done_here.changed, ongoing.done_here.deleted),
         (2, 1, 1),
-        "{lasting:?}"
+        "{ongoing:?}"
     );
-    assert_eq!(lasting.done_there.made, 0);
+    assert_eq!(ongoing.done_there.made, 0);
 
     world.heal();
     pass(&mut world, 30);

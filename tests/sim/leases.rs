@@ -37,13 +37,13 @@ fn key(name: &str) -> Key {
 }
 
 /// Injected bug: rewrites a Lease write to expect the version on the leader's disk, which defeats the compare-and-swap.
-pub fn bypass_version_check(asked: &mut LeaseWrite, disk: &Registers) {
-    let there = [format!("~{}", asked.register), asked.register.clone()];
+pub fn bypass_version_check(request: &mut LeaseWrite, disk: &Registers) {
+    let there = [format!("~{}", request.register), request.register.clone()];
     let Some(is) = there.iter().find_map(|name| version_of(&disk.get(name)?.value)) else { return };
-    let Some((record, object)) = asked.record.as_deref().and_then(Record::read) else { return };
+    let Some((record, object)) = request.record.as_deref().and_then(Record::read) else { return };
     if uid_of(&object) == Some(is.uid) {
-        asked.expected = Some(is);
-        asked.record = Some(Record { version: is.number + 1, ..record }.to_bytes());
+        request.expected = Some(is);
+        request.record = Some(Record { version: is.number + 1, ..record }.to_bytes());
     }
 }
 
@@ -204,7 +204,7 @@ impl Contest {
 
     fn on_response(&mut self, host: usize, id: RequestId, result: Result<Committed, Rejected>) -> Result<(), String> {
         let now = self.world.now;
-        let Some(n) = self.candidates.iter().position(|c| c.pending.is_some_and(|(asked, ..)| asked == id)) else {
+        let Some(n) = self.candidates.iter().position(|c| c.pending.is_some_and(|(request, ..)| request == id)) else {
             return Ok(());
         };
         let (_, sent, releases) = self.candidates[n].pending.take().expect("it was found by it");
@@ -251,9 +251,9 @@ impl Contest {
 }
 
 /// Runs a fault phase and then a fault-free phase, in which some candidate must acquire and keep renewing the Lease.
-fn contest(seed: u64, agreeable: bool) -> Result<BTreeMap<&'static str, u64>, String> {
+fn contest(seed: u64, skip_version_check: bool) -> Result<BTreeMap<&'static str, u64>, String> {
     let mut contest = Contest::new(seed);
-    contest.world.skip_version_check = agreeable;
+    contest.world.skip_version_check = skip_version_check;
     contest.run(Duration::from_secs(60))?;
     contest.world.stop_faults()?;
     contest.run(Duration::from_secs(45))?;
@@ -375,7 +375,7 @@ fn meta(object: &Value, field: &str) -> Value {
 #[test]
 fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
     let mut calm = QuietCluster::new(skein_base::features::LEVEL);
-    let made = calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
+    let created = calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
     assert!(calm.shown(1, "a").is_some(), "an acknowledged write is visible");
     calm.pass(1);
     let entries: Vec<Value> = (0..3).map(|host| calm.shown(host, "a").expect("it is everywhere")).collect();
@@ -392,14 +392,14 @@ fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
         let number = |object: &Value| meta(object, "resourceVersion").as_str().and_then(|t| t.parse::<u64>().ok());
         assert!(number(&now) > number(before), "versions grow");
     }
-    assert_eq!(made.entry.value()["metadata"]["uid"], meta(&entries[0], "uid"));
+    assert_eq!(created.entry.value()["metadata"]["uid"], meta(&entries[0], "uid"));
     assert!(matches!(calm.create(2, "a", &json!({})), Err(Rejected::AlreadyExists { .. })));
     assert!(calm.delete(0, "a").expect("delete succeeds").removed);
     calm.pass(1);
     assert!((0..3).all(|host| calm.shown(host, "a").is_none()));
     assert!(matches!(calm.delete(1, "a"), Err(Rejected::NotFound { .. })));
     let again = calm.create(2, "a", &json!({})).expect("the name is free");
-    assert_ne!(again.entry.uid, made.entry.uid);
+    assert_ne!(again.entry.uid, created.entry.uid);
 }
 
 #[test]
@@ -424,8 +424,8 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
     }
     calm.pass(3);
     let heard = std::mem::take(&mut calm.world.responses);
-    let made: Vec<_> = heard.iter().filter(|(_, _, result)| result.is_ok()).collect();
-    assert_eq!((heard.len(), made.len()), (3, 1));
+    let created: Vec<_> = heard.iter().filter(|(_, _, result)| result.is_ok()).collect();
+    assert_eq!((heard.len(), created.len()), (3, 1));
     let refused = heard.iter().filter(|(_, _, result)| matches!(result, Err(Rejected::Stale { .. })));
     assert_eq!(refused.count(), 2);
 }
@@ -470,8 +470,8 @@ fn finalizers_owners_and_namespaces_hold_for_leases_too() {
     let owner = Key::new(&kinds::CONFIG_MAP, "default", "owner");
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owner"}});
     let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object");
-    let made = calm.submit(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
-    let reference = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": made.entry.uid}]);
+    let created = calm.submit(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
+    let reference = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": created.entry.uid}]);
     calm.create(1, "owned", &json!({"ownerReferences": reference})).expect("create succeeds");
     calm.submit(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");
     calm.pass(10);
@@ -500,9 +500,9 @@ fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
     let outcomes =
         (0..40).map(|n| calm.create(n % 3, &format!("l{n}"), &json!({"annotations": {"x": "y".repeat(15_000)}})));
     let outcomes: Vec<_> = outcomes.collect();
-    let made = outcomes.iter().take_while(|outcome| outcome.is_ok()).count();
-    assert_eq!(made, 8, "eight Leases of 15 kB fit into a namespace's 128 KiB");
-    assert!(outcomes[made..].iter().all(|outcome| matches!(outcome, Err(Rejected::NoSpace { .. }))));
+    let created = outcomes.iter().take_while(|outcome| outcome.is_ok()).count();
+    assert_eq!(created, 8, "eight Leases of 15 kB fit into a namespace's 128 KiB");
+    assert!(outcomes[created..].iter().all(|outcome| matches!(outcome, Err(Rejected::NoSpace { .. }))));
     calm.hold(1, "l0", "b").expect("what is there can be renewed");
     calm.delete(1, "l1").expect("delete succeeds");
     calm.create(2, "l1", &json!({"annotations": {"x": "y".repeat(15_000)}})).expect("there is room again");

@@ -64,15 +64,15 @@ struct Link {
 
 impl Network {
     /// Blocks these directions until the partition is healed. Returns the partition's id.
-    pub fn partition(&mut self, ways: BTreeSet<Direction>) -> u64 {
+    pub fn partition(&mut self, directions: BTreeSet<Direction>) -> u64 {
         self.last_id += 1;
-        self.partitions.insert(self.last_id, ways);
+        self.partitions.insert(self.last_id, directions);
         self.last_id
     }
 
     /// Heals one partition. Returns whether it existed.
-    pub fn heal(&mut self, cut: u64) -> bool {
-        self.partitions.remove(&cut).is_some()
+    pub fn heal(&mut self, partition: u64) -> bool {
+        self.partitions.remove(&partition).is_some()
     }
 
     /// Heals all partitions, and stops loss and duplication.
@@ -96,8 +96,8 @@ impl Network {
         self.links.values().any(|link| link.up[0] != link.up[1])
     }
 
-    fn carries(&self, way: Direction) -> bool {
-        !self.partitions.values().any(|ways| ways.contains(&way))
+    fn carries(&self, direction: Direction) -> bool {
+        !self.partitions.values().any(|directions| directions.contains(&direction))
     }
 
     /// Returns the connection that the sender considers up, if any.
@@ -115,10 +115,10 @@ impl Network {
     /// Handles an agent crash: reachable peers see a reset immediately.
     pub fn crashed(&mut self, host: usize) -> Vec<LinkEvent> {
         let open: BTreeSet<usize> =
-            self.links.keys().map(|way| other(*way, host)).filter(|peer| self.carries((host, *peer))).collect();
+            self.links.keys().map(|direction| other(*direction, host)).filter(|peer| self.carries((host, *peer))).collect();
         let mut changes = Vec::new();
-        for (way, link) in self.links.iter_mut().filter(|(way, _)| way.0 == host || way.1 == host) {
-            let (peer, end) = (other(*way, host), usize::from(way.1 == host));
+        for (direction, link) in self.links.iter_mut().filter(|(direction, _)| direction.0 == host || direction.1 == host) {
+            let (peer, end) = (other(*direction, host), usize::from(direction.1 == host));
             link.up[end] = false;
             link.dial = None;
             if link.up[1 - end] && open.contains(&peer) {
@@ -130,13 +130,13 @@ impl Network {
     }
 
     /// Dials a host without an agent, at most once per second. Returns whether the refusal arrives.
-    pub fn refuses(&mut self, now: Duration, way: Direction) -> bool {
-        let last = self.refusals.entry(way).or_default();
+    pub fn refuses(&mut self, now: Duration, direction: Direction) -> bool {
+        let last = self.refusals.entry(direction).or_default();
         if now < *last + REDIAL_INTERVAL {
             return false;
         }
         *last = now;
-        self.is_open(way.0, way.1)
+        self.is_open(direction.0, direction.1)
     }
 
     /// Opens and closes connections. `wanted` returns whether both hosts are up and know each other.
@@ -148,15 +148,15 @@ impl Network {
         wanted: impl Fn(Direction) -> bool,
     ) -> Vec<LinkEvent> {
         let mut changes = Vec::new();
-        for way in (0..hosts).flat_map(|a| (a + 1..hosts).map(move |b| (a, b))) {
-            let back = (way.1, way.0);
-            let open = self.carries(way) && self.carries(back);
-            let link = self.links.entry(way).or_default();
+        for direction in (0..hosts).flat_map(|a| (a + 1..hosts).map(move |b| (a, b))) {
+            let back = (direction.1, direction.0);
+            let open = self.carries(direction) && self.carries(back);
+            let link = self.links.entry(direction).or_default();
             match link.up {
                 [true, true] if open => link.broken = None,
                 [false, false] => {
                     link.broken = None;
-                    if !(open && wanted(way)) {
+                    if !(open && wanted(direction)) {
                         link.dial = None;
                         continue;
                     }
@@ -164,7 +164,7 @@ impl Network {
                     if now >= *link.dial.get_or_insert(now + wait) {
                         self.last_id += 1;
                         *link = Link { connection: self.last_id, up: [true, true], ..Link::default() };
-                        changes.extend([LinkEvent::Connected(way), LinkEvent::Connected(back)]);
+                        changes.extend([LinkEvent::Connected(direction), LinkEvent::Connected(back)]);
                     }
                 }
                 up => {
@@ -172,8 +172,8 @@ impl Network {
                     let (since, timeout) = *link.broken.get_or_insert((now, timeout));
                     if now >= since + timeout {
                         *link = Link::default();
-                        let ends = [way, back].into_iter().zip(up).filter(|(_, up)| *up);
-                        changes.extend(ends.map(|(way, _)| LinkEvent::Gone(way, false)));
+                        let ends = [direction, back].into_iter().zip(up).filter(|(_, up)| *up);
+                        changes.extend(ends.map(|(direction, _)| LinkEvent::Gone(direction, false)));
                     }
                 }
             }
@@ -182,6 +182,6 @@ impl Network {
     }
 }
 
-fn other(way: Direction, host: usize) -> usize {
-    if way.0 == host { way.1 } else { way.0 }
+fn other(direction: Direction, host: usize) -> usize {
+    if direction.0 == host { direction.1 } else { direction.0 }
 }

@@ -63,13 +63,13 @@ fn a_side_without_a_leader_has_nobody_make_room() {
     let lead = leader(&world).expect("a leader exists");
     let alone = (lead + 1) % 3;
     let others = (0..3).filter(|host| *host != alone);
-    let cut = world.network.partition(others.flat_map(|host| [(host, alone), (alone, host)]).collect());
+    let partition = world.network.partition(others.flat_map(|host| [(host, alone), (alone, host)]).collect());
     pass(&mut world, 20);
     deploy(&mut world, alone, "high", 1, "high");
     pass(&mut world, 30);
     let here: BTreeSet<Uid> = world.hosts[alone].docker.running().collect();
     assert_eq!(low.intersection(&here).count(), 1, "the local pod keeps running");
     assert!(running(&world, alone, "high").is_empty());
-    world.network.heal(cut);
+    world.network.heal(partition);
     wait(&mut world, 60_000, |world| running(world, lead, "high").len() == 1);
 }

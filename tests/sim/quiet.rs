@@ -62,10 +62,10 @@ pub fn pass(world: &mut World, millis: u64) {
 ///
 /// # Panics
 /// Panics if it does not hold within `timeout_ms` milliseconds.
-pub fn wait(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Duration {
+pub fn wait(world: &mut World, timeout_ms: u64, condition: impl Fn(&World) -> bool) -> Duration {
     let since = world.now;
-    while !is_so(world) {
-        assert!(world.now < since + Duration::from_millis(most), "not within {most} ms");
+    while !condition(world) {
+        assert!(world.now < since + Duration::from_millis(timeout_ms), "not within {timeout_ms} ms");
         pass(world, 20);
     }
     world.now - since
@@ -75,13 +75,13 @@ pub fn wait(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Dur
 ///
 /// # Panics
 /// Panics if that does not start within `timeout_ms` milliseconds.
-pub fn wait_until_stable(world: &mut World, most: u64, is_so: impl Fn(&World) -> bool) -> Duration {
+pub fn wait_until_stable(world: &mut World, timeout_ms: u64, condition: impl Fn(&World) -> bool) -> Duration {
     let (since, mut last) = (world.now, world.now);
     while world.now < last + Duration::from_secs(30) {
-        if !is_so(world) {
+        if !condition(world) {
             last = world.now;
         }
-        assert!(last <= since + Duration::from_millis(most), "not within {most} ms");
+        assert!(last <= since + Duration::from_millis(timeout_ms), "not within {timeout_ms} ms");
         pass(world, 20);
     }
     last - since
@@ -136,12 +136,12 @@ pub fn cut_power(world: &mut World, host: usize) {
 /// Returns whether all live hosts see `host` as unreachable.
 pub fn is_unreachable(world: &World, host: usize) -> bool {
     let node = Key::cluster(&kinds::NODE, world.hosts[host].name());
-    let dark = |other: &crate::host::Host| {
+    let sees_unreachable = |other: &crate::host::Host| {
         let shown = other.view.get(&node).map(|node| node.value()).unwrap_or_default();
         let conditions = shown["status"]["conditions"].as_array();
         conditions.is_some_and(|all| all.iter().any(|c| c["type"] == "Ready" && c["status"] == "Unknown"))
     };
-    world.hosts.iter().filter(|other| other.node.is_some()).all(dark)
+    world.hosts.iter().filter(|other| other.node.is_some()).all(sees_unreachable)
 }
 
 /// Returns the host indexes in random order.

@@ -30,14 +30,14 @@ fn each_side_counts_what_it_sees_and_the_sum_is_right_after_the_heal() {
     make(&mut world, 1, &kinds::CONFIG_MAP, "before", json!({}));
     pass(&mut world, 5);
     assert_eq!([0, 1, 2].map(|host| counted(&world, host)), [1, 1, 1]);
-    let cut = world.network.partition([(0, 2), (2, 0), (1, 2), (2, 1)].into_iter().collect());
+    let partition = world.network.partition([(0, 2), (2, 0), (1, 2), (2, 1)].into_iter().collect());
     pass(&mut world, 20);
     for (host, name) in [(0, "a"), (1, "b"), (2, "c"), (2, "d"), (2, "e")] {
         make(&mut world, host, &kinds::CONFIG_MAP, name, json!({}));
     }
     pass(&mut world, 10);
     assert_eq!([0, 1, 2].map(|host| counted(&world, host)), [3, 3, 4], "a caretaker counts too");
-    assert!(world.network.heal(cut));
+    assert!(world.network.heal(partition));
     pass(&mut world, 10);
     assert_eq!([0, 1, 2].map(|host| counted(&world, host)), [6, 6, 6]);
 }

@@ -74,8 +74,8 @@ fn a_refused_pod_is_told_of_and_tried_again_ever_more_rarely() {
     let summary = refusals(&world, 0);
     assert_eq!(summary.len(), 1, "{summary:?}");
     assert_eq!(summary[0].0, "Error creating: admission webhook \"looks.test.dev\" denied the request: no");
-    let asked = world.counts()["reviews"];
-    assert!((9..=60).contains(&asked), "{asked} questions in a minute");
+    let calls = world.counts()["reviews"];
+    assert!((9..=60).contains(&calls), "{calls} questions in a minute");
     world.webhook = |change| Some(Ok(change));
     pass(&mut world, 60);
     assert_eq!(pods(&world, 0).len(), 3, "pods are created once the webhook allows them");

@@ -19,8 +19,8 @@ pub struct Outcome {
 /// Runs `default_seeds` seeds, or as many as `SKEIN_SEEDS` specifies. `settings` are the variables that
 /// [`replay`](crate::replay) needs besides the seed. The `counted` counters must end up non-zero, since a fault that
 /// never occurs proves nothing.
-pub fn check_all_seeds(settings: &str, gate: u64, counted: &[&str], mut run: impl FnMut(u64) -> Outcome) {
-    let seeds = number("SKEIN_SEEDS").unwrap_or(gate);
+pub fn check_all_seeds(settings: &str, default_seeds: u64, counted: &[&str], mut run: impl FnMut(u64) -> Outcome) {
+    let seeds = number("SKEIN_SEEDS").unwrap_or(default_seeds);
     let mut counts: BTreeMap<&'static str, u64> = BTreeMap::new();
     let (mut simulated, before) = (0.0, cpu_seconds());
     for seed in 0..seeds {

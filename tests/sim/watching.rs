@@ -118,8 +118,8 @@ impl Scenario {
         let mut world = World::of(seed, SimConfig::default(), 3 + seed as usize % 3);
         world.faults_enabled = false;
         world.published = Some(Vec::new());
-        let seat = |_| HostApi { api: None, truth: Oracle::default(), watchers: SCOPES.map(Watcher::new).into() };
-        let apis = (0..world.hosts.len()).map(seat).collect();
+        let host_api = |_| HostApi { api: None, truth: Oracle::default(), watchers: SCOPES.map(Watcher::new).into() };
+        let apis = (0..world.hosts.len()).map(host_api).collect();
         Self { world, random: StdRng::seed_from_u64(seed), bug, apis, last_request: SCENARIO_REQUEST_BASE, counts: BTreeMap::new() }
     }
 
@@ -331,7 +331,7 @@ impl Scenario {
                 }
             }
             self.pass(CLIENT_INTERVAL).await?;
-            if self.apis.iter().flat_map(|seat| &seat.watchers).all(Watcher::is_watching) {
+            if self.apis.iter().flat_map(|host_api| &host_api.watchers).all(Watcher::is_watching) {
                 return Ok(());
             }
         }
@@ -374,7 +374,7 @@ async fn long_a_watch_misses_nothing_while_leaders_change_and_turns_are_slow() {
 /// Checks that the checker is effective, using seeds that pass without the bug.
 #[tokio::test]
 async fn a_planted_bug_breaks_a_watch() {
-    for (bug, words) in PLANTED {
+    for (bug, prefixes) in PLANTED {
         let mut caught = String::new();
         for seed in 0..SEEDS {
             caught = run(seed, Some(*bug)).await.err().unwrap_or_default();
@@ -383,6 +383,6 @@ async fn a_planted_bug_breaks_a_watch() {
             }
         }
         println!("{bug:?}: {caught:.200}");
-        assert!(words.iter().any(|words| caught.starts_with(words)), "{bug:?} is not caught: {caught:?}");
+        assert!(prefixes.iter().any(|prefixes| caught.starts_with(prefixes)), "{bug:?} is not caught: {caught:?}");
     }
 }

@@ -366,15 +366,15 @@ impl World {
             SimEvent::Restart(host) => return self.start_agent(host),
             SimEvent::DockerBack(host) => self.docker_back(host),
             SimEvent::FastDisk(host) => self.hosts[host].disk.slow = false,
-            SimEvent::Heal(cut) => {
-                if self.network.heal(cut) {
-                    self.line(format!("partition {cut} is healed"));
+            SimEvent::Heal(partition) => {
+                if self.network.heal(partition) {
+                    self.line(format!("partition {partition} is healed"));
                 }
             }
             SimEvent::Reviewed(host, incarnation, review) => {
                 let answer = (self.webhook)(review.change);
-                let asked = self.hosts[host].incarnation == incarnation;
-                if let Some(result) = answer.filter(|_| asked) {
+                let is_current = self.hosts[host].incarnation == incarnation;
+                if let Some(result) = answer.filter(|_| is_current) {
                     return self.deliver(host, Input::Reviewed { id: review.id, result });
                 }
             }
@@ -402,10 +402,10 @@ impl World {
         let host = &mut self.hosts[index];
         let now = host.clock(self.now);
         let Some(node) = &mut host.node else { return Ok(()) };
-        if let Some(meanwhile) = &mut host.stalled {
+        if let Some(queued) = &mut host.stalled {
             // Missed ticks are not queued.
             if !matches!(input, Input::Tick) {
-                meanwhile.push(input);
+                queued.push(input);
             }
             return Ok(());
         }
@@ -442,8 +442,8 @@ impl World {
 
     /// Resumes a stalled agent.
     pub fn wake(&mut self, index: usize) -> Result<(), String> {
-        let meanwhile = self.hosts[index].stalled.take().into_iter().flatten();
-        for input in meanwhile.collect::<Vec<_>>() {
+        let queued = self.hosts[index].stalled.take().into_iter().flatten();
+        for input in queued.collect::<Vec<_>>() {
             self.deliver(index, input)?;
         }
         Ok(())

@@ -114,8 +114,8 @@ fn long_answers_are_cut_over_udp_and_whole_over_tcp() {
         serve(&traffic, vec![outside().await]).await;
         blocking(|| {
             for name in ["crowd.shop.svc.cluster.local", "many.example.com"] {
-                let cut = dig(&format!("+ignore +bufsize=1232 {name}"));
-                assert!(cut.contains("flags: qr aa tc rd ra"), "{cut}");
+                let truncated = dig(&format!("+ignore +bufsize=1232 {name}"));
+                assert!(truncated.contains("flags: qr aa tc rd ra"), "{truncated}");
                 // dig retries over TCP, as resolvers do.
                 assert_eq!(short(name).lines().count(), 200);
                 assert_eq!(short(&format!("+noedns {name}")).lines().count(), 200);
@@ -176,23 +176,23 @@ fn names_outside_fail_in_time_when_nobody_knows_them() {
         // Three cases: no upstream, a closed port, and an upstream that loops back to the server.
         let echo = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         let nobody: SocketAddr = "127.0.0.1:9".parse().expect("an address");
-        let ways = [vec![], vec![nobody], vec![echo.local_addr().expect("an address")]];
-        let own = |way: u8| SocketAddrV4::new(Ipv4Addr::new(10, 96, 0, 10 + way), 53);
+        let cases = [vec![], vec![nobody], vec![echo.local_addr().expect("an address")]];
+        let own = |index: u8| SocketAddrV4::new(Ipv4Addr::new(10, 96, 0, 10 + index), 53);
         tokio::spawn(send_back(echo, own(2)));
-        for (way, upstreams) in (0..).zip(ways) {
-            let udp = traffic.namespace.udp(own(way)).await.expect("a UDP socket");
-            let tcp = traffic.namespace.tcp(own(way)).await.expect("a TCP socket");
+        for (index, upstreams) in (0..).zip(cases) {
+            let udp = traffic.namespace.udp(own(index)).await.expect("a UDP socket");
+            let tcp = traffic.namespace.tcp(own(index)).await.expect("a TCP socket");
             let upstream_timeout = Duration::from_millis(900);
             let config = Config { upstreams: Upstreams::Fixed(upstreams), upstream_timeout, ..Config::default() };
             let shutdown = CancellationToken::new();
             let server = tokio::spawn(Server::new(config, traffic.routes()).run(udp, tcp, shutdown.clone()));
             let start = Instant::now();
-            let answer = blocking(|| run(&format!("dig +time=3 +tries=1 @{} www.example.com", own(way).ip())));
+            let answer = blocking(|| run(&format!("dig +time=3 +tries=1 @{} www.example.com", own(index).ip())));
             assert!(answer.contains("status: SERVFAIL"), "{answer}");
             assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
             shutdown.cancel();
             server.await.expect("the server ends");
-            eventually("its port is closed", || is_refused(own(way)));
+            eventually("its port is closed", || is_refused(own(index)));
         }
     });
 }

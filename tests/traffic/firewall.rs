@@ -35,11 +35,11 @@ fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
             (0, Some((6, 81, 90)), true, false),
             (0, Some((132, 80, 80)), true, false),
         ] {
-            let walls = PodRules { ingress: Some(vec![AllowRule { peers, ports }]), egress: Some(Vec::new()) };
+            let pod_rules = PodRules { ingress: Some(vec![AllowRule { peers, ports }]), egress: Some(Vec::new()) };
             let pods = is_known
                 .then(|| (client.address, PodRules::default()))
                 .into_iter()
-                .chain([(server.address, walls)])
+                .chain([(server.address, pod_rules)])
                 .collect();
             let policy = Policy {
                 guarded: "10.240.0.0/16".parse().ok(),
@@ -72,13 +72,13 @@ fn the_rules_of_an_older_agent_are_taken_away() {
 #[test]
 fn the_table_does_not_grow_with_the_services_but_keeps_what_only_it_can_do() {
     machine(|| async {
-        let way = DnatTarget { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
-        let places =
+        let target = DnatTarget { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
+        let listeners =
             (1..=1_000).map(|port| tcp(vip(1, port))).chain([Listen::Node { protocol: Protocol::Tcp, port: 30_080 }]);
-        let rules = Rules { dnat: places.map(|place| (place, way.clone())).collect(), ..Rules::default() };
+        let rules = Rules { dnat: listeners.map(|listen| (listen, target.clone())).collect(), ..Rules::default() };
         firewall().apply(rules).await.expect("nft takes it");
-        let places = run("nft list chain inet test places");
-        assert_eq!((places.matches("goto").count(), places.contains("30080")), (257, true));
+        let listeners = run("nft list chain inet test places");
+        assert_eq!((listeners.matches("goto").count(), listeners.contains("30080")), (257, true));
     });
 }
 
@@ -87,17 +87,17 @@ fn no_service_makes_a_table_that_is_refused() {
     machine(|| async {
         for ranges in ["", "0.0.0.0/0", "192.0.2.7/24 192.0.2.0/25 192.0.2.0/24 255.255.255.255/32"] {
             let sources = Some(ranges.split_whitespace().map(|range| range.parse().expect("a range")).collect());
-            let way = DnatTarget {
+            let target = DnatTarget {
                 to: ["10.240.0.5:1", "10.240.0.5:65535"].map(|to| to.parse().expect("an address")).into(),
                 sticky: true,
                 sources,
             };
-            let places = [
+            let listeners = [
                 tcp(vip(1, 80)),
                 Listen::Outer { protocol: Protocol::Tcp, address: vip(1, 80) },
                 Listen::Node { protocol: Protocol::Udp, port: 80 },
             ];
-            let rules = Rules { dnat: places.map(|place| (place, way.clone())).into(), ..Rules::default() };
+            let rules = Rules { dnat: listeners.map(|listen| (listen, target.clone())).into(), ..Rules::default() };
             assert_eq!(firewall().apply(rules).await, Ok(()), "{ranges}");
         }
     });

@@ -264,9 +264,9 @@ pub fn assert_refused<T: std::fmt::Debug>(what: impl FnOnce() -> std::io::Result
 }
 
 /// Polls until `condition` holds, and panics after [`TEST_TIMEOUT`].
-pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while !tokio::task::block_in_place(&mut is_so) {
+    while !tokio::task::block_in_place(&mut condition) {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::task::block_in_place(|| std::thread::sleep(Duration::from_millis(10)));
     }

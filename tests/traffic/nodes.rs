@@ -174,13 +174,13 @@ fn a_stream_that_is_cut_is_no_end() {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet_and_echo);
         let mesh = Mesh::of(&[("n2", NO_DELAY)]);
-        let cut = mesh.abort.clone();
+        let abort = mesh.abort.clone();
         let traffic = Traffic::on(Config { drain: Duration::from_millis(10), ..Config::default() }, mesh).await;
         traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(5, 8080), "n2")])]);
         open(vip(1, 80));
         let (mut stream, name) = blocking(|| call(vip(1, 80))).expect("a connection");
         assert_eq!(name, "10.240.0.5");
-        cut.cancel();
+        abort.cancel();
         let error = blocking(|| stream.read(&mut [0; 9])).expect_err("it is cut off");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     });

@@ -114,19 +114,19 @@ fn cpu(pids: &[String]) -> f64 {
 
 /// Measures Skein and HAProxy alternately, three times each, and prints the median rate and CPU time per unit.
 fn compare(what: &str, pids: [&[String]; 2], measure: impl Fn(usize) -> f64) {
-    let mut carried = [Vec::new(), Vec::new()];
+    let mut samples = [Vec::new(), Vec::new()];
     for round in 0..6 {
-        let (who, before) = (round % 2, cpu(pids[round % 2]));
-        let rate = measure(who);
-        carried[who].push(Sample { rate, cpu: (cpu(pids[who]) - before) / (3.0 * rate) });
+        let (side, before) = (round % 2, cpu(pids[round % 2]));
+        let rate = measure(side);
+        samples[side].push(Sample { rate, cpu: (cpu(pids[side]) - before) / (3.0 * rate) });
     }
     let median = |of: &[Sample], what: fn(&Sample) -> f64| {
         let mut values: Vec<_> = of.iter().map(what).collect();
         values.sort_by(f64::total_cmp);
         values[values.len() / 2]
     };
-    let [ours, theirs] = [0, 1].map(|who| median(&carried[who], |c| c.rate));
-    let [our_cpu, their_cpu] = [0, 1].map(|who| median(&carried[who], |c| c.cpu) * 1e6);
+    let [ours, theirs] = [0, 1].map(|side| median(&samples[side], |c| c.rate));
+    let [our_cpu, their_cpu] = [0, 1].map(|side| median(&samples[side], |c| c.cpu) * 1e6);
     println!(
         "{what}: {ours:.2} / {theirs:.2}: {:.2} x; CPU us each {our_cpu:.1} / {their_cpu:.1}: {:.2} x",
         ours / theirs,
@@ -184,7 +184,7 @@ fn beside_haproxy() {
                     let to = [vip(n, 5201), gateway(rivals.0)];
                     let title = format!("{title}: Gbit/s, {connections} connections");
                     if title.contains(&only) {
-                        compare(&title, pids, |who| bulk(&to[who], connections));
+                        compare(&title, pids, |side| bulk(&to[side], connections));
                     }
                 }
                 for (what, header) in [("kept", ""), ("new", "-H 'Connection: close'")] {
@@ -192,7 +192,7 @@ fn beside_haproxy() {
                     let to = [ours, gateway(rivals.1)];
                     let title = format!("{title}: requests/s, {what} connections");
                     if title.contains(&only) {
-                        compare(&title, pids, |who| requests(&to[who], header));
+                        compare(&title, pids, |side| requests(&to[side], header));
                     }
                 }
             }

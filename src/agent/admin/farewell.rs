@@ -43,8 +43,8 @@ pub(crate) async fn poll(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>,
     for attempt in 0_usize.. {
         sleep(QUERY_INTERVAL).await;
         let members = Arc::clone(&directory.borrow());
-        let apart: Vec<_> = members.iter().filter(|(id, _)| !mesh.is_up(id)).collect();
-        let Some(&(&from, peer)) = apart.get(attempt % apart.len().max(1)) else { continue };
+        let disconnected: Vec<_> = members.iter().filter(|(id, _)| !mesh.is_up(id)).collect();
+        let Some(&(&from, peer)) = disconnected.get(attempt % disconnected.len().max(1)) else { continue };
         let Ok((_, stream)) = mesh.call_address(&peer.addresses, Some(from), Call::Join, QUERY_INTERVAL).await else {
             continue;
         };

@@ -97,8 +97,8 @@ pub fn request(dir: &Path, command: &AdminCommand) -> anyhow::Result<String> {
 /// # Errors
 /// See [`request`].
 pub async fn send(dir: &Path, command: &AdminCommand) -> anyhow::Result<(String, UnixStream)> {
-    let nobody = || format!("no agent is running with the data directory {}, or you are not root", dir.display());
-    let mut stream = UnixStream::connect(socket(dir)).await.with_context(nobody)?;
+    let not_running = || format!("no agent is running with the data directory {}, or you are not root", dir.display());
+    let mut stream = UnixStream::connect(socket(dir)).await.with_context(not_running)?;
     wire::write(&mut stream, command).await?;
     let answer: Result<String, String> = wire::read(&mut stream).await.context(Unanswered)?;
     Ok((answer.map_err(|why| anyhow!(why))?, stream))
@@ -167,12 +167,12 @@ impl AdminServer {
     }
 
     async fn forward_upgrade(&self, member: &str, mut stream: UnixStream) -> io::Result<()> {
-        let far = if member == self.node { Ok(None) } else { self.calls.call(member, Call::Upgrade).await.map(Some) };
-        wire::write(&mut stream, &far.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
-        match far? {
-            Some(far) => {
+        let remote = if member == self.node { Ok(None) } else { self.calls.call(member, Call::Upgrade).await.map(Some) };
+        wire::write(&mut stream, &remote.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
+        match remote? {
+            Some(remote) => {
                 // Use a separate task, so that a stalled worker cannot hold one of the few command slots.
-                tokio::spawn(upgrade::forward(stream, far));
+                tokio::spawn(upgrade::forward(stream, remote));
                 Ok(())
             }
             None => self.upgrader.serve(stream).await,
@@ -205,11 +205,11 @@ fn members(trust_state: &TrustState, own: &str) -> String {
 /// Formats the table for `agent access ls`. User names are escaped, because users choose them.
 fn list(trust_state: &TrustState, now: Wall) -> String {
     let mut rows = vec![["SERIAL", "USER", "FROM", "USED", "HOLDS UNTIL"].map(String::from)];
-    let made = trust_state.authorities().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
+    let ca_issued = trust_state.authorities().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
     for entry in trust_state.credentials.0.values() {
         let CredentialEntry::Seen { credential, used, .. } = entry else { continue };
         let from = credential.node.and_then(|node| trust_state.members.current_or_removed(&node)).map_or("-", |member| &member.name);
-        let former = made.filter(|made| credential.issued < *made);
+        let former = ca_issued.filter(|ca_issued| credential.issued < *ca_issued);
         let overlap = || trust_state.authorities().and_then(|all| all.former.first()).map_or(Wall(0), |(_, until)| *until);
         let until = match trust_state.valid_until(credential).map(|until| former.map_or(until, |_| until.min(overlap()))) {
             Some(until) if now <= until => until.to_string(),

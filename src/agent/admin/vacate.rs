@@ -43,14 +43,14 @@ pub fn ensure_no_peers(config: &Config) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Fails if an agent is running or something cannot be removed.
-pub async fn clean_up(mut config: Config, anyway: bool) -> anyhow::Result<()> {
+pub async fn clean_up(mut config: Config, force: bool) -> anyhow::Result<()> {
     let has = |name| config.data.join(name).exists();
     let (is_member, was_member) = (has(IDENTITY), has(farewell::FILE));
     if is_member || was_member {
         let dir = DataDir::open(&config.data)?;
         if is_member {
             genesis::adopt(&dir.files()?, &mut config)?;
-            clean_up_member(&config, &dir, anyway).await?;
+            clean_up_member(&config, &dir, force).await?;
         } else {
             // The pods stopped when the node left, but their images remain.
             docker::remove_leftovers(&config.docker, &config.data).await.map_err(|why| anyhow!(why))?;
@@ -76,10 +76,10 @@ pub async fn clean_up(mut config: Config, anyway: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn clean_up_member(config: &Config, dir: &DataDir, anyway: bool) -> anyhow::Result<()> {
+async fn clean_up_member(config: &Config, dir: &DataDir, force: bool) -> anyhow::Result<()> {
     let genesis = genesis::load(&mut dir.files()?, config, clock::now().wall)?;
     let pods = settings::docker_config(config, &genesis);
-    docker::remove_all(&pods, anyway || genesis.identity.witness)
+    docker::remove_all(&pods, force || genesis.identity.witness)
         .await
         .map_err(|why| anyhow!("{why}; pass --force to continue without Docker"))?;
     let setup = settings::data_path(config, &genesis)?;

@@ -100,7 +100,7 @@ impl Cluster {
         let (events_in, events) = mpsc::channel(16);
         let mesh_config = mesh::Config { key: genesis.key.clone(), listen: at, discover: false };
         let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
-        let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
+        let (joins, mut join_requests) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
         let keyholder = CaProvider::new(genesis.node_id(), &genesis.identity.authority, None, handle.trust_states()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
@@ -129,7 +129,7 @@ impl Cluster {
         let (log, requests) = watch::channel(Vec::new());
         tokio::spawn(async move {
             let _mesh = mesh;
-            while let Some((request, verdict)) = asked.recv().await {
+            while let Some((request, verdict)) = join_requests.recv().await {
                 log.send_modify(|requests| requests.push(request.clone()));
                 let _ = verdict.send(admit(&genesis, &request));
             }

@@ -126,7 +126,7 @@ pub struct ShutdownSignals {
 impl Driver {
     /// Runs until `shutdown`, then writes what waits.
     pub async fn run(mut self, signals: ShutdownSignals, shutdown: CancellationToken) {
-        let (mut halting, mut leaving) = (false, false);
+        let (mut host_shutdown, mut leaving) = (false, false);
         let mut callers = Callers::default();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -144,13 +144,13 @@ impl Driver {
             self.watchdog.tick();
             // Durability first, since others wait for it; then what members say of being alive and of leading; then
             // what happened here; then what is asked.
-            let asked = if std::mem::take(&mut bulky) { self.inbox.requests.try_recv().ok() } else { None };
+            let stop_requested = if std::mem::take(&mut bulky) { self.inbox.requests.try_recv().ok() } else { None };
             let input = tokio::select! {
                            biased;
-                           Some(letter) = std::future::ready(asked) => callers.on_request(letter),
+                           Some(letter) = std::future::ready(stop_requested) => callers.on_request(letter),
                            () = shutdown.cancelled() => break,
-                           () = signals.host_shutdown.cancelled(), if !halting => {
-                               halting = true;
+                           () = signals.host_shutdown.cancelled(), if !host_shutdown => {
+                               host_shutdown = true;
                                Input::Shutdown(signals.grace)
                            }
                            () = signals.stop_requested.cancelled(), if !leaving => {
@@ -306,7 +306,7 @@ impl Driver {
                     self.reviews.spawn_blocking(move || grant_file::save(&data, &envelope));
                 }
                 Effect::Scrub => self.writer.write(WalJob::Compact(self.node.records())),
-                Effect::Done { id, done } => drop(callers.ordering.remove(&id).map(|caller| caller.send(done))),
+                Effect::Done { id, done: stepped_down } => drop(callers.ordering.remove(&id).map(|caller| caller.send(stepped_down))),
                 Effect::Route(routes) => drop(self.inbox.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
                 Effect::VolumeAction(volume_action) => self.runtime.act_on_host(volume_action),
@@ -357,9 +357,9 @@ impl Callers {
         Input::Request { id, request }
     }
 
-    fn on_join(&mut self, (request, verdict): (JoinRequest, oneshot::Sender<JoinResult>)) -> Input {
+    fn on_join(&mut self, (request, reply): (JoinRequest, oneshot::Sender<JoinResult>)) -> Input {
         let id = self.next_id();
-        self.joining.insert(id, verdict);
+        self.joining.insert(id, reply);
         Input::Join { id, request }
     }
 
@@ -369,9 +369,9 @@ impl Callers {
         Input::Recover { id, force }
     }
 
-    fn on_order(&mut self, (order, done): (Order, oneshot::Sender<OrderResult>)) -> Input {
+    fn on_order(&mut self, (order, stepped_down): (Order, oneshot::Sender<OrderResult>)) -> Input {
         let id = self.next_id();
-        self.ordering.insert(id, done);
+        self.ordering.insert(id, stepped_down);
         Input::Order { id, order: Box::new(order) }
     }
 

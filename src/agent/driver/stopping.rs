@@ -25,7 +25,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
     let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut power = signal(SignalKind::from_raw(nix::libc::SIGPWR))?;
-    let machine_too = tokio::select! {
+    let is_host_shutdown = tokio::select! {
         _ = term.recv() => is_system_stopping().await,
         _ = int.recv() => false,
         _ = power.recv() => true,
@@ -40,7 +40,7 @@ pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
         }
     };
     let _ = sd_notify::notify(&[NotifyState::Stopping]);
-    if !machine_too || stop_signals.grace.is_zero() {
+    if !is_host_shutdown || stop_signals.grace.is_zero() {
         tracing::info!("stopping; pods keep running");
         return Ok(());
     }
@@ -55,7 +55,7 @@ pub async fn wait(stop_signals: &ShutdownSignals) -> std::io::Result<()> {
 
 /// Returns whether the machine is shutting down. systemd sends the same signal for that as for stopping the unit.
 async fn is_system_stopping() -> bool {
-    let asked =
+    let query =
         Command::new("systemctl").arg("is-system-running").env_remove("NOTIFY_SOCKET").kill_on_drop(true).output();
-    matches!(timeout(COMMAND_TIMEOUT, asked).await, Ok(Ok(said)) if said.stdout.trim_ascii() == b"stopping")
+    matches!(timeout(COMMAND_TIMEOUT, query).await, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
 }

@@ -12,7 +12,7 @@ const MIN_RECOMMENDED_FILES: u64 = 4_096;
 /// and keep no descriptor tables. The pod fencer is the exception; see [`restore_default`].
 pub fn raise() {
     let found = getrlimit(Resource::RLIMIT_NOFILE);
-    let raised = found.and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
+    let raised = found.and_then(|(_, max)| setrlimit(Resource::RLIMIT_NOFILE, max, max));
     if let Err(error) = raised {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
@@ -28,9 +28,9 @@ pub fn raise() {
 /// Restores the conventional soft limit of 1024, for a process that outlives the agent.
 pub fn restore_default() {
     const DEFAULT_SOFT_LIMIT: rlim_t = 1_024;
-    if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
+    if let Ok((_, max)) = getrlimit(Resource::RLIMIT_NOFILE) {
         // Ignore the error: the process needs only a few files.
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, DEFAULT_SOFT_LIMIT.min(most), most);
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, DEFAULT_SOFT_LIMIT.min(max), max);
     }
 }
 
@@ -62,12 +62,12 @@ impl FileBudgets {
     /// data path and at most one in the agent.
     fn of(limit: u64) -> Self {
         let part = |of: u64| usize::try_from(limit / of).unwrap_or(usize::MAX);
-        let most = proxy::Config::default();
+        let max = proxy::Config::default();
         Self {
             api: part(8),
-            connections: part(4).min(most.connections),
-            flows: part(16).min(most.flows),
-            exits: part(4).min(most.exits),
+            connections: part(4).min(max.connections),
+            flows: part(16).min(max.flows),
+            exits: part(4).min(max.exits),
         }
     }
 }
@@ -84,7 +84,7 @@ mod tests {
             assert!(shared <= limit / 16 * 13, "{shared} of {limit}");
             assert!(api >= 32 && connections >= 64 && flows >= 16 && exits >= 32);
         }
-        let most = proxy::Config::default();
-        assert_eq!(FileBudgets::of(65_536).connections, most.connections, "an ordinary machine has enough for all");
+        let max = proxy::Config::default();
+        assert_eq!(FileBudgets::of(65_536).connections, max.connections, "an ordinary machine has enough for all");
     }
 }

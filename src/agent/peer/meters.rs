@@ -26,9 +26,9 @@ impl Meters for ClusterContainers {
         let call = self.calls.call(node, Call::Usage);
         let node = node.to_owned();
         Box::pin(async move {
-            let heard = timeout(MEASURE_TIMEOUT, async { receive(call.await?).await }).await;
+            let response = timeout(MEASURE_TIMEOUT, async { receive(call.await?).await }).await;
             let silent = || format!("node {node} does not answer");
-            heard.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
+            response.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
         })
     }
 }

@@ -33,7 +33,7 @@ pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Ca
     let (permits, mut clients) = (Arc::new(Semaphore::new(MAX_CLIENTS_PER_WORKER)), JoinSet::new());
     // Always try the same member first, so that a client reads its own writes. Each worker picks one at random.
     let first = rand::random::<u32>() as usize;
-    while let Ok(place) = Arc::clone(&permits).acquire_owned().await {
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         while clients.try_join_next().is_some() {}
         let Ok((mut client, _)) = listener.accept().await else {
             sleep(ACCEPT_TIMEOUT / 10).await;
@@ -54,7 +54,7 @@ pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Ca
                     break;
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 }

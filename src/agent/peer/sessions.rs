@@ -89,14 +89,14 @@ async fn forward_frames<T: AsyncRead + AsyncWrite>(
     mut writer: Writer<T>,
     mut talk: SessionChannel,
 ) -> io::Result<()> {
-    let hearing = async {
+    let inbound = async {
         while let Some(frame) = reader.next().await {
             // A side that has stopped reading may still have output to send.
             let _ = talk.tx.send(decode(frame?)?).await;
         }
         Ok(())
     };
-    let saying = async {
+    let outbound = async {
         while let Some(frame) = talk.rx.recv().await {
             for part in split_frame(frame) {
                 writer.send(encode(part)).await?;
@@ -105,8 +105,8 @@ async fn forward_frames<T: AsyncRead + AsyncWrite>(
         SinkExt::<Bytes>::close(&mut writer).await
     };
     tokio::select! {
-        done = hearing => done,
-        done = saying => done,
+        done = inbound => done,
+        done = outbound => done,
     }
 }
 
@@ -147,21 +147,21 @@ fn encode(frame: Frame) -> Bytes {
 
 fn decode(bytes: BytesMut) -> io::Result<Frame> {
     let bytes = bytes.freeze();
-    let nonsense = || io::Error::new(io::ErrorKind::InvalidData, "malformed session frame");
-    let (kind, rest) = (*bytes.first().ok_or_else(nonsense)?, bytes.slice(1..));
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed session frame");
+    let (kind, rest) = (*bytes.first().ok_or_else(malformed)?, bytes.slice(1..));
     let number = |at: usize| rest.get(at..at + 2).and_then(|n| n.try_into().ok()).map(u16::from_be_bytes);
     Ok(match (kind, rest.first()) {
         (INPUT, _) => Frame::Input(rest),
         (OUTPUT, _) => Frame::Output(rest),
         (ERROR, _) => Frame::Error(rest),
         (INPUT_END, _) => Frame::InputEnd,
-        (RESIZE, _) => Frame::Resize(number(0).ok_or_else(nonsense)?, number(2).ok_or_else(nonsense)?),
+        (RESIZE, _) => Frame::Resize(number(0).ok_or_else(malformed)?, number(2).ok_or_else(malformed)?),
         (ENDED, Some(0)) => {
-            let code = rest[1..].try_into().map_err(|_| nonsense())?;
+            let code = rest[1..].try_into().map_err(|_| malformed())?;
             Frame::Ended(SessionEnd::Exit(i64::from_be_bytes(code)))
         }
         (ENDED, Some(_)) => Frame::Ended(SessionEnd::Failed(String::from_utf8_lossy(&rest[1..]).into_owned())),
-        _ => return Err(nonsense()),
+        _ => return Err(malformed()),
     })
 }
 

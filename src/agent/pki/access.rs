@@ -54,10 +54,10 @@ impl KubeconfigWriter {
         if std::fs::read_link(&link).is_ok_and(|known| known == target) {
             return Ok(());
         }
-        let draft = link.with_extension("tmp");
-        ignore_not_found(std::fs::remove_file(&draft))?;
-        symlink(target, &draft)?;
-        std::fs::rename(draft, link)
+        let temp_path = link.with_extension("tmp");
+        ignore_not_found(std::fs::remove_file(&temp_path))?;
+        symlink(target, &temp_path)?;
+        std::fs::rename(temp_path, link)
     }
 
     /// Writes the kubeconfig.

@@ -82,8 +82,8 @@ impl CaProvider {
     pub fn public_signer(&self) -> Option<Arc<Ca>> {
         let trust_state = self.trust_state();
         let own = trust_state.members.get(&self.0.me)?;
-        let elders = trust_state.members.trusted().filter(|member| (member.joined, member.id) < (own.joined, own.id));
-        (elders.count() < MAX_SIGNERS || trust_state.authorities().is_none()).then(|| self.signer()).flatten()
+        let older_members = trust_state.members.trusted().filter(|member| (member.joined, member.id) < (own.joined, own.id));
+        (older_members.count() < MAX_SIGNERS || trust_state.authorities().is_none()).then(|| self.signer()).flatten()
     }
 
     /// Generates the next CA for a rotation.

@@ -259,10 +259,10 @@ impl NodeCertManager {
 
     fn wanted(&self, address: Ipv4Addr) -> (Vec<String>, Vec<IpAddr>) {
         let (mut names, mut addresses) = (names(&self.node.1), addresses(address, self.node.2));
-        let most = if self.keyholder.signer().is_some() { MAX_NAMES } else { LEGACY_MAX_NAMES };
+        let max_names = if self.keyholder.signer().is_some() { MAX_NAMES } else { LEGACY_MAX_NAMES };
         for name in (self.extra_names)() {
             match name.parse() {
-                _ if names.len() + addresses.len() >= most => break,
+                _ if names.len() + addresses.len() >= max_names => break,
                 Ok(address) if !addresses.contains(&address) => addresses.push(address),
                 Err(_) if config::is_api_name(&name) && !names.contains(&name) => names.push(name),
                 _ => {}
@@ -321,17 +321,17 @@ impl NodeCertManager {
         mut trust_states: watch::Receiver<Arc<TrustState>>,
         shutdown: CancellationToken,
     ) {
-        let mut complained = false;
+        let mut has_warned = false;
         let work = async {
             loop {
                 let here = *address.borrow_and_update();
                 let pause = match self.refresh(here).await {
                     Ok(()) => {
-                        complained = false;
+                        has_warned = false;
                         RENEWAL_CHECK_INTERVAL
                     }
                     Err(reason) => {
-                        if !std::mem::replace(&mut complained, true) {
+                        if !std::mem::replace(&mut has_warned, true) {
                             tracing::warn!(reason, "failed to obtain a new API certificate; will retry");
                         }
                         RETRY_INTERVAL

@@ -28,7 +28,7 @@ const SIGNER_NAME: &str = "kubernetes.io/kube-apiserver-client";
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth"];
 
 /// Signs pending requests until `shutdown`.
-pub async fn run(handle: Handle, keyholder: CaProvider, shutdown: CancellationToken) {
+pub async fn run(handle: Handle, ca_provider: CaProvider, shutdown: CancellationToken) {
     let signing = async {
         let mut done = None;
         // After a failure, retry on any change.
@@ -39,7 +39,7 @@ pub async fn run(handle: Handle, keyholder: CaProvider, shutdown: CancellationTo
         while let Some(view) = handle.wait_until(|view| done != Some(news(view, refused))).await {
             refused = false;
             for entry in view.list(&CERTIFICATE_SIGNING_REQUEST, None).filter(|entry| is_pending(&entry.value())) {
-                let Some(authority) = keyholder.public_signer() else {
+                let Some(authority) = ca_provider.public_signer() else {
                     refused = true;
                     break;
                 };

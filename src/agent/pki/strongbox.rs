@@ -8,8 +8,8 @@ use crate::config::KeyPlace;
 const STORES: [(KeyPlace, &str, &str); 2] = [(KeyPlace::Host, "host:", "host"), (KeyPlace::Tpm, "tpm:", "tpm2")];
 
 /// Returns the key store that the identity's `key` field refers to.
-pub fn place_of(kept: &str) -> KeyPlace {
-    STORES.into_iter().find(|(_, prefix, _)| kept.starts_with(prefix)).map_or(KeyPlace::File, |(place, ..)| place)
+pub fn place_of(stored: &str) -> KeyPlace {
+    STORES.into_iter().find(|(_, prefix, _)| stored.starts_with(prefix)).map_or(KeyPlace::File, |(place, ..)| place)
 }
 
 /// Converts a hexadecimal key into the value of the identity's `key` field for `place`.
@@ -19,15 +19,15 @@ pub fn lock(seed: &str, place: KeyPlace) -> Result<String, String> {
     };
     // Bind to no PCRs: a firmware update must not cost a remote machine its membership.
     let locked = run(&["encrypt", &format!("--with-key={with}"), "--tpm2-pcrs="], seed)?;
-    let kept = format!("{prefix}{}", locked.split_whitespace().collect::<String>());
-    if unlock(&kept)? == seed { Ok(kept) } else { Err("systemd-creds returned a different key than it was given".into()) }
+    let stored = format!("{prefix}{}", locked.split_whitespace().collect::<String>());
+    if unlock(&stored)? == seed { Ok(stored) } else { Err("systemd-creds returned a different key than it was given".into()) }
 }
 
 /// Reverses [`lock`] and returns the key in hexadecimal.
-pub fn unlock(kept: &str) -> Result<String, String> {
-    match kept.split_once(':') {
+pub fn unlock(stored: &str) -> Result<String, String> {
+    match stored.split_once(':') {
         Some((_, locked)) => run(&["decrypt"], locked),
-        None => Ok(kept.into()),
+        None => Ok(stored.into()),
     }
 }
 

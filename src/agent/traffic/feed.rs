@@ -109,7 +109,7 @@ impl RouteFeed {
     }
 
     async fn send_updates(&self, mut writer: WriteHalf<'_>, applied: &Notify) -> io::Result<()> {
-        let (mut services, mut members, mut asked) =
+        let (mut services, mut members, mut flush_requested) =
             (self.handle.routes(), self.members.clone(), self.flush_requested.subscribe());
         let (mut web, mut policy, mut machine) =
             (self.web.value.clone(), self.policy.value.clone(), self.machine.value.clone());
@@ -120,7 +120,7 @@ impl RouteFeed {
         // Until the node has computed routes, keep those that the data path already has.
         services.changed().await.ok();
         loop {
-            let (round, directory) = (*asked.borrow_and_update(), latest(&mut members));
+            let (round, directory) = (*flush_requested.borrow_and_update(), latest(&mut members));
             if directory != known {
                 send(&mut writer, &AgentCommand::Members(Arc::clone(&directory))).await?;
                 known = directory;
@@ -165,7 +165,7 @@ impl RouteFeed {
                     Ok(()) = generations.changed() => break,
                     Ok(()) = connected.changed() => break,
                     Some(_) = new_slices, if standby.is_active() => break,
-                    _ = asked.changed() => break,
+                    _ = flush_requested.changed() => break,
                     () = sleep(HEARTBEAT_INTERVAL) => {}
                 }
                 send(&mut writer, &AgentCommand::Heartbeat).await?;
@@ -201,7 +201,7 @@ impl Traffic for RouteFeed {
             self.writers.seen.clone().wait_for(|seen| *seen >= now).await.ok();
             self.flush_requested.send_modify(|round| *round += 1);
             let round = *self.flush_requested.borrow();
-            self.flush_completed.subscribe().wait_for(|answered| *answered >= round).await.ok();
+            self.flush_completed.subscribe().wait_for(|flush_completed| *flush_completed >= round).await.ok();
         };
         timeout(SETTLE_TIMEOUT, settled).map(drop).boxed()
     }

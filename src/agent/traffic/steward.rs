@@ -70,7 +70,7 @@ impl StatusWriter {
     }
 
     async fn update_node(&self) -> Option<()> {
-        let (mut state, mut said) = (self.state.subscribe(), RecentEvents::default());
+        let (mut state, mut events) = (self.state.subscribe(), RecentEvents::default());
         let key = Key::cluster(&kinds::NODE, &self.node);
         loop {
             let ((tunnel, errors), node) =
@@ -82,7 +82,7 @@ impl StatusWriter {
                 let carries = if tunnel { "trunks,packets" } else { "trunks" };
                 let takes = (members::DATA_PATH, format!("{carries},{}", members::FENCING));
                 let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
-                said.sync(
+                events.sync(
                     &self.handle,
                     [error_events(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat(),
                 );
@@ -114,14 +114,14 @@ impl StatusWriter {
     }
 
     async fn lead(&self) -> Option<()> {
-        let mut said = RecentEvents::default();
+        let mut events = RecentEvents::default();
         loop {
             let view = self.handle.wait_until(|view| leads(view, &self.node)).await?;
             let (began, now) = (Instant::now(), clock::now().wall);
             let plan = move || Reader::track(&view, |reader| duties::plan(reader, now));
             let (duties, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
             let rest = began.elapsed() * 4;
-            said.sync(&self.handle, duties.notes);
+            events.sync(&self.handle, duties.notes);
             let due = duties.requeue_at.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
             let wait = if self.commit(duties.changes).await { due } else { RETRY_INTERVAL };
             sleep(rest).await;

@@ -35,8 +35,8 @@ impl Api {
             options["dryRun"] = json!(["All"]);
         }
         let (operation, action) = (Operation::Create, Some(action));
-        let asked = ProposedWrite { operation, key, part: Part::Spec, action, user, dry_run, options: &options };
-        self.mutate_and_validate(&asked, object).await
+        let proposed = ProposedWrite { operation, key, part: Part::Spec, action, user, dry_run, options: &options };
+        self.mutate_and_validate(&proposed, object).await
     }
 
     /// Admits an exec, attach, port-forward or proxy request, and returns its warnings. Other subresources pass.
@@ -56,7 +56,7 @@ impl Api {
         // A proxy's `[SCHEME:]NAME[:PORT]` must not get past a rule about NAME.
         let parts: Vec<&str> = key.name.split(':').collect();
         let key = Key::new(key.kind, &*key.namespace, parts[usize::from(parts.len() == 3)]);
-        let asked = ProposedWrite {
+        let proposed = ProposedWrite {
             operation: Operation::Connect,
             key: &key,
             part: Part::Spec,
@@ -65,16 +65,16 @@ impl Api {
             dry_run: false,
             options: &Value::Null,
         };
-        let admitted = self.mutate_and_validate(&asked, &object).await?;
+        let admitted = self.mutate_and_validate(&proposed, &object).await?;
         if admitted.object != object {
             return Err(Status::internal(format!("admission webhooks may not modify {kind}")));
         }
         Ok(admitted.warnings)
     }
 
-    async fn mutate_and_validate(&self, asked: &ProposedWrite<'_>, object: &Value) -> Result<Mutated, Status> {
-        let mut mutated = self.mutate(asked, Objects { new: object, old: &Value::Null }).await?;
-        let warnings = self.validate(asked, Objects { new: &mutated.object, old: &Value::Null }).await?;
+    async fn mutate_and_validate(&self, proposed: &ProposedWrite<'_>, object: &Value) -> Result<Mutated, Status> {
+        let mut mutated = self.mutate(proposed, Objects { new: object, old: &Value::Null }).await?;
+        let warnings = self.validate(proposed, Objects { new: &mutated.object, old: &Value::Null }).await?;
         mutated.warnings.extend(warnings);
         Ok(mutated)
     }

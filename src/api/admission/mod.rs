@@ -31,43 +31,43 @@ pub use proposed::{Action, Mutated, Objects, ProposedWrite};
 
 impl Api {
     /// Returns whether the rules of any mutating webhook match the request, ignoring the object's content.
-    pub(super) fn has_mutators(&self, asked: &ProposedWrite<'_>) -> bool {
+    pub(super) fn has_mutators(&self, proposed: &ProposedWrite<'_>) -> bool {
         let hooks = self.hooks.current(&self.handle);
-        !asked.is_exempt() && hooks.mutating.iter().any(|hook| self.form(&hook.matcher, asked).is_some())
+        !proposed.is_exempt() && hooks.mutating.iter().any(|hook| self.form(&hook.matcher, proposed).is_some())
     }
 
     /// Returns whether the rules of any validating webhook or policy match the request, ignoring the object's content.
-    pub(super) fn has_validators(&self, asked: &ProposedWrite<'_>) -> bool {
+    pub(super) fn has_validators(&self, proposed: &ProposedWrite<'_>) -> bool {
         let hooks = self.hooks.current(&self.handle);
         let policies = hooks.policies.iter().map(|(policy, _)| &policy.matcher);
         let mut all = hooks.validating.iter().map(|hook| &hook.matcher).chain(policies);
-        !asked.is_exempt() && all.any(|reach| self.form(reach, asked).is_some())
+        !proposed.is_exempt() && all.any(|reach| self.form(reach, proposed).is_some())
     }
 
     /// Calls the mutating webhooks.
     ///
     /// # Errors
     /// A webhook's denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
-    pub(super) async fn mutate(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Mutated, Status> {
+    pub(super) async fn mutate(&self, proposed: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Mutated, Status> {
         let hooks = self.hooks.current(&self.handle);
         let mut mutated = Mutated { object: objects.new.clone(), warnings: Vec::new() };
         // The object after each webhook's call. With `reinvocationPolicy: IfNeeded`, a webhook is called again if
         // others changed it since.
-        let mut shown: BTreeMap<usize, Value> = BTreeMap::new();
-        for again in [false, true] {
+        let mut last_seen: BTreeMap<usize, Value> = BTreeMap::new();
+        for is_reinvocation in [false, true] {
             for (at, hook) in hooks.mutating.iter().enumerate() {
-                if again && !(hook.reinvoked && shown.get(&at).is_some_and(|before| *before != mutated.object)) {
+                if is_reinvocation && !(hook.reinvoked && last_seen.get(&at).is_some_and(|before| *before != mutated.object)) {
                     continue;
                 }
                 let now = Objects { new: &mutated.object, ..objects };
-                let Some(form) = self.match_webhook(hook, asked, now)? else { continue };
-                if let Some(answer) = self.call_webhook(hook, form, asked, now).await? {
+                let Some(form) = self.match_webhook(hook, proposed, now)? else { continue };
+                if let Some(answer) = self.call_webhook(hook, form, proposed, now).await? {
                     mutated.warnings.extend(answer.warnings);
                     if !answer.patch.is_empty() && !mutated.object.is_null() {
-                        mutated.object = patch::apply(hook, asked, form, mutated.object.take(), &answer.patch)?;
+                        mutated.object = patch::apply(hook, proposed, form, mutated.object.take(), &answer.patch)?;
                     }
                 }
-                shown.insert(at, mutated.object.clone());
+                last_seen.insert(at, mutated.object.clone());
             }
         }
         Ok(mutated)
@@ -78,13 +78,13 @@ impl Api {
     ///
     /// # Errors
     /// The first denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
-    pub(super) async fn validate(&self, asked: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
+    pub(super) async fn validate(&self, proposed: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
         let hooks = self.hooks.current(&self.handle);
-        let mut warnings = self.validate_by_policies(&hooks.policies, asked, objects)?;
+        let mut warnings = self.validate_by_policies(&hooks.policies, proposed, objects)?;
         let mut calls = Vec::new();
         for hook in &hooks.validating {
-            if let Some(form) = self.match_webhook(hook, asked, objects)? {
-                calls.push(self.call_webhook(hook, form, asked, objects));
+            if let Some(form) = self.match_webhook(hook, proposed, objects)? {
+                calls.push(self.call_webhook(hook, form, proposed, objects));
             }
         }
         for answer in join_all(calls).await {
@@ -98,13 +98,13 @@ impl Api {
     fn match_webhook(
         &self,
         hook: &Hook,
-        asked: &ProposedWrite<'_>,
+        proposed: &ProposedWrite<'_>,
         objects: Objects<'_>,
     ) -> Result<Option<&'static Kind>, Status> {
-        let Some(form) = self.form(&hook.matcher, asked) else { return Ok(None) };
-        match self.selects(&hook.matcher, asked, objects, form) {
+        let Some(form) = self.form(&hook.matcher, proposed) else { return Ok(None) };
+        match self.selects(&hook.matcher, proposed, objects, form) {
             Ok(is_selected) => Ok(is_selected.then_some(form)),
-            Err(MatchError::NoNamespace) => Err(Status::not_found(&asked.namespace())),
+            Err(MatchError::NoNamespace) => Err(Status::not_found(&proposed.namespace())),
             Err(MatchError::Selector(_)) if hook.ignores_failure => Ok(None),
             Err(MatchError::Selector(why)) => {
                 Err(Status::internal(format!("failed to parse a selector of webhook {:?}: {why}", hook.name)))
@@ -124,8 +124,8 @@ impl Api {
         let [new, old] = proposed.convert_objects(objects, form);
         let uid = uid().map_err(Status::internal)?;
         let review = Review { proposed, form, new: &new, old: &old, uid: &uid };
-        let question = review.request();
-        match hook.conditions.evaluate(&question["request"]) {
+        let review_request = review.request();
+        match hook.conditions.evaluate(&review_request["request"]) {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(why) if hook.ignores_failure => {
@@ -138,7 +138,7 @@ impl Api {
             let why = format!("admission webhook {:?} does not support dry run", hook.name);
             return Err(Status::bad_request(why));
         }
-        let called = call::call(self, hook, &question).await;
+        let called = call::call(self, hook, &review_request).await;
         match called.and_then(|answer| review.read(hook, &answer)) {
             Ok(answer) => answer.map(Some),
             Err(why) if hook.ignores_failure => {

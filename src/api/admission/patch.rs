@@ -21,21 +21,21 @@ use super::proposed::{ProposedWrite, converted};
 /// upstream, `failurePolicy: Ignore` does not cover this: the webhook answered, and wanted the object changed.
 pub(super) fn apply(
     hook: &Hook,
-    asked: &ProposedWrite<'_>,
+    proposed: &ProposedWrite<'_>,
     form: &'static Kind,
     object: Value,
     patch: &[u8],
 ) -> Result<Value, Status> {
     let failed =
         |why: &dyn Display| Status::internal(format!("failed to apply the patch of webhook {:?}: {why}", hook.name));
-    let shown = converted(asked.part, object, asked.key.kind, form);
+    let shown = converted(proposed.part, object, proposed.key.kind, form);
     let patched = patch::apply_json(&shown, patch).map_err(|why| failed(&why))?;
     if !patched.is_object() {
         return Err(failed(&"the result is not an object"));
     }
     // Conversion and LimitRanges index into the object before it is decoded.
-    if asked.action.is_none() && asked.part != Part::Scale && !form.is_custom() {
+    if proposed.action.is_none() && proposed.part != Part::Scale && !form.is_custom() {
         decode::typed(&Target::of(form), Raw::from(patched.clone())).map_err(|why| failed(&why))?;
     }
-    Ok(converted(asked.part, patched, form, asked.key.kind))
+    Ok(converted(proposed.part, patched, form, proposed.key.kind))
 }

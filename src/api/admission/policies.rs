@@ -58,12 +58,12 @@ impl Api {
                 };
                 for denied in denials {
                     let (by, through) = (&policy.name, &binding.name);
-                    let said = format!("ValidatingAdmissionPolicy '{by}' with binding '{through}'");
+                    let source = format!("ValidatingAdmissionPolicy '{by}' with binding '{through}'");
                     if binding.warns {
-                        warnings.push(format!("Validation failed for {said}: {}", denied.message));
+                        warnings.push(format!("Validation failed for {source}: {}", denied.message));
                     }
                     if binding.denies {
-                        let text = format!("{said} denied request: {}", denied.message);
+                        let text = format!("{source} denied request: {}", denied.message);
                         return Err(Status::denied_by_policy(proposed.key, &denied.reason, &text));
                     }
                 }
@@ -77,20 +77,20 @@ impl Api {
     fn binding_selects(
         &self,
         binding: &Binding,
-        asked: &ProposedWrite<'_>,
+        proposed: &ProposedWrite<'_>,
         objects: Objects<'_>,
         form: &'static Kind,
     ) -> Result<bool, MatchError> {
         let Some(reach) = &binding.matcher else { return Ok(true) };
-        let form = if reach.has_no_rules() { Some(form) } else { self.form(reach, asked) };
-        form.map_or(Ok(false), |form| self.selects(reach, asked, objects, form))
+        let form = if reach.has_no_rules() { Some(form) } else { self.form(reach, proposed) };
+        form.map_or(Ok(false), |form| self.selects(reach, proposed, objects, form))
     }
 
     fn evaluate_binding(
         &self,
         policy: &Policy,
         binding: &Binding,
-        asked: &ProposedWrite<'_>,
+        proposed: &ProposedWrite<'_>,
         request: &Value,
         namespace: &Value,
     ) -> Vec<Denied> {
@@ -101,7 +101,7 @@ impl Api {
         let Some(kind) = self.kind(version, kind) else {
             return failure(format!("failed to find resource referenced by paramKind: '{version}, Kind={kind}'"));
         };
-        let found = match self.params(kind, wanted, &asked.key.namespace) {
+        let found = match self.params(kind, wanted, &proposed.key.namespace) {
             Ok(found) => found,
             Err(why) => return failure(why),
         };

@@ -88,8 +88,8 @@ impl ProposedWrite<'_> {
 impl Api {
     /// Returns the version in which a webhook or policy with these rules sees the write: that of the request or an
     /// equivalent one. Returns `None` if no rule matches.
-    pub(super) fn form(&self, reach: &RequestMatcher, asked: &ProposedWrite<'_>) -> Option<&'static Kind> {
-        let (operation, kind, subresource) = (asked.operation, asked.key.kind, asked.subresource());
+    pub(super) fn form(&self, reach: &RequestMatcher, proposed: &ProposedWrite<'_>) -> Option<&'static Kind> {
+        let (operation, kind, subresource) = (proposed.operation, proposed.key.kind, proposed.subresource());
         if !kind.is_custom() {
             return reach.matching_version(operation, kind, subresource, served_versions(kind));
         }
@@ -103,13 +103,13 @@ impl Api {
     pub(super) fn selects(
         &self,
         reach: &RequestMatcher,
-        asked: &ProposedWrite<'_>,
+        proposed: &ProposedWrite<'_>,
         objects: Objects<'_>,
         form: &Kind,
     ) -> Result<bool, MatchError> {
         let both = [objects.new, objects.old];
-        let labels = || Some(Arc::clone(&self.handle.snapshot().get(&asked.namespace())?.labels));
-        reach.selects(asked.operation, form, asked.subresource(), &asked.key.name, both, labels)
+        let labels = || Some(Arc::clone(&self.handle.snapshot().get(&proposed.namespace())?.labels));
+        reach.selects(proposed.operation, form, proposed.subresource(), &proposed.key.name, both, labels)
     }
 }
 

@@ -45,13 +45,13 @@ impl Review<'_> {
             _ => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
         };
         let gvr = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
-        let who = proposed.user;
-        let mut user = json!({"username": who.name, "groups": who.groups});
-        if !who.uid.is_empty() {
-            user["uid"] = json!(who.uid);
+        let requester = proposed.user;
+        let mut user = json!({"username": requester.name, "groups": requester.groups});
+        if !requester.uid.is_empty() {
+            user["uid"] = json!(requester.uid);
         }
-        if !who.extra.is_empty() {
-            user["extra"] = json!(who.extra);
+        if !requester.extra.is_empty() {
+            user["extra"] = json!(requester.extra);
         }
         let mut request = json!({
             "uid": uid,

@@ -75,8 +75,8 @@ impl HttpInfo {
 }
 
 /// Truncates `text` to `max` bytes and appends `...` if it was longer.
-fn truncate(text: &str, most: usize) -> String {
-    let end = text.floor_char_boundary(most);
+fn truncate(text: &str, max: usize) -> String {
+    let end = text.floor_char_boundary(max);
     if end == text.len() { text.to_owned() } else { format!("{}...", &text[..end]) }
 }
 
@@ -84,36 +84,36 @@ fn truncate(text: &str, most: usize) -> String {
 /// leaves unescaped are escaped too.
 pub fn line(event: &Value) -> String {
     let text = event.to_string();
-    let steers = |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    if !text.contains(steers) {
+    let needs_escape = |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if !text.contains(needs_escape) {
         return text;
     }
-    let written = |c: char| if steers(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    let written = |c: char| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
     text.chars().map(written).collect()
 }
 
 /// Builds the audit event of a request.
-pub fn event(outside: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
-    let asked = trace.info.clone().unwrap_or_default();
-    let nonce = [outside.received.0.to_be_bytes(), rand::random::<u64>().to_be_bytes()].concat();
+pub fn event(http: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
+    let info = trace.info.clone().unwrap_or_default();
+    let nonce = [http.received.0.to_be_bytes(), rand::random::<u64>().to_be_bytes()].concat();
     let mut event = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata",
         "auditID": Uid::derived(&[b"audit", &nonce]).to_string(),
         "stage": if trace.long { "ResponseStarted" } else { "ResponseComplete" },
-        "requestURI": outside.uri,
-        "verb": truncate(&asked.verb, MAX_TEXT),
+        "requestURI": http.uri,
+        "verb": truncate(&info.verb, MAX_TEXT),
         "user": trace.user.as_ref().map_or_else(|| json!({}), user),
-        "sourceIPs": outside.from.map(|at| vec![at.ip().to_string()]).unwrap_or_default(),
-        "userAgent": outside.agent,
+        "sourceIPs": http.from.map(|at| vec![at.ip().to_string()]).unwrap_or_default(),
+        "userAgent": http.agent,
         "responseStatus": {"metadata": {}, "code": code},
-        "requestReceivedTimestamp": outside.received.micro_time(),
+        "requestReceivedTimestamp": http.received.micro_time(),
         "stageTimestamp": now.micro_time(),
     });
     if let Some(other) = &trace.impersonated {
         event["impersonatedUser"] = user(other);
     }
-    if asked.path.is_none() && !asked.resource.is_empty() {
-        event["objectRef"] = object(&asked);
+    if info.path.is_none() && !info.resource.is_empty() {
+        event["objectRef"] = object(&info);
     }
     if trace.user.is_some() {
         let decision = if trace.allowed { "allow" } else { "forbid" };
@@ -139,14 +139,14 @@ fn user(user: &User) -> Value {
     fields
 }
 
-fn object(asked: &RequestInfo) -> Value {
+fn object(info: &RequestInfo) -> Value {
     let members = [
-        ("resource", asked.resource),
-        ("namespace", &asked.namespace),
-        ("name", &asked.name),
-        ("apiGroup", asked.group),
-        ("apiVersion", asked.version),
-        ("subresource", &asked.subresource),
+        ("resource", info.resource),
+        ("namespace", &info.namespace),
+        ("name", &info.name),
+        ("apiGroup", info.group),
+        ("apiVersion", info.version),
+        ("subresource", &info.subresource),
     ];
     let given = members.into_iter().filter(|(_, text)| !text.is_empty());
     given.map(|(name, text)| (name.to_owned(), truncate(text, MAX_TEXT).into())).collect::<serde_json::Map<_, _>>().into()
@@ -161,9 +161,9 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(header::USER_AGENT, "kubectl/v1.33".parse().unwrap());
         let uri = "/api/v1/namespaces/shop/pods/web/log?follow=true".parse().unwrap();
-        let outside = HttpInfo::of(&uri, &headers, Some("192.0.2.7:5".parse().unwrap()), Wall::from_secs(1));
+        let http = HttpInfo::of(&uri, &headers, Some("192.0.2.7:5".parse().unwrap()), Wall::from_secs(1));
         let jane = User { name: "jane".into(), groups: vec!["ops".into()], ..User::default() };
-        let asked = RequestInfo {
+        let info = RequestInfo {
             verb: "get".into(),
             version: "v1",
             resource: "pods",
@@ -173,7 +173,7 @@ mod tests {
             ..RequestInfo::default()
         };
         let trace = Trace {
-            info: Some(asked),
+            info: Some(info),
             user: Some(jane.clone()),
             impersonated: Some(jane),
             reason: "RBAC: why".into(),
@@ -182,7 +182,7 @@ mod tests {
             annotations: AuditAnnotations::default(),
         };
         trace.annotations.add(vec![("example.com/why", "because".into())]);
-        let event = event(&outside, &trace, 200, Wall::from_secs(2));
+        let event = event(&http, &trace, 200, Wall::from_secs(2));
         assert_eq!((&event["level"], &event["stage"]), (&json!("Metadata"), &json!("ResponseStarted")));
         assert_eq!(event["user"], json!({"username": "jane", "groups": ["ops"]}));
         assert_eq!(event["impersonatedUser"], event["user"]);

@@ -85,11 +85,11 @@ impl Audit {
     }
 
     /// Records a request and its response code.
-    pub(super) fn record(&self, outside: &HttpInfo, trace: &Trace, code: u16, now: Wall) {
-        let event = || event(outside, trace, code, now);
+    pub(super) fn record(&self, http: &HttpInfo, trace: &Trace, code: u16, now: Wall) {
+        let event = || event(http, trace, code, now);
         let is_unauthenticated = trace.user.as_ref().is_none_or(User::is_anonymous);
         let to_write = if is_unauthenticated && !trace.allowed {
-            lock(&self.refused).count(outside.from, now, event)
+            lock(&self.refused).count(http.from, now, event)
         } else if let Some(bucket) = unprivileged::bucket(trace) {
             lock(&self.unprivileged).count(bucket, now, event)
         } else {
@@ -152,8 +152,8 @@ impl<'a> Pending<'a> {
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        if let (Some((audit, outside)), Some(_)) = (&self.log, &self.trace.info) {
-            audit.record(outside, &self.trace, self.code, now());
+        if let (Some((audit, http)), Some(_)) = (&self.log, &self.trace.info) {
+            audit.record(http, &self.trace, self.code, now());
         }
     }
 }
@@ -216,8 +216,8 @@ impl Writer {
         if self.buffer.is_empty() {
             return;
         }
-        let gathered = std::mem::take(&mut self.buffer);
-        match self.append(&gathered) {
+        let buffer = std::mem::take(&mut self.buffer);
+        match self.append(&buffer) {
             Ok(()) => self.warned = false,
             Err(error) => {
                 self.file = None;
@@ -326,11 +326,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(dir.path(), 100_000).unwrap();
         let name = "n".repeat(60_000);
-        let asked = RequestInfo { verb: "get".into(), resource: "pods", name, ..RequestInfo::default() };
+        let info = RequestInfo { verb: "get".into(), resource: "pods", name, ..RequestInfo::default() };
         let jane = User { name: "jane".into(), ..User::default() };
         for (user, times) in [(Some(jane), 1), (Some(User::anonymous()), 4_000), (None, 4_000)] {
             let code = if user.is_none() { 401 } else { 403 };
-            let trace = Trace { info: Some(asked.clone()), user, ..Trace::default() };
+            let trace = Trace { info: Some(info.clone()), user, ..Trace::default() };
             (0..times).for_each(|_| audit.record(&http_info("/api/v1/pods"), &trace, code, now()));
         }
         drop(audit);
@@ -347,8 +347,8 @@ mod tests {
         let name = "a\n\"b\" \u{1b}[31m \u{7f}\u{9b}2J\u{2028}\u{202e}\u{e9}";
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(dir.path(), 100_000).unwrap();
-        let asked = RequestInfo { resource: "pods", name: name.into(), ..RequestInfo::default() };
-        let trace = Trace { info: Some(asked), allowed: true, ..Trace::default() };
+        let info = RequestInfo { resource: "pods", name: name.into(), ..RequestInfo::default() };
+        let trace = Trace { info: Some(info), allowed: true, ..Trace::default() };
         audit.record(&http_info("/api/v1/pods"), &trace, 200, now());
         drop(audit);
         let (text, events) = read(dir.path());

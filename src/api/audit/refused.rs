@@ -104,8 +104,8 @@ mod tests {
     #[test]
     fn many_addresses_cost_few_lines() {
         let (mut refused, now) = (Refused::default(), Wall::from_secs(1_000));
-        let asked = (0..10_000_u32).filter_map(|n| request(&mut refused, &std::net::Ipv4Addr::from(n).to_string(), now));
-        assert_eq!(asked.count(), MAX_ADDRESSES);
+        let logged = (0..10_000_u32).filter_map(|n| request(&mut refused, &std::net::Ipv4Addr::from(n).to_string(), now));
+        assert_eq!(logged.count(), MAX_ADDRESSES);
         let others = json!({"sourceIPs": [], "annotations": {COUNT: (10_000 - MAX_ADDRESSES).to_string()}});
         assert_eq!(refused.drain(), [others]);
         assert_eq!(refused.drain(), [Value::Null; 0]);

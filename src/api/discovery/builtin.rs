@@ -37,10 +37,10 @@ pub fn groups() -> Value {
 
 /// Returns the document for `/apis/GROUP`.
 pub fn group(group: &str) -> Value {
-    let mut answer = group_members(group);
-    answer["kind"] = json!("APIGroup");
-    answer["apiVersion"] = json!("v1");
-    answer
+    let mut document = group_members(group);
+    document["kind"] = json!("APIGroup");
+    document["apiVersion"] = json!("v1");
+    document
 }
 
 /// Returns a group and its versions, the preferred one first.

@@ -7,18 +7,18 @@ use skein_object::custom::{Catalog, Definition};
 use super::builtin::{aggregated_resource, resource};
 
 /// Adds the custom groups to the document for `/apis`.
-pub fn add_to_groups(answer: &mut Value, catalog: &Catalog) {
+pub fn add_to_groups(document: &mut Value, catalog: &Catalog) {
     let groups = catalog.groups();
-    append(answer, "groups", groups.iter().map(|(group, versions)| members(group, versions)));
+    append(document, "groups", groups.iter().map(|(group, versions)| members(group, versions)));
 }
 
 /// Returns the document for `/apis/GROUP`.
 pub fn group(catalog: &Catalog, group: &str) -> Option<Value> {
     let groups = catalog.groups();
-    let mut answer = members(group, groups.get(group)?);
-    answer["kind"] = json!("APIGroup");
-    answer["apiVersion"] = json!("v1");
-    Some(answer)
+    let mut document = members(group, groups.get(group)?);
+    document["kind"] = json!("APIGroup");
+    document["apiVersion"] = json!("v1");
+    Some(document)
 }
 
 fn members(group: &str, versions: &[&str]) -> Value {
@@ -28,10 +28,10 @@ fn members(group: &str, versions: &[&str]) -> Value {
 }
 
 /// Adds the custom paths to the document for `/`.
-pub fn add_to_root(answer: &mut Value, catalog: &Catalog) {
+pub fn add_to_root(document: &mut Value, catalog: &Catalog) {
     for (group, versions) in catalog.groups() {
-        append(answer, "paths", [json!(format!("/apis/{group}"))]);
-        append(answer, "paths", versions.iter().map(|version| json!(format!("/apis/{group}/{version}"))));
+        append(document, "paths", [json!(format!("/apis/{group}"))]);
+        append(document, "paths", versions.iter().map(|version| json!(format!("/apis/{group}/{version}"))));
     }
 }
 
@@ -50,7 +50,7 @@ pub fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value>
 }
 
 /// Adds the custom groups to the aggregated document for `/apis`.
-pub fn add_to_aggregated(answer: &mut Value, catalog: &Catalog) {
+pub fn add_to_aggregated(document: &mut Value, catalog: &Catalog) {
     for (group, versions) in catalog.groups() {
         let versions: Vec<Value> = versions
             .iter()
@@ -67,7 +67,7 @@ pub fn add_to_aggregated(answer: &mut Value, catalog: &Catalog) {
             })
             .collect();
         let metadata = json!({"name": group, "creationTimestamp": null});
-        append(answer, "items", [json!({"metadata": metadata, "versions": versions})]);
+        append(document, "items", [json!({"metadata": metadata, "versions": versions})]);
     }
 }
 

@@ -44,12 +44,12 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
     for (at, port) in (0_u8..).step_by(2).zip(ports) {
         let number = port.to_le_bytes();
         let head = [message(at, &number), message(at + 1, &number)];
-        let (say, input_rx) = mpsc::channel(QUEUE_CAPACITY);
-        inputs.push(say);
+        let (input_tx, input_rx) = mpsc::channel(QUEUE_CAPACITY);
+        inputs.push(input_tx);
         tasks.spawn(forward_port(target.clone(), port, (at, head), input_rx, out.clone()));
     }
     drop(out);
-    let listening = async {
+    let receiving = async {
         while let Some(Ok(message)) = stream.next().await {
             let bytes = match message {
                 Message::Binary(bytes) => bytes,
@@ -59,12 +59,12 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
             };
             // Error channels are server-to-client only.
             let Some(channel) = bytes.first().filter(|channel| *channel % 2 == 0) else { continue };
-            if let Some(say) = inputs.get(usize::from(channel / 2)) {
-                let _ = say.send(Frame::Input(bytes.slice(1..))).await;
+            if let Some(input_tx) = inputs.get(usize::from(channel / 2)) {
+                let _ = input_tx.send(Frame::Input(bytes.slice(1..))).await;
             }
         }
     };
-    let telling = async {
+    let sending = async {
         while let Some(message) = messages.recv().await {
             if sink.send(message).await.is_err() {
                 return;
@@ -72,8 +72,8 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
         }
     };
     tokio::select! {
-        () = listening => {}
-        () = telling => {}
+        () = receiving => {}
+        () = sending => {}
     }
     drop(tasks);
     close(sink, stream).await;

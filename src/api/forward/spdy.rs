@@ -98,8 +98,8 @@ impl Reader {
             if (first >> 16) as u16 != VERSION {
                 return Err(ProtocolError("not version 3"));
             }
-            if let Some(said) = self.control((first & 0xffff) as u16, &payload, fin)? {
-                return Ok(Some(said));
+            if let Some(frame) = self.control((first & 0xffff) as u16, &payload, fin)? {
+                return Ok(Some(frame));
             }
         }
     }

@@ -25,7 +25,7 @@ const MAX_STREAMS: usize = 2_048;
 pub async fn serve(socket: WebSocket, target: &Target) {
     let (mut sink, mut stream) = socket.split();
     let (out, mut frames) = mpsc::channel::<Bytes>(QUEUE_CAPACITY);
-    let telling = async {
+    let sending = async {
         while let Some(frame) = frames.recv().await {
             if sink.send(Message::Binary(frame)).await.is_err() {
                 return;
@@ -35,7 +35,7 @@ pub async fn serve(socket: WebSocket, target: &Target) {
     let session = Session { target, out, errors: BTreeMap::new(), inputs: BTreeMap::new(), tasks: JoinSet::new() };
     tokio::select! {
         () = session.listen(&mut stream) => {}
-        () = telling => {}
+        () = sending => {}
     }
     close(sink, stream).await;
 }
@@ -61,12 +61,12 @@ impl Session<'_> {
                 Message::Text(_) | Message::Ping(_) | Message::Pong(_) => continue,
             }
             loop {
-                let said = match reader.next() {
-                    Ok(Some(said)) => said,
+                let client_frame = match reader.next() {
+                    Ok(Some(client_frame)) => client_frame,
                     Ok(None) => break,
                     Err(error) => return tracing::debug!(pod = %self.target.pod, %error, "port-forward ended"),
                 };
-                if !self.handle_frame(said, &mut writer).await {
+                if !self.handle_frame(client_frame, &mut writer).await {
                     return;
                 }
             }
@@ -74,11 +74,11 @@ impl Session<'_> {
     }
 
     /// Handles one frame. Returns whether the session continues.
-    async fn handle_frame(&mut self, said: ClientFrame, writer: &mut Writer) -> bool {
+    async fn handle_frame(&mut self, client_frame: ClientFrame, writer: &mut Writer) -> bool {
         while let Some(Ok(ended)) = self.tasks.try_join_next() {
             self.inputs.remove(&ended);
         }
-        match said {
+        match client_frame {
             ClientFrame::Open { stream, headers, .. } => {
                 if self.errors.len() + self.inputs.len() >= MAX_STREAMS {
                     return false;
@@ -118,8 +118,8 @@ impl Session<'_> {
     }
 
     fn connect(&mut self, stream: u32, error: Option<u32>, port: &str) {
-        let (say, input_rx) = mpsc::channel(QUEUE_CAPACITY);
-        self.inputs.insert(stream, say);
+        let (input_tx, input_rx) = mpsc::channel(QUEUE_CAPACITY);
+        self.inputs.insert(stream, input_tx);
         let (target, out, port) = (self.target.clone(), self.out.clone(), port.to_owned());
         self.tasks.spawn(async move {
             let failed = match port.parse() {

@@ -45,8 +45,8 @@ impl OpenApi {
     /// 406 if the client does not accept JSON.
     pub async fn index(&self, headers: &HeaderMap, crds: &Catalog) -> Result<Response<Body>, Status> {
         negotiate(headers, FULL_ONLY)?;
-        let made = self.built().await?;
-        let mut index: Value = serde_json::from_slice(&made.index).map_err(Status::internal)?;
+        let built = self.built().await?;
+        let mut index: Value = serde_json::from_slice(&built.index).map_err(Status::internal)?;
         Documents::add_to_index(&mut index, crds);
         Ok(answer::with_type(StatusCode::OK, "application/json", json::write(&index)))
     }
@@ -62,8 +62,8 @@ impl OpenApi {
         headers: &HeaderMap,
         params: &Params,
     ) -> Result<Response<Body>, Status> {
-        let made = self.built().await?;
-        made.documents.get(&(group, version)).ok_or_else(Status::no_such_path)?.serve(headers, params)
+        let built = self.built().await?;
+        built.documents.get(&(group, version)).ok_or_else(Status::no_such_path)?.serve(headers, params)
     }
 
     async fn built(&self) -> Result<&Built, Status> {

@@ -118,9 +118,9 @@ mod tests {
         assert_eq!(there.rx.recv().await, Some(Frame::Input("question".into())));
         there.tx.send(Frame::Output("answer".into())).await.unwrap();
         there.tx.send(Frame::Ended(SessionEnd::Exit(0))).await.unwrap();
-        let mut heard = String::new();
-        stream.read_to_string(&mut heard).await.unwrap();
-        assert_eq!(heard, "answer");
+        let mut received = String::new();
+        stream.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "answer");
     }
 
     #[tokio::test]
@@ -131,8 +131,8 @@ mod tests {
         assert_eq!(there.rx.recv().await, Some(Frame::InputEnd));
         there.tx.send(Frame::Output("late".into())).await.unwrap();
         drop(there);
-        let mut heard = String::new();
-        stream.read_to_string(&mut heard).await.unwrap();
-        assert_eq!(heard, "late");
+        let mut received = String::new();
+        stream.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "late");
     }
 }

@@ -36,9 +36,9 @@ pub async fn proxy(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Resp
     if rest.is_empty() && [Method::GET, Method::HEAD].contains(&head.method) {
         return Ok(redirect_with_slash(&head.uri));
     }
-    let place = place::find(&api.handle.snapshot(), key)?;
+    let backend = place::find(&api.handle.snapshot(), key)?;
     let failed = |why: &dyn std::fmt::Display| Status::unavailable(format!("error trying to reach service: {why}"));
-    let stream = place.connect(&api.containers).await.map_err(|why| failed(&why))?;
+    let stream = backend.connect(&api.containers).await.map_err(|why| failed(&why))?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|why| failed(&why))?;
     tokio::spawn(api.shutdown.clone().run_until_cancelled_owned(connection.with_upgrades()));
@@ -49,7 +49,7 @@ pub async fn proxy(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Resp
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = Uri::from(path);
     *request.headers_mut() = forwarded_headers(&head.headers);
-    request.headers_mut().insert(HOST, HeaderValue::from_str(&place.host).map_err(Status::internal)?);
+    request.headers_mut().insert(HOST, HeaderValue::from_str(&backend.host).map_err(Status::internal)?);
     let upgrade = head.headers.get(UPGRADE).cloned();
     if let Some(wanted) = &upgrade {
         request.headers_mut().insert(UPGRADE, wanted.clone());

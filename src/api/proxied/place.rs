@@ -220,7 +220,7 @@ mod tests {
     fn pods_services_and_nodes_are_found() {
         let view = shop();
         let find =
-            |kind, name: &str| find(&view, &Key::new(kind, "shop", name)).map(|place| place.transport).map_err(|s| s.message);
+            |kind, name: &str| find(&view, &Key::new(kind, "shop", name)).map(|backend| backend.transport).map_err(|s| s.message);
         assert_eq!(find(&POD, "web"), Ok(pod_way(8080)), "its first port");
         assert_eq!(find(&POD, "web:9"), Ok(pod_way(9)));
         for name in ["web", "web:80", "web:http", "http:web:http"] {

@@ -148,8 +148,8 @@ fn api_service(object: &Value, now: Wall) -> Vec<Value> {
     };
     let available = match items(&object["status"]["conditions"]).iter().find(|c| c["type"] == "Available") {
         None => "Unknown".to_owned(),
-        Some(said) if said["status"] == "True" => "True".to_owned(),
-        Some(said) => format!("{} ({})", or(&said["status"], ""), or(&said["reason"], "")),
+        Some(condition) if condition["status"] == "True" => "True".to_owned(),
+        Some(condition) => format!("{} ({})", or(&condition["status"], ""), or(&condition["reason"], "")),
     };
     vec![name(object), service.into(), available.into(), age(object, now)]
 }

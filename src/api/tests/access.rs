@@ -24,8 +24,8 @@ impl Cluster {
         let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
             "metadata": {"name": name}, "rules": rules});
         if self.put(&format!("{RBAC}/clusterroles/{name}"), &role).await.0 == 404 {
-            let (code, made) = self.post(&format!("{RBAC}/clusterroles"), &role).await;
-            assert_eq!(code, 201, "{made}");
+            let (code, created) = self.post(&format!("{RBAC}/clusterroles"), &role).await;
+            assert_eq!(code, 201, "{created}");
         }
     }
 
@@ -35,8 +35,8 @@ impl Cluster {
         let binding = json!({"apiVersion": format!("{group}/v1"), "kind": "ClusterRoleBinding",
             "metadata": {"name": user.replace(':', "-")}, "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": role},
             "subjects": [{"apiGroup": group, "kind": "User", "name": user}]});
-        let (code, made) = self.post(&format!("{RBAC}/clusterrolebindings"), &binding).await;
-        assert!(code == 201 || code == 409, "{made}");
+        let (code, created) = self.post(&format!("{RBAC}/clusterrolebindings"), &binding).await;
+        assert!(code == 201 || code == 409, "{created}");
     }
 
     /// Lets a user read pods.
@@ -50,8 +50,8 @@ impl Cluster {
     async fn token(&self, name: &str, age: Duration, life: Duration) -> String {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
         self.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
-        let made = self.get(&format!("/api/v1/namespaces/default/serviceaccounts/{name}")).await.1;
-        let uid = made["metadata"]["uid"].as_str().unwrap().to_owned();
+        let created = self.get(&format!("/api/v1/namespaces/default/serviceaccounts/{name}")).await.1;
+        let uid = created["metadata"]["uid"].as_str().unwrap().to_owned();
         let kubernetes = KubernetesClaims {
             namespace: "default".into(),
             node: None,
@@ -159,9 +159,9 @@ async fn every_door_opens_to_its_own_right_and_to_no_other() {
     for endpoint in &endpoints {
         let name = format!("{} {}", endpoint.method, endpoint.path);
         let plain = || request(endpoint).body(Body::from("{}")).unwrap();
-        let nobody = cluster.send_as(None, plain()).await;
-        assert_eq!((nobody.0, &nobody.1["reason"]), (403, &json!("Forbidden")), "{name}: {}", nobody.1);
-        assert!(nobody.1["message"].as_str().unwrap().contains("\"system:anonymous\" cannot"), "{}", nobody.1);
+        let anonymous = cluster.send_as(None, plain()).await;
+        assert_eq!((anonymous.0, &anonymous.1["reason"]), (403, &json!("Forbidden")), "{name}: {}", anonymous.1);
+        assert!(anonymous.1["message"].as_str().unwrap().contains("\"system:anonymous\" cannot"), "{}", anonymous.1);
         assert_eq!(cluster.send_as(None, with_token(endpoint, &expired)).await.0, 401, "{name}, expired");
         assert_eq!(cluster.send_as(None, with_token(endpoint, "rubbish")).await.0, 401, "{name}, rubbish");
         // Recreate these, since some endpoints delete all accounts or bindings.
@@ -267,10 +267,10 @@ async fn a_token_is_made_and_proves_its_account_until_that_is_gone() {
     assert_eq!(cluster.post(accounts, &account).await.0, 201);
     let ask = |spec: Value| json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "metadata": {}, "spec": spec});
     let path = format!("{accounts}/robot/token");
-    let (code, made) = cluster.post(&path, &ask(json!({"audiences": null}))).await;
-    assert_eq!(code, 201, "{made}");
-    let token = made["status"]["token"].as_str().unwrap().to_owned();
-    assert!(made["status"]["expirationTimestamp"].is_string());
+    let (code, created) = cluster.post(&path, &ask(json!({"audiences": null}))).await;
+    assert_eq!(code, 201, "{created}");
+    let token = created["status"]["token"].as_str().unwrap().to_owned();
+    assert!(created["status"]["expirationTimestamp"].is_string());
     let (code, short) = cluster.post(&path, &ask(json!({"audiences": ["a"], "expirationSeconds": 5}))).await;
     let words = "TokenRequest.authentication.k8s.io \"robot\" is invalid: spec.expirationSeconds: Invalid value: 5: \
                  may not specify a duration less than 10 minutes";
@@ -302,8 +302,8 @@ async fn a_token_is_made_and_proves_its_account_until_that_is_gone() {
     );
     assert_eq!(review(json!({"token": token, "audiences": ["else"]})).await["authenticated"], false);
     // A token for another audience is not accepted by this API.
-    let (_, made) = cluster.post(&path, &ask(json!({"audiences": ["vault"]}))).await;
-    let elsewhere = made["status"]["token"].as_str().unwrap().to_owned();
+    let (_, created) = cluster.post(&path, &ask(json!({"audiences": ["vault"]}))).await;
+    let elsewhere = created["status"]["token"].as_str().unwrap().to_owned();
     assert_eq!(cluster.send_as(None, as_robot(&elsewhere)).await.0, 401);
     assert_eq!(review(json!({"token": elsewhere, "audiences": ["vault"]})).await["audiences"], json!(["vault"]));
 
@@ -330,10 +330,10 @@ async fn a_token_that_is_bound_to_a_pod_dies_with_it() {
             "audiences": []}})
     };
     let path = format!("{accounts}/robot/token");
-    let (code, made) = cluster.post(&path, &bound(web["metadata"]["uid"].as_str().unwrap())).await;
-    assert_eq!(code, 201, "{made}");
+    let (code, created) = cluster.post(&path, &bound(web["metadata"]["uid"].as_str().unwrap())).await;
+    assert_eq!(code, 201, "{created}");
     assert_eq!(cluster.post(&path, &bound("00000000-0000-4000-8000-000000000000")).await.0, 409);
-    let token = made["status"]["token"].as_str().unwrap();
+    let token = created["status"]["token"].as_str().unwrap();
     let ask = async || {
         let request = Request::get("/apis").header("authorization", format!("Bearer {token}"));
         cluster.send_as(None, request.body(Body::empty()).unwrap()).await.0
@@ -427,10 +427,10 @@ async fn nobody_grants_what_they_do_not_have() {
 async fn to_decide_for_a_signer_is_a_right_of_its_own() {
     let cluster = Cluster::new().await;
     let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-    let asked = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
+    let csr = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
         "metadata": {"name": "a"}, "spec": {"signerName": "example.com/own", "usages": ["client auth"], "request": "LS0tLS0="}});
-    let (code, made) = cluster.post(requests, &asked).await;
-    assert_eq!(code, 201, "{made}");
+    let (code, created) = cluster.post(requests, &csr).await;
+    assert_eq!(code, 201, "{created}");
     let approval = json!({"apiGroups": ["certificates.k8s.io"], "verbs": ["patch"],
         "resources": ["certificatesigningrequests/approval", "certificatesigningrequests/status"]});
     cluster.role("approver", &json!([approval])).await;

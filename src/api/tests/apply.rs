@@ -33,16 +33,16 @@ fn managers(object: &Value) -> Vec<String> {
 #[tokio::test]
 async fn an_apply_makes_then_changes_then_does_nothing() {
     let cluster = Cluster::new().await;
-    let (code, made) = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1", "y": "1"}))).await;
+    let (code, created) = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1", "y": "1"}))).await;
     assert_eq!(
-        (code, &made["data"], managers(&made)),
+        (code, &created["data"], managers(&created)),
         (201, &json!({"x": "1", "y": "1"}), vec!["me Apply".into()]),
-        "{made}"
+        "{created}"
     );
     let (code, again) = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1", "y": "1"}))).await;
-    assert_eq!((code, &again), (200, &made), "the resourceVersion is unchanged too");
+    assert_eq!((code, &again), (200, &created), "the resourceVersion is unchanged too");
     let (code, less) = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "2"}))).await;
-    assert_eq!((code, &less["data"], &less["metadata"]["uid"]), (200, &json!({"x": "2"}), &made["metadata"]["uid"]));
+    assert_eq!((code, &less["data"], &less["metadata"]["uid"]), (200, &json!({"x": "2"}), &created["metadata"]["uid"]));
     assert_eq!(cluster.get(MAP).await.1, less);
 
     let yaml = [("content-type", "application/apply-patch+yaml")];
@@ -71,10 +71,10 @@ async fn a_conflict_names_manager_and_field_and_yields_to_force() {
 async fn every_write_is_noted_under_its_manager() {
     let cluster = Cluster::new().await;
     let agent = [("content-type", "application/json"), ("user-agent", "curl/8.1 (linux)")];
-    let (_, made) = cluster.json(Method::POST, DEPLOYMENTS, &agent, &deployment("web").to_string()).await;
-    assert_eq!(managers(&made), ["curl Update"], "the manager defaults to the user agent");
+    let (_, created) = cluster.json(Method::POST, DEPLOYMENTS, &agent, &deployment("web").to_string()).await;
+    assert_eq!(managers(&created), ["curl Update"], "the manager defaults to the user agent");
     let put = |query: &str| format!("{WEB}{query}");
-    let mut body = made.clone();
+    let mut body = created.clone();
     body["spec"]["template"]["spec"]["containers"][0]["image"] = "nginx:2".into();
     assert_eq!(cluster.put(&put("?fieldManager=putter"), &body).await.0, 200);
     let (code, patched) =
@@ -112,10 +112,10 @@ async fn a_dry_run_leaves_no_trace() {
     let (code, shown) = cluster.apply(MAP, "fieldManager=me&dryRun=All", &map(&json!({"x": "1"}))).await;
     assert_eq!((code, managers(&shown)), (201, vec!["me Apply".into()]));
     assert_eq!(cluster.get(MAP).await.0, 404);
-    let made = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1"}))).await.1;
+    let created = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1"}))).await.1;
     let (code, shown) = cluster.apply(MAP, "fieldManager=me&dryRun=All", &map(&json!({}))).await;
     assert_eq!((code, shown.get("data")), (200, None));
-    assert_eq!(cluster.get(MAP).await.1, made);
+    assert_eq!(cluster.get(MAP).await.1, created);
 }
 
 #[tokio::test]
@@ -128,13 +128,13 @@ async fn what_is_missing_or_stale_is_refused() {
     assert_eq!(cluster.apply(MAP, &long, &map(&json!({}))).await.0, 422);
     assert_eq!(cluster.patch("merge", &format!("{MAP}?force=true"), &json!({})).await.0, 422);
 
-    let made = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1"}))).await.1;
+    let created = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1"}))).await.1;
     let with = |name: &str, value: &str| {
         let mut config = map(&json!({"x": "2"}));
         config["metadata"][name] = value.into();
         config
     };
-    let version = made["metadata"]["resourceVersion"].as_str().unwrap();
+    let version = created["metadata"]["resourceVersion"].as_str().unwrap();
     assert_eq!(cluster.apply(MAP, "fieldManager=me", &with("resourceVersion", "7")).await.0, 409);
     assert_eq!(cluster.apply(MAP, "fieldManager=me", &with("uid", "another")).await.0, 409);
     assert_eq!(cluster.apply(MAP, "fieldManager=me", &with("name", "b")).await.0, 400);

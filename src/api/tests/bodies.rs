@@ -20,14 +20,14 @@ const DELETE_OPTIONS: &str = "k8s\0\n\x18\n\x07apps/v1\x12\rDeleteOptions\x12\x1
 #[tokio::test]
 async fn an_object_is_made_and_replaced_from_protobuf_and_answered_in_json() {
     let cluster = Cluster::new().await;
-    let (code, made) = cluster.json(Method::POST, MAPS, PROTOBUF, CONFIG_MAP).await;
-    assert_eq!((code, &made["data"], &made["kind"]), (201, &json!({"a": "b"}), &json!("ConfigMap")), "{made}");
-    let names: Vec<_> = made["metadata"].as_object().unwrap().keys().cloned().collect();
+    let (code, created) = cluster.json(Method::POST, MAPS, PROTOBUF, CONFIG_MAP).await;
+    assert_eq!((code, &created["data"], &created["kind"]), (201, &json!({"a": "b"}), &json!("ConfigMap")), "{created}");
+    let names: Vec<_> = created["metadata"].as_object().unwrap().keys().cloned().collect();
     assert!(!names.contains(&"generateName".to_owned()), "fields that Go omits from JSON must be absent: {names:?}");
 
     let other = CONFIG_MAP.replace("\x01b", "\x01c");
     let (code, put) = cluster.json(Method::PUT, &format!("{MAPS}/cap2"), PROTOBUF, &other).await;
-    assert_eq!((code, &put["data"], &put["metadata"]["uid"]), (200, &json!({"a": "c"}), &made["metadata"]["uid"]));
+    assert_eq!((code, &put["data"], &put["metadata"]["uid"]), (200, &json!({"a": "c"}), &created["metadata"]["uid"]));
 }
 
 #[tokio::test]

@@ -112,10 +112,10 @@ async fn create_pod(nodes: &[Node; 2], at: usize, number: u8) -> bool {
 #[tokio::test]
 async fn two_nodes_never_spend_the_same() {
     let nodes = nodes(10, true);
-    let made = join_all((0..60).map(|n| create_pod(&nodes, usize::from(n % 2), n))).await;
-    assert_eq!(made.iter().filter(|made| **made).count(), 10);
+    let created = join_all((0..60).map(|n| create_pod(&nodes, usize::from(n % 2), n))).await;
+    assert_eq!(created.iter().filter(|created| **created).count(), 10);
     // A deletion frees quota immediately, although its charge is still in the ledger.
-    let gone = made.iter().position(|made| *made).unwrap();
+    let gone = created.iter().position(|created| *created).unwrap();
     let gone = Key::new(&POD, "shop", format!("p{gone}"));
     assert!(!create_pod(&nodes, 0, 100).await);
     nodes.iter().for_each(|node| drop(node.show(&gone, None)));
@@ -129,7 +129,7 @@ async fn without_a_leader_each_node_goes_by_what_it_sees() {
     let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein_node::CARETAKER);
     let caretaker = json!({"metadata": {"name": lease.name, "uid": Uid([2; 16])}});
     nodes.iter().for_each(|node| drop(node.show(&lease, Some(&caretaker))));
-    let made = join_all((0..40).map(|n| create_pod(&nodes, 0, n))).await;
-    assert_eq!(made.iter().filter(|made| **made).count(), 10, "one node alone does not exceed it either");
+    let created = join_all((0..40).map(|n| create_pod(&nodes, 0, n))).await;
+    assert_eq!(created.iter().filter(|created| **created).count(), 10, "one node alone does not exceed it either");
     assert!(!create_pod(&nodes, 1, 100).await, "the other node has seen the pods");
 }

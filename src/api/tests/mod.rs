@@ -158,9 +158,9 @@ impl Cluster {
 
     /// Creates a ConfigMap in `default` with the label `app: LABEL`.
     async fn config_map(&self, name: &str, label: &str) -> Value {
-        let (code, made) = self.post(MAPS, &config_map(name, label)).await;
-        assert_eq!(code, 201, "{made}");
-        made
+        let (code, created) = self.post(MAPS, &config_map(name, label)).await;
+        assert_eq!(code, 201, "{created}");
+        created
     }
 }
 

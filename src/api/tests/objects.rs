@@ -104,8 +104,8 @@ async fn yaml_is_taken_and_given() {
     let headers = [("content-type", "application/yaml"), ("accept", "application/yaml")];
     let (code, text) = cluster.send(Method::POST, MAPS, &headers, yaml).await;
     assert_eq!(code, 201);
-    let made: Value = serde_yaml_ng::from_str(&text).unwrap();
-    assert_eq!(made["data"]["k"], "v");
+    let created: Value = serde_yaml_ng::from_str(&text).unwrap();
+    assert_eq!(created["data"]["k"], "v");
 }
 
 #[tokio::test]
@@ -123,8 +123,8 @@ async fn a_name_is_generated() {
 async fn a_dry_run_leaves_no_trace() {
     let cluster = Cluster::new().await;
     let before = cluster.handle.snapshot().revision();
-    let (code, made) = cluster.post(&format!("{DEPLOYMENTS}?dryRun=All"), &deployment("web")).await;
-    assert_eq!((code, &made["spec"]["strategy"]["type"]), (201, &json!("RollingUpdate")));
+    let (code, created) = cluster.post(&format!("{DEPLOYMENTS}?dryRun=All"), &deployment("web")).await;
+    assert_eq!((code, &created["spec"]["strategy"]["type"]), (201, &json!("RollingUpdate")));
     assert_eq!(cluster.get(&at(DEPLOYMENTS, "web")).await.0, 404);
     cluster.config_map("a", "x").await;
     let dry = format!("{}?dryRun=All", at(MAPS, "a"));
@@ -173,8 +173,8 @@ async fn patches_that_race_all_arrive() {
 #[tokio::test]
 async fn status_and_spec_are_written_apart() {
     let cluster = Cluster::new().await;
-    let (code, made) = cluster.post(DEPLOYMENTS, &deployment("web")).await;
-    assert_eq!(code, 201, "{made}");
+    let (code, created) = cluster.post(DEPLOYMENTS, &deployment("web")).await;
+    assert_eq!(code, 201, "{created}");
     let path = format!("{DEPLOYMENTS}/web/status");
     let both = json!({"status": {"replicas": 2}, "spec": {"replicas": 9}});
     let (code, answer) = cluster.patch("merge", &path, &both).await;
@@ -242,7 +242,7 @@ async fn the_clusters_own_namespaces_stay() {
 #[tokio::test]
 async fn a_deletion_keeps_to_its_preconditions() {
     let cluster = Cluster::new().await;
-    let made = cluster.config_map("a", "x").await;
+    let created = cluster.config_map("a", "x").await;
     let path = at(MAPS, "a");
     for (preconditions, words) in [
         (json!({"uid": "11111111-1111-8111-8111-111111111111"}), "the UID in the precondition (11111111"),
@@ -253,7 +253,7 @@ async fn a_deletion_keeps_to_its_preconditions() {
         assert_eq!((code, &status["reason"]), (409, &json!("Conflict")));
         assert!(status["message"].as_str().unwrap().contains(words), "{status}");
     }
-    let meta = &made["metadata"];
+    let meta = &created["metadata"];
     let fitting = json!({"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]});
     assert_eq!(cluster.delete(&path, &json!({"preconditions": fitting})).await.0, 200);
 }
@@ -270,8 +270,8 @@ async fn a_deletion_that_races_with_another_change_is_tried_again() {
     let (code, answer) = cluster.delete(&at(MAPS, "a"), &Value::Null).await;
     assert_eq!((code, &answer["status"]), (200, &json!("Success")), "{answer}");
 
-    let made = cluster.post(MAPS, &unsettled("b")).await.1;
-    let when = json!({"preconditions": {"resourceVersion": made["metadata"]["resourceVersion"]}});
+    let created = cluster.post(MAPS, &unsettled("b")).await.1;
+    let when = json!({"preconditions": {"resourceVersion": created["metadata"]["resourceVersion"]}});
     let (code, answer) = cluster.delete(&at(MAPS, "b"), &when).await;
     assert_eq!((code, &answer["reason"]), (409, &json!("Conflict")), "the precondition is stale: {answer}");
 }

@@ -27,8 +27,8 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<S
         let (first, code) = match session {
             Session::Exec { command, .. } if command[0] == "missing" => return Err("no such command".to_owned()),
             Session::Exec { command, container, streams } => {
-                let said = format!("{} {container} {node} tty={}", command[0], streams.tty);
-                (Some(said), command.get(1).and_then(|code| code.parse().ok()))
+                let output = format!("{} {container} {node} tty={}", command[0], streams.tty);
+                (Some(output), command.get(1).and_then(|code| code.parse().ok()))
             }
             Session::Attach { container, .. } => (Some(format!("attached to {container}")), Some(0)),
             Session::Forward { port: 80, .. } => (None, Some(0)),
@@ -37,8 +37,8 @@ pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<S
         };
         let (here, mut there) = session_pair();
         tokio::spawn(async move {
-            if let Some(said) = first {
-                there.tx.send(Frame::Output(said.into())).await?;
+            if let Some(output) = first {
+                there.tx.send(Frame::Output(output.into())).await?;
                 there.tx.send(Frame::Error("warning".into())).await?;
             }
             while let Some(frame) = there.rx.recv().await {
@@ -75,9 +75,9 @@ pub(super) async fn with_pod() -> Cluster {
     let cluster = Cluster::new().await;
     let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "web"},
                      "spec": {"nodeName": "n2", "containers": [{"name": "c", "image": "app:1"}]}});
-    let (code, made) = cluster.post(PODS, &pod).await;
-    assert_eq!(code, 201, "{made}");
-    let mut running = made;
+    let (code, created) = cluster.post(PODS, &pod).await;
+    assert_eq!(code, 201, "{created}");
+    let mut running = created;
     running["status"]["phase"] = json!("Running");
     running["status"]["containerStatuses"] = json!([{
         "name": "c", "image": "app:1", "imageID": "", "ready": true, "restartCount": 0,
@@ -140,11 +140,11 @@ async fn a_command_is_talked_to_until_it_ends() {
     // The Python client sends input as text messages.
     socket.send(Message::Text("\0text".into())).await.unwrap();
     socket.send(binary(b"\xff\0")).await.unwrap();
-    let mut said = all(&mut socket).await;
-    let (channel, status) = said.pop().unwrap();
+    let mut output = all(&mut socket).await;
+    let (channel, status) = output.pop().unwrap();
     let status: Value = serde_json::from_str(&status).unwrap();
     let expected = [(1, "hello run-1 n2 tty=false"), (2, "warning"), (1, "80x24"), (1, "typed"), (1, "text")];
-    assert_eq!(said, expected.map(|(channel, text)| (channel, text.to_owned())));
+    assert_eq!(output, expected.map(|(channel, text)| (channel, text.to_owned())));
     assert_eq!((channel, &status["reason"]), (3, &json!("NonZeroExitCode")));
     assert_eq!(status["details"]["causes"], json!([{"reason": "ExitCode", "message": "3"}]));
 }
@@ -160,9 +160,9 @@ async fn input_that_nobody_reads_any_more_costs_no_output() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     socket.send(binary(b"\0late")).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let said = all(&mut socket).await;
-    assert_eq!(said.iter().filter(|(channel, _)| *channel == 1).map(|(_, text)| text.len()).max(), Some(500_000));
-    assert!(said.last().is_some_and(|(channel, status)| *channel == 3 && status.contains("Success")));
+    let output = all(&mut socket).await;
+    assert_eq!(output.iter().filter(|(channel, _)| *channel == 1).map(|(_, text)| text.len()).max(), Some(500_000));
+    assert!(output.last().is_some_and(|(channel, status)| *channel == 3 && status.contains("Success")));
 }
 
 #[tokio::test]
@@ -219,16 +219,16 @@ async fn ports_have_channels_each() {
     let mut socket =
         open(&cluster, "web/portforward?ports=80,81", "v5.channel.k8s.io, v4.channel.k8s.io").await.unwrap();
     socket.send(binary(b"\0ping")).await.unwrap();
-    let mut said = Vec::new();
-    while said.len() < 6 {
-        let Some(Ok(Message::Binary(bytes))) = socket.next().await else { panic!("closed: {said:?}") };
-        said.push(bytes.to_vec());
+    let mut output = Vec::new();
+    while output.len() < 6 {
+        let Some(Ok(Message::Binary(bytes))) = socket.next().await else { panic!("closed: {output:?}") };
+        output.push(bytes.to_vec());
     }
     for port in [80_u8, 81] {
         let first = (port - 80) * 2;
-        assert!(said.contains(&vec![first, port, 0]) && said.contains(&vec![first + 1, port, 0]), "{said:?}");
+        assert!(output.contains(&vec![first, port, 0]) && output.contains(&vec![first + 1, port, 0]), "{output:?}");
     }
-    assert!(said.contains(&b"\0ping".to_vec()));
-    let failed = said.iter().find(|m| m[0] == 3 && m.len() > 3).expect("port 81 fails");
-    assert!(String::from_utf8_lossy(failed).contains("error forwarding port 81 to pod web"), "{said:?}");
+    assert!(output.contains(&b"\0ping".to_vec()));
+    let failed = output.iter().find(|m| m[0] == 3 && m.len() > 3).expect("port 81 fails");
+    assert!(String::from_utf8_lossy(failed).contains("error forwarding port 81 to pod web"), "{output:?}");
 }

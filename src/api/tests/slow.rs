@@ -25,9 +25,9 @@ impl Cluster {
     fn watch_with_bookmarks(&self, query: &str) -> Lines {
         let params = Params::parse(&format!("allowWatchBookmarks=true&{query}"));
         let options = Options::parse(&params).unwrap().with_bookmarks_every(Duration::from_millis(10));
-        let lens = Renderer::of(&CONFIG_MAP, &HeaderMap::new(), &params, now()).unwrap();
+        let renderer = Renderer::of(&CONFIG_MAP, &HeaderMap::new(), &params, now()).unwrap();
         let scope = Scope { kind: &CONFIG_MAP, namespace: None, filter: Filter::parse(&CONFIG_MAP, &params).unwrap() };
-        Lines::reading(watch::watch(&self.api.hub, scope, options, lens, self.shutdown.clone()))
+        Lines::reading(watch::watch(&self.api.hub, scope, options, renderer, self.shutdown.clone()))
     }
 
     /// Patches a ConfigMap with about 20 kB of data.

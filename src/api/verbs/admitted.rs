@@ -66,18 +66,18 @@ impl Request<'_> {
         let first = if mutated { rules.lenient() } else { rules };
         let mut written = write::create(first, namespace, body, media, validation, suffix).map_err(refuse)?;
         let key = named(&written);
-        let asked = self.proposed(Operation::Create, &key, Part::Spec);
-        self.api.classify(&asked, &mut written.object)?;
+        let proposed = self.proposed(Operation::Create, &key, Part::Spec);
+        self.api.classify(&proposed, &mut written.object)?;
         if mutated {
-            let make = |object: &[u8]| write::create(rules, namespace, object, JSON, FieldValidation::Ignore, suffix);
-            written = self.mutate(&asked, written, &Value::Null, make).await?;
-            self.api.classify(&asked, &mut written.object)?;
+            let decode = |object: &[u8]| write::create(rules, namespace, object, JSON, FieldValidation::Ignore, suffix);
+            written = self.mutate(&proposed, written, &Value::Null, decode).await?;
+            self.api.classify(&proposed, &mut written.object)?;
         }
         write::track_update(rules, None, &mut written.object, &self.options.by(Part::Spec));
         // A webhook may have renamed it.
         let key = named(&written);
-        let asked = self.proposed(Operation::Create, &key, Part::Spec);
-        self.validate(&asked, &mut written, &Value::Null).await?;
+        let proposed = self.proposed(Operation::Create, &key, Part::Spec);
+        self.validate(&proposed, &mut written, &Value::Null).await?;
         Ok(written)
     }
 
@@ -93,20 +93,20 @@ impl Request<'_> {
         compute: impl Fn(Rules<'_>, &Value) -> Result<Written, WriteError>,
     ) -> Result<Written, Status> {
         let rules = self.renderer.rules();
-        let asked = self.proposed(Operation::Update, key, part);
-        let mutated = self.may_be_mutated(&asked);
+        let proposed = self.proposed(Operation::Update, key, part);
+        let mutated = self.may_be_mutated(&proposed);
         let first = if mutated { rules.lenient() } else { rules };
         let mut written = compute(first, current).map_err(|e| refusals::of_write(e, key))?;
         if mutated {
-            let make = |object: &[u8]| write::update(rules, current, object, JSON, part, FieldValidation::Ignore);
-            written = self.mutate(&asked, written, current, make).await?;
+            let decode = |object: &[u8]| write::update(rules, current, object, JSON, part, FieldValidation::Ignore);
+            written = self.mutate(&proposed, written, current, decode).await?;
         }
         // The status is a separate, frequently written register. Recording its field manager would rewrite the object
         // each time.
         if !part.is_status() {
             write::track_update(rules, Some(current), &mut written.object, &self.options.by(part));
         }
-        self.validate(&asked, &mut written, current).await?;
+        self.validate(&proposed, &mut written, current).await?;
         Ok(written)
     }
 
@@ -123,66 +123,66 @@ impl Request<'_> {
     ) -> Result<Written, Status> {
         let rules = self.renderer.rules();
         let operation = if current.is_some() { Operation::Update } else { Operation::Create };
-        let asked = self.proposed(operation, key, how.part);
-        let mutated = self.may_be_mutated(&asked);
+        let proposed = self.proposed(operation, key, how.part);
+        let mutated = self.may_be_mutated(&proposed);
         let first = if mutated { rules.lenient() } else { rules };
         let mut written = write::apply(first, key, current, body, how).map_err(|e| refusals::of_write(e, key))?;
         let old = current.unwrap_or(&Value::Null);
-        self.api.classify(&asked, &mut written.object)?;
+        self.api.classify(&proposed, &mut written.object)?;
         if mutated {
             let owners = written.object["metadata"]["managedFields"].clone();
-            let make = |object: &[u8]| match current {
+            let decode = |object: &[u8]| match current {
                 Some(current) => write::update(rules, current, object, JSON, how.part, FieldValidation::Ignore),
                 None => write::create(rules, &key.namespace, object, JSON, FieldValidation::Ignore, ""),
             };
-            written = self.mutate(&asked, written, old, make).await?;
+            written = self.mutate(&proposed, written, old, decode).await?;
             if written.object["metadata"]["name"] != *key.name {
                 return Err(Status::bad_request("admission webhooks may not change the name of an applied object"));
             }
-            self.api.classify(&asked, &mut written.object)?;
+            self.api.classify(&proposed, &mut written.object)?;
             // Fields added by webhooks have no manager.
             written.object["metadata"]["managedFields"] = owners;
         }
-        self.validate(&asked, &mut written, old).await?;
+        self.validate(&proposed, &mut written, old).await?;
         Ok(written)
     }
 
     /// Returns whether a webhook or LimitRange may mutate the object.
-    fn may_be_mutated(&self, asked: &ProposedWrite<'_>) -> bool {
-        self.api.has_mutators(asked) || self.api.has_limit_defaults(asked)
+    fn may_be_mutated(&self, proposed: &ProposedWrite<'_>) -> bool {
+        self.api.has_mutators(proposed) || self.api.has_limit_defaults(proposed)
     }
 
     /// Runs mutating admission, then decodes and validates the result as if the client had sent it.
     async fn mutate(
         &self,
-        asked: &ProposedWrite<'_>,
+        proposed: &ProposedWrite<'_>,
         first: Written,
         current: &Value,
-        make: impl Fn(&[u8]) -> Result<Written, WriteError>,
+        decode: impl Fn(&[u8]) -> Result<Written, WriteError>,
     ) -> Result<Written, Status> {
-        let (mut new, old) = (self.to_request_version(asked.part, &first.object), self.to_request_version(asked.part, current));
-        self.api.apply_limit_defaults(asked, &mut new);
-        let mut mutated = self.api.mutate(asked, Objects { new: &new, old: &old }).await?;
+        let (mut new, old) = (self.to_request_version(proposed.part, &first.object), self.to_request_version(proposed.part, current));
+        self.api.apply_limit_defaults(proposed, &mut new);
+        let mut mutated = self.api.mutate(proposed, Objects { new: &new, old: &old }).await?;
         // Containers added by webhooks need LimitRange defaults too.
-        self.api.apply_limit_defaults(asked, &mut mutated.object);
-        let again = make(mutated.object.to_string().as_bytes()).map_err(|e| refusals::of_write(e, asked.key))?;
+        self.api.apply_limit_defaults(proposed, &mut mutated.object);
+        let again = decode(mutated.object.to_string().as_bytes()).map_err(|e| refusals::of_write(e, proposed.key))?;
         let mut warnings = first.warnings;
         warnings.extend(again.warnings.into_iter().chain(mutated.warnings));
         Ok(Written { object: again.object, warnings, revision: first.revision })
     }
 
     /// Runs validating admission. Quota comes last, so that only objects that will be created are charged.
-    async fn validate(&self, asked: &ProposedWrite<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
-        self.api.check_limits(asked, Objects { new: &written.object, old: current })?;
-        let warnings = self.api.check_pod_security(asked, Objects { new: &written.object, old: current }, self.annotations)?;
+    async fn validate(&self, proposed: &ProposedWrite<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
+        self.api.check_limits(proposed, Objects { new: &written.object, old: current })?;
+        let warnings = self.api.check_pod_security(proposed, Objects { new: &written.object, old: current }, self.annotations)?;
         written.warnings.extend(warnings);
-        self.api.check_default_class(asked, &written.object)?;
-        self.api.check_growth(asked, &written.object, current)?;
-        if self.api.has_validators(asked) {
-            let (new, old) = (self.to_request_version(asked.part, &written.object), self.to_request_version(asked.part, current));
-            written.warnings.extend(self.api.validate(asked, Objects { new: &new, old: &old }).await?);
+        self.api.check_default_class(proposed, &written.object)?;
+        self.api.check_growth(proposed, &written.object, current)?;
+        if self.api.has_validators(proposed) {
+            let (new, old) = (self.to_request_version(proposed.part, &written.object), self.to_request_version(proposed.part, current));
+            written.warnings.extend(self.api.validate(proposed, Objects { new: &new, old: &old }).await?);
         }
-        if let Some(uid) = self.api.charge(asked, Objects { new: &written.object, old: current }).await? {
+        if let Some(uid) = self.api.charge(proposed, Objects { new: &written.object, old: current }).await? {
             written.object["metadata"]["uid"] = uid.to_string().into();
         }
         Ok(())
@@ -201,13 +201,13 @@ pub async fn admit_delete(
     object: &Value,
 ) -> Result<Option<Vec<String>>, Status> {
     let options = admission_options("DeleteOptions", dry_run, None);
-    let asked =
+    let proposed =
         ProposedWrite { operation: Operation::Delete, key, part: Part::Spec, action: None, user, dry_run, options: &options };
     let objects = Objects { new: &Value::Null, old: object };
-    if !api.has_mutators(&asked) && !api.has_validators(&asked) {
+    if !api.has_mutators(&proposed) && !api.has_validators(&proposed) {
         return Ok(None);
     }
-    let mut warnings = api.mutate(&asked, objects).await?.warnings;
-    warnings.extend(api.validate(&asked, objects).await?);
+    let mut warnings = api.mutate(&proposed, objects).await?.warnings;
+    warnings.extend(api.validate(&proposed, objects).await?);
     Ok(Some(warnings))
 }

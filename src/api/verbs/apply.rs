@@ -24,7 +24,7 @@ use super::options::{Options, admission_options};
 /// `fieldManager`, or an error for an invalid body.
 pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Response<Body>, Status> {
     let (headers, params) = (&call.head.headers, &call.params);
-    let lens = api.renderer(key.kind, headers, params)?;
+    let renderer = api.renderer(key.kind, headers, params)?;
     let options = Options::parse("PatchOptions", headers, params)?;
     if params.text("fieldManager").is_none() {
         let message = "Required value: is required for apply patch";
@@ -34,7 +34,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
     let bytes = body::read(headers, call.body).await?;
     let shown_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request { api, renderer: &lens, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
+    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
     let mut snapshots = api.handle.snapshots();
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
@@ -42,9 +42,9 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         if entry.is_none() && part != Part::Spec {
             return Err(Status::not_found(key));
         }
-        let current = entry.map(|entry| lens.value(entry));
+        let current = entry.map(|entry| renderer.value(entry));
         if current.is_none() {
-            check_creatable(&lens)?;
+            check_creatable(&renderer)?;
             // An apply that creates the object needs the create permission.
             api.authorize(&call.identity, &RequestInfo::of_key("create", key))?;
         }
@@ -58,7 +58,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         let code = if entry.is_some() { StatusCode::OK } else { StatusCode::CREATED };
         let warnings = written.warnings.clone();
         match commit(api, &call.user, key, part, entry.map(|e| &**e), written, options.dry_run).await {
-            Ok(committed) => return Ok(warn(write_response(&lens, part, code, &committed), &warnings)),
+            Ok(committed) => return Ok(warn(write_response(&renderer, part, code, &committed), &warnings)),
             // A concurrent write won. Retry on the next snapshot.
             Err(Rejected::Stale { .. } | Rejected::AlreadyExists { .. }) => {
                 drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);

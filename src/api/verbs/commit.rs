@@ -25,17 +25,17 @@ pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Rejects a create if the kind's CRD is terminating.
-pub fn check_creatable(lens: &Renderer) -> Result<(), Status> {
-    if lens.is_closed() { Err(Status::terminating_definition("create")) } else { Ok(()) }
+pub fn check_creatable(renderer: &Renderer) -> Result<(), Status> {
+    if renderer.is_closed() { Err(Status::terminating_definition("create")) } else { Ok(()) }
 }
 
 /// Commits a create, retrying until all members can read the object. A new cluster briefly does not know its feature
 /// level.
 pub async fn commit_new(api: &Api, user: &str, change: Change, dry_run: bool) -> Result<Committed, Rejected> {
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     loop {
         match api.handle.commit_for(user, change.clone(), dry_run).await {
-            Err(Rejected::NotYet { .. }) if begun.elapsed() < FEATURE_LEVEL_TIMEOUT => {
+            Err(Rejected::NotYet { .. }) if started.elapsed() < FEATURE_LEVEL_TIMEOUT => {
                 tokio::time::sleep(FEATURE_LEVEL_TIMEOUT / 30).await;
             }
             answer => {
@@ -69,13 +69,13 @@ pub fn change_of(key: Key, part: Part, entry: &Entry, mut object: Value) -> Chan
 }
 
 /// Builds the response to a write of `part`.
-pub fn write_response(lens: &Renderer, part: Part, code: StatusCode, committed: &Committed) -> Response<Body> {
+pub fn write_response(renderer: &Renderer, part: Part, code: StatusCode, committed: &Committed) -> Response<Body> {
     match part {
         Part::Spec | Part::Status | Part::Approval | Part::EphemeralContainers | Part::Resize | Part::Finalize => {
-            lens.object(code, &committed.entry)
+            renderer.object(code, &committed.entry)
         }
         Part::Scale => {
-            answer::document(lens.form(), code, json::write(&lens.rules().scale(&lens.value(&committed.entry))))
+            answer::document(renderer.form(), code, json::write(&renderer.rules().scale(&renderer.value(&committed.entry))))
         }
     }
 }

@@ -141,21 +141,21 @@ pub async fn delete(
     headers: &HeaderMap,
     params: &Params,
     bytes: &[u8],
-    who: &User,
+    user: &User,
 ) -> Result<Response<Body>, Status> {
     if *key.kind == PRIORITY_CLASS && classes::built_in(&key.name).is_some() {
         return Err(Status::forbidden(key, "this is a system priority class and cannot be deleted"));
     }
-    let lens = api.renderer(key.kind, headers, params)?;
+    let renderer = api.renderer(key.kind, headers, params)?;
     let options = Options::parse(headers, params, bytes)?;
-    let (committed, warnings) = commit(api, &key.stored(), &options, who).await?;
+    let (committed, warnings) = commit(api, &key.stored(), &options, user).await?;
     if committed.removed && !key.kind.returns_deleted_object {
         let details = Details { uid: committed.entry.uid.to_string(), ..Details::of(key) };
-        return Ok(warn(answer::document(lens.form(), StatusCode::OK, status::success(&details)), &warnings));
+        return Ok(warn(answer::document(renderer.form(), StatusCode::OK, status::success(&details)), &warnings));
     }
     let waits = !committed.removed && options.orphan_dependents == Some(false);
     let code = if waits { StatusCode::ACCEPTED } else { StatusCode::OK };
-    Ok(warn(lens.object(code, &committed.entry), &warnings))
+    Ok(warn(renderer.object(code, &committed.entry), &warnings))
 }
 
 /// Deletes all matching objects of a kind and responds with their list.
@@ -169,19 +169,19 @@ pub async fn collection(
     headers: &HeaderMap,
     params: &Params,
     bytes: &[u8],
-    who: &User,
+    user: &User,
 ) -> Result<Response<Body>, Status> {
-    let lens = api.renderer(kind, headers, params)?;
+    let renderer = api.renderer(kind, headers, params)?;
     let options = Options::parse(headers, params, bytes)?;
-    let filter = Filter::with(kind, lens.selectable(), params)?;
+    let filter = Filter::with(kind, renderer.selectable(), params)?;
     let snapshot = api.handle.snapshot();
     let entries: Vec<_> = filter.select(&snapshot, kind.stored(), namespace).cloned().collect();
     let keys: Vec<Key> = entries.iter().map(|e| Key { kind: kind.stored(), ..e.key.clone() }).collect();
-    let deletions: Vec<_> = keys.iter().map(|key| commit_if_exists(api, key, &options, who)).collect();
+    let deletions: Vec<_> = keys.iter().map(|key| commit_if_exists(api, key, &options, user)).collect();
     let deleted: Vec<_> = futures_util::stream::iter(deletions).buffered(MAX_CONCURRENT_DELETES).try_collect().await?;
     let (deleted, warnings): (Vec<_>, Vec<_>) = deleted.into_iter().flatten().unzip();
     let meta = ListMeta { revision: api.handle.snapshot().revision(), ..ListMeta::default() };
-    Ok(warn(lens.list(&meta, deleted.iter().map(|c| &*c.entry)), &warnings.concat()))
+    Ok(warn(renderer.list(&meta, deleted.iter().map(|c| &*c.entry)), &warnings.concat()))
 }
 
 /// Like `commit`, but treats an object that is already gone as success.
@@ -189,9 +189,9 @@ async fn commit_if_exists(
     api: &Api,
     key: &Key,
     options: &Options,
-    who: &User,
+    user: &User,
 ) -> Result<Option<(Committed, Vec<String>)>, Status> {
-    match commit(api, key, options, who).await {
+    match commit(api, key, options, user).await {
         Err(status) if status.code == 404 => Ok(None),
         other => other.map(Some),
     }
@@ -202,7 +202,7 @@ pub(super) async fn commit(
     api: &Api,
     key: &Key,
     options: &Options,
-    who: &User,
+    user: &User,
 ) -> Result<(Committed, Vec<String>), Status> {
     if key.kind == &NAMESPACE && IMMORTAL.contains(&key.name.as_str()) {
         return Err(Status::forbidden(key, "this namespace may not be deleted"));
@@ -212,7 +212,7 @@ pub(super) async fn commit(
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
         let mut deletion = options.against(entry)?;
-        let reviewed = admit_delete(api, key, who, options.dry_run, &entry.value()).await?;
+        let reviewed = admit_delete(api, key, user, options.dry_run, &entry.value()).await?;
         if reviewed.is_some() {
             // Admission allowed the deletion of this revision, not of any later one.
             deletion.when = Precondition::unchanged(entry);

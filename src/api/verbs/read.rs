@@ -28,10 +28,10 @@ const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// 404 if it does not exist.
 pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
-    let lens = api.renderer(key.kind, headers, params)?;
+    let renderer = api.renderer(key.kind, headers, params)?;
     let snapshot = fresh(api, params.revision()?).await?;
     let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
-    Ok(lens.object(StatusCode::OK, entry))
+    Ok(renderer.object(StatusCode::OK, entry))
 }
 
 /// Serves an object's Scale.
@@ -40,10 +40,10 @@ pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> 
 /// 404 if the object does not exist.
 pub fn scale(api: &Api, key: &Key, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let form = negotiate(headers, FULL_ONLY)?.form;
-    let lens = api.renderer(key.kind, &HeaderMap::new(), &Params::default())?;
+    let renderer = api.renderer(key.kind, &HeaderMap::new(), &Params::default())?;
     let snapshot = api.handle.snapshot();
     let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
-    Ok(answer::document(form, StatusCode::OK, json::write(&lens.rules().scale(&lens.value(entry)))))
+    Ok(answer::document(form, StatusCode::OK, json::write(&renderer.rules().scale(&renderer.value(entry)))))
 }
 
 /// Serves a list, or a watch if requested.
@@ -57,19 +57,19 @@ pub async fn collection(
     headers: &HeaderMap,
     params: &Params,
 ) -> Result<Response<Body>, Status> {
-    let lens = api.renderer(kind, headers, params)?;
-    let scope = Scope { kind: kind.stored(), namespace, filter: Filter::with(kind, lens.selectable(), params)? };
+    let renderer = api.renderer(kind, headers, params)?;
+    let scope = Scope { kind: kind.stored(), namespace, filter: Filter::with(kind, renderer.selectable(), params)? };
     if params.flag("watch") {
         let options = Options::parse(params)?;
         if options.needs_fresh() {
             fresh(api, params.revision()?).await?;
         }
-        return Ok(watch::watch(&api.hub, scope, options, lens, api.shutdown.clone()));
+        return Ok(watch::watch(&api.hub, scope, options, renderer, api.shutdown.clone()));
     }
-    list(api, &scope, lens, params).await
+    list(api, &scope, renderer, params).await
 }
 
-async fn list(api: &Api, scope: &Scope, lens: Renderer, params: &Params) -> Result<Response<Body>, Status> {
+async fn list(api: &Api, scope: &Scope, renderer: Renderer, params: &Params) -> Result<Response<Body>, Status> {
     let limit = params.number("limit")?.and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0);
     let token = params.text("continue").map(Token::parse).transpose()?;
     let snapshot = match &token {
@@ -81,7 +81,7 @@ async fn list(api: &Api, scope: &Scope, lens: Renderer, params: &Params) -> Resu
     if chunk.meta.token.is_some() {
         api.lists.keep(&snapshot, Instant::now());
     }
-    Ok(lens.list(&chunk.meta, chunk.entries.iter().map(|e| &**e)))
+    Ok(renderer.list(&chunk.meta, chunk.entries.iter().map(|e| &**e)))
 }
 
 /// One page of a list and its continue metadata.
@@ -121,14 +121,14 @@ fn continued(api: &Api, token: &Token, params: &Params) -> Result<Snapshot, Stat
 /// Returns the snapshot selected by `resourceVersion` and `resourceVersionMatch`.
 async fn requested_snapshot(api: &Api, params: &Params) -> Result<Snapshot, Status> {
     let invalid = |message: &str| Err(Status::invalid_options("ListOptions", "resourceVersionMatch", message));
-    let asked = params.revision()?;
-    match (params.text("resourceVersionMatch"), asked) {
+    let requested = params.revision()?;
+    match (params.text("resourceVersionMatch"), requested) {
         (Some(_), None) => invalid("Forbidden: resourceVersionMatch is forbidden unless resourceVersion is provided"),
         (Some("Exact"), Some(Revision(0))) => {
             invalid("Forbidden: resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"")
         }
         (Some("Exact"), Some(revision)) => exact(api, revision),
-        (None | Some("NotOlderThan"), asked) => fresh(api, asked).await,
+        (None | Some("NotOlderThan"), requested) => fresh(api, requested).await,
         (Some(other), _) => {
             let supported = "supported values: \"Exact\", \"NotOlderThan\", \"\"";
             invalid(&format!("Unsupported value: {other:?}: {supported}"))
@@ -147,17 +147,17 @@ fn exact(api: &Api, revision: Revision) -> Result<Snapshot, Status> {
 
 /// Returns a snapshot at least as new as `requested`, waiting briefly for it. Revisions from different nodes are not
 /// comparable, so a client that sends another node's gets a 410 and must relist.
-async fn fresh(api: &Api, asked: Option<Revision>) -> Result<Snapshot, Status> {
-    let asked = asked.unwrap_or_default();
+async fn fresh(api: &Api, requested: Option<Revision>) -> Result<Snapshot, Status> {
+    let requested = requested.unwrap_or_default();
     let mut snapshots = api.handle.snapshots();
-    if asked.0 > 0 && asked.tag() != snapshots.borrow().revision().tag() {
-        return Err(Status::expired(format!("resource version {asked} is another node's")));
+    if requested.0 > 0 && requested.tag() != snapshots.borrow().revision().tag() {
+        return Err(Status::expired(format!("resource version {requested} is another node's")));
     }
-    let shown = tokio::time::timeout(REVISION_TIMEOUT, snapshots.wait_for(|s| s.revision() >= asked)).await;
+    let shown = tokio::time::timeout(REVISION_TIMEOUT, snapshots.wait_for(|s| s.revision() >= requested)).await;
     match shown {
         Ok(Ok(snapshot)) => return Ok(snapshot.clone()),
         Ok(Err(_)) => return Err(Status::unavailable("the agent is shutting down")),
         Err(_) => {}
     }
-    Err(Status::too_large_revision(asked.0, api.handle.snapshot().revision().0))
+    Err(Status::too_large_revision(requested.0, api.handle.snapshot().revision().0))
 }

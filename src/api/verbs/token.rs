@@ -38,12 +38,12 @@ pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, 
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
     let shape = schema::definition("io.k8s.api.authentication.v1.TokenRequest").expect("it is in the schema");
     let target = Target { group: GROUP, version: "v1", kind: KIND, shape };
-    let who = call.identity.clone();
+    let user = call.identity.clone();
     let mut decoded = read(&target, &options, call).await?;
     if decoded.object["spec"]["expirationSeconds"].is_null() {
         decoded.object["spec"]["expirationSeconds"] = json!(DEFAULT_LIFETIME.as_secs());
     }
-    let admitted = api.admit_action(TOKEN, key, &who, options.dry_run, &decoded.object).await?;
+    let admitted = api.admit_action(TOKEN, key, &user, options.dry_run, &decoded.object).await?;
     if !admitted.object["spec"].is_object() {
         return Err(Status::internal("an admission webhook left the TokenRequest without a spec"));
     }
@@ -69,8 +69,8 @@ fn time(seconds: i64) -> Value {
     serde_json::to_value(Wall::from_secs(seconds).time()).expect("a time is plain data")
 }
 
-fn lifetime(asked: &Value, key: &Key) -> Result<Duration, Status> {
-    let Some(seconds) = asked.as_i64() else { return Ok(DEFAULT_LIFETIME) };
+fn lifetime(requested: &Value, key: &Key) -> Result<Duration, Status> {
+    let Some(seconds) = requested.as_i64() else { return Ok(DEFAULT_LIFETIME) };
     let invalid = |why: &str| {
         let message = format!("Invalid value: {seconds}: {why}");
         let field = "spec.expirationSeconds".into();

@@ -31,14 +31,14 @@ const MAX_NAME_ATTEMPTS: usize = 8;
 /// Fails if the body is invalid or the store rejects the object.
 pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call) -> Result<Response<Body>, Status> {
     let (headers, params) = (&call.head.headers, &call.params);
-    let lens = api.renderer(kind, headers, params)?;
-    check_creatable(&lens)?;
+    let renderer = api.renderer(kind, headers, params)?;
+    check_creatable(&renderer)?;
     let options = Options::parse("CreateOptions", headers, params)?;
     let bytes = body::read(headers, call.body).await?;
     let media = body::media_type(headers);
     let shown_options = admission_options("CreateOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request { api, renderer: &lens, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
+    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
     for attempt in 1.. {
         let suffix = write::suffix(SysRng.try_next_u64().map_err(Status::internal)?);
         let mut written = request.admit_create(namespace, &bytes, &media, &suffix).await?;
@@ -50,7 +50,7 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
         let change = Change::Create { key, object: written.object };
         match commit_new(api, &call.user, change, options.dry_run).await {
             Err(Rejected::AlreadyExists { .. }) if generated => {}
-            answer => return Ok(warn(lens.object(StatusCode::CREATED, &answer?.entry), &written.warnings)),
+            answer => return Ok(warn(renderer.object(StatusCode::CREATED, &answer?.entry), &written.warnings)),
         }
     }
     unreachable!("the last attempt returns")
@@ -68,7 +68,7 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
         return apply(api, key, part, call).await;
     }
     let form = if call.head.method == Method::PATCH { Some(patch_type(&media)?) } else { None };
-    let lens = api.renderer(key.kind, headers, params)?;
+    let renderer = api.renderer(key.kind, headers, params)?;
     let options = Options::parse(if form.is_some() { "PatchOptions" } else { "UpdateOptions" }, headers, params)?;
     if form.is_some() && params.tristate("force").is_some() {
         let message = "Forbidden: may not be specified for non-apply patch";
@@ -82,9 +82,9 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
     let kind = if form.is_some() { "PatchOptions" } else { "UpdateOptions" };
     let shown_options = admission_options(kind, options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request { api, renderer: &lens, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
+    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
     let (committed, warnings) = modify(&request, key, part, compute).await?;
-    Ok(warn(write_response(&lens, part, StatusCode::OK, &committed), &warnings))
+    Ok(warn(write_response(&renderer, part, StatusCode::OK, &committed), &warnings))
 }
 
 fn patch_type(media: &str) -> Result<PatchType, Status> {

@@ -41,7 +41,7 @@ pub enum Line {
 
 impl Line {
     /// Appends the line to `out`. `columns` is whether a table includes its column definitions.
-    pub(super) fn write(&self, out: &mut Vec<u8>, lens: &Renderer, columns: bool) {
+    pub(super) fn write(&self, out: &mut Vec<u8>, renderer: &Renderer, columns: bool) {
         let word = match self {
             Self::Object { kind, .. } => kind.word(),
             Self::Bookmark { .. } => "BOOKMARK",
@@ -52,13 +52,13 @@ impl Line {
         out.extend_from_slice(br#"","object":"#);
         match self {
             Self::Object { entry, revision, .. } if entry.revision == *revision => {
-                lens.write_entry(out, entry, columns);
+                renderer.write_entry(out, entry, columns);
             }
             Self::Object { entry, revision, .. } => {
-                lens.write_object(out, &at_revision(lens.value(entry), *revision), columns);
+                renderer.write_object(out, &at_revision(renderer.value(entry), *revision), columns);
             }
             Self::Bookmark { revision, initial_end } => {
-                lens.write_object(out, &bookmark(lens.kind(), *revision, *initial_end), columns);
+                renderer.write_object(out, &bookmark(renderer.kind(), *revision, *initial_end), columns);
             }
             Self::Error(status) => out.extend(status.json()),
         }
@@ -68,8 +68,8 @@ impl Line {
 
 /// Returns an ADDED line for each existing object in `scope`.
 pub(super) fn initial<'a>(scope: &'a Scope, snapshot: &'a Snapshot) -> impl Iterator<Item = Line> + 'a {
-    let there = scope.filter.select(snapshot, scope.kind, scope.namespace.as_deref());
-    there.map(|e| Line::Object { kind: EventType::Added, entry: Arc::clone(e), revision: e.revision })
+    let existing = scope.filter.select(snapshot, scope.kind, scope.namespace.as_deref());
+    existing.map(|e| Line::Object { kind: EventType::Added, entry: Arc::clone(e), revision: e.revision })
 }
 
 /// Returns the lines for the events in `scope` after `cursor`. An object that starts to match is ADDED, and one that

@@ -46,8 +46,8 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BATCH_BYTES: usize = 64 * 1024;
 
 /// Serves a watch. It ends at its timeout or on `shutdown`, always between two events.
-pub fn watch(hub: &Hub, scope: Scope, options: Options, lens: Renderer, shutdown: CancellationToken) -> Response<Body> {
-    let reader = Reader::new(hub, scope, options, lens, shutdown);
+pub fn watch(hub: &Hub, scope: Scope, options: Options, renderer: Renderer, shutdown: CancellationToken) -> Response<Body> {
+    let reader = Reader::new(hub, scope, options, renderer, shutdown);
     let frames = futures_util::stream::unfold(reader, |mut reader| async move {
         let frame = reader.frame().await?;
         Some((Ok::<_, Infallible>(frame), reader))

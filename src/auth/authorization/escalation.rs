@@ -86,8 +86,8 @@ fn binding(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after:
 
 fn may(rules: &Rules, user: &User, key: &Key, verb: &str, resource: &str, name: &str) -> bool {
     let namespace = key.namespace.as_str();
-    let asked = Attributes { verb, group: GROUP, resource, namespace, name, ..Attributes::default() };
-    rules.decide(user, &asked).allowed
+    let attributes = Attributes { verb, group: GROUP, resource, namespace, name, ..Attributes::default() };
+    rules.decide(user, &attributes).allowed
 }
 
 fn confirm(rules: &Rules, user: &User, namespace: &str, wanted: &[PolicyRule]) -> Result<(), EscalationError> {

@@ -119,15 +119,15 @@ impl Rules {
     }
 
     /// Decides whether `user` may perform a request.
-    pub fn decide(&self, user: &User, asked: &Attributes<'_>) -> Decision {
+    pub fn decide(&self, user: &User, attributes: &Attributes<'_>) -> Decision {
         if user.is_admin() {
             return Decision { allowed: true, reason: String::new() };
         }
-        let namespace = if asked.path.is_some() { "" } else { asked.namespace };
+        let namespace = if attributes.path.is_some() { "" } else { attributes.namespace };
         let mut missing = Vec::new();
         for grant in self.grants(user, namespace) {
             match &grant.rules {
-                Some(rules) if rules.iter().any(|rule| rule::allows(rule, asked)) => {
+                Some(rules) if rules.iter().any(|rule| rule::allows(rule, attributes)) => {
                     return Decision { allowed: true, reason: grant.reason() };
                 }
                 Some(_) => {}

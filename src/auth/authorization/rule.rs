@@ -7,16 +7,16 @@ use super::Attributes;
 const ALL: &str = "*";
 
 /// Returns whether a rule allows a request.
-pub(super) fn allows(rule: &PolicyRule, asked: &Attributes<'_>) -> bool {
-    if !has(&rule.verbs, asked.verb) {
+pub(super) fn allows(rule: &PolicyRule, attributes: &Attributes<'_>) -> bool {
+    if !has(&rule.verbs, attributes.verb) {
         return false;
     }
-    match asked.path {
+    match attributes.path {
         Some(path) => rule.non_resource_urls.iter().flatten().any(|pattern| is_path(pattern, path)),
         None => {
-            has(rule.api_groups.as_deref().unwrap_or_default(), asked.group)
-                && rule.resources.iter().flatten().any(|pattern| is_resource(pattern, asked))
-                && is_name(rule, asked.name)
+            has(rule.api_groups.as_deref().unwrap_or_default(), attributes.group)
+                && rule.resources.iter().flatten().any(|pattern| is_resource(pattern, attributes))
+                && is_name(rule, attributes.name)
         }
     }
 }
@@ -32,12 +32,12 @@ fn is_name(rule: &PolicyRule, name: &str) -> bool {
 
 /// Matches a resource pattern: `*` matches everything, `*/scale` that subresource of any resource, and anything else
 /// only itself.
-fn is_resource(pattern: &str, asked: &Attributes<'_>) -> bool {
+fn is_resource(pattern: &str, attributes: &Attributes<'_>) -> bool {
     if pattern == ALL {
         return true;
     }
     let (resource, sub) = pattern.split_once('/').unwrap_or((pattern, ""));
-    sub == asked.subresource && (resource == asked.resource || resource == ALL && !sub.is_empty())
+    sub == attributes.subresource && (resource == attributes.resource || resource == ALL && !sub.is_empty())
 }
 
 /// Matches a path exactly, or by prefix if the pattern ends with `*`.
@@ -102,8 +102,8 @@ fn covers_one(held: &PolicyRule, wanted: &PolicyRule) -> bool {
         && wanted.api_groups.iter().flatten().all(|group| has(groups, group))
         && wanted.resources.iter().flatten().all(|resource| {
             let (resource, sub) = resource.split_once('/').unwrap_or((resource, ""));
-            let asked = Attributes { resource, subresource: sub, ..Attributes::default() };
-            held.resources.iter().flatten().any(|pattern| is_resource(pattern, &asked))
+            let attributes = Attributes { resource, subresource: sub, ..Attributes::default() };
+            held.resources.iter().flatten().any(|pattern| is_resource(pattern, &attributes))
         })
         && (names.is_empty() || !wanted_names.is_empty() && wanted_names.iter().all(|name| names.contains(name)))
 }

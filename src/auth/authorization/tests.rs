@@ -66,7 +66,7 @@ fn rules_allow_what_they_list_and_nothing_else() {
     let rules =
         rules(&[role("Role", "shop", "reader", &read), bind("RoleBinding", "shop", ("Role", "reader"), &jane())]);
     let jane = user("jane", &["system:authenticated"]);
-    for (asked, allowed) in [
+    for (request, allowed) in [
         (attributes("get", "pods", "shop", "web"), true),
         (attributes("list", "pods", "shop", ""), true),
         (attributes("watch", "pods", "shop", ""), false),
@@ -82,8 +82,8 @@ fn rules_allow_what_they_list_and_nothing_else() {
         (Attributes { group: "apps", ..attributes("get", "pods", "shop", "web") }, false),
         (Attributes { verb: "get", path: Some("/version"), ..Attributes::default() }, false),
     ] {
-        assert_eq!(rules.decide(&jane, &asked).allowed, allowed, "{asked:?}");
-        assert!(!rules.decide(&user("john", &[]), &asked).allowed, "{asked:?}");
+        assert_eq!(rules.decide(&jane, &request).allowed, allowed, "{request:?}");
+        assert!(!rules.decide(&user("john", &[]), &request).allowed, "{request:?}");
     }
     let why = rules.decide(&jane, &attributes("get", "pods", "shop", "web")).reason;
     assert_eq!(why, r#"RBAC: allowed by RoleBinding "b/shop" of Role "reader" to User "jane""#);
@@ -221,13 +221,13 @@ fn nobody_gives_away_more_than_they_have() {
     };
     let jane_is = user("jane", &["system:authenticated"]);
     let key = Key::new(&ROLE, "shop", "new");
-    let made = |verbs: Value| {
+    let new_role = |verbs: Value| {
         role("Role", "shop", "new", &json!([{"apiGroups": [""], "resources": ["pods"], "verbs": verbs}]))
     };
     let plain = rules(&objects(json!([])));
-    assert_eq!(escalation::check(&plain, &jane_is, &key, None, &made(json!(["get"]))), Ok(()));
+    assert_eq!(escalation::check(&plain, &jane_is, &key, None, &new_role(json!(["get"]))), Ok(()));
     let Err(EscalationError::Escalation(text)) =
-        escalation::check(&plain, &jane_is, &key, None, &made(json!(["get", "delete", "watch"])))
+        escalation::check(&plain, &jane_is, &key, None, &new_role(json!(["get", "delete", "watch"])))
     else {
         panic!("jane granted permissions that she lacks");
     };
@@ -237,7 +237,7 @@ fn nobody_gives_away_more_than_they_have() {
          held:\n{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"delete\" \"watch\"]}"
     );
     // Unchanged rules may be written again.
-    let before = made(json!(["*"]));
+    let before = new_role(json!(["*"]));
     assert_eq!(escalation::check(&plain, &jane_is, &key, Some(&before), &before), Ok(()));
     let root = user("root", &["system:masters"]);
     assert_eq!(escalation::check(&plain, &root, &key, None, &before), Ok(()));

@@ -164,10 +164,10 @@ impl Members {
         by: NodeId,
         now: Wall,
     ) -> Result<Member, JoinRefusal> {
-        let judge = self.get(&by).ok_or(JoinRefusal::NotAMember)?;
+        let decider = self.get(&by).ok_or(JoinRefusal::NotAMember)?;
         let Presented { token, name, member: intermediary } = Presented::verify(&request.token, &request.id)?;
-        if token.cluster != judge.cluster {
-            return Err(JoinRefusal::Cluster { token: token.cluster, here: judge.cluster });
+        if token.cluster != decider.cluster {
+            return Err(JoinRefusal::Cluster { token: token.cluster, here: decider.cluster });
         }
         if let Some(known) = self.get(&request.id) {
             return Ok(known.clone());
@@ -189,12 +189,12 @@ impl Members {
             ));
         }
         Ok(Member {
-            cluster: judge.cluster,
+            cluster: decider.cluster,
             id: request.id,
             name: self.free_name(name.as_deref().unwrap_or(&request.name), token.role)?,
             tag: self.free_tag().ok_or(JoinRefusal::Full(settings.pods))?,
             pod_range: self
-                .free_range(settings.pods, judge.pod_range.prefix_len())
+                .free_range(settings.pods, decider.pod_range.prefix_len())
                 .ok_or(JoinRefusal::Full(settings.pods))?,
             joined: now,
             token: Some(token.id),

@@ -134,10 +134,10 @@ fn only_a_member_admits() {
 
 #[test]
 fn requests_and_admissions_travel_as_json_and_print_no_secret() {
-    let asked = request(2, "n2");
-    let read: JoinRequest = serde_json::from_str(&serde_json::to_string(&asked).unwrap()).unwrap();
-    assert_eq!(read, asked);
-    assert!(!format!("{asked:?}").contains("SK1"));
+    let original = request(2, "n2");
+    let read: JoinRequest = serde_json::from_str(&serde_json::to_string(&original).unwrap()).unwrap();
+    assert_eq!(read, original);
+    assert!(!format!("{original:?}").contains("SK1"));
     let record = founder().sign(&key(1));
     let admission = Admission { member: record.clone(), members: vec![record], settings: settings() };
     let text = serde_json::to_string(&admission).unwrap();

@@ -71,21 +71,21 @@ fn of_two_records_of_one_member_the_older_counts_in_any_order() {
 #[test]
 fn no_mutated_record_is_believed() {
     let raw = signed_member(2, 1);
-    let mut chance = StdRng::seed_from_u64(2);
+    let mut rng = StdRng::seed_from_u64(2);
     for round in 0..5_000 {
         let mut bytes = raw.clone();
         match round % 3 {
-            0 => bytes.truncate(chance.random_range(0..raw.len())),
-            1 => bytes.insert(chance.random_range(0..raw.len()), chance.random()),
+            0 => bytes.truncate(rng.random_range(0..raw.len())),
+            1 => bytes.insert(rng.random_range(0..raw.len()), rng.random()),
             _ => {
-                let at = chance.random_range(0..raw.len());
-                bytes[at] ^= 1 << chance.random_range(0..8);
+                let at = rng.random_range(0..raw.len());
+                bytes[at] ^= 1 << rng.random_range(0..8);
             }
         }
         assert!(bytes == raw || Member::read(&bytes).is_err(), "round {round}");
     }
     for _ in 0..5_000 {
-        let bytes: Vec<u8> = (0..chance.random_range(0..300)).map(|_| chance.random()).collect();
+        let bytes: Vec<u8> = (0..rng.random_range(0..300)).map(|_| rng.random()).collect();
         assert!(Member::read(&bytes).is_err());
     }
 }

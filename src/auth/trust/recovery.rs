@@ -38,8 +38,8 @@ pub struct Recovery {
 }
 
 /// Returns the generation after `last`, with its low bits taken from `random`.
-pub fn next_generation(last: u64, chance: u64) -> u64 {
-    ((last >> RANDOM_BITS) + 1) << RANDOM_BITS | chance & ((1 << RANDOM_BITS) - 1)
+pub fn next_generation(last: u64, random: u64) -> u64 {
+    ((last >> RANDOM_BITS) + 1) << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1)
 }
 
 /// Returns the number of the recovery that started `generation`, counted from 1.

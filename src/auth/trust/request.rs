@@ -106,9 +106,9 @@ X2HruLYO5Irv/JVGvl/HMRp3gNz+ULsyvXg=
         let pem = read.sign(&authority(), None, Wall::from_secs(1_763_882_730)).unwrap();
         let der = rustls_pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         assert_eq!(User::of_der(&der).unwrap().groups, ["cooks", "waiters"]);
-        let asked = CertificateSigningRequestDer::from_pem_slice(UNUSUAL.as_bytes()).unwrap();
-        let asked = X509CertificationRequest::from_der(&asked).unwrap().1.certification_request_info;
-        assert_eq!(x509_parser::parse_x509_certificate(&der).unwrap().1.public_key().raw, asked.subject_pki.raw);
+        let csr = CertificateSigningRequestDer::from_pem_slice(UNUSUAL.as_bytes()).unwrap();
+        let csr = X509CertificationRequest::from_der(&csr).unwrap().1.certification_request_info;
+        assert_eq!(x509_parser::parse_x509_certificate(&der).unwrap().1.public_key().raw, csr.subject_pki.raw);
     }
 
     #[test]

@@ -257,12 +257,12 @@ mod tests {
     #[test]
     fn no_mutation_is_accepted() {
         let text = token().text(&key());
-        let mut chance = StdRng::seed_from_u64(1);
+        let mut rng = StdRng::seed_from_u64(1);
         for _ in 0..20_000 {
             let mut bytes = text.clone().into_bytes();
-            for _ in 0..chance.random_range(1..4) {
-                let at = chance.random_range(0..bytes.len());
-                bytes[at] = chance.random();
+            for _ in 0..rng.random_range(1..4) {
+                let at = rng.random_range(0..bytes.len());
+                bytes[at] = rng.random();
             }
             let mutated = String::from_utf8_lossy(&bytes);
             assert!(Token::parse(&mutated).is_err() || mutated == text, "{mutated}");

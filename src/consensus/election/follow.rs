@@ -64,8 +64,8 @@ impl Election {
     /// Accepts register writes that follow without a gap. The first write of a term replaces the whole state.
     pub(super) fn on_write(&mut self, from: NodeId, term: Term, after: u64, upto: u64, registers: Registers) {
         let numbered = |seq: u64| seq > after && seq <= upto;
-        let sound = registers.values().all(|register| register.stamp.term == term && numbered(register.stamp.seq));
-        if !sound || newest(&registers).seq != upto || !self.accept_leader(from, term) {
+        let is_valid = registers.values().all(|register| register.stamp.term == term && numbered(register.stamp.seq));
+        if !is_valid || newest(&registers).seq != upto || !self.accept_leader(from, term) {
             return;
         }
         let mine = self.registers.seq(term);

@@ -63,8 +63,8 @@ impl Election {
         }
         let wanted = self.wanted();
         if voters.len() > wanted {
-            let rather = |voter: &NodeId| (!self.reachable.contains(voter), self.is_second_choice(voter), *voter);
-            return others().max_by_key(rather);
+            let removal_priority = |voter: &NodeId| (!self.reachable.contains(voter), self.is_second_choice(voter), *voter);
+            return others().max_by_key(removal_priority);
         }
         let is_absent = |voter: &NodeId| {
             !self.reachable.contains(voter)

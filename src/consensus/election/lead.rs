@@ -178,8 +178,8 @@ impl Election {
     pub(super) fn on_held(&mut self, from: NodeId, term: Term, registers: Registers) {
         let RoleState::Leader(leader) = &self.state else { return };
         let stamp = newest(&registers);
-        let asked = leader.base == 0 && leader.peers.contains_key(&from) && self.ballot.voters.members.contains(&from);
-        if term != self.ballot.term || !asked || stamp.term >= term || stamp <= self.registers.stamp() {
+        let is_expected = leader.base == 0 && leader.peers.contains_key(&from) && self.ballot.voters.members.contains(&from);
+        if term != self.ballot.term || !is_expected || stamp.term >= term || stamp <= self.registers.stamp() {
             return;
         }
         self.registers.replace(registers);

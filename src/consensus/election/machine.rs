@@ -142,8 +142,8 @@ impl Election {
     /// Handles one input and returns the outputs to execute, in order.
     pub fn handle(&mut self, now: Mono, input: Input) -> Vec<Output> {
         self.now = self.now.max(now);
-        let stood_still = self.timeout.on_input(self.now);
-        self.discount_stall(stood_still);
+        let stalled = self.timeout.on_input(self.now);
+        self.discount_stall(stalled);
         match input {
             Input::Received { from, message } => self.receive(from, message),
             Input::Saved(id) => self.saved(id),
@@ -158,7 +158,7 @@ impl Election {
             }
             Input::Retire => self.retiring = matches!(self.state, RoleState::Leader(_)),
             Input::Propose { id, key, value } => self.propose(id, key, value),
-            Input::Eligible(able) => self.eligible = able,
+            Input::Eligible(eligible) => self.eligible = eligible,
             Input::Resign => self.resign(),
             Input::NewTerm => self.campaign_again(),
             Input::Begin(generation) => self.begin_generation(generation),
@@ -291,10 +291,10 @@ impl Election {
             return;
         }
         // A node that only learns of the term can no longer vote in it, so a candidate requests its vote instead.
-        let asks = matches!(&self.state, RoleState::Candidate { granted, .. } if !granted.contains_key(&to));
+        let needs_vote = matches!(&self.state, RoleState::Candidate { granted, .. } if !granted.contains_key(&to));
         let term = self.ballot.term;
         let voters = &self.ballot.voters;
-        let answer = if asks && voters.members.contains(&to) {
+        let answer = if needs_vote && voters.members.contains(&to) {
             Message::Vote { term, voters: voters.clone() }
         } else {
             Message::Newer { term }

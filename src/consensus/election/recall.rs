@@ -57,10 +57,10 @@ impl Election {
     /// has passed. A sole voter waits for all members, because they may have become voters.
     pub(super) fn has_recalled(&self) -> bool {
         let heard = |node: &NodeId| *node == self.me || self.recall.heard.contains(node);
-        let asked = if self.is_sole() { &self.members } else { &self.ballot.voters.members };
+        let targets = if self.is_sole() { &self.members } else { &self.ballot.voters.members };
         !self.obeys(Rule::RecallFirst)
             || self.recall.until.is_some_and(|until| self.now >= until)
-            || asked.iter().all(heard)
+            || targets.iter().all(heard)
     }
 
     /// Sends the request to each reachable member that has not responded.
@@ -75,9 +75,9 @@ impl Election {
         }
         let in_time = self.recall.until.is_none_or(|until| self.now < until);
         self.recall.again = self.now + if in_time { RESEND_INTERVAL } else { SLOW_RESEND_INTERVAL };
-        let asked = |node: &&NodeId| **node != self.me && !self.recall.heard.contains(*node);
-        let asked: Vec<NodeId> = self.reachable.iter().filter(asked).copied().collect();
-        for node in asked {
+        let targets = |node: &&NodeId| **node != self.me && !self.recall.heard.contains(*node);
+        let targets: Vec<NodeId> = self.reachable.iter().filter(targets).copied().collect();
+        for node in targets {
             self.send(node, Message::Recall { term: self.ballot.term, held: self.registers.stamp() });
         }
     }
@@ -117,11 +117,11 @@ impl Election {
         self.recall.heard.insert(from);
         self.restore_registers(registers);
         let durable = self.saver.durable();
-        let forgotten = |acked: AckedState| {
+        let is_rolled_back = |acked: AckedState| {
             acked.seat == self.ballot.seat
                 && (acked.term > durable.term || acked.voters > durable.voters || acked.held > durable.held)
         };
-        let Some(acked) = acked.filter(|acked| forgotten(*acked) && self.obeys(Rule::RecallFirst)) else { return };
+        let Some(acked) = acked.filter(|acked| is_rolled_back(*acked) && self.obeys(Rule::RecallFirst)) else { return };
         if !self.is_sole() || acked.voters.version > durable.voters.version {
             self.leave_seat();
         } else if acked.term > self.ballot.term {

@@ -41,8 +41,8 @@ impl Election {
 
     /// Returns the term with which to start a generation. `entropy` is an arbitrary number that keeps two concurrent
     /// recoveries from leading in the same terms.
-    pub fn next_generations_term(&self, chance: u64) -> Term {
-        Term(self.ballot.term.0 + TERM_GAP + chance % TERM_GAP)
+    pub fn next_generations_term(&self, entropy: u64) -> Term {
+        Term(self.ballot.term.0 + TERM_GAP + entropy % TERM_GAP)
     }
 
     /// Switches to a newer generation.

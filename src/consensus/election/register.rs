@@ -226,24 +226,24 @@ impl RegisterSet {
     }
 
     /// Commits one write of the current state, and records the change in `delta`.
-    fn commit(&mut self, key: &str, register: &Register, learnt: &mut CommitDelta) {
+    fn commit(&mut self, key: &str, register: &Register, delta: &mut CommitDelta) {
         if key == TAKE_OVER {
-            return self.forget(register.stamp, learnt);
+            return self.forget(register.stamp, delta);
         }
         let before = self.committed.insert(key.to_owned(), register.clone());
-        learnt.keys_changed |= before.is_none();
-        if before.is_none_or(|before| before.value != register.value) || learnt.new.contains_key(key) {
-            learnt.new.insert(key.to_owned(), register.clone());
+        delta.keys_changed |= before.is_none();
+        if before.is_none_or(|before| before.value != register.value) || delta.new.contains_key(key) {
+            delta.new.insert(key.to_owned(), register.clone());
         }
     }
 
     /// Drops the committed registers that the takeover has omitted.
-    fn forget(&mut self, stamp: Stamp, learnt: &mut CommitDelta) {
+    fn forget(&mut self, stamp: Stamp, delta: &mut CommitDelta) {
         let all = &self.all;
         for (key, register) in self.committed.extract_if(.., |key, _| !all.contains_key(key)) {
-            learnt.keys_changed = true;
+            delta.keys_changed = true;
             if !register.value.is_empty() {
-                learnt.new.insert(key, Register { stamp, value: Vec::new() });
+                delta.new.insert(key, Register { stamp, value: Vec::new() });
             }
         }
     }
@@ -254,12 +254,12 @@ impl RegisterSet {
         known: Stamp,
         writes: impl IntoIterator<Item = (&'a str, &'a Register)>,
     ) -> CommitDelta {
-        let mut learnt = CommitDelta::default();
+        let mut delta = CommitDelta::default();
         for (key, register) in writes {
-            self.commit(key, register, &mut learnt);
+            self.commit(key, register, &mut delta);
         }
         self.known = self.known.max(known);
-        learnt
+        delta
     }
 
     /// Commits the writes of the current state's term up to `seq`, as far as this node has them. Returns the changes,
@@ -275,11 +275,11 @@ impl RegisterSet {
             .filter(|(_, register, committed)| covered(register) && *committed != Some(*register))
             .map(|(key, register, _)| (key.clone(), register.clone()))
             .collect();
-        let mut learnt = CommitDelta::default();
+        let mut delta = CommitDelta::default();
         for (key, register) in &covered {
-            self.commit(key, register, &mut learnt);
+            self.commit(key, register, &mut delta);
         }
-        Some(learnt)
+        Some(delta)
     }
 }
 

@@ -18,8 +18,8 @@ impl Election {
         }
         let again = self.now + RESEND_INTERVAL + self.jitter();
         self.state = RoleState::PreCandidate { granted: BTreeSet::from([self.me]), again };
-        let question = Message::PreVote { term: self.ballot.term.next(), voters: self.ballot.voters.clone() };
-        self.send_to_voters(&question);
+        let request = Message::PreVote { term: self.ballot.term.next(), voters: self.ballot.voters.clone() };
+        self.send_to_voters(&request);
     }
 
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, voters: &Voters) {
@@ -78,8 +78,8 @@ impl Election {
         let silent: Vec<NodeId> =
             self.ballot.voters.members.iter().filter(|v| **v != self.me && !granted.contains_key(v)).copied().collect();
         for voter in silent {
-            let question = Message::Vote { term: self.ballot.term, voters: self.ballot.voters.clone() };
-            self.send(voter, question);
+            let request = Message::Vote { term: self.ballot.term, voters: self.ballot.voters.clone() };
+            self.send(voter, request);
         }
     }
 

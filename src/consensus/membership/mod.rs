@@ -302,9 +302,9 @@ impl Membership {
         self.swim.set_members(BTreeMap::new());
         self.peers.retain(|id, _| members.contains(id));
         let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
-        for (place, id) in (1..).zip(members) {
+        for (index, id) in (1..).zip(members) {
             // Spread the first probes, and thus all later ones, over one period.
-            let wait = self.config.probe * place / count;
+            let wait = self.config.probe * index / count;
             self.peers.entry(*id).or_insert_with(|| Peer::new(now + wait));
         }
     }
@@ -340,7 +340,7 @@ impl Membership {
 
     /// Probes silent members indirectly: they may be alive behind a broken link.
     fn probe_indirectly(&mut self, now: Mono, outputs: &mut Vec<Output>) {
-        let well: Vec<NodeId> =
+        let alive: Vec<NodeId> =
             self.peers.iter().filter(|(_, peer)| peer.state == State::Alive).map(|(id, _)| *id).collect();
         for (id, peer) in &mut self.peers {
             if !peer.needs_indirect_probe(now) {
@@ -348,7 +348,7 @@ impl Membership {
             }
             let number = next_number(&mut self.probe, now);
             peer.probed_indirectly(now, number);
-            let helpers = well.iter().filter(|helper| *helper != id).sample(&mut self.random, HELPERS);
+            let helpers = alive.iter().filter(|helper| *helper != id).sample(&mut self.random, HELPERS);
             let message = Message::Ask { number, about: *id };
             outputs.extend(helpers.into_iter().map(|to| Output::Send { to: *to, message: message.clone() }));
         }

@@ -152,9 +152,9 @@ impl MemberRecord {
 
     /// Returns the time of the last change if the record should be gossiped: while the member is suspected, and for
     /// `ttl` after the last change.
-    pub fn gossip_time(&self, now: Mono, most: Duration) -> Option<Mono> {
-        let news = self.updated.or(self.accused)?;
-        (!self.is_unsuspected() || now.since(news) < most).then_some(news)
+    pub fn gossip_time(&self, now: Mono, ttl: Duration) -> Option<Mono> {
+        let updated_at = self.updated.or(self.accused)?;
+        (!self.is_unsuspected() || now.since(updated_at) < ttl).then_some(updated_at)
     }
 
     /// Moves all timers forward by `missed`, the time for which this node was stalled.

@@ -90,10 +90,10 @@ impl Swim {
     /// Sets the other members. The given records are used only for new ones.
     pub fn set_members(&mut self, members: BTreeMap<NodeId, MemberRecord>) {
         self.records.retain(|id, _| members.contains_key(id));
-        for (id, standing) in members {
-            self.records.entry(id).or_insert(standing);
+        for (id, record) in members {
+            self.records.entry(id).or_insert(record);
         }
-        self.probes.retain(|trial| self.records.contains_key(&trial.peer));
+        self.probes.retain(|probe| self.records.contains_key(&probe.peer));
         self.questioned.retain(|peer| self.records.contains_key(peer));
         self.order.clear();
     }
@@ -105,7 +105,7 @@ impl Swim {
 
     /// Returns the state of `peer`, if it is a member.
     pub fn state(&self, peer: &NodeId) -> Option<State> {
-        self.records.get(peer).map(|standing| standing.state)
+        self.records.get(peer).map(|record| record.state)
     }
 
     /// Sends the due direct and indirect probes, and applies the suspicion timeouts. `number` allocates probe numbers.
@@ -121,12 +121,12 @@ impl Swim {
         for _ in 0..MAX_PROBE_BURST {
             let Some(peer) = self.questioned.pop_front() else { break };
             // An older probe may have been lost, and takes seconds to time out while the local health is poor.
-            if !self.probes.iter().any(|trial| trial.peer == peer && now.since(trial.sent) < ACK_TIMEOUT + INDIRECT_TIMEOUT) {
+            if !self.probes.iter().any(|probe| probe.peer == peer && now.since(probe.sent) < ACK_TIMEOUT + INDIRECT_TIMEOUT) {
                 self.probe(now, peer, number(), &mut out);
             }
         }
-        for (id, standing) in &mut self.records {
-            out.extend(standing.update_state(now, config).map(|state| Output::Changed { peer: *id, state }));
+        for (id, record) in &mut self.records {
+            out.extend(record.update_state(now, config).map(|state| Output::Changed { peer: *id, state }));
         }
         out
     }
@@ -146,7 +146,7 @@ impl Swim {
                 self.order.shuffle(&mut self.random);
             }
             let peer = self.order.pop()?;
-            if !self.probes.iter().any(|trial| trial.peer == peer) {
+            if !self.probes.iter().any(|probe| probe.peer == peer) {
                 return Some(peer);
             }
         }
@@ -156,23 +156,23 @@ impl Swim {
     fn expire_probes(&mut self, now: Mono, out: &mut Vec<Output>) {
         let multiplier = 1 + self.health_score;
         let (mut failed, mut lone) = (Vec::new(), false);
-        for mut trial in std::mem::take(&mut self.probes) {
-            match trial.indirect_sent {
-                None if now.since(trial.sent) >= ACK_TIMEOUT * multiplier => {
-                    trial.helpers = self.sample_unsuspected(&[trial.peer], HELPERS).into_iter().collect();
-                    trial.indirect_sent = Some(now);
-                    let message = Message::Ask { number: trial.number, about: trial.peer };
-                    out.extend(trial.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
+        for mut probe in std::mem::take(&mut self.probes) {
+            match probe.indirect_sent {
+                None if now.since(probe.sent) >= ACK_TIMEOUT * multiplier => {
+                    probe.helpers = self.sample_unsuspected(&[probe.peer], HELPERS).into_iter().collect();
+                    probe.indirect_sent = Some(now);
+                    let message = Message::Ask { number: probe.number, about: probe.peer };
+                    out.extend(probe.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
                 }
-                Some(asked) if now.since(asked) >= INDIRECT_TIMEOUT * multiplier => {
+                Some(sent_at) if now.since(sent_at) >= INDIRECT_TIMEOUT * multiplier => {
                     // If the helpers are silent too, this node may be the one at fault.
-                    lone |= !trial.helpers.is_empty();
-                    failed.push(trial.peer);
+                    lone |= !probe.helpers.is_empty();
+                    failed.push(probe.peer);
                     continue;
                 }
                 _ => {}
             }
-            self.probes.push(trial);
+            self.probes.push(probe);
         }
         if lone {
             self.degrade_health();
@@ -183,18 +183,18 @@ impl Swim {
     }
 
     /// Samples `count` unsuspected members.
-    fn sample_unsuspected(&mut self, but: &[NodeId], count: usize) -> Vec<NodeId> {
-        let well = self.records.iter().filter(|(id, s)| s.is_unsuspected() && !but.contains(id));
-        well.map(|(id, _)| *id).sample(&mut self.random, count)
+    fn sample_unsuspected(&mut self, except: &[NodeId], count: usize) -> Vec<NodeId> {
+        let unsuspected = self.records.iter().filter(|(id, s)| s.is_unsuspected() && !except.contains(id));
+        unsuspected.map(|(id, _)| *id).sample(&mut self.random, count)
     }
 
     /// Samples the members to which a rumor is sent at once.
-    fn gossip_targets(&mut self, but: &[NodeId]) -> Vec<NodeId> {
+    fn gossip_targets(&mut self, except: &[NodeId]) -> Vec<NodeId> {
         if self.workers.is_empty() {
-            return self.sample_unsuspected(but, FANOUT);
+            return self.sample_unsuspected(except, FANOUT);
         }
-        let well = self.records.iter().filter(|(id, s)| s.is_unsuspected() && !but.contains(id)).map(|(id, _)| *id);
-        let (workers, trusted): (Vec<_>, Vec<_>) = well.partition(|id| self.workers.contains(id));
+        let unsuspected = self.records.iter().filter(|(id, s)| s.is_unsuspected() && !except.contains(id)).map(|(id, _)| *id);
+        let (workers, trusted): (Vec<_>, Vec<_>) = unsuspected.partition(|id| self.workers.contains(id));
         let share = (SOURCES_PER_WORKER * workers.len()).div_ceil(trusted.len() + 1);
         let count = if self.workers.contains(&self.me) { FANOUT } else { share.max(FANOUT) };
         let mut to = trusted.into_iter().sample(&mut self.random, FANOUT);
@@ -204,17 +204,17 @@ impl Swim {
 
     fn accuse(&mut self, now: Mono, peer: NodeId, out: &mut Vec<Output>) {
         let me = self.me;
-        if self.records.get_mut(&peer).is_some_and(|standing| standing.accuse(now, me)) {
+        if self.records.get_mut(&peer).is_some_and(|record| record.accuse(now, me)) {
             self.gossip(peer, &[], out);
         }
     }
 
     /// Handles an ack. Returns whether it matches a probe from this node.
     pub fn answered(&mut self, from: NodeId, number: u64) -> bool {
-        let answered = self.probes.iter().any(|trial| trial.number == number && trial.peer == from);
+        let answered = self.probes.iter().any(|probe| probe.number == number && probe.peer == from);
         if answered {
             // Earlier probes to this member that were lost no longer matter.
-            self.probes.retain(|trial| trial.peer != from || trial.number > number);
+            self.probes.retain(|probe| probe.peer != from || probe.number > number);
             self.health_score = self.health_score.saturating_sub(1);
             let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
             self.records.entry(from).and_modify(MemberRecord::clear_suspicion);
@@ -229,14 +229,14 @@ impl Swim {
     /// Records that a member's host refused a connection. That alone does not make an unsuspected member unreachable:
     /// it may have moved to another address. Returns the state change, if any.
     pub fn refused(&mut self, now: Mono, peer: NodeId, config: &Config) -> Option<Output> {
-        let standing = self.records.get_mut(&peer)?;
-        standing.refused(now);
-        standing.update_state(now, config).map(|state| Output::Changed { peer, state })
+        let record = self.records.get_mut(&peer)?;
+        record.refused(now);
+        record.update_state(now, config).map(|state| Output::Changed { peer, state })
     }
 
     /// Handles a helper's result of an indirect probe.
     pub fn on_indirect_ack(&mut self, now: Mono, from: NodeId, number: u64, answers: bool, out: &mut Vec<Output>) {
-        let Some(at) = self.probes.iter().position(|trial| trial.number == number) else { return };
+        let Some(at) = self.probes.iter().position(|probe| probe.number == number) else { return };
         if !self.probes[at].helpers.remove(&from) {
             return;
         }
@@ -244,8 +244,8 @@ impl Swim {
         if answers {
             self.probes.swap_remove(at);
         } else if all_replied {
-            let trial = self.probes.swap_remove(at);
-            self.accuse(now, trial.peer, out);
+            let probe = self.probes.swap_remove(at);
+            self.accuse(now, probe.peer, out);
         }
     }
 
@@ -269,21 +269,21 @@ impl Swim {
                 }
                 continue;
             }
-            let Some(standing) = self.records.get_mut(&about) else { continue };
-            if standing.is_stale(&rumour) {
-                stale.push(standing.rumour(about));
+            let Some(record) = self.records.get_mut(&about) else { continue };
+            if record.is_stale(&rumour) {
+                stale.push(record.rumour(about));
                 continue;
             }
-            let was_well = standing.is_unsuspected();
-            if is_believed && standing.merge(now, &rumour) {
-                out.extend(standing.update_state(now, config).map(|state| Output::Changed { peer: about, state }));
+            let was_well = record.is_unsuspected();
+            if is_believed && record.merge(now, &rumour) {
+                out.extend(record.update_state(now, config).map(|state| Output::Changed { peer: about, state }));
                 // A worker can raise its own incarnation at will, and must not flood the cluster that way.
-                let is_idle_talk = is_from_worker && was_well;
-                if !is_idle_talk && !self.workers.contains(&self.me) {
+                let is_redundant = is_from_worker && was_well;
+                if !is_redundant && !self.workers.contains(&self.me) {
                     self.gossip(about, &[from], &mut out);
                 }
             } else if (!is_believed || about == from)
-                && standing.is_questioned_by(&rumour, self.me)
+                && record.is_questioned_by(&rumour, self.me)
                 && !self.questioned.contains(&about)
             {
                 self.questioned.push_back(about);
@@ -323,9 +323,9 @@ impl Swim {
         Rumour { about: self.me, incarnation: self.incarnation, accusers: Vec::new() }
     }
 
-    fn gossip(&mut self, about: NodeId, but: &[NodeId], out: &mut Vec<Output>) {
-        let Some(rumour) = self.records.get(&about).map(|standing| standing.rumour(about)) else { return };
-        let mut to = self.gossip_targets(but);
+    fn gossip(&mut self, about: NodeId, except: &[NodeId], out: &mut Vec<Output>) {
+        let Some(rumour) = self.records.get(&about).map(|record| record.rumour(about)) else { return };
+        let mut to = self.gossip_targets(except);
         // Notify the suspect too, which is best placed to refute (Lifeguard's buddy system).
         if self.local_health && !rumour.accusers.is_empty() {
             to.push(about);
@@ -340,11 +340,11 @@ impl Swim {
     /// Returns the rumors to piggyback on a probe or an ack, if there are any: those about the recipient first, then
     /// the newest.
     pub fn piggyback_for(&self, now: Mono, to: NodeId) -> Option<Output> {
-        let standings = self.records.iter();
-        let mut news: Vec<_> = standings.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
+        let records = self.records.iter();
+        let mut news: Vec<_> = records.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
         news.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
         let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own());
-        let rest = news.iter().map(|(_, id, standing)| standing.rumour(*id));
+        let rest = news.iter().map(|(_, id, record)| record.rumour(*id));
         let rumours: Vec<Rumour> = own.into_iter().chain(rest).take(MAX_RUMOURS).collect();
         (!rumours.is_empty()).then(|| self.send_rumours(to, rumours))
     }
@@ -352,10 +352,10 @@ impl Swim {
     /// Moves all timers forward by `missed`, the time for which this node was stalled, and worsens its health score.
     pub fn shift(&mut self, missed: Duration) {
         self.degrade_health();
-        for trial in &mut self.probes {
-            trial.sent = trial.sent + missed;
-            trial.indirect_sent = trial.indirect_sent.map(|asked| asked + missed);
+        for probe in &mut self.probes {
+            probe.sent = probe.sent + missed;
+            probe.indirect_sent = probe.indirect_sent.map(|sent_at| sent_at + missed);
         }
-        self.records.values_mut().for_each(|standing| standing.shift(missed));
+        self.records.values_mut().for_each(|record| record.shift(missed));
     }
 }

@@ -29,12 +29,12 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         }
     };
     let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-    if !conditions.any(|said| said["type"] == "Available" && said["message"] == message) {
-        let said = json!({"type": "Available", "status": status, "reason": reason, "message": message,
+    if !conditions.any(|condition| condition["type"] == "Available" && condition["message"] == message) {
+        let condition = json!({"type": "Available", "status": status, "reason": reason, "message": message,
             "lastTransitionTime": now.wall.to_string()});
         plan.changes.push(Change::Status {
             key: key.clone(),
-            status: json!({"conditions": [said]}),
+            status: json!({"conditions": [condition]}),
             when: Precondition::same(entry),
         });
     }

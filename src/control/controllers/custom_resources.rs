@@ -99,8 +99,8 @@ fn clean_up(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
     if !edit::has_finalizer(&object, CLEANUP) {
         return Vec::new();
     }
-    let is_its = |kind: &&'static Kind| kind.is_custom() && definition_of(kind) == entry.key;
-    let mut left = view.kinds().find(is_its).into_iter().flat_map(|kind| view.list(kind, None)).peekable();
+    let belongs_to_crd = |kind: &&'static Kind| kind.is_custom() && definition_of(kind) == entry.key;
+    let mut left = view.kinds().find(belongs_to_crd).into_iter().flat_map(|kind| view.list(kind, None)).peekable();
     if left.peek().is_none() {
         edit::remove_finalizer(&mut object, CLEANUP);
         return vec![edit::update(entry, object)];

@@ -158,8 +158,8 @@ fn as_dependent(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<C
     }
     let mut dependants = view.owned_by(entry.uid).filter(|d| !is_projection(d)).peekable();
     if owners.contains(&OwnerState::WaitingForDependents) && dependants.peek().is_some() {
-        let circle = dependants.any(|d| is_deleting_dependents(d));
-        return foreground(entry, object, circle);
+        let cycle = dependants.any(|d| is_deleting_dependents(d));
+        return foreground(entry, object, cycle);
     }
     let propagation = match () {
         () if edit::has_finalizer(&object, ORPHAN) => Propagation::Orphan,
@@ -170,9 +170,9 @@ fn as_dependent(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<C
 }
 
 /// Deletes an object in the foreground. In an ownership cycle it also clears `blockOwnerDeletion`, to avoid a deadlock.
-fn foreground(entry: &Entry, mut object: Value, circle: bool) -> Vec<Change> {
+fn foreground(entry: &Entry, mut object: Value, cycle: bool) -> Vec<Change> {
     let mut changes = Vec::new();
-    if circle {
+    if cycle {
         let references = object["metadata"]["ownerReferences"].as_array_mut();
         for reference in references.into_iter().flatten() {
             reference["blockOwnerDeletion"] = false.into();

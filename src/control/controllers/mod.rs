@@ -106,9 +106,9 @@ impl Plan {
 
     /// Keeps only the changes that `allowed` accepts, and drops the token request because a caretaker signs no tokens.
     /// If any change is dropped, all Events are dropped too, since they may describe it.
-    fn restrict(mut self, may: impl FnMut(&Change) -> bool) -> Self {
+    fn restrict(mut self, allowed: impl FnMut(&Change) -> bool) -> Self {
         let before = self.changes.len();
-        self.changes.retain(may);
+        self.changes.retain(allowed);
         self.unsigned = None;
         if self.changes.len() < before {
             self.notes.clear();

@@ -40,10 +40,10 @@ pub fn of_template(plain: &Value, collisions: i32) -> String {
 ///
 /// The hash includes the snapshot's revision, which never repeats, even across nodes. So the name of a deleted pod is
 /// not reused, and the two sides of a partition cannot generate the same name.
-pub fn free_pod(view: &Snapshot, owner: &Entry, place: &[u8], named: &BTreeSet<Key>) -> Key {
+pub fn free_pod(view: &Snapshot, owner: &Entry, salt: &[u8], named: &BTreeSet<Key>) -> Key {
     let base: String = format!("{}-", owner.key.name).chars().take(MAX_NAME_LEN - SUFFIX_LEN).collect();
     let draw = |attempt: u64| {
-        let hash = Sha256::new().chain_update(owner.uid.0).chain_update(place);
+        let hash = Sha256::new().chain_update(owner.uid.0).chain_update(salt);
         let hash = hash.chain_update(view.revision().0.to_be_bytes()).chain_update(attempt.to_be_bytes());
         letters(&hash.finalize(), SUFFIX_LEN)
     };

@@ -63,12 +63,12 @@ fn update_phase(plan: &mut Plan, entry: &Entry) {
 /// Returns the changed object's namespace if it is terminating and must now delete that object, or has become empty.
 pub fn terminating_namespace(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let namespace_key = Key::cluster(&NAMESPACE, &event.key().namespace);
-    let is_ending = view.get(&namespace_key).is_some_and(|namespace| namespace.terminating);
+    let is_terminating = view.get(&namespace_key).is_some_and(|namespace| namespace.terminating);
     let has_to_act = || match &event.new {
         Some(object) => !object.terminating,
         None => is_empty(view, &namespace_key.name),
     };
-    if is_ending && has_to_act() { vec![namespace_key] } else { Vec::new() }
+    if is_terminating && has_to_act() { vec![namespace_key] } else { Vec::new() }
 }
 
 /// Returns whether nothing blocks the removal of `namespace`.

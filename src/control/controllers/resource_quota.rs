@@ -30,8 +30,8 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         None => json!({}),
     };
     let mut plan = Plan::default();
-    let is_said = status == old["status"] || used.is_empty() && old["status"].is_null();
-    if !is_said {
+    let is_current = status == old["status"] || used.is_empty() && old["status"].is_null();
+    if !is_current {
         plan.changes.push(Change::Status { key: key.clone(), status, when: Precondition::same(entry) });
     }
     if let Some(at) = tally.next_expiry(now.wall) {

@@ -105,7 +105,7 @@ fn existing_anti_affinity_domains<'a>(view: &'a View, own: &IncomingPod) -> Doma
     let mut last = None;
     for (node, namespace, terms) in view.anti_affinity_pods(Some(&own.labels)) {
         for term in terms {
-            let known = last.filter(|(asked, _)| *asked == (namespace, term)).map(|(_, refuses)| refuses);
+            let known = last.filter(|(cached, _)| *cached == (namespace, term)).map(|(_, refuses)| refuses);
             let refuses =
                 known.unwrap_or_else(|| Matcher::of(term, namespace).matches(view, &own.namespace, &own.labels));
             last = Some(((namespace, term), refuses));

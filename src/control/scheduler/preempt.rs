@@ -115,10 +115,10 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
     let (requirements, priority) = (PodRequirements::of(pod), priority(pod));
     // Without this check, every rollout would trigger useless dry runs for its terminating pods.
     let helps = view.nodes().any(|node| node.has_victims(priority));
-    let (mut nodes, mut hopeless, mut spared) = (Vec::new(), 0, 0);
+    let (mut nodes, mut unresolvable, mut spared) = (Vec::new(), 0, 0);
     for node in view.nodes() {
         if is_unresolvable(node, &requirements) {
-            hopeless += 1;
+            unresolvable += 1;
         } else if helps && (node.has_victims(priority) || node.has_leaving()) {
             nodes.push(node.name.clone());
         } else {
@@ -127,7 +127,7 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
     }
     let from = start_index(nodes.len(), pod);
     nodes.rotate_left(from);
-    let reasons = [(NO_HELP, hopeless), (NO_VICTIMS, spared)].into_iter().filter(|(_, count)| *count > 0);
+    let reasons = [(NO_HELP, unresolvable), (NO_VICTIMS, spared)].into_iter().filter(|(_, count)| *count > 0);
     (nodes, reasons.map(|(reason, count)| (reason.to_owned(), count)).collect())
 }
 

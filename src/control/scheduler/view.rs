@@ -434,9 +434,9 @@ impl NodeView {
     }
 
     /// Updates `staying` or `leaving` for an added or removed pod.
-    fn count_stay(&mut self, pod: &PodInfo, comes: bool) {
+    fn count_stay(&mut self, pod: &PodInfo, is_added: bool) {
         let count = if pod.leaves { &mut self.leaving } else { self.staying.entry(pod.priority).or_default() };
-        *count = if comes { *count + 1 } else { *count - 1 };
+        *count = if is_added { *count + 1 } else { *count - 1 };
         if *count == 0 && !pod.leaves {
             self.staying.remove(&pod.priority);
         }

@@ -36,15 +36,15 @@ impl FakeRuntime {
                 self.soon(self.knobs.pull)
             }
             PodStep::StopContainer { id, grace, .. } => {
-                let deaf = self.daemon.container(id).is_some_and(|(_, c)| c.is_running() && c.life == Life::IgnoreTerm);
+                let ignores_term = self.daemon.container(id).is_some_and(|(_, c)| c.is_running() && c.life == Life::IgnoreTerm);
                 let quick = self.soon(self.knobs.quick);
-                if deaf { self.wait(*grace) } else { quick }
+                if ignores_term { self.wait(*grace) } else { quick }
             }
             PodStep::RemovePod { grace } => {
                 let containers = self.daemon.pods.get(&uid).into_iter().flat_map(|p| &p.containers);
-                let deaf = containers.into_iter().any(|c| c.is_running() && c.life == Life::IgnoreTerm);
+                let ignores_term = containers.into_iter().any(|c| c.is_running() && c.life == Life::IgnoreTerm);
                 let quick = self.soon(self.knobs.quick);
-                if deaf { self.wait(*grace) } else { quick }
+                if ignores_term { self.wait(*grace) } else { quick }
             }
             _ => self.soon(self.knobs.quick),
         };
@@ -276,8 +276,8 @@ impl FakeRuntime {
     }
 
     fn stop_container(&mut self, id: String, name: String) -> PodEvent {
-        let deaf = self.daemon.container(&id).is_some_and(|(_, c)| c.life == Life::IgnoreTerm);
-        let code = if deaf { 137 } else { 0 };
+        let ignores_term = self.daemon.container(&id).is_some_and(|(_, c)| c.life == Life::IgnoreTerm);
+        let code = if ignores_term { 137 } else { 0 };
         let exit = match self.daemon.exit(&id, code, "", self.now.wall) {
             Some((_, _, exit)) => exit,
             None => match self.daemon.container(&id).map(|(_, c)| c.listed.state.clone()) {

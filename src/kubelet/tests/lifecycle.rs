@@ -234,11 +234,11 @@ fn a_pod_gets_the_name_servers_that_the_host_has_when_it_starts() {
     spec["dnsPolicy"] = json!("Default");
     drive.pod("web", spec);
     drive.secs(2);
-    let made = drive.actions.iter().find_map(|(_, action)| match &action.step {
+    let servers = drive.actions.iter().find_map(|(_, action)| match &action.step {
         PodStep::CreateSandbox(spec) => Some(spec.dns.servers.clone()),
         _ => None,
     });
-    assert_eq!(made, Some(vec!["192.0.2.99".to_owned()]));
+    assert_eq!(servers, Some(vec!["192.0.2.99".to_owned()]));
 }
 
 #[test]

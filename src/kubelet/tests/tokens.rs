@@ -33,11 +33,11 @@ fn token(volumes: &[VolumeSpec], now: Wall) -> Claims {
 }
 
 fn first(drive: &Harness) -> Claims {
-    let made = drive.steps().into_iter().find_map(|step| match step {
+    let volumes = drive.steps().into_iter().find_map(|step| match step {
         PodStep::CreateSandbox(spec) => Some(spec.volumes.clone()),
         _ => None,
     });
-    token(&made.unwrap(), drive.now().wall)
+    token(&volumes.unwrap(), drive.now().wall)
 }
 
 fn written(drive: &Harness) -> Vec<Claims> {

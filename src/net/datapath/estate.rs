@@ -84,7 +84,7 @@ impl HostResources {
         setup: &Setup,
         other: &UnixStream,
         has_tunnel: bool,
-        places: Vec<Listen>,
+        listeners: Vec<Listen>,
         lan: Lan,
         fence: Fence,
     ) -> io::Result<Self> {
@@ -93,8 +93,8 @@ impl HostResources {
             Namespace::enter(setup.namespace.clone(), receive_file(other).await?).await.map_err(io::Error::other)?;
         let tunnel = open_tunnel(setup, if has_tunnel { Some(receive_file(other).await?) } else { None }).await;
         let mut sockets = BTreeMap::new();
-        for place in places {
-            sockets.insert(place, receive_file(other).await?);
+        for listen in listeners {
+            sockets.insert(listen, receive_file(other).await?);
         }
         Ok(Self {
             control,
@@ -107,20 +107,20 @@ impl HostResources {
     }
 
     /// Hands everything over. Returns once the successor is serving, and fails if it exits first.
-    pub async fn hand_over(&self, mut heir: UnixStream) -> io::Result<()> {
+    pub async fn hand_over(&self, mut successor: UnixStream) -> io::Result<()> {
         let sockets = self.sockets.all();
         let (tunnel, listeners) = (self.tunnel.is_some(), sockets.keys().copied().collect());
         let fence = self.fencer.state().clone();
-        send(&mut heir, &HandoverReply::Granted { tunnel, listeners, elections: self.lan.elections(), fence }).await?;
-        send_file(&heir, &self.control).await?;
-        send_file(&heir, &self.namespace.file().await?).await?;
+        send(&mut successor, &HandoverReply::Granted { tunnel, listeners, elections: self.lan.elections(), fence }).await?;
+        send_file(&successor, &self.control).await?;
+        send_file(&successor, &self.namespace.file().await?).await?;
         if let Some(tunnel) = &self.tunnel {
-            send_file(&heir, tunnel).await?;
+            send_file(&successor, tunnel).await?;
         }
         for socket in sockets.values() {
-            send_file(&heir, socket).await?;
+            send_file(&successor, socket).await?;
         }
-        heir.read_u8().await.map(drop)
+        successor.read_u8().await.map(drop)
     }
 
     /// Removes the host resources that would outlive the process, on a best-effort basis.

@@ -87,7 +87,7 @@ impl Fencer {
     pub async fn run(
         self: Arc<Self>,
         session: Arc<Session>,
-        ways: Arc<NodeDialer>,
+        dialer: Arc<NodeDialer>,
         mut blocked: watch::Receiver<BTreeSet<Ipv4Addr>>,
         own_name: String,
     ) {
@@ -117,7 +117,7 @@ impl Fencer {
             links.retain(|member, _| members.contains(member));
             for member in members {
                 links.entry(member.clone()).or_insert_with(|| {
-                    let link = Arc::clone(&self).query_loop(Arc::clone(&ways), has_agent, member, query.subscribe());
+                    let link = Arc::clone(&self).query_loop(Arc::clone(&dialer), has_agent, member, query.subscribe());
                     AbortOnDropHandle::new(tokio::spawn(link))
                 });
             }
@@ -132,32 +132,32 @@ impl Fencer {
     /// Kills the superseded pods that the firewall cannot block, and records which pods are fenced by either means.
     /// `killed` holds the containers already found to be gone.
     fn enforce(&self, blocked: &BTreeSet<Ipv4Addr>, has_firewall: bool, killed: &mut BTreeSet<String>) {
-        let (mut fence, mut cut_off, mut containers) = (self.state(), BTreeSet::new(), Vec::new());
+        let (mut fence, mut fenced_pods, mut containers) = (self.state(), BTreeSet::new(), Vec::new());
         for pod in fence.superseded() {
             match pod.address {
                 Some(address) if blocked.contains(&address) => {}
                 Some(_) if has_firewall => continue,
                 _ => containers.extend(pod.containers.iter().cloned()),
             }
-            cut_off.insert(pod.uid);
+            fenced_pods.insert(pod.uid);
         }
         killed.retain(|id| containers.contains(id));
         containers.retain(|id| !killed.contains(id));
         if !kill_containers(&containers) {
             killed.extend(containers);
         }
-        fence.set_fenced(&cut_off);
+        fence.set_fenced(&fenced_pods);
     }
 
     async fn query_loop(
         self: Arc<Self>,
-        ways: Arc<NodeDialer>,
+        dialer: Arc<NodeDialer>,
         has_agent: bool,
         member: String,
         mut query: watch::Receiver<Query>,
     ) {
         loop {
-            if let Err(error) = self.query_member(&ways, has_agent, &member, &mut query).await {
+            if let Err(error) = self.query_member(&dialer, has_agent, &member, &mut query).await {
                 tracing::debug!(%member, %error, "failed to ask a member which volumes have moved");
             }
             sleep(RETRY_INTERVAL).await;
@@ -166,15 +166,15 @@ impl Fencer {
 
     async fn query_member(
         &self,
-        ways: &NodeDialer,
+        dialer: &NodeDialer,
         has_agent: bool,
         member: &str,
         query: &mut watch::Receiver<Query>,
     ) -> io::Result<()> {
         let mut link = Link::new(if has_agent {
-            ways.call(member, Call::Fence).await?
+            dialer.call(member, Call::Fence).await?
         } else {
-            ways.tunnel_conns.call(member, &Call::Fence).await.ok_or(io::ErrorKind::NotConnected)?
+            dialer.tunnel_conns.call(member, &Call::Fence).await.ok_or(io::ErrorKind::NotConnected)?
         });
         query.mark_changed();
         loop {

@@ -52,10 +52,10 @@ struct Process {
 ///
 /// # Errors
 /// Fails if it cannot start.
-pub async fn run(setup: Setup, voice: Reporter) -> io::Result<()> {
-    let (started, mut word) = (start(setup, voice).await, Vec::new());
-    send(&mut word, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
-    io::stdout().write_all(&word).and_then(|()| io::stdout().flush())?;
+pub async fn run(setup: Setup, reporter: Reporter) -> io::Result<()> {
+    let (started, mut status) = (start(setup, reporter).await, Vec::new());
+    send(&mut status, &started.as_ref().map(drop).map_err(io::Error::to_string)).await?;
+    io::stdout().write_all(&status).and_then(|()| io::stdout().flush())?;
     let (process, host_resources) = started?;
     if process.serve_control(host_resources).await? {
         process.retired.cancel();
@@ -117,8 +117,8 @@ impl Process {
             routes.clone(),
         );
         self.tasks.spawn(names.run(udp, tcp, self.retired.clone()));
-        let voice = self.session.reporter.clone();
-        tokio::spawn(proxy.demand().map(move |services| voice.send(Report::Demand(services))).collect::<()>());
+        let reporter = self.session.reporter.clone();
+        tokio::spawn(proxy.demand().map(move |services| reporter.send(Report::Demand(services))).collect::<()>());
         let (fencer, name) = (Arc::clone(&host_resources.fencer), self.setup.proxy.node.clone());
         let blocked = proxy.fence(fencer.addresses.subscribe());
         let fencing = fencer.run(Arc::clone(&self.session), Arc::clone(&self.dialer), blocked, name);
@@ -130,10 +130,10 @@ impl Process {
         self.until_retired("ARP responder failed; LAN addresses are not announced", async move {
             lan.lan.run(watched, || lan.fencer.freshness(&process.session)).await
         });
-        let ways = Arc::clone(&self.dialer);
+        let dialer = Arc::clone(&self.dialer);
         self.until_retired("packet tunnel failed", async move {
             let Some(tunnel) = &host_resources.tunnel else { return Ok(()) };
-            tokio::try_join!(tunnel.route(routes.clone()), tunnel.send(routes, ways)).map(drop)
+            tokio::try_join!(tunnel.route(routes.clone()), tunnel.send(routes, dialer)).map(drop)
         });
         self.serving.cancel();
     }
@@ -165,8 +165,8 @@ impl Process {
         released.cancel();
     }
 
-    fn until_retired(&self, loss: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
-        let work = async move { work.await.unwrap_or_else(|error| tracing::error!(%error, "{loss}")) };
+    fn until_retired(&self, message: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let work = async move { work.await.unwrap_or_else(|error| tracing::error!(%error, "{message}")) };
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(work));
     }
 

@@ -35,8 +35,8 @@ pub struct Reporter {
 
 impl Default for Reporter {
     fn default() -> Self {
-        let (sender, heard) = mpsc::channel(MAX_QUEUED_REPORTS);
-        Self { sender, receiver: Arc::new(Mutex::new(heard)) }
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_REPORTS);
+        Self { sender, receiver: Arc::new(Mutex::new(receiver)) }
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) struct Session {
 impl Session {
     /// Returns how long the agent has been dead or stalled, or `None` if it is healthy.
     pub fn agent_away(&self) -> Option<Duration> {
-        Some(self.last_command.borrow().elapsed()).filter(|silence| !self.reporter.is_attached() || *silence > STALL_TIMEOUT)
+        Some(self.last_command.borrow().elapsed()).filter(|elapsed| !self.reporter.is_attached() || *elapsed > STALL_TIMEOUT)
     }
 
     /// Returns the names of the other members that are not workers.
@@ -98,12 +98,12 @@ impl Session {
         send(&mut agent, &true).await?;
         send(&mut agent, &Report::Tunnel(self.takes_packets)).await?;
         let (mut reader, mut writer) = agent.split();
-        let obey = async {
+        let read_commands = async {
             let mut routes = Routes::default();
             loop {
-                let order: AgentCommand = receive(&mut reader).await?;
+                let command: AgentCommand = receive(&mut reader).await?;
                 self.last_command.send_replace(Instant::now());
-                match order {
+                match command {
                     AgentCommand::Heartbeat => {}
                     AgentCommand::Trusted(members) => drop(self.trusted.send_replace(members)),
                     AgentCommand::Members(directory) => self.tunnel_conns.set_directory(directory),
@@ -140,7 +140,7 @@ impl Session {
             }
         };
         tokio::select! {
-            ended = obey => ended,
+            ended = read_commands => ended,
             ended = write_reports => ended,
         }
     }

@@ -57,9 +57,9 @@ pub(super) fn decide(routes: &Routes, domain: &str, packet: &[u8], stream: bool)
         return Outcome::Send(Box::new(reply.failed(code)));
     }
     let question = query.queries[0].clone();
-    let asked = Question { name: question.name().to_ascii(), kind: kind(question.query_type()) };
+    let parsed = Question { name: question.name().to_ascii(), kind: kind(question.query_type()) };
     let zone = Zone { domain, question: &question };
-    let filled = match answer(routes, domain, &asked) {
+    let filled = match answer(routes, domain, &parsed) {
         Answer::Forward => return Outcome::Forward { question, refusal: Box::new(reply) },
         Answer::Found { records, additional } => zone.add(&mut reply.message, &records, &additional),
         Answer::Empty => zone.add_soa(&mut reply.message, ResponseCode::NoError),

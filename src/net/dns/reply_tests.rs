@@ -89,14 +89,14 @@ fn an_answer_is_cut_to_what_the_client_takes() {
         (with_payload(plain.clone(), 65_000), false, 1_232, true),
         (plain, true, 65_535, false),
     ];
-    for (query, stream, limit, cut) in table {
+    for (query, stream, limit, truncated) in table {
         let packet = query.to_vec().expect("encoding succeeds");
         let (answer, length) = sent(decide(&routes(), DOMAIN, &packet, stream));
         assert!(length <= limit, "{length} > {limit}");
-        assert_eq!(answer.metadata.truncation, cut);
+        assert_eq!(answer.metadata.truncation, truncated);
         assert_eq!(answer.edns.is_some(), query.edns.is_some(), "EDNS is answered with EDNS");
-        let fits = usize::from(cut) * 16;
-        assert!(answer.answers.len() >= fits && (cut || answer.answers.len() == 200), "{}", answer.answers.len());
+        let fits = usize::from(truncated) * 16;
+        assert!(answer.answers.len() >= fits && (truncated || answer.answers.len() == 200), "{}", answer.answers.len());
     }
 }
 

@@ -80,7 +80,7 @@ impl Server {
 async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &CancellationToken) {
     let socket = Arc::new(socket);
     let (mut waiting, mut shares) = (JoinSet::new(), FairLimiter::default());
-    let (mut buffer, mut recent) = (vec![0; MAX_QUERY_BYTES], ResponseCache::default());
+    let (mut buffer, mut cache) = (vec![0; MAX_QUERY_BYTES], ResponseCache::default());
     loop {
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
@@ -93,7 +93,7 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
             continue;
         };
         let packet = &buffer[..length];
-        let known = recent.find(&worker.routes.borrow(), packet);
+        let known = cache.find(&worker.routes.borrow(), packet);
         if known.is_some() {
             send(&socket, client, known).await;
             continue;
@@ -101,7 +101,7 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
         match worker.decide(packet, false) {
             Outcome::Ignore => {}
             Outcome::Send(reply) => {
-                send(&socket, client, reply.encode().inspect(|answer| recent.insert(packet, answer))).await;
+                send(&socket, client, reply.encode().inspect(|answer| cache.insert(packet, answer))).await;
             }
             outcome => {
                 let Some(share) = shares.take(client.ip(), worker.config.forwards) else {

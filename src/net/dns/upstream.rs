@@ -82,13 +82,13 @@ impl Forwarder {
         let servers = self.servers().await;
         let first = self.preferred.load(Ordering::Relaxed);
         let mut outcome = Err(ForwardError::NoServer);
-        for place in (0..servers.len()).map(|i| (first + i) % servers.len()) {
-            let server = servers[place];
+        for index in (0..servers.len()).map(|i| (first + i) % servers.len()) {
+            let server = servers[index];
             match self.query_server(server, packet, question, stream).await {
                 // Try the next server, which may succeed.
                 Ok(answer) if is_server_failure(&answer) => outcome = Ok(answer),
                 Ok(answer) => {
-                    self.preferred.store(place, Ordering::Relaxed);
+                    self.preferred.store(index, Ordering::Relaxed);
                     outcome = Ok(answer);
                     break;
                 }
@@ -207,9 +207,9 @@ fn is_response_to(packet: &[u8], query: &[u8], question: &Query) -> bool {
     const HEADER: usize = 12;
     let is_answer = packet.len() >= HEADER && packet[..2] == query[..2] && packet[2] & 0x80 != 0;
     // The question comes first in both and its name is never compressed. A failing server may omit it.
-    let asked = question.name().iter().map(|label| label.len() + 1).sum::<usize>() + 1 + 4;
-    let own = query.get(HEADER..HEADER + asked);
-    let theirs = packet.get(HEADER..HEADER + asked);
+    let question_len = question.name().iter().map(|label| label.len() + 1).sum::<usize>() + 1 + 4;
+    let own = query.get(HEADER..HEADER + question_len);
+    let theirs = packet.get(HEADER..HEADER + question_len);
     let is_same = own.zip(theirs).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
     let is_bare = packet.len() == HEADER && is_server_failure(packet);
     is_answer && (is_same || is_bare)

@@ -128,10 +128,10 @@ async fn a_cut_answer_is_asked_for_again_over_tcp() {
     tokio::spawn(async move {
         let mut buffer = [0; 2_048];
         let (length, client) = udp.recv_from(&mut buffer).await.expect("a query");
-        let mut cut = answer(&buffer[..length], 1);
-        cut.answers.clear();
-        cut.metadata.truncation = true;
-        udp.send_to(&cut.to_vec().expect("encoding succeeds"), client).await.expect("send succeeds");
+        let mut truncated = answer(&buffer[..length], 1);
+        truncated.answers.clear();
+        truncated.metadata.truncation = true;
+        udp.send_to(&truncated.to_vec().expect("encoding succeeds"), client).await.expect("send succeeds");
     });
     tokio::spawn(async move {
         let (mut stream, _) = tcp.accept().await.expect("a client");

@@ -26,11 +26,11 @@ pub(super) async fn delete_stale(before: &DnatRules, now: &DnatRules) {
     let changed =
         all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));
     let changed: Vec<_> = changed.map(|listen| (listen.parts().1, now.get(listen))).collect();
-    let is_stale = |asked: SocketAddrV4, answers: SocketAddrV4| {
-        changed.iter().any(|(at, way)| {
+    let is_stale = |destination: SocketAddrV4, reply_source: SocketAddrV4| {
+        changed.iter().any(|(at, target)| {
             let is_own =
-                || at.ip().is_unspecified() && at.port() == asked.port() && UdpSocket::bind((*asked.ip(), 0)).is_ok();
-            way.map_or(asked != answers, |way| !way.to.contains(&answers)) && (*at == asked || is_own())
+                || at.ip().is_unspecified() && at.port() == destination.port() && UdpSocket::bind((*destination.ip(), 0)).is_ok();
+            target.map_or(destination != reply_source, |target| !target.to.contains(&reply_source)) && (*at == destination || is_own())
         })
     };
     if !changed.is_empty()
@@ -43,7 +43,7 @@ pub(super) async fn delete_stale(before: &DnatRules, now: &DnatRules) {
 async fn delete_matching(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
     let (connection, kernel, _) = rtnetlink::proto::new_connection::<NetfilterMessage>(NETLINK_NETFILTER)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let ask = |message: ConntrackMessage, flags| {
+    let request_fn = |message: ConntrackMessage, flags| {
         let mut request = NetlinkMessage::from(NetfilterMessage::new(
             NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0),
             message,
@@ -51,19 +51,19 @@ async fn delete_matching(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) 
         request.header.flags = NLM_F_REQUEST | flags;
         kernel.request(request, SocketAddr::new(0, 0)).map_err(|error| io::Error::other(error.to_string()))
     };
-    let (mut all, mut stale) = (ask(ConntrackMessage::Get(Vec::new()), NLM_F_DUMP)?, Vec::new());
+    let (mut all, mut stale) = (request_fn(ConntrackMessage::Get(Vec::new()), NLM_F_DUMP)?, Vec::new());
     while let Some(NetlinkPayload::InnerMessage(message)) = all.next().await.map(|message| message.payload) {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(flow)) = message.inner
             && let [Attribute::CtaTupleOrig(there), Attribute::CtaTupleReply(back), ..] = &*flow
-            && let (Some((_, asked)), Some((answers, _))) = (udp_addresses(there), udp_addresses(back))
-            && is_stale(asked, answers)
+            && let (Some((_, destination)), Some((reply_source, _))) = (udp_addresses(there), udp_addresses(back))
+            && is_stale(destination, reply_source)
         {
             stale.push(Attribute::CtaTupleOrig(there.clone()));
         }
     }
     for flow in stale {
         // The entry may already have expired.
-        ask(ConntrackMessage::Delete(vec![flow]), NLM_F_ACK)?.next().await;
+        request_fn(ConntrackMessage::Delete(vec![flow]), NLM_F_ACK)?.next().await;
     }
     Ok(())
 }

@@ -87,7 +87,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
             .dnat
             .iter()
             .enumerate()
-            .map(|(n, (listen, way))| chain(&format!("place{n}"), dnat_rules(*listen, way))),
+            .map(|(n, (listen, target))| chain(&format!("place{n}"), dnat_rules(*listen, target))),
     );
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
     parts.extend(policy_chains(config, rules));
@@ -108,7 +108,7 @@ fn set<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
 fn sources(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Config, rules: &Rules) -> Vec<String> {
     let (stand_ins, first) =
         (format!("{}/{}", stand_in(pods.network()), pods.prefix_len().max(8)), pods.network().octets()[0]);
-    let ends: BTreeSet<_> = rules.dnat.values().flat_map(|way| &way.to).map(SocketAddrV4::ip).collect();
+    let ends: BTreeSet<_> = rules.dnat.values().flat_map(|target| &target.to).map(SocketAddrV4::ip).collect();
     // Hairpin traffic: without masquerading, a pod sent to itself would reply from the wrong address.
     let itself =
         set(ends.iter().map(|pod| format!("{pod} . {pod}"))).map(|set| format!("ip saddr . ip daddr {set} masquerade"));
@@ -148,18 +148,18 @@ fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
     lines.into_iter().flatten()
 }
 
-fn dnat_rules(listen: Listen, way: &DnatTarget) -> impl Iterator<Item = String> {
+fn dnat_rules(listen: Listen, target: &DnatTarget) -> impl Iterator<Item = String> {
     let not_allowed =
-        way.sources.as_ref().map(|ranges| set(Ipv4Net::aggregate(ranges)).map(|set| format!("ip saddr != {set}")));
+        target.sources.as_ref().map(|ranges| set(Ipv4Net::aggregate(ranges)).map(|set| format!("ip saddr != {set}")));
     let guard = not_allowed.map(|not_allowed| format!("{} fib saddr type != local drop", not_allowed.unwrap_or_default()));
-    let (protocol, count) = (listen.parts().0.number(), way.to.len());
-    guard.into_iter().chain(way.to.iter().enumerate().map(move |(n, to)| {
-        let lot = match count - n {
+    let (protocol, count) = (listen.parts().0.number(), target.to.len());
+    guard.into_iter().chain(target.to.iter().enumerate().map(move |(n, to)| {
+        let selector = match count - n {
             1 => String::new(),
-            _ if way.sticky => format!("jhash ip saddr mod {count} seed 0x1 {n}"),
+            _ if target.sticky => format!("jhash ip saddr mod {count} seed 0x1 {n}"),
             left => format!("numgen random mod {left} 0"),
         };
-        format!("meta l4proto {protocol} {lot} dnat ip to {to}")
+        format!("meta l4proto {protocol} {selector} dnat ip to {to}")
     }))
 }
 
@@ -216,25 +216,25 @@ fn policy_chains(Config { link, dns, own_pods, .. }: &Config, Rules { policy, bl
         parts.push(format!("set peers{n} {{ type ipv4_addr; flags interval; {elements} }}\n"));
     }
     let mut jumps = Vec::new();
-    for (n, (pods, places)) in blocked_services.iter().enumerate() {
+    for (n, (pods, addresses)) in blocked_services.iter().enumerate() {
         parts.push(chain(&format!("shut{n}"), set(pods.iter()).map(|pods| format!("ip saddr {pods} counter drop"))));
-        jumps.extend(places.iter().map(|at| format!("{} . {} : jump shut{n}", at.ip(), at.port())));
+        jumps.extend(addresses.iter().map(|at| format!("{} . {} : jump shut{n}", at.ip(), at.port())));
     }
     for (name, own, other) in [("from", "saddr", "daddr"), ("to", "daddr", "saddr")] {
         let out = name == "from";
-        let gap = |gap: &AllowRule| {
-            let ports = gap.ports.map(|(protocol, first, last)| {
+        let allow = |allow: &AllowRule| {
+            let ports = allow.ports.map(|(protocol, first, last)| {
                 format!("meta l4proto {protocol} th dport >= {first} th dport <= {last}")
             });
-            format!("ip {other} @peers{} {} return", gap.peers, ports.unwrap_or_default())
+            format!("ip {other} @peers{} {} return", allow.peers, ports.unwrap_or_default())
         };
         let verdicts = set(policy.pods.iter().map(|(pod, walls)| {
-            let Some(gaps) = (if out { &walls.egress } else { &walls.ingress }) else {
+            let Some(allows) = (if out { &walls.egress } else { &walls.ingress }) else {
                 return format!("{pod} : return");
             };
             parts.push(chain(
                 &format!("{name}-{pod}"),
-                gaps.iter().map(gap).chain([format!("ip {other} != {pod} counter drop")]),
+                allows.iter().map(allow).chain([format!("ip {other} != {pod} counter drop")]),
             ));
             format!("{pod} : goto {name}-{pod}")
         }));

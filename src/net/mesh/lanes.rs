@@ -99,11 +99,11 @@ async fn read_all(member: &Member, link: &Link, lane: Lane, mut stream: Compat<S
 }
 
 /// Reads one frame. Allocates as data arrives instead of trusting the length prefix.
-async fn read_frame(stream: &mut (impl AsyncRead + Unpin), longest: usize, heard: impl Fn()) -> io::Result<Bytes> {
+async fn read_frame(stream: &mut (impl AsyncRead + Unpin), max_len: usize, on_activity: impl Fn()) -> io::Result<Bytes> {
     let length = stream.read_u32().await? as usize;
-    heard();
-    if length > longest {
-        let what = format!("a frame of {length} bytes exceeds the limit of {longest}");
+    on_activity();
+    if length > max_len {
+        let what = format!("a frame of {length} bytes exceeds the limit of {max_len}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
     let mut frame = BytesMut::with_capacity(length.min(limits::WRITE_BUFFER_BYTES));
@@ -112,7 +112,7 @@ async fn read_frame(stream: &mut (impl AsyncRead + Unpin), longest: usize, heard
         if rest.read_buf(&mut frame).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        heard();
+        on_activity();
     }
     Ok(frame.freeze())
 }

@@ -199,6 +199,6 @@ fn discovery(config: &Config, me: PeerId) -> Option<mdns::tokio::Behaviour> {
     if !config.discover {
         return None;
     }
-    let made = mdns::tokio::Behaviour::new(mdns::Config::default(), me);
-    made.inspect_err(|error| warn!(%error, "failed to start mDNS; members are not discovered on the local network")).ok()
+    let behaviour = mdns::tokio::Behaviour::new(mdns::Config::default(), me);
+    behaviour.inspect_err(|error| warn!(%error, "failed to start mDNS; members are not discovered on the local network")).ok()
 }

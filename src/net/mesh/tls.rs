@@ -69,8 +69,8 @@ impl Tls {
         C: AsyncRead + AsyncWrite + Unpin,
     {
         // An IP address is never sent as SNI, which libp2p forbids.
-        let nobody = ServerName::from(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        with_peer_id(TlsConnector::from(self.client).connect(nobody, io).await?.into())
+        let server_name = ServerName::from(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        with_peer_id(TlsConnector::from(self.client).connect(server_name, io).await?.into())
     }
 
     /// Performs the handshake on an inbound connection and returns the authenticated peer.

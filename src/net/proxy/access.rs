@@ -81,8 +81,8 @@ impl Access {
         Client { from, to, identity: if is_host { self.own_pods.network() } else { address } }
     }
 
-    pub fn check(&self, protocol: Protocol, who: Ipv4Addr, to: SocketAddrV4) -> io::Result<()> {
-        let allowed = self.watched.borrow().policy.allows(protocol, who, to);
+    pub fn check(&self, protocol: Protocol, identity: Ipv4Addr, to: SocketAddrV4) -> io::Result<()> {
+        let allowed = self.watched.borrow().policy.allows(protocol, identity, to);
         if allowed {
             Ok(())
         } else {
@@ -90,15 +90,15 @@ impl Access {
         }
     }
 
-    fn source(&self, who: Ipv4Addr, to: SocketAddrV4) -> Option<Ipv4Addr> {
-        let between_pods = self.pods.contains(&who) && self.pods.contains(to.ip()) && who != self.own_pods.network();
-        (between_pods && who != *to.ip() && self.stands_in.load(Ordering::Relaxed)).then(|| stand_in(who))
+    fn source(&self, identity: Ipv4Addr, to: SocketAddrV4) -> Option<Ipv4Addr> {
+        let between_pods = self.pods.contains(&identity) && self.pods.contains(to.ip()) && identity != self.own_pods.network();
+        (between_pods && identity != *to.ip() && self.stands_in.load(Ordering::Relaxed)).then(|| stand_in(identity))
     }
 
-    pub async fn tcp(&self, who: Ipv4Addr, to: SocketAddrV4) -> io::Result<TcpStream> {
-        self.check(Protocol::Tcp, who, to)?;
+    pub async fn tcp(&self, identity: Ipv4Addr, to: SocketAddrV4) -> io::Result<TcpStream> {
+        self.check(Protocol::Tcp, identity, to)?;
         let socket = TcpSocket::new_v4()?;
-        if let Some(source) = self.source(who, to) {
+        if let Some(source) = self.source(identity, to) {
             // Deferring the port choice to connect time lets the same port be reused for other pods.
             setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
             socket.bind((source, 0).into())?;
@@ -107,9 +107,9 @@ impl Access {
     }
 
     /// Creates a UDP socket connected to `to`.
-    pub async fn udp(&self, who: Ipv4Addr, to: SocketAddrV4) -> io::Result<UdpSocket> {
-        self.check(Protocol::Udp, who, to)?;
-        let socket = UdpSocket::bind((self.source(who, to).unwrap_or(Ipv4Addr::UNSPECIFIED), 0)).await?;
+    pub async fn udp(&self, identity: Ipv4Addr, to: SocketAddrV4) -> io::Result<UdpSocket> {
+        self.check(Protocol::Udp, identity, to)?;
+        let socket = UdpSocket::bind((self.source(identity, to).unwrap_or(Ipv4Addr::UNSPECIFIED), 0)).await?;
         socket.connect(to).await?;
         Ok(socket)
     }

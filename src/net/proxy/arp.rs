@@ -50,8 +50,8 @@ pub struct Lan {
 
 impl Lan {
     /// Resumes from the state of a predecessor process.
-    pub fn of(seats: BTreeMap<Ipv4Addr, AddressElection>) -> Self {
-        Self { elections: Mutex::new(seats), ..Self::default() }
+    pub fn of(elections: BTreeMap<Ipv4Addr, AddressElection>) -> Self {
+        Self { elections: Mutex::new(elections), ..Self::default() }
     }
 
     /// Returns the state to hand over to a successor process.
@@ -107,41 +107,41 @@ impl Lan {
 
     /// Sends all due frames and returns the time until the next one.
     fn tick(&self, wire: &ArpSender) -> Duration {
-        let (mut seats, now) = (lock(&self.elections), now());
+        let (mut elections, now) = (lock(&self.elections), now());
         for &address in wire.interfaces.keys() {
-            let seat = seats.entry(address).or_insert_with(|| AddressElection::new(now, rand::random()));
-            let held = seat.holds().is_some();
-            match seat.tick(now, wire.fitness[&address]) {
+            let election = elections.entry(address).or_insert_with(|| AddressElection::new(now, rand::random()));
+            let held = election.holds().is_some();
+            match election.tick(now, wire.fitness[&address]) {
                 None => {}
                 Some(LanAction::Probe) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
                 Some(LanAction::Heartbeat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
                 Some(LanAction::Announce(claim)) => wire.send(address, address, None, Some(claim)),
             }
-            if !held && seat.holds().is_some() {
+            if !held && election.holds().is_some() {
                 tracing::info!(%address, "now announcing LAN address");
             }
         }
-        seats.values().map(|seat| seat.due().since(now)).min().unwrap_or(RESCAN_INTERVAL)
+        elections.values().map(|election| election.due().since(now)).min().unwrap_or(RESCAN_INTERVAL)
     }
 
     fn on_frame(&self, wire: &ArpSender, frame: &Frame, by: usize) {
-        let mut seats = lock(&self.elections);
+        let mut elections = lock(&self.elections);
         let is_here = |address| {
             wire.interfaces.get(&address).is_some_and(|link| link.ifindex() == by && link.addr() != Some(frame.mac))
         };
         let claimed = if frame.claim.is_some() && frame.is_request { frame.target } else { frame.sender };
-        if let Some(seat) = seats.get_mut(&claimed).filter(|_| is_here(claimed)) {
+        if let Some(election) = elections.get_mut(&claimed).filter(|_| is_here(claimed)) {
             let by_node = if frame.is_relayed { LanEvent::Relayed } else { LanEvent::Holder };
-            wire.relay(claimed, &seat.receive(now(), frame.mac, frame.claim.map_or(LanEvent::Device, by_node)));
+            wire.relay(claimed, &election.receive(now(), frame.mac, frame.claim.map_or(LanEvent::Device, by_node)));
             if frame.claim.is_none() {
                 let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
                 self.complaints.log("device", say);
             }
-        } else if let Some(seat) = seats.get_mut(&frame.target).filter(|_| frame.is_request && is_here(frame.target)) {
-            if let Some(claim) = seat.holds() {
+        } else if let Some(election) = elections.get_mut(&frame.target).filter(|_| frame.is_request && is_here(frame.target)) {
+            if let Some(claim) = election.holds() {
                 wire.send(frame.target, frame.target, Some(frame), Some(claim));
             } else if frame.sender.is_unspecified() {
-                wire.relay(frame.target, &seat.receive(now(), frame.mac, LanEvent::Probe));
+                wire.relay(frame.target, &election.receive(now(), frame.mac, LanEvent::Probe));
             }
         }
     }
@@ -156,10 +156,10 @@ struct ArpSender<'a> {
 
 impl ArpSender<'_> {
     /// Replies to `request` or, without one, broadcasts a request for `address`.
-    fn send(&self, address: Ipv4Addr, sender: Ipv4Addr, question: Option<&Frame>, claim: Option<Claim>) {
+    fn send(&self, address: Ipv4Addr, sender: Ipv4Addr, request: Option<&Frame>, claim: Option<Claim>) {
         let own = self.interfaces[&address].addr().unwrap_or_default();
         let (to, operation, known, target) =
-            question.map_or(([0xff; 6], REQUEST, [0; 6], address), |q| (q.mac, REPLY, q.mac, q.sender));
+            request.map_or(([0xff; 6], REQUEST, [0; 6], address), |q| (q.mac, REPLY, q.mac, q.sender));
         let mut frame = [&to[..], &own, &HEAD, &[operation], &own, &sender.octets(), &known, &target.octets()].concat();
         frame.extend(claim.into_iter().flat_map(padding));
         self.transmit(address, frame);

@@ -74,7 +74,7 @@ pub(super) async fn dial(
     shared: &Shared,
     mut first: Option<Pick>,
 ) -> io::Result<(Pick, Server)> {
-    let give_up = Instant::now() + shared.config.wake;
+    let deadline = Instant::now() + shared.config.wake;
     loop {
         match race(target, client, shared, first.take()).await {
             Ok((pick, mut server)) => {
@@ -86,7 +86,7 @@ pub(super) async fn dial(
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
             // A pod without a readiness probe is ready before it listens.
             Err(_)
-                if Instant::now() < give_up
+                if Instant::now() < deadline
                     && shared.target(target.listen).is_some()
                     && target.backends().on_demand =>
             {
@@ -118,14 +118,14 @@ async fn race(
     shared: &Shared,
     mut first: Option<Pick>,
 ) -> io::Result<(Pick, Server)> {
-    let give_up = Instant::now() + shared.config.dial_timeout;
+    let deadline = Instant::now() + shared.config.dial_timeout;
     // With session affinity, it is worth waiting for a retransmission.
     let hedge_delay = target.backends().affinity_seconds.map_or(shared.config.hedge_delay, |_| shared.config.dial_timeout / 2);
     let mut tried: Vec<SocketAddrV4> = Vec::new();
     let (mut attempts, mut last) = (FuturesUnordered::new(), io::Error::from(io::ErrorKind::NotFound));
     loop {
         let next = first.take().or_else(|| target.pick(*client.from.ip(), &tried));
-        let mut until = give_up;
+        let mut until = deadline;
         if let Some(pick) = next {
             tried.push(pick.address);
             attempts.push(attempt(pick, client.identity, shared));
@@ -145,17 +145,17 @@ async fn race(
                 }
             },
             () = sleep_until(until) => match tried.last() {
-                Some(silent) if until < give_up => target.failed(*silent),
+                Some(silent) if until < deadline => target.failed(*silent),
                 _ => return Err(io::ErrorKind::TimedOut.into()),
             },
         }
     }
 }
 
-async fn attempt(pick: Pick, who: Ipv4Addr, shared: &Shared) -> (Pick, io::Result<Server>) {
+async fn attempt(pick: Pick, identity: Ipv4Addr, shared: &Shared) -> (Pick, io::Result<Server>) {
     let server = match shared.remote_node(&pick) {
-        Some(node) => call(shared, node, Protocol::Tcp, who, pick.address).await.map(Server::Remote),
-        None => shared.access.tcp(who, pick.address).await.inspect(prepare).map(Server::Local),
+        Some(node) => call(shared, node, Protocol::Tcp, identity, pick.address).await.map(Server::Remote),
+        None => shared.access.tcp(identity, pick.address).await.inspect(prepare).map(Server::Local),
     };
     (pick, server)
 }

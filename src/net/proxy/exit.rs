@@ -157,11 +157,11 @@ async fn send_dialled(stream: &mut Stream) -> io::Result<()> {
 /// Forwards datagrams in both directions until the flow has been idle for `idle`.
 async fn forward_datagrams(pod: &UdpSocket, stream: Stream, idle: Duration) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let silence = IdleTimer::new(idle);
+    let idle_timer = IdleTimer::new(idle);
     let to_pod = async {
         loop {
             let datagram = datagrams::read(&mut reader).await?;
-            silence.touch();
+            idle_timer.touch();
             pod.send(&datagram).await?;
         }
     };
@@ -169,7 +169,7 @@ async fn forward_datagrams(pod: &UdpSocket, stream: Stream, idle: Duration) -> i
         loop {
             pod.readable().await?;
             if let Some(datagram) = datagrams::receive(pod)? {
-                silence.touch();
+                idle_timer.touch();
                 datagrams::write(&mut writer, &datagram).await?;
             }
         }
@@ -177,7 +177,7 @@ async fn forward_datagrams(pod: &UdpSocket, stream: Stream, idle: Duration) -> i
     tokio::select! {
         ended = to_pod => ended,
         ended = from_pod => ended,
-        () = silence.expired() => Ok(()),
+        () = idle_timer.expired() => Ok(()),
     }
 }
 

@@ -105,9 +105,9 @@ impl Proxy {
 
     /// Makes the proxy manage `firewall`, and keep its sockets in `sockets` for handover to a successor.
     pub async fn with_host(self, firewall: Firewall, sockets: Arc<Sockets>) -> Self {
-        let lent = self.namespace.route_stand_ins().await;
+        let shared_fd = self.namespace.route_stand_ins().await;
         let has_stand_ins =
-            lent.inspect_err(|error| tracing::warn!(%error, "failed to route stand-in addresses; pods will not see the calling pod's address")).is_ok();
+            shared_fd.inspect_err(|error| tracing::warn!(%error, "failed to route stand-in addresses; pods will not see the calling pod's address")).is_ok();
         // Clients arrive before the table is written. Until then the predecessor's table applies.
         self.shared.access.stands_in.store(has_stand_ins, Ordering::Relaxed);
         Self { firewall: Some(firewall), sockets, has_stand_ins, ..self }
@@ -244,10 +244,10 @@ impl Proxy {
         if routes.policy.guarded.is_none() {
             return BlockedServices::new();
         }
-        let (shut, blocker) =
+        let (blocked_services, blocker) =
             tokio::task::spawn_blocking(move || (blocker.update(&routes), blocker)).await.unwrap_or_default();
         self.blocker = blocker;
-        shut
+        blocked_services
     }
 
     /// Returns the DNAT rule for a listener. Only open listeners get one, so that no port is taken from a host program.
@@ -295,7 +295,7 @@ impl Proxy {
         let own = routes.machine.address;
         let (socket, shared) = (self.sockets.bind(&self.namespace, listen, own).await?, Arc::clone(&self.shared));
         let bound = v4(SockRef::from(&socket).local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?);
-        let (lent, task): (SharedFd, _) = match listen.parts().0 {
+        let (shared_fd, task): (SharedFd, _) = match listen.parts().0 {
             Protocol::Tcp => {
                 let listener = Arc::new(TcpListener::from_std(socket.into())?);
                 (listener.clone(), tokio::spawn(tcp::serve(listener, Some(listen).filter(|_| !redirected), shared)))
@@ -305,7 +305,7 @@ impl Proxy {
                 (socket.clone(), tokio::spawn(udp::serve(socket, listen, shared)))
             }
         };
-        lock(&self.sockets.open).insert(listen, lent);
+        lock(&self.sockets.open).insert(listen, shared_fd);
         Ok(OpenListener { bound, task })
     }
 

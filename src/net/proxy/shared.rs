@@ -187,10 +187,10 @@ impl Shared {
     /// Returns whether a client has reached its connection limit. One eighth of the total is always left for others.
     pub(super) fn is_at_limit(&self, from: IpAddr) -> bool {
         let spare = self.config.connections / 8;
-        let most = self.config.connections - spare;
-        let enough = spare > 0 && self.clients().get(&from).is_some_and(|count| *count >= most);
+        let limit = self.config.connections - spare;
+        let enough = spare > 0 && self.clients().get(&from).is_some_and(|count| *count >= limit);
         if enough {
-            self.log_limiter.log("client", || tracing::warn!(%from, most, "one client has too many connections"));
+            self.log_limiter.log("client", || tracing::warn!(%from, limit, "one client has too many connections"));
         }
         enough
     }
@@ -228,14 +228,14 @@ pub(super) struct LogLimiter {
 
 impl LogLimiter {
     /// Calls `log` unless a message of this `kind` was logged recently.
-    pub(super) fn log(&self, kind: &'static str, complaint: impl FnOnce()) {
+    pub(super) fn log(&self, kind: &'static str, log: impl FnOnce()) {
         let now = now();
-        let mut quiet = lock(&self.muted_until);
-        let until = quiet.entry(kind).or_default();
+        let mut muted_until = lock(&self.muted_until);
+        let until = muted_until.entry(kind).or_default();
         if *until <= now {
             *until = now + LOG_INTERVAL;
-            drop(quiet);
-            complaint();
+            drop(muted_until);
+            log();
         }
     }
 }

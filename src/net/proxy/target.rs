@@ -44,8 +44,8 @@ impl Target {
     }
 
     /// Sets whether a client has requested this target, and returns the previous value.
-    pub(super) fn set_requested(&self, asked: bool) -> bool {
-        self.requested.swap(asked, Ordering::Relaxed)
+    pub(super) fn set_requested(&self, requested: bool) -> bool {
+        self.requested.swap(requested, Ordering::Relaxed)
     }
 
     pub(super) fn is_busy(&self) -> bool {

@@ -100,12 +100,12 @@ async fn connection(
     ended.inspect_err(|_| reset(&stream))
 }
 
-async fn to_pod(who: std::net::Ipv4Addr, to: SocketAddrV4, shared: &Shared) -> io::Result<Server> {
+async fn to_pod(identity: std::net::Ipv4Addr, to: SocketAddrV4, shared: &Shared) -> io::Result<Server> {
     let node = shared.access.routes().node_of(*to.ip()).map(str::to_owned);
     // Traffic for a local pod arrives here only while the bridge is missing. Dialling it would loop back here.
     let node = node.filter(|node| *node != shared.config.node && !shared.config.own_pods.contains(to.ip()));
     let node = node.ok_or_else(|| io::Error::other(format!("{to} is not a pod on another node")))?;
-    timeout(shared.config.dial_timeout, call(shared, &node, Protocol::Tcp, who, to)).await?.map(Server::Remote)
+    timeout(shared.config.dial_timeout, call(shared, &node, Protocol::Tcp, identity, to)).await?.map(Server::Remote)
 }
 
 /// Enables `TCP_NODELAY` and keepalive on a socket.

@@ -33,12 +33,12 @@ thread_local! {
 
 /// Copies in both directions. An error, or dropping the future, aborts the stream, and the remote node resets its
 /// connection.
-pub(super) async fn tunnel(near: &mut TcpStream, far: Stream) -> io::Result<()> {
-    let (mut from_near, to_near) = near.split();
-    let (reader, writer) = split(far);
-    let copied = tokio::try_join!(outward(&mut from_near, writer), inward(reader, to_near.as_ref()));
+pub(super) async fn tunnel(local: &mut TcpStream, remote: Stream) -> io::Result<()> {
+    let (mut from_local, to_local) = local.split();
+    let (reader, writer) = split(remote);
+    let copied = tokio::try_join!(outward(&mut from_local, writer), inward(reader, to_local.as_ref()));
     if copied.is_err() {
-        reset(near);
+        reset(local);
     }
     copied.map(|_| ())
 }
@@ -53,26 +53,26 @@ enum Copied {
     Rest(Vec<u8>),
 }
 
-async fn outward(near: &mut NearReader<'_>, mut far: WriteHalf<Stream>) -> io::Result<()> {
+async fn outward(local: &mut NearReader<'_>, mut remote: WriteHalf<Stream>) -> io::Result<()> {
     loop {
         // Reading consumes the task's coop budget, so two fast peers cannot starve other tasks on this thread.
-        match poll_fn(|cx| send_some(cx, near, &mut far)).await? {
+        match poll_fn(|cx| send_some(cx, local, &mut remote)).await? {
             Copied::Whole => {}
             Copied::End => {
-                far.write_all(&END).await?;
-                return far.shutdown().await;
+                remote.write_all(&END).await?;
+                return remote.shutdown().await;
             }
-            Copied::Rest(rest) => far.write_all(&rest).await?,
+            Copied::Rest(rest) => remote.write_all(&rest).await?,
         }
     }
 }
 
-fn send_some(cx: &mut Context<'_>, near: &mut NearReader<'_>, far: &mut WriteHalf<Stream>) -> Poll<io::Result<Copied>> {
+fn send_some(cx: &mut Context<'_>, local: &mut NearReader<'_>, remote: &mut WriteHalf<Stream>) -> Poll<io::Result<Copied>> {
     BUFFER.with_borrow_mut(|buffer| {
         let mut space = ReadBuf::new(&mut buffer[HEADER_BYTES..]);
-        let Poll::Ready(read) = Pin::new(near).poll_read(cx, &mut space) else {
+        let Poll::Ready(read) = Pin::new(local).poll_read(cx, &mut space) else {
             // No more input for now, so flush the stream. If the flush is pending, it wakes this task again.
-            let flushed = Pin::new(far).poll_flush(cx);
+            let flushed = Pin::new(remote).poll_flush(cx);
             return if let Poll::Ready(Err(e)) = flushed { Poll::Ready(Err(e)) } else { Poll::Pending };
         };
         read?;
@@ -84,7 +84,7 @@ fn send_some(cx: &mut Context<'_>, near: &mut NearReader<'_>, far: &mut WriteHal
         buffer[..HEADER_BYTES].copy_from_slice(&header.to_be_bytes());
         let mut rest = &buffer[..HEADER_BYTES + length];
         while !rest.is_empty() {
-            match Pin::new(&mut *far).poll_write(cx, rest) {
+            match Pin::new(&mut *remote).poll_write(cx, rest) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(Ok(written)) => rest = &rest[written..],
                 Poll::Ready(Err(e)) => return Poll::Ready(Err(e)),
@@ -95,37 +95,37 @@ fn send_some(cx: &mut Context<'_>, near: &mut NearReader<'_>, far: &mut WriteHal
     })
 }
 
-async fn inward(mut far: ReadHalf<Stream>, near: &TcpStream) -> io::Result<()> {
-    let mut pieces = ChunkDecoder::default();
+async fn inward(mut remote: ReadHalf<Stream>, local: &TcpStream) -> io::Result<()> {
+    let mut decoder = ChunkDecoder::default();
     loop {
-        match poll_fn(|cx| receive_some(cx, &mut far, &mut pieces, near)).await? {
-            Copied::Rest(rest) => write_all(near, &rest).await?,
+        match poll_fn(|cx| receive_some(cx, &mut remote, &mut decoder, local)).await? {
+            Copied::Rest(rest) => write_all(local, &rest).await?,
             _ => tokio::task::consume_budget().await,
         }
-        if pieces.ended {
-            return finish(near);
+        if decoder.ended {
+            return finish(local);
         }
     }
 }
 
 fn receive_some(
     cx: &mut Context<'_>,
-    far: &mut ReadHalf<Stream>,
-    pieces: &mut ChunkDecoder,
-    near: &TcpStream,
+    remote: &mut ReadHalf<Stream>,
+    decoder: &mut ChunkDecoder,
+    local: &TcpStream,
 ) -> Poll<io::Result<Copied>> {
     BUFFER.with_borrow_mut(|buffer| {
         let mut space = ReadBuf::new(buffer);
-        ready!(Pin::new(far).poll_read(cx, &mut space))?;
+        ready!(Pin::new(remote).poll_read(cx, &mut space))?;
         let read = space.filled().len();
         if read == 0 {
             let what = "the stream from the other node was aborted";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, what)));
         }
-        let length = pieces.unpack(&mut buffer[..read]);
+        let length = decoder.unpack(&mut buffer[..read]);
         let mut rest = &buffer[..length];
         while !rest.is_empty() {
-            match near.try_write(rest) {
+            match local.try_write(rest) {
                 Ok(written) => rest = &rest[written..],
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Poll::Ready(Ok(Copied::Rest(rest.to_vec()))),
                 Err(e) => return Poll::Ready(Err(e)),
@@ -177,13 +177,13 @@ mod tests {
     use super::*;
 
     fn unpack_in(step: usize, packed: &[u8]) -> (Vec<u8>, bool) {
-        let (mut pieces, mut whole) = (ChunkDecoder::default(), Vec::new());
+        let (mut decoder, mut whole) = (ChunkDecoder::default(), Vec::new());
         for part in packed.chunks(step) {
             let mut part = part.to_vec();
-            let length = pieces.unpack(&mut part);
+            let length = decoder.unpack(&mut part);
             whole.extend(&part[..length]);
         }
-        (whole, pieces.ended)
+        (whole, decoder.ended)
     }
 
     #[test]

@@ -132,8 +132,8 @@ impl Listener {
         let place = self.listen;
         self.shared.log_limiter.log("flows", || tracing::warn!(%place, "too many UDP flows; evicting the oldest"));
         let is_own = |client: &Client| client.from.ip() == new.from.ip();
-        let has_most = self.flows.keys().filter(|client| is_own(client)).count() * 2 > self.flows.len();
-        let spare = self.flows.iter().filter(|(client, _)| !has_most || is_own(client));
+        let has_majority = self.flows.keys().filter(|client| is_own(client)).count() * 2 > self.flows.len();
+        let spare = self.flows.iter().filter(|(client, _)| !has_majority || is_own(client));
         let oldest = spare.min_by_key(|(_, flow)| flow.idle_timer.last_active());
         let client = oldest.map(|(client, _)| *client)?;
         self.end(client);
@@ -141,9 +141,9 @@ impl Listener {
     }
 
     fn start_local(&mut self, client: Client, server: UdpSocket, pick: Pick, permit: OwnedSemaphorePermit) {
-        let (address, server, answers) = (pick.address, Arc::new(server), self.reply_path(client, pick));
-        let (idle_timer, target) = (Arc::clone(&answers.idle_timer), Arc::clone(&answers.pick.target));
-        let near = LocalFlow { server: Arc::clone(&server), answers };
+        let (address, server, reply_path) = (pick.address, Arc::new(server), self.reply_path(client, pick));
+        let (idle_timer, target) = (Arc::clone(&reply_path.idle_timer), Arc::clone(&reply_path.pick.target));
+        let near = LocalFlow { server: Arc::clone(&server), answers: reply_path };
         let number = self.number();
         let task = self.tasks.spawn(async move {
             near.run().await;
@@ -164,9 +164,9 @@ impl Listener {
         let (inbox_in, inbox) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         let sender = FlowSender::Remote(inbox_in);
         sender.send(datagram);
-        let (address, answers) = (pick.address, self.reply_path(Client { identity, ..client }, pick));
-        let (idle_timer, target) = (Arc::clone(&answers.idle_timer), Arc::clone(&answers.pick.target));
-        let far = RemoteFlow { shared: Arc::clone(&self.shared), inbox, answers };
+        let (address, reply_path) = (pick.address, self.reply_path(Client { identity, ..client }, pick));
+        let (idle_timer, target) = (Arc::clone(&reply_path.idle_timer), Arc::clone(&reply_path.pick.target));
+        let far = RemoteFlow { shared: Arc::clone(&self.shared), inbox, answers: reply_path };
         let number = self.number();
         let task = self.tasks.spawn(async move {
             let undelivered = far.run().await;

@@ -124,7 +124,7 @@ impl Cluster {
     /// Merges as many queued records as fit into one iteration and as the disk's `health` allows. Returns whether a
     /// peer's state has replaced this node's.
     pub fn merge_received(&mut self, now: Now, ledger: &mut Ledger, health: &mut DiskHealth) -> bool {
-        let (mut spent, mut lacking, mut is_another) = (0, BTreeSet::new(), false);
+        let (mut spent, mut lacking, mut state_replaced) = (0, BTreeSet::new(), false);
         // The end of a delivery is free and must not wait for another iteration.
         while spent < MERGE_BUDGET_MICROS || matches!(self.merge_queue.queue.front(), Some(QueueItem::End(_))) {
             match self.merge_queue.queue.pop_front() {
@@ -132,7 +132,7 @@ impl Cluster {
                 // Some records of this session were dropped, so it does not count as complete.
                 Some(QueueItem::Exchanged { .. }) if health.must_shed(&ledger.store) => {}
                 Some(QueueItem::Exchanged { peer, began }) => {
-                    is_another |= self.exchange_finished(now, ledger, peer, began);
+                    state_replaced |= self.exchange_finished(now, ledger, peer, began);
                 }
                 Some(QueueItem::End(relay)) => {
                     if let (false, Some(relay)) = (std::mem::take(&mut self.merge_queue.any_rejected), relay) {
@@ -171,7 +171,7 @@ impl Cluster {
             // A dependency was lost in transit: run anti-entropy.
             self.gossip(now, ledger, gossip::Input::Exchange(from));
         }
-        is_another
+        state_replaced
     }
 
     /// Merges one record whose author has been authorized.
@@ -185,11 +185,11 @@ impl Cluster {
             }
         }
         let act = self.partitions.read(record.record());
-        let lasts = needs_durability(&record);
+        let is_durable = needs_durability(&record);
         match ledger.store.merge(now, record) {
             Ok(merged) => {
                 let is_away = author != ledger.store.node_id() && !self.peers.is_alive(&author);
-                if lasts && is_away && merged != Merged::Known {
+                if is_durable && is_away && merged != Merged::Known {
                     self.rejoin_barrier.note_return(now.mono);
                 }
                 if let (Some(act), true) = (act, merged != Merged::Known) {

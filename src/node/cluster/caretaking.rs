@@ -216,8 +216,8 @@ impl Cluster {
         if !is_made_by_caretaker(pod) {
             return !self.is_anyone_returning();
         }
-        let turned_up = self.caretaker.unbound.get(&pod.uid).copied().unwrap_or_default();
-        let unheard = self.peers.unsynced_since(turned_up);
+        let appeared = self.caretaker.unbound.get(&pod.uid).copied().unwrap_or_default();
+        let unheard = self.peers.unsynced_since(appeared);
         unheard.iter().for_each(|peer| self.exchange_soon(now, ledger, *peer));
         unheard.is_empty()
     }
@@ -250,17 +250,17 @@ impl Node {
             let count = if last == term { count + 1 } else { 1 };
             self.cluster.caretaker.record_heartbeat(Heartbeat { term, count }, now.mono);
         }
-        let hears = self.cluster.caretaker.has_leader(now.mono);
-        let caretaker = (!hears && self.may_use(Feature::Caretakers))
+        let has_leader = self.cluster.caretaker.has_leader(now.mono);
+        let caretaker = (!has_leader && self.may_use(Feature::Caretakers))
             .then(|| self.cluster.peers.lowest_reachable(&self.ledger.store))
             .flatten();
         let acts = caretaker.is_some_and(|least| least == self.ledger.store.node_id());
         self.cluster.publish_caretaker(now, &mut self.ledger, caretaker);
         match (acts, self.cluster.caretaker.acting_since) {
             (true, None) => self.become_caretaker(now),
-            (false, Some(since)) => self.stop_caretaking(now, since, hears),
+            (false, Some(since)) => self.stop_caretaking(now, since, has_leader),
             // Members can become lost through the passage of time alone.
-            _ if !hears => self.cluster.refresh_reaches(now, &mut self.ledger),
+            _ if !has_leader => self.cluster.refresh_reaches(now, &mut self.ledger),
             _ => {}
         }
     }
@@ -277,17 +277,17 @@ impl Node {
         self.ledger.note_on_node(now, NoteType::Warning, COMPONENT, "CaretakerStarted", message);
     }
 
-    fn stop_caretaking(&mut self, now: Now, since: Mono, hears: bool) {
+    fn stop_caretaking(&mut self, now: Now, since: Mono, has_leader: bool) {
         self.cluster.caretaker.acting_since = None;
         self.ledger.round = 0;
         self.step_down(now);
-        let why = if hears { "A leader is reachable again" } else { "Another node is caretaker" };
+        let why = if has_leader { "A leader is reachable again" } else { "Another node is caretaker" };
         let pods = self.ledger.store.snapshot().list(&kinds::POD, None);
-        let made = pods.filter(|pod| is_made_by_caretaker(pod)).count();
+        let created = pods.filter(|pod| is_made_by_caretaker(pod)).count();
         let seconds = now.mono.since(since).as_secs();
-        tracing::info!(seconds, made, "stepped down as caretaker: {why}");
+        tracing::info!(seconds, created, "stepped down as caretaker: {why}");
         let message =
-            format!("{why}; node {} was caretaker for {seconds} s, {made} pods were created by caretakers", self.ledger.name);
+            format!("{why}; node {} was caretaker for {seconds} s, {created} pods were created by caretakers", self.ledger.name);
         self.ledger.note_on_node(now, NoteType::Normal, COMPONENT, "CaretakerEnded", message);
     }
 

@@ -38,8 +38,8 @@ pub(super) struct WorkerLimiter {
 
 impl WorkerLimiter {
     pub fn charge(&mut self, now: Mono, worker: NodeId, points: u32) {
-        let even = self.repaid_at.entry(worker).or_default();
-        *even = now.max(*even) + Duration::from_millis(points.into());
+        let repaid_at = self.repaid_at.entry(worker).or_default();
+        *repaid_at = now.max(*repaid_at) + Duration::from_millis(points.into());
     }
 
     pub fn charge_violation(&mut self, now: Mono, worker: NodeId) {
@@ -151,14 +151,14 @@ impl Cluster {
         now: Now,
         ledger: &mut Ledger,
         from: NodeId,
-        said: election::Message,
+        message: election::Message,
     ) -> Option<election::Message> {
         use election::Message::{Ack, Newer, Recall, Recalled};
         // Any newer term would depose the leader.
         let own = self.leadership.term();
-        match said {
-            Ack { term, .. } => (term <= own).then_some(said),
-            Recall { .. } => Some(said),
+        match message {
+            Ack { term, .. } => (term <= own).then_some(message),
+            Recall { .. } => Some(message),
             Recalled { .. } => Some(Recalled { term: own, told: None, registers: Registers::new() }),
             Newer { .. } => None,
             _ => {
@@ -203,13 +203,13 @@ impl Node {
     pub(crate) fn update_bans(&mut self, now: Now) {
         let WorkerLimiter { repaid_at, banned } = &mut self.cluster.peers.limiter;
         let behind: Vec<_> = repaid_at.extract_if(.., |_, repaid_at| repaid_at.since(now.mono) > MAX_DEBT).map(|(id, _)| id).collect();
-        let pardoned = banned.extract_if(.., |_, until| *until <= now.mono).count();
+        let unbanned = banned.extract_if(.., |_, until| *until <= now.mono).count();
         banned.extend(behind.iter().map(|id| (*id, now.mono + BAN_DURATION)));
         for member in &behind {
             let what = format!("sends too many or forbidden messages: node {} cuts it off for a minute", self.ledger.name);
             self.cluster.warn_about(now, &mut self.ledger, *member, "MemberCutOff", &what);
         }
-        if pardoned + behind.len() > 0 {
+        if unbanned + behind.len() > 0 {
             self.refresh_directory();
         }
     }

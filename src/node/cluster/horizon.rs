@@ -116,11 +116,11 @@ impl Watermarks {
     }
 
     /// Broadcasts this node's progress if it has changed or is due to be sent again.
-    pub fn broadcast_progress(&mut self, now: Now, ledger: &mut Ledger, anyway: bool) {
+    pub fn broadcast_progress(&mut self, now: Now, ledger: &mut Ledger, force: bool) {
         let report = self.own_report(&ledger.store);
         let (before, at) = self.sent;
         let due = report.progress != WatermarkProgress::default() && now.mono.since(at) >= self.pace.stretch(RESEND_INTERVAL);
-        if !anyway && report == before && !due {
+        if !force && report == before && !due {
             return;
         }
         self.sent = (report, now.mono);
@@ -155,10 +155,10 @@ impl Watermarks {
             return true;
         }
         let peer_state = self.reported.get(&from).map(|peer_state| peer_state.report).unwrap_or_default();
-        let young = peer_state.progress.acked >= own.floor && peer_state.progress.cleared >= own.cleared;
+        let is_current = peer_state.progress.acked >= own.floor && peer_state.progress.cleared >= own.cleared;
         let exchange = matches!(message, gossip::Message::Exchange { .. });
-        let listens = match (self.shadow.is_some(), peer_state.blank) {
-            (false, false) => young,
+        let accepts = match (self.shadow.is_some(), peer_state.blank) {
+            (false, false) => is_current,
             // A blank peer only receives. Records that a peer sent before a disconnect may concern objects that this
             // node has collected since.
             (false, true) => exchange && !message.has_records(),
@@ -166,18 +166,18 @@ impl Watermarks {
             (true, true) => false,
         };
         let quiet = self.queried.get(&from).is_none_or(|at| now.mono.since(*at) >= QUERY_INTERVAL);
-        if !listens && quiet {
+        if !accepts && quiet {
             self.queried.insert(from, now.mono);
             ledger.out.send(from, Message::Progress { report: self.own_report(&ledger.store), ask: true });
         }
-        listens
+        accepts
     }
 }
 
 /// Returns whether a blank node that requires `own` may copy the state of a peer with the given progress. A peer that
 /// has collected more than this node knows of cannot say which UIDs are deleted.
-fn is_resync_source(standing: WatermarkProgress, own: WatermarkProgress) -> bool {
-    standing.acked >= own.floor && standing.cleared <= own.cleared
+fn is_resync_source(progress: WatermarkProgress, own: WatermarkProgress) -> bool {
+    progress.acked >= own.floor && progress.cleared <= own.cleared
 }
 
 impl Cluster {

@@ -75,8 +75,8 @@ impl JoinQueue {
     /// Fails all queued requests when this node steps down. They must be retried with the next leader.
     pub fn fail_all(&mut self, out: &mut Outbox) {
         self.deciding = None;
-        for (asker, _) in std::mem::take(&mut self.queue) {
-            respond(out, asker, Err(no_leader()));
+        for (requester, _) in std::mem::take(&mut self.queue) {
+            respond(out, requester, Err(no_leader()));
         }
     }
 
@@ -94,23 +94,23 @@ impl JoinQueue {
 impl Cluster {
     /// Handles a join request: the leader queues it, and any other node forwards it to the leader. Returns whether it
     /// was queued for [`Cluster::next_to_join`].
-    pub fn on_join_request(&mut self, now: Now, ledger: &mut Ledger, asker: JoinRequester, request: JoinRequest) -> bool {
+    pub fn on_join_request(&mut self, now: Now, ledger: &mut Ledger, requester: JoinRequester, request: JoinRequest) -> bool {
         let me = ledger.store.node_id();
-        match (asker, self.leadership.leader(me)) {
+        match (requester, self.leadership.leader(me)) {
             (_, Some(leader)) if leader == me => {
                 let least = self.levels.required(self.leadership.level());
                 if request.level < least {
                     let reason = features::too_old(request.level, least);
                     let refused = Declined::permanent(format!("this machine cannot join: {reason}"));
-                    respond(&mut ledger.out, asker, Err(refused));
+                    respond(&mut ledger.out, requester, Err(refused));
                     return false;
                 }
                 if self.joins.queue.len() >= MAX_QUEUED_JOINS {
                     let refused = Declined::transient("too many machines are joining at once: try again");
-                    respond(&mut ledger.out, asker, Err(refused));
+                    respond(&mut ledger.out, requester, Err(refused));
                     return false;
                 }
-                self.joins.queue.push_back((asker, request));
+                self.joins.queue.push_back((requester, request));
                 return true;
             }
             (JoinRequester::Local(id), Some(leader)) => {
@@ -119,7 +119,7 @@ impl Cluster {
                 self.joins.forwarded.insert(ask, (id, now.mono + JOIN_TIMEOUT));
                 ledger.out.send(leader, Message::Request { id: ask, ask: LeaderRequest::Join(request) });
             }
-            _ => respond(&mut ledger.out, asker, Err(no_leader())),
+            _ => respond(&mut ledger.out, requester, Err(no_leader())),
         }
         false
     }
@@ -137,7 +137,7 @@ impl Cluster {
     /// Returns the proposal for the first queued request, unless one is in flight. Invalid requests are declined.
     pub(super) fn next_to_join(&mut self, now: Now, ledger: &mut Ledger) -> Option<election::Input> {
         while self.joins.deciding.is_none() {
-            let (asker, request) = self.joins.queue.front().cloned()?;
+            let (requester, request) = self.joins.queue.front().cloned()?;
             let me = ledger.store.node_id();
             let members = &self.peers.members;
             let admitted = members.admit(&self.joins.settings, &request, me, now.wall).map_err(Declined::from);
@@ -146,11 +146,11 @@ impl Cluster {
             match admitted.and_then(check) {
                 Err(declined) => {
                     self.joins.queue.pop_front();
-                    respond(&mut ledger.out, asker, Err(declined));
+                    respond(&mut ledger.out, requester, Err(declined));
                 }
                 Ok(member) if self.peers.members.get(&member.id) == Some(&member) => {
                     self.joins.queue.pop_front();
-                    respond(&mut ledger.out, asker, self.admission(&member.id));
+                    respond(&mut ledger.out, requester, self.admission(&member.id));
                 }
                 Ok(member) if member.role != Role::Voter && !self.leadership.may_use(Feature::Guard) => {
                     self.joins.queue.pop_front();
@@ -158,7 +158,7 @@ impl Cluster {
                         "a token with a role requires feature level {}: upgrade all members first",
                         Feature::Guard.level()
                     );
-                    respond(&mut ledger.out, asker, Err(Declined::transient(why)));
+                    respond(&mut ledger.out, requester, Err(Declined::transient(why)));
                 }
                 Ok(member) => {
                     let value = member.sign(&self.joins.key);
@@ -174,7 +174,7 @@ impl Cluster {
     /// Handles the outcome of the join proposal. Returns the requester and its response.
     pub(super) fn join_decided(&mut self, result: Result<(), ProposalError>) -> Option<(JoinRequester, JoinResponse)> {
         self.joins.deciding = None;
-        let (asker, request) = self.joins.queue.pop_front()?;
+        let (requester, request) = self.joins.queue.pop_front()?;
         self.read_members();
         let answer = match result {
             Ok(()) => self.admission(&request.id),
@@ -183,7 +183,7 @@ impl Cluster {
         if answer.is_ok() {
             tracing::info!(node = self.peers.name_of(&request.id), "admitted");
         }
-        Some((asker, answer))
+        Some((requester, answer))
     }
 
     fn admission(&self, id: &NodeId) -> JoinResponse {
@@ -198,8 +198,8 @@ impl Cluster {
 }
 
 /// Sends the response to the requester.
-pub(super) fn respond(out: &mut Outbox, asker: JoinRequester, result: JoinResponse) {
-    match asker {
+pub(super) fn respond(out: &mut Outbox, requester: JoinRequester, result: JoinResponse) {
+    match requester {
         JoinRequester::Local(id) => out.push(Effect::Admit { id, result }),
         JoinRequester::Remote(to, id) => out.send(to, Message::Response { id, answer: result }),
     }

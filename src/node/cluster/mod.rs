@@ -185,9 +185,9 @@ impl Node {
         }
         let is_trusted = self.cluster.peers.members.is_trusted(&from);
         for message in messages {
-            let sifted =
+            let filtered =
                 if is_trusted { Some(message) } else { self.cluster.filter_worker_message(now, &mut self.ledger, from, message) };
-            let Some(message) = sifted else { continue };
+            let Some(message) = filtered else { continue };
             match message {
                 Message::Membership(message, numbers) => {
                     self.cluster.peers.mark_heard(&from);
@@ -245,8 +245,8 @@ impl Node {
 
     /// Merges as many received records as fit into one iteration.
     pub(super) fn merge_received(&mut self, now: Now) {
-        let is_another = self.cluster.merge_received(now, &mut self.ledger, &mut self.host.health);
-        if is_another && self.cluster.leadership.is_leader() {
+        let state_replaced = self.cluster.merge_received(now, &mut self.ledger, &mut self.host.health);
+        if state_replaced && self.cluster.leadership.is_leader() {
             self.leader_tasks.resync();
         }
     }
@@ -375,8 +375,8 @@ impl Node {
     }
 
     /// Handles a join request.
-    pub(super) fn on_join_request(&mut self, now: Now, asker: JoinRequester, request: JoinRequest) {
-        if self.cluster.on_join_request(now, &mut self.ledger, asker, request) {
+    pub(super) fn on_join_request(&mut self, now: Now, requester: JoinRequester, request: JoinRequest) {
+        if self.cluster.on_join_request(now, &mut self.ledger, requester, request) {
             self.propose_next_join(now);
         }
     }
@@ -394,11 +394,11 @@ impl Node {
         if !self.cluster.joins.is_deciding(id) {
             return;
         }
-        if let Some((asker, answer)) = self.cluster.join_decided(result) {
+        if let Some((requester, answer)) = self.cluster.join_decided(result) {
             if answer.is_ok() {
                 self.members_changed(now);
             }
-            joining::respond(&mut self.ledger.out, asker, answer);
+            joining::respond(&mut self.ledger.out, requester, answer);
         }
         self.propose_next_join(now);
     }

@@ -127,11 +127,11 @@ impl PartitionHistory {
 
     /// Records that a member is lost. `here` lists the reachable members, and `is_reporter` says whether this node
     /// reports for them.
-    pub fn lost(&mut self, id: &NodeId, here: Vec<String>, speaks: bool) {
+    pub fn lost(&mut self, id: &NodeId, here: Vec<String>, is_reporter: bool) {
         let Some(open) = &mut self.open else { return };
         if let Some(away) = open.away.get_mut(id) {
             away.lost = true;
-            (open.here, open.is_reporter) = (here, speaks);
+            (open.here, open.is_reporter) = (here, is_reporter);
             self.changed = true;
         }
     }
@@ -216,10 +216,10 @@ impl PartitionHistory {
 
     /// Checks whether the heal is complete, and returns the partition if this node should report it. `is_synced` says
     /// whether everything that a member held on its return is visible here.
-    pub fn tick(&mut self, now: Now, heard: impl Fn(&NodeId) -> bool) -> Option<Partition> {
+    pub fn tick(&mut self, now: Now, is_synced: impl Fn(&NodeId) -> bool) -> Option<Partition> {
         let open = self.open.as_mut()?;
         for (id, away) in open.away.iter_mut().filter(|(_, away)| away.back.is_some() && away.synced.is_none()) {
-            away.synced = heard(id).then_some(now.mono);
+            away.synced = is_synced(id).then_some(now.mono);
         }
         if !open.is_over(now.mono) {
             return None;
@@ -247,8 +247,8 @@ impl PartitionHistory {
         if !std::mem::take(&mut self.changed) {
             return None;
         }
-        let lasting = self.open.as_ref().filter(|open| open.is_reportable()).map(OpenPartition::report);
-        Some(self.past.iter().cloned().chain(lasting).collect())
+        let ongoing = self.open.as_ref().filter(|open| open.is_reportable()).map(OpenPartition::report);
+        Some(self.past.iter().cloned().chain(ongoing).collect())
     }
 }
 
@@ -329,12 +329,12 @@ impl OpenPartition {
     }
 
     fn pods(&self) -> Pods {
-        let made = |side: bool| {
-            let made = self.pods.iter().filter(|(_, there)| **there == side).map(|(uid, _)| uid);
-            let caretakers = made.clone().filter(|uid| self.by_caretakers.contains(uid));
-            [made.count() as u64, caretakers.count() as u64]
+        let created = |side: bool| {
+            let created = self.pods.iter().filter(|(_, there)| **there == side).map(|(uid, _)| uid);
+            let caretakers = created.clone().filter(|uid| self.by_caretakers.contains(uid));
+            [created.count() as u64, caretakers.count() as u64]
         };
-        Pods { made_here: made(false), made_there: made(true), stopped: self.surplus() }
+        Pods { made_here: created(false), made_there: created(true), stopped: self.surplus() }
     }
 }
 
@@ -375,8 +375,8 @@ impl PartitionHistory {
         // If this node was stalled, a member can become unreachable and lost at once.
         self.on_unreachable(now, peer, peers.name_of(&peer));
         let here: Vec<(NodeId, String)> = peers.reachable(me).map(|m| (m.id, m.name.clone())).collect();
-        let speaks = here.iter().map(|(id, _)| *id).min() == Some(me);
-        self.lost(&peer, here.into_iter().map(|(_, name)| name).collect(), speaks);
+        let is_reporter = here.iter().map(|(id, _)| *id).min() == Some(me);
+        self.lost(&peer, here.into_iter().map(|(_, name)| name).collect(), is_reporter);
     }
 
     /// Publishes changes to the history, and reports a partition that has healed.

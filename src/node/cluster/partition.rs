@@ -153,10 +153,10 @@ impl Partition {
 
 impl Pods {
     fn summary(&self) -> Option<String> {
-        let made = |[all, caretakers]: [u64; 2], whence: &str| match caretakers {
+        let made = |[all, caretakers]: [u64; 2], side: &str| match caretakers {
             _ if all == 0 => None,
-            0 => Some(format!("{all} made {whence}")),
-            some => Some(format!("{all} made {whence}, {some} of them by a caretaker")),
+            0 => Some(format!("{all} made {side}")),
+            some => Some(format!("{all} made {side}, {some} of them by a caretaker")),
         };
         let Names { count, first } = &self.stopped;
         let stopped = (*count > 0).then(|| format!("{count} surplus stopped{}", named(first, *count)));

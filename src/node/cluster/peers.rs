@@ -189,15 +189,15 @@ impl Peers {
 
     /// Sends the peers' addresses to the mesh if they have changed. Returns whether they have.
     pub fn refresh_directory(&mut self, ledger: &mut Ledger) -> bool {
-        let mut places: BTreeMap<String, SocketAddrV4> = BTreeMap::new();
+        let mut addresses: BTreeMap<String, SocketAddrV4> = BTreeMap::new();
         for node in ledger.store.snapshot().list(&kinds::NODE, None) {
             let value = node.value();
             let address = value["metadata"]["annotations"][MESH_ADDRESS].as_str().and_then(|a| a.parse().ok());
-            places.extend(address.map(|address| (node.key.name.clone(), address)));
+            addresses.extend(address.map(|address| (node.key.name.clone(), address)));
         }
         let me = ledger.store.node_id();
         let peer = |member: &Member| {
-            let known = places.get(&member.name).map(|address| vec![*address]);
+            let known = addresses.get(&member.name).map(|address| vec![*address]);
             (member.id, (member.name.clone(), known.unwrap_or_else(|| self.seeds.clone())))
         };
         let directory: BTreeMap<_, _> =
@@ -345,7 +345,7 @@ impl Cluster {
     /// anything.
     pub(super) fn request_exchanges(&mut self, now: Now, ledger: &mut Ledger) {
         let acting_since = self.acting_since();
-        let due = |contact: &Contact| contact.requested.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_RETRY_INTERVAL);
+        let due = |contact: &Contact| contact.requested.is_none_or(|requested| now.mono.since(requested) >= EXCHANGE_RETRY_INTERVAL);
         let returning = |id: &NodeId| self.peers.reach(id, acting_since, false) == Reach::Returning;
         let wanted: Vec<NodeId> =
             self.peers.contacts.iter().filter(|(id, s)| due(s) && returning(id)).map(|(id, _)| *id).collect();
@@ -362,8 +362,8 @@ impl Cluster {
 
     /// Starts anti-entropy with `peer` unless it was requested recently.
     pub fn exchange_soon(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
-        let asked = self.peers.contacts.get(&peer).and_then(|contact| contact.requested);
-        if asked.is_none_or(|asked| now.mono.since(asked) >= EXCHANGE_RETRY_INTERVAL) {
+        let requested = self.peers.contacts.get(&peer).and_then(|contact| contact.requested);
+        if requested.is_none_or(|requested| now.mono.since(requested) >= EXCHANGE_RETRY_INTERVAL) {
             self.exchange(now, ledger, peer);
         }
     }

@@ -97,14 +97,14 @@ impl Node {
             Err(refused) => return self.ledger.out.push(Effect::Recovered { id, result: Err(refused) }),
         };
         let me = self.ledger.store.node_id();
-        let mut chance = [0; 8];
-        chance.copy_from_slice(&me.0[..8]);
-        let chance = u64::from_be_bytes(chance);
+        let mut entropy = [0; 8];
+        entropy.copy_from_slice(&me.0[..8]);
+        let entropy = u64::from_be_bytes(entropy);
         let election = &self.cluster.leadership.election;
         let recovery = Recovery {
             cluster: self.cluster.peers.cluster,
-            generation: next_generation(election.generation(), chance),
-            term: election.next_generations_term(chance),
+            generation: next_generation(election.generation(), entropy),
+            term: election.next_generations_term(entropy),
             by: me,
             at: now.wall,
         };

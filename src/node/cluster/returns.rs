@@ -70,7 +70,7 @@ impl RejoinBarrier {
 
     /// Raises or lowers the barrier. `unsynced` means that a reachable member has not synced, and `missing` that a
     /// member is unreachable.
-    fn update(&mut self, now: Mono, half: bool, missing: bool) {
+    fn update(&mut self, now: Mono, unsynced: bool, missing: bool) {
         let passed = now.since(self.counted);
         self.counted = now;
         self.left = match self.since {
@@ -78,8 +78,8 @@ impl RejoinBarrier {
             None => MAX_PAUSE.min(self.left + passed / REFILL_DIVISOR),
         };
         self.spent = self.left.is_zero() || self.spent && self.left < MAX_PAUSE;
-        let hopes = missing && self.sign.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT);
-        if (half || hopes) && !self.spent {
+        let expects_more = missing && self.sign.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT);
+        if (unsynced || expects_more) && !self.spent {
             self.since.get_or_insert(now);
         } else {
             self.since = None;
@@ -124,9 +124,9 @@ impl Cluster {
         // Avoid scanning a long member list: a return always starts with a sign, unless this node has just taken over.
         let is_new = self.acting_since().is_some_and(|since| now.mono.since(since) < STRAGGLER_TIMEOUT);
         let is_active = self.acting_as().is_some() && (is_new || self.rejoin_barrier.is_alert(now.mono));
-        let half = is_active && self.is_anyone_returning();
+        let unsynced = is_active && self.is_anyone_returning();
         let missing = is_active && self.peers.any_unreachable();
-        self.rejoin_barrier.update(now.mono, half, missing);
+        self.rejoin_barrier.update(now.mono, unsynced, missing);
     }
 }
 
@@ -139,10 +139,10 @@ mod tests {
     }
 
     /// Updates the barrier every 100 ms over `times`. Returns the paused time in milliseconds.
-    fn waited(returns: &mut RejoinBarrier, times: std::ops::Range<u64>, half: bool, missing: bool) -> u64 {
+    fn waited(returns: &mut RejoinBarrier, times: std::ops::Range<u64>, unsynced: bool, missing: bool) -> u64 {
         let mut waited = 0;
         for millis in times.step_by(100) {
-            returns.update(at(millis), half, missing);
+            returns.update(at(millis), unsynced, missing);
             waited += 100 * u64::from(returns.since.is_some());
         }
         waited

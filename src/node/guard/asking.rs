@@ -62,19 +62,19 @@ impl Node {
     /// Handles an order from another member.
     pub(crate) fn on_peer_order(&mut self, now: Now, from: NodeId, id: u64, order: Order) {
         let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
-        let asker = OrderRequester::Remote(from, id);
+        let requester = OrderRequester::Remote(from, id);
         match order {
-            _ if !self.cluster.leadership.is_leader() => self.answer_order(asker, Err(no_leader())),
+            _ if !self.cluster.leadership.is_leader() => self.answer_order(requester, Err(no_leader())),
             Order::ForwardedWrite(forwarded_write) => {
                 let done = self.on_forwarded_write(now, &member, forwarded_write);
-                self.answer_order(asker, done);
+                self.answer_order(requester, done);
             }
-            Order::Remove { ref node, lost: None } if *node == member.name => self.enqueue_order(now, asker, order),
-            _ if self.cluster.peers.members.is_trusted(&from) => self.enqueue_order(now, asker, order),
+            Order::Remove { ref node, lost: None } if *node == member.name => self.enqueue_order(now, requester, order),
+            _ if self.cluster.peers.members.is_trusted(&from) => self.enqueue_order(now, requester, order),
             _ => {
                 let why = "a worker may not change members, keys or certificates";
                 self.cluster.penalize(now, &mut self.ledger, from, why);
-                self.answer_order(asker, Err(Declined::permanent(why)));
+                self.answer_order(requester, Err(Declined::permanent(why)));
             }
         }
     }
@@ -101,21 +101,21 @@ impl Node {
         may
     }
 
-    fn enqueue_order(&mut self, now: Now, asker: OrderRequester, order: Order) {
+    fn enqueue_order(&mut self, now: Now, requester: OrderRequester, order: Order) {
         if !self.may_use(Feature::Guard) {
             let (needed, level) = (Feature::Guard.level(), self.level());
             let why =
                 format!("this requires feature level {needed} and the cluster's is {level}: upgrade all members first");
-            return self.answer_order(asker, Err(Declined::transient(why)));
+            return self.answer_order(requester, Err(Declined::transient(why)));
         }
-        match self.guard.executor.enqueue(asker, order) {
+        match self.guard.executor.enqueue(requester, order) {
             Ok(()) => self.execute_next(now),
-            Err(declined) => self.answer_order(asker, Err(declined)),
+            Err(declined) => self.answer_order(requester, Err(declined)),
         }
     }
 
-    pub(super) fn answer_order(&mut self, asker: OrderRequester, done: OrderResult) {
-        match asker {
+    pub(super) fn answer_order(&mut self, requester: OrderRequester, done: OrderResult) {
+        match requester {
             OrderRequester::Local(id) => self.ledger.out.push(Effect::Done { id, done }),
             OrderRequester::Remote(to, id) => self.ledger.out.send(to, Message::Done { id, done }),
         }

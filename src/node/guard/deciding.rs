@@ -52,13 +52,13 @@ impl OrderExecutor {
         self.next_reconcile = Mono::default();
     }
 
-    pub fn enqueue(&mut self, asker: OrderRequester, order: Order) -> Result<(), Declined> {
+    pub fn enqueue(&mut self, requester: OrderRequester, order: Order) -> Result<(), Declined> {
         // Any client causes `Seen` by connecting, and must not crowd out a removal. Its next connection reports it again.
         let limit = if matches!(order, Order::Seen(_)) { MAX_QUEUED_ORDERS / 4 } else { MAX_QUEUED_ORDERS };
         if self.queue.len() >= limit {
             return Err(Declined::transient("the leader has too many pending requests"));
         }
-        self.queue.push_back((asker, order));
+        self.queue.push_back((requester, order));
         Ok(())
     }
 }
@@ -71,8 +71,8 @@ impl Node {
             self.guard.executor.request_reconcile();
             self.guard.rotation.restart(now.mono);
             self.guard.granting = Granting::default();
-            for (asker, _) in std::mem::take(&mut self.guard.executor.queue) {
-                self.answer_order(asker, Err(no_leader()));
+            for (requester, _) in std::mem::take(&mut self.guard.executor.queue) {
+                self.answer_order(requester, Err(no_leader()));
             }
             return;
         }
@@ -83,19 +83,19 @@ impl Node {
         let ring = self.guard.ring.clone().unwrap_or_default();
         if ring.serial < self.guard.trust_state.summary.serial {
             // Distributing a replacement for a ring that this node cannot decrypt would make all Secrets unreadable.
-            if let Some((asker, _)) = self.guard.executor.queue.pop_front() {
-                self.answer_order(asker, Err(Declined::transient("the leader lacks the cluster's keys")));
+            if let Some((requester, _)) = self.guard.executor.queue.pop_front() {
+                self.answer_order(requester, Err(Declined::transient("the leader lacks the cluster's keys")));
             }
             return self.elect(now, election::Input::Resign);
         }
         self.grant_keys(now);
         let (writes, optional) = match self.guard.executor.queue.pop_front() {
-            Some((asker, order)) => match self.plan_order(now, ring, order) {
+            Some((requester, order)) => match self.plan_order(now, ring, order) {
                 Ok((writes, text)) if !writes.is_empty() => {
-                    self.guard.executor.answer = Some((asker, text));
+                    self.guard.executor.answer = Some((requester, text));
                     (writes, Writes::new())
                 }
-                verdict => return self.answer_order(asker, verdict.map(|(_, text)| text)),
+                verdict => return self.answer_order(requester, verdict.map(|(_, text)| text)),
             },
             None if now.mono < self.guard.executor.backoff_until => return,
             None => (self.background_writes(now, ring.clone()), self.due_worker_registers(now, &ring)),
@@ -131,9 +131,9 @@ impl Node {
     }
 
     fn due_worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
-        let deciding = &mut self.guard.executor;
-        deciding.workers_differ |= self.guard.granting.take_changed();
-        if now.mono < deciding.workers_backoff_until || !std::mem::take(&mut deciding.workers_differ) {
+        let executor = &mut self.guard.executor;
+        executor.workers_differ |= self.guard.granting.take_changed();
+        if now.mono < executor.workers_backoff_until || !std::mem::take(&mut executor.workers_differ) {
             return Writes::new();
         }
         self.worker_registers(now, ring)
@@ -172,27 +172,27 @@ impl Node {
 
     /// Handles the outcome of a proposal.
     pub(crate) fn guard_decided(&mut self, now: Now, id: ProposalId, result: Result<(), ProposalError>) {
-        let deciding = &mut self.guard.executor;
-        if !deciding.open.remove(&id) {
+        let executor = &mut self.guard.executor;
+        if !executor.open.remove(&id) {
             return;
         }
-        if !deciding.optional.remove(&id) {
-            deciding.failed = deciding.failed.or(result.err());
+        if !executor.optional.remove(&id) {
+            executor.failed = executor.failed.or(result.err());
         } else if result == Err(ProposalError::OutOfBounds) {
-            deciding.workers_backoff_until = now.mono + FULL_BACKOFF;
+            executor.workers_backoff_until = now.mono + FULL_BACKOFF;
         }
-        if !deciding.is_idle() {
+        if !executor.is_idle() {
             return;
         }
-        let (failed, answer) = (deciding.failed.take(), deciding.answer.take());
+        let (failed, answer) = (executor.failed.take(), executor.answer.take());
         if failed == Some(ProposalError::OutOfBounds) {
             tracing::error!("failed to store keys: the quorum registers are full");
-            deciding.backoff_until = now.mono + FULL_BACKOFF;
+            executor.backoff_until = now.mono + FULL_BACKOFF;
         }
         self.update_trust_state(now);
-        if let Some((asker, text)) = answer {
+        if let Some((requester, text)) = answer {
             let done = failed.map_or(Ok(text), |why| Err(Declined::transient(format!("failed to commit: {why}"))));
-            self.answer_order(asker, done);
+            self.answer_order(requester, done);
         }
     }
 }

@@ -128,8 +128,8 @@ impl Node {
         let Some((ring, _)) = &trust_state.ring else { return };
         let peers = &self.cluster.peers;
         // A leader that does not know all of a worker's pods yet would revoke keys that they need.
-        let unheard = peers.unsynced_since(self.cluster.leadership.since().unwrap_or(now.mono));
-        let is_known = |id: &NodeId| peers.is_alive(id) && peers.is_synced(id) && unheard.binary_search(id).is_err();
+        let unsynced = peers.unsynced_since(self.cluster.leadership.since().unwrap_or(now.mono));
+        let is_known = |id: &NodeId| peers.is_alive(id) && peers.is_synced(id) && unsynced.binary_search(id).is_err();
         let workers: Vec<&Member> = peers.members.workers().filter(|worker| !sends || is_known(&worker.id)).collect();
         self.guard.granting.retain(|id| peers.members.get(id).is_some());
         let (view, registers) = (self.ledger.store.snapshot(), self.cluster.leadership.registers());

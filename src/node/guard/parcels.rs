@@ -47,22 +47,22 @@ impl Node {
         }
         let (registers, members, key) =
             (self.cluster.leadership.registers(), &self.cluster.peers.members, &self.guard.key);
-        let mut given: BTreeMap<_, _> = with_prefix(registers, ring::REGISTERS).collect();
-        let (summary, whole, mut writes) = (ring.summary(), digest(ring), Writes::new());
+        let mut stored: BTreeMap<_, _> = with_prefix(registers, ring::REGISTERS).collect();
+        let (summary, ring_digest, mut writes) = (ring.summary(), digest(ring), Writes::new());
         for member in members.iter().filter(|member| Some(member.id) != without) {
             let name = KeyEnvelope::register(&member.id);
-            let had = given.remove(&name);
-            if member.role != Role::Worker && had.and_then(KeyEnvelope::read).is_none_or(|had| had.digest != whole) {
-                let key_envelope = KeyEnvelope::encrypt(ring, whole.clone(), key, &member.id);
+            let existing = stored.remove(&name);
+            if member.role != Role::Worker && existing.and_then(KeyEnvelope::read).is_none_or(|existing| existing.digest != ring_digest) {
+                let key_envelope = KeyEnvelope::encrypt(ring, ring_digest.clone(), key, &member.id);
                 writes.push((name, key_envelope.map(|key_envelope| json(&key_envelope)).unwrap_or_default()));
             }
         }
-        writes.extend(given.into_keys().map(|name| (name.clone(), Vec::new())));
-        let says = |name: &str, value: &[u8]| registers.get(name).is_some_and(|register| register.value == value);
+        writes.extend(stored.into_keys().map(|name| (name.clone(), Vec::new())));
+        let holds = |name: &str, value: &[u8]| registers.get(name).is_some_and(|register| register.value == value);
         let (echo, summary) = (summary.serial.to_string().into_bytes(), json(&summary));
-        if !says(ring::SUMMARY, &summary) {
+        if !holds(ring::SUMMARY, &summary) {
             writes.push((ring::SUMMARY.into(), summary));
-        } else if !says(ECHO_REGISTER, &echo) {
+        } else if !holds(ECHO_REGISTER, &echo) {
             writes.push((ECHO_REGISTER.into(), echo));
         }
         writes

@@ -78,16 +78,16 @@ impl ForwardedWrites {
             (Change::Create { .. }, Some(_)) => return Err(Rejected::AlreadyExists { key }),
             (Change::Create { object, .. }, None) => ForwardedWrite::Create(object),
             (_, None) => return Err(Rejected::NotFound { key }),
-            (Change::Update { when, .. } | Change::Status { when, .. }, Some(is))
-                if when.revision.is_some_and(|seen| seen != is.revision) =>
+            (Change::Update { when, .. } | Change::Status { when, .. }, Some(current))
+                if when.revision.is_some_and(|seen| seen != current.revision) =>
             {
                 return Err(Rejected::Stale { key });
             }
-            (Change::Update { object, .. }, Some(is)) => ForwardedWrite::Edit(is.uid, difference(&is.value(), object)),
-            (Change::Status { status, .. }, Some(is)) => {
-                ForwardedWrite::Report(is.uid, digest(&is.value()["status"]), status)
+            (Change::Update { object, .. }, Some(current)) => ForwardedWrite::Edit(current.uid, difference(&current.value(), object)),
+            (Change::Status { status, .. }, Some(current)) => {
+                ForwardedWrite::Report(current.uid, digest(&current.value()["status"]), status)
             }
-            (Change::Delete { options, .. }, Some(is)) => ForwardedWrite::Delete(options.when.uid.unwrap_or(is.uid)),
+            (Change::Delete { options, .. }, Some(current)) => ForwardedWrite::Delete(options.when.uid.unwrap_or(current.uid)),
             _ => return Err(Rejected::Forbidden { key, message: "a worker may not do that".into() }),
         };
         self.0.insert(key, PendingWrite { forwarded_write, waiter, before, since: now, sent: None, granted: None });
@@ -129,9 +129,9 @@ impl Node {
             open.sent = Some((id, now.mono));
             self.ledger.out.send(leader, Message::Order { id, order: Box::new(Order::ForwardedWrite(open.forwarded_write.clone())) });
         }
-        for (is, key, PendingWrite { waiter, before, granted, .. }) in over {
-            let removed = is.is_none();
-            match is.or(before).filter(|_| granted.is_some()) {
+        for (current, key, PendingWrite { waiter, before, granted, .. }) in over {
+            let removed = current.is_none();
+            match current.or(before).filter(|_| granted.is_some()) {
                 Some(entry) => self.notify_committed(now, waiter, Committed { entry, removed }),
                 None => self.notify_rejected(
                     now,
@@ -171,7 +171,7 @@ impl Node {
                 return Err(declined);
             }
         };
-        let made = self.commit(now, author, Some(format!("system:node:{}", worker.name)), change, Waiter::Nobody);
-        made.map(|()| String::new()).map_err(|rejected| Declined::transient(rejected.to_string()))
+        let result = self.commit(now, author, Some(format!("system:node:{}", worker.name)), change, Waiter::Nobody);
+        result.map(|()| String::new()).map_err(|rejected| Declined::transient(rejected.to_string()))
     }
 }

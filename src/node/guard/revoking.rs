@@ -81,18 +81,18 @@ impl Node {
         }
         let text = format!("all certificates that user {user:?} was issued so far are revoked");
         // The issuer's clock may be ahead.
-        let made = self.guard.trust_state.credentials.0.values().filter_map(|entry| match entry {
+        let issued_at = self.guard.trust_state.credentials.0.values().filter_map(|entry| match entry {
             CredentialEntry::Seen { credential, .. } if credential.user == user => Some(credential.issued),
             _ => None,
         });
-        let at = made.fold(now.wall, Ord::max);
+        let at = issued_at.fold(now.wall, Ord::max);
         Ok((write(&CredentialEntry::Barred { user, at }), text))
     }
 
     /// Returns the writes that delete the entries of expired certificates.
     pub(super) fn expired_credentials(&self, now: Now) -> Writes {
-        let spent = self.guard.trust_state.credentials.0.iter().filter(|(_, entry)| entry.expires_at() < now.wall);
-        spent.map(|(name, _)| (name.clone(), Vec::new())).collect()
+        let expired = self.guard.trust_state.credentials.0.iter().filter(|(_, entry)| entry.expires_at() < now.wall);
+        expired.map(|(name, _)| (name.clone(), Vec::new())).collect()
     }
 }
 

@@ -90,8 +90,8 @@ impl Node {
             return None;
         }
         // With a single key, only plaintext Secrets need work, and looking for them involves no other member.
-        let is_turning = ring.seals.len() > 1;
-        if is_turning && !self.all_trusted_synced(now) {
+        let is_rotating = ring.seals.len() > 1;
+        if is_rotating && !self.all_trusted_synced(now) {
             return None;
         }
         let (mut left, mut is_clean) =
@@ -100,7 +100,7 @@ impl Node {
             match self.ledger.store.secret_task(uid) {
                 None => continue,
                 // The write-ahead logs are rewritten only when a key is dropped.
-                Some(SecretTask::Encrypt | SecretTask::Compact) if !is_turning => {
+                Some(SecretTask::Encrypt | SecretTask::Compact) if !is_rotating => {
                     self.guard.add_key(&mut ring, now);
                     return Some(ring);
                 }
@@ -108,16 +108,16 @@ impl Node {
             }
             is_clean = false;
         }
-        let turning = &mut self.guard.rotation;
+        let rotation = &mut self.guard.rotation;
         if !left.is_empty() {
-            turning.pass = Some((left, is_clean));
+            rotation.pass = Some((left, is_clean));
             return None;
         }
-        turning.passes = if is_clean { 0 } else { turning.passes + 1 };
-        let soon = Duration::from_millis(100 << turning.passes.min(16));
-        (turning.since, turning.next) = (None, now.mono + if is_clean { SCAN_INTERVAL } else { soon.min(SCAN_INTERVAL) });
+        rotation.passes = if is_clean { 0 } else { rotation.passes + 1 };
+        let backoff = Duration::from_millis(100 << rotation.passes.min(16));
+        (rotation.since, rotation.next) = (None, now.mono + if is_clean { SCAN_INTERVAL } else { backoff.min(SCAN_INTERVAL) });
         ring.seals.drain(..ring.seals.len() - 1);
-        (is_clean && is_turning).then_some(ring)
+        (is_clean && is_rotating).then_some(ring)
     }
 
     /// Returns whether this node has everything that each trusted member held after the last step. Requests
@@ -129,8 +129,8 @@ impl Node {
         if !others.iter().all(|id| peers.is_alive(id)) || !self.is_complete() {
             return false;
         }
-        let unheard = peers.unsynced_since(since);
-        let behind: Vec<_> = others.into_iter().filter(|id| unheard.contains(id) || !peers.is_synced(id)).collect();
+        let unsynced = peers.unsynced_since(since);
+        let behind: Vec<_> = others.into_iter().filter(|id| unsynced.contains(id) || !peers.is_synced(id)).collect();
         behind.iter().for_each(|peer| self.cluster.exchange_soon(now, &mut self.ledger, *peer));
         behind.is_empty()
     }

@@ -93,7 +93,7 @@ impl LeaseHolder {
 
     /// Applies the leases granted for request `number`. Returns whether any is new or extended.
     fn accept(&mut self, number: u64, leased: &[RunLease]) -> bool {
-        let Some(asked) = self.requests.get(&number).copied() else { return false };
+        let Some(sent_at) = self.requests.get(&number).copied() else { return false };
         let mut changed = false;
         for RunLease { slot, pod, millis } in leased {
             // Ignore a grant for a request from before the slot was last released: the leader may have concluded from
@@ -104,8 +104,8 @@ impl LeaseHolder {
             }
             let time = Duration::from_millis(*millis).min(RUN_LEASE) * USED_FRACTION.0 / USED_FRACTION.1;
             let until = self.leases.entry(*pod).or_default();
-            changed |= asked + time > *until;
-            *until = (*until).max(asked + time);
+            changed |= sent_at + time > *until;
+            *until = (*until).max(sent_at + time);
         }
         changed
     }
@@ -137,7 +137,7 @@ impl Host {
         &mut self,
         now: Now,
         ledger: &mut Ledger,
-        heeded: impl FnOnce() -> bool,
+        is_holder: impl FnOnce() -> bool,
     ) -> Option<(u64, SlotReport)> {
         if !self.run_leases.enforced || now.mono < self.run_leases.next {
             return None;
@@ -151,7 +151,7 @@ impl Host {
         }
         let pause = if self.run_leases.is_missing_lease(now.mono) { RETRY_INTERVAL } else { RENEW_INTERVAL };
         self.run_leases.next = now.mono + pause;
-        (!idle || heeded()).then_some((self.run_leases.run, held))
+        (!idle || is_holder()).then_some((self.run_leases.run, held))
     }
 
     /// Applies the leases that the leader granted in response to a request.

@@ -82,8 +82,8 @@ impl Machine {
                 MEMBER_ROLE: "",
             },
         }, "spec": {"podCIDR": self.pod_range.to_string(), "podCIDRs": [self.pod_range.to_string()]}});
-        if let Some(place) = self.mesh_address() {
-            object["metadata"]["annotations"][MESH_ADDRESS] = place.into();
+        if let Some(mesh_address) = self.mesh_address() {
+            object["metadata"]["annotations"][MESH_ADDRESS] = mesh_address.into();
         }
         if self.witness {
             object["metadata"]["labels"][WITNESS_ROLE] = "".into();
@@ -95,18 +95,18 @@ impl Machine {
     }
 
     /// Returns the Node for a worker. Of the `requested` object, only the facts that no other node can know are used.
-    pub fn of_worker(worker: &skein_auth::trust::Member, asked: &Value) -> Value {
-        let meta = &asked["metadata"];
-        let place = meta["annotations"][MESH_ADDRESS].as_str().and_then(|place| place.parse().ok());
-        let place: SocketAddrV4 = place.unwrap_or(SocketAddrV4::new(worker.pod_range.network(), 0));
+    pub fn of_worker(worker: &skein_auth::trust::Member, requested: &Value) -> Value {
+        let meta = &requested["metadata"];
+        let mesh_address = meta["annotations"][MESH_ADDRESS].as_str().and_then(|mesh_address| mesh_address.parse().ok());
+        let mesh_address: SocketAddrV4 = mesh_address.unwrap_or(SocketAddrV4::new(worker.pod_range.network(), 0));
         let machine = Self {
-            address: *place.ip(),
+            address: *mesh_address.ip(),
             api_port: 0,
             api_address: Ipv4Addr::UNSPECIFIED,
             pod_range: worker.pod_range,
-            mesh_port: place.port(),
+            mesh_port: mesh_address.port(),
             witness: false,
-            external_cloud: asked["spec"]["taints"][0]["key"] == UNINITIALIZED,
+            external_cloud: requested["spec"]["taints"][0]["key"] == UNINITIALIZED,
         };
         let mut object = machine.node_object(worker.id, &worker.name);
         let labels = &mut object["metadata"]["labels"];

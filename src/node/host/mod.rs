@@ -192,8 +192,8 @@ impl Node {
     pub(super) fn disk_changed(&mut self, now: Now, error: Option<String>) {
         if self.host.disk_changed(now, &mut self.ledger, error) {
             let all = self.cluster.peers.members.iter().map(|member| member.id);
-            let answering: Vec<NodeId> = all.filter(|id| self.cluster.peers.is_alive(id)).collect();
-            answering.into_iter().for_each(|peer| self.cluster.exchange(now, &mut self.ledger, peer));
+            let reachable: Vec<NodeId> = all.filter(|id| self.cluster.peers.is_alive(id)).collect();
+            reachable.into_iter().for_each(|peer| self.cluster.exchange(now, &mut self.ledger, peer));
         }
     }
 

@@ -55,12 +55,12 @@ impl TombstoneGc {
     /// Proposes dropping the tombstones that all members are done with, if there are any.
     fn collection(&mut self, store: &Store, cluster: &mut Cluster) -> Option<election::Input> {
         let me = store.node_id();
-        let standing = |id: &NodeId| if *id == me { store.watermark_progress() } else { cluster.watermarks.progress_of(id) };
-        let standings: Vec<WatermarkProgress> = cluster.peers.members.iter().map(|member| standing(&member.id)).collect();
-        let floor = standings.iter().map(|s| s.acked).min().unwrap_or(0);
+        let progress_of = |id: &NodeId| if *id == me { store.watermark_progress() } else { cluster.watermarks.progress_of(id) };
+        let progress: Vec<WatermarkProgress> = cluster.peers.members.iter().map(|member| progress_of(&member.id)).collect();
+        let floor = progress.iter().map(|s| s.acked).min().unwrap_or(0);
         let known = cluster.registered_watermark()?;
-        let young = standings.iter().filter(|s| s.acked >= known.floor);
-        let cleared = young.map(|s| s.floor).min().unwrap_or(0);
+        let current = progress.iter().filter(|s| s.acked >= known.floor);
+        let cleared = current.map(|s| s.floor).min().unwrap_or(0);
         let wanted = known.collected(floor, cleared);
         (wanted != known).then(|| self.propose(cluster, &wanted, None))
     }

@@ -56,8 +56,8 @@ impl SelfCheck {
             (Some(last), _) => Some((last, now)),
             (None, _) => None,
         };
-        let hindered = self.waits.is_some_and(|(_, since)| now.since(since) >= STALL_TIMEOUT);
-        std::mem::replace(&mut self.disk_stalled, hindered) != hindered
+        let stalled = self.waits.is_some_and(|(_, since)| now.since(since) >= STALL_TIMEOUT);
+        std::mem::replace(&mut self.disk_stalled, stalled) != stalled
     }
 
     /// Takes the pods that could be scheduled. Returns one that has waited too long, which shows that this leader is

@@ -48,8 +48,8 @@ pub(super) struct Epochs {
 impl Epochs {
     /// Runs the due history compaction. Does nothing while no history is long.
     pub fn compact_histories(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
-        let (looked, large) = self.last_scan;
-        let soon = ledger.store.large_records() != large && now.mono.since(looked) >= POLL_INTERVAL;
+        let (last_scan, large) = self.last_scan;
+        let soon = ledger.store.large_records() != large && now.mono.since(last_scan) >= POLL_INTERVAL;
         if now.mono < self.next && !soon {
             return;
         }
@@ -99,7 +99,7 @@ impl Epochs {
         if now.mono.since(found.since) >= SYNC_TIMEOUT {
             return;
         }
-        if found.requested.is_none_or(|asked| now.mono.since(asked) >= RETRY_INTERVAL) {
+        if found.requested.is_none_or(|requested| now.mono.since(requested) >= RETRY_INTERVAL) {
             found.requested = Some(now.mono);
             for peer in behind {
                 cluster.exchange(now, ledger, peer);

@@ -30,8 +30,8 @@ fn a_pod_has_ended_when_its_node_names_it_no_more_and_knows_all_that_runs() {
     let mut granting = Granting::default();
     let holder = Holder::new(Uid([1; 16]), node(7));
     assert!(!granting.has_ended(&slot(), holder), "no report has arrived");
-    for (said, ended) in [(held(1, true, &[1]), false), (held(2, false, &[]), false), (held(3, true, &[2]), true)] {
-        assert!(granting.hear(node(7), 1, said));
+    for (report, ended) in [(held(1, true, &[1]), false), (held(2, false, &[]), false), (held(3, true, &[2]), true)] {
+        assert!(granting.hear(node(7), 1, report));
         assert_eq!(granting.has_ended(&slot(), holder), ended);
     }
 }

@@ -13,9 +13,9 @@ impl LeaderTasks {
     pub(super) fn resolve_conflicts(&mut self, now: Now, ledger: &mut Ledger, cluster: &mut Cluster) {
         let (Some(leader_since), Some(since)) = (cluster.leadership.since(), ledger.store.unresolved_since()) else { return };
         let since = since.max(leader_since);
-        let unheard = cluster.peers.unsynced_since(since);
-        if !unheard.is_empty() {
-            for peer in unheard {
+        let unsynced = cluster.peers.unsynced_since(since);
+        if !unsynced.is_empty() {
+            for peer in unsynced {
                 cluster.exchange_soon(now, ledger, peer);
             }
             return;

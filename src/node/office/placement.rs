@@ -135,10 +135,10 @@ impl Placement {
     }
 
     /// Calls `query` with the scheduler's cache, refreshed from `snapshot`.
-    pub fn with_view<T>(&mut self, snapshot: &Snapshot, ask: impl FnOnce(&View) -> T) -> T {
+    pub fn with_view<T>(&mut self, snapshot: &Snapshot, query: impl FnOnce(&View) -> T) -> T {
         let view = self.view.get_or_insert_with(|| View::of(snapshot));
         view.refresh(snapshot);
-        let answer = ask(view);
+        let answer = query(view);
         view.release_snapshot();
         answer
     }
@@ -175,16 +175,16 @@ impl Placement {
     }
 
     fn was_tried(&self, key: &Key) -> bool {
-        let place = self.position_of(key);
-        self.stuck.contains_key(&place) || self.deferred.0.contains(&place)
+        let position = self.position_of(key);
+        self.stuck.contains_key(&position) || self.deferred.0.contains(&position)
     }
 
     fn forget(&mut self, key: &Key) {
-        let place = self.position_of(key);
+        let position = self.position_of(key);
         self.ranks.remove(key);
-        self.fresh.remove(&place);
-        self.deferred.0.remove(&place);
-        self.stuck.remove(&place);
+        self.fresh.remove(&position);
+        self.deferred.0.remove(&position);
+        self.stuck.remove(&position);
     }
 
     /// Returns whether more pods are due than fit into the last iteration.
@@ -193,19 +193,19 @@ impl Placement {
     }
 
     /// Takes up to `limit` pods to try in this iteration, in order of rank.
-    fn take_due(&mut self, now: Mono, most: usize) -> Vec<Key> {
+    fn take_due(&mut self, now: Mono, limit: usize) -> Vec<Key> {
         if now >= self.deferred.1 {
             self.fresh.append(&mut self.deferred.0);
         }
-        let mut due: Vec<QueuePosition> = std::iter::from_fn(|| self.fresh.pop_first()).take(most).collect();
+        let mut due: Vec<QueuePosition> = std::iter::from_fn(|| self.fresh.pop_first()).take(limit).collect();
         if self.round.is_none() && (std::mem::take(&mut self.again) || now >= self.next_round) {
             self.next_round = now + RETRY_INTERVAL;
             self.round = Some(Bound::Unbounded);
         }
         if let Some(from) = self.round.take() {
-            let capacity = most - due.len();
+            let capacity = limit - due.len();
             let stuck = self.stuck.range((from.clone(), Bound::Unbounded)).take(capacity);
-            let more: Vec<QueuePosition> = stuck.map(|(place, _)| place.clone()).collect();
+            let more: Vec<QueuePosition> = stuck.map(|(position, _)| position.clone()).collect();
             if more.len() == capacity {
                 self.round = Some(more.last().map_or(from, |last| Bound::Excluded(last.clone())));
             }
@@ -219,9 +219,9 @@ impl Placement {
         if self.deferred.0.is_empty() {
             self.deferred.1 = now + DEFER_INTERVAL;
         }
-        let place = self.position_of(key);
-        self.stuck.remove(&place);
-        self.deferred.0.insert(place);
+        let position = self.position_of(key);
+        self.stuck.remove(&position);
+        self.deferred.0.insert(position);
     }
 
     fn has_corrections_left(&self, now: Mono) -> bool {
@@ -375,8 +375,8 @@ impl LeaderTasks {
     fn report_unschedulable(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, verdict: SchedulingFailure) {
         let SchedulingFailure { reason, needs, node, moved } = verdict;
         let reason_hash = hash(&reason);
-        let place = self.placement.position_of(&entry.key);
-        let before = self.placement.stuck.get_mut(&place);
+        let position = self.placement.position_of(&entry.key);
+        let before = self.placement.stuck.get_mut(&position);
         let is_first = before.is_none();
         if let Some(before) = before {
             before.needs = needs;
@@ -391,7 +391,7 @@ impl LeaderTasks {
         // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
         let is_correction = is_first && !known && !moved && status["conditions"][0]["reason"] == "Unschedulable";
         let has_to_wait = is_correction && !self.placement.may_correct(now.mono);
-        self.placement.stuck.insert(place, StuckPod { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
+        self.placement.stuck.insert(position, StuckPod { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
         if has_to_wait {
             return;
         }
@@ -418,11 +418,11 @@ impl LeaderTasks {
 /// is not a transition.
 fn unschedulable(status: &Value, reason: &str, now: Now) -> (Value, bool) {
     let conditions = status["conditions"].as_array();
-    let said = conditions.into_iter().flatten().find(|c| c["type"] == "PodScheduled" && c["status"] == "False");
-    if let Some(said) = said.filter(|said| said["message"] == reason) {
-        return (said.clone(), true);
+    let existing = conditions.into_iter().flatten().find(|c| c["type"] == "PodScheduled" && c["status"] == "False");
+    if let Some(existing) = existing.filter(|existing| existing["message"] == reason) {
+        return (existing.clone(), true);
     }
-    let since = said.and_then(|said| said["lastTransitionTime"].as_str());
+    let since = existing.and_then(|existing| existing["lastTransitionTime"].as_str());
     let condition = json!({
         "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": reason, "lastProbeTime": null,
         "lastTransitionTime": since.map_or_else(|| now.wall.to_string(), str::to_owned),

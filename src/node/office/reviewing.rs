@@ -179,7 +179,7 @@ impl Node {
 
     /// Fails the reviews that have timed out.
     pub(crate) fn expire_reviews(&mut self, now: Now) {
-        let late = self.leader_tasks.reviews.pending.iter().filter(|(_, asked)| asked.until <= now.mono).map(|(id, _)| *id);
+        let late = self.leader_tasks.reviews.pending.iter().filter(|(_, review)| review.until <= now.mono).map(|(id, _)| *id);
         for id in late.collect::<Vec<_>>() {
             let why = "Timeout: request did not complete within requested timeout - context deadline exceeded";
             self.reviewed(now, id, Err(why.into()));

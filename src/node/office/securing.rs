@@ -58,17 +58,17 @@ impl PodSecurityState {
     ///
     /// `is_synced` is whether this node has the other members' latest changes, which the write could otherwise
     /// overwrite. Returns whether to call again soon.
-    pub fn raise_default(&mut self, now: Now, ledger: &mut Ledger, knows: bool) -> bool {
+    pub fn raise_default(&mut self, now: Now, ledger: &mut Ledger, is_synced: bool) -> bool {
         let Some(wanted) = self.wanted else { return false };
         let key = Key::cluster(&NAMESPACE, SYSTEM);
-        let Some(entry) = ledger.store.snapshot().get(&key).filter(|_| knows) else { return true };
-        let is = entry.labels.get(DEFAULT).map_or(Ok(Level::Privileged), |level| level.parse());
-        if let Ok(is) = is
-            && is >= wanted
+        let Some(entry) = ledger.store.snapshot().get(&key).filter(|_| is_synced) else { return true };
+        let current = entry.labels.get(DEFAULT).map_or(Ok(Level::Privileged), |level| level.parse());
+        if let Ok(current) = current
+            && current >= wanted
         {
-            if is > wanted {
+            if current > wanted {
                 tracing::warn!(
-                    "the cluster's default Pod Security Standard stays {is}, though this agent was started with {wanted}: \
+                    "the cluster's default Pod Security Standard stays {current}, though this agent was started with {wanted}: \
                      to lower it, kubectl label namespace {SYSTEM} {DEFAULT}={wanted} --overwrite"
                 );
             }

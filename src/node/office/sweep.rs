@@ -24,9 +24,9 @@ impl Sweep {
         if !std::mem::replace(&mut self.begun, true) {
             return Some(controllers::always());
         }
-        let stretch: Vec<_> = view.all_after(self.last.as_ref()).take(BATCH_SIZE).collect();
-        self.last = Some(stretch.last()?.key.clone());
-        Some(stretch.into_iter().flat_map(|entry| controllers::concerned(entry, view)).collect())
+        let batch: Vec<_> = view.all_after(self.last.as_ref()).take(BATCH_SIZE).collect();
+        self.last = Some(batch.last()?.key.clone());
+        Some(batch.into_iter().flat_map(|entry| controllers::concerned(entry, view)).collect())
     }
 }
 

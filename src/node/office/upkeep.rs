@@ -51,7 +51,7 @@ impl Upkeep {
         ledger: &mut Ledger,
         cluster: &mut Cluster,
         machine: &Machine,
-        securing: &mut PodSecurityState,
+        pod_security: &mut PodSecurityState,
     ) {
         self.next = now.mono + UPKEEP_INTERVAL;
         cluster.publish_leader(now, ledger);
@@ -66,7 +66,7 @@ impl Upkeep {
         }
         let is_trusted = ledger.forwarded_writes.is_none();
         for name in NAMESPACES.into_iter().filter(|_| is_trusted) {
-            ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), securing.first_labels(name));
+            ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), pod_security.first_labels(name));
         }
         let node = machine.node_object(ledger.store.node_id(), &ledger.name);
         let key = Key::cluster(&kinds::NODE, &ledger.name);
@@ -75,8 +75,8 @@ impl Upkeep {
             ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
         }
         let result = publish_mesh_address(now, ledger, machine);
-        let knows = cluster.leadership.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
-        if securing.raise_default(now, ledger, knows) || !result {
+        let is_synced = cluster.leadership.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
+        if pod_security.raise_default(now, ledger, is_synced) || !result {
             self.next = now.mono + RETRY_INTERVAL;
         }
         for member in cluster.peers.reachable(ledger.store.node_id()) {
@@ -96,12 +96,12 @@ fn publish_mesh_address(now: Now, ledger: &mut Ledger, machine: &Machine) -> boo
     let key = Key::cluster(&kinds::NODE, &ledger.name);
     let Some(entry) = ledger.store.snapshot().get(&key) else { return true };
     // While the host has no address of its own, the last one is the best guess.
-    let Some(place) = machine.mesh_address() else { return true };
+    let Some(address) = machine.mesh_address() else { return true };
     let mut object = entry.value();
-    if object["metadata"]["annotations"][MESH_ADDRESS] == place.as_str() {
+    if object["metadata"]["annotations"][MESH_ADDRESS] == address.as_str() {
         return true;
     }
-    object["metadata"]["annotations"][MESH_ADDRESS] = place.into();
+    object["metadata"]["annotations"][MESH_ADDRESS] = address.into();
     let change = Change::Update { key: key.clone(), object, when: Precondition::same(entry) };
     let result = ledger.write(now, Author::Client, change);
     if let Err(rejected) = &result {

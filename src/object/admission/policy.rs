@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn what_a_policy_says_must_hold() {
-        let most = json!({"most": 5});
+        let limits = json!({"most": 5});
         let variables = json!([{"name": "n", "expression": "object.spec.replicas"}, {"name": "twice", "expression": "variables.n * 2"}]);
         for (validation, expected) in [
             (json!({"expression": "object.spec.replicas > oldObject.spec.replicas"}), None),
@@ -259,7 +259,7 @@ mod tests {
             ),
         ] {
             let spec = json!({"variables": variables, "validations": [validation]});
-            assert_eq!(denied(spec, &most), expected.into_iter().collect::<Vec<_>>(), "{validation}");
+            assert_eq!(denied(spec, &limits), expected.into_iter().collect::<Vec<_>>(), "{validation}");
         }
     }
 

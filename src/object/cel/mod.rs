@@ -97,9 +97,9 @@ impl Program {
         &'a self,
         names: &[(&'a str, Val<'a>)],
         budget: &mut Budget,
-        most: u64,
+        limit: u64,
     ) -> Result<Val<'a>, EvalError> {
-        let all = budget.left().min(most);
+        let all = budget.left().min(limit);
         let mut own = Budget::new(all);
         let found = self.run(names, &mut own);
         budget.spend(all - own.left())?;

@@ -95,16 +95,16 @@ fn has(field: u64, number: i8) -> bool {
 }
 
 /// Parses `*`, `7` or `1-5`, each with an optional step such as `/2`, into a bit set.
-fn parse_range(text: &str, (least, most, words): Bounds) -> Result<u64, String> {
+fn parse_range(text: &str, (min, max, words): Bounds) -> Result<u64, String> {
     let (range, step) = text.split_once('/').map_or((text, None), |(range, step)| (range, Some(step)));
     let ends: Vec<&str> = range.split('-').collect();
     let number = |word: &str| match words.iter().position(|w| w.eq_ignore_ascii_case(word)) {
-        Some(at) => Ok(at as u64 + least),
+        Some(at) => Ok(at as u64 + min),
         None => number(word),
     };
     let is_any = ["*", "?"].contains(&ends[0]);
     let (start, mut end) = match ends[..] {
-        _ if is_any => (least, most),
+        _ if is_any => (min, max),
         [one] => (number(one)?, number(one)?),
         [start, end] => (number(start)?, number(end)?),
         _ => return Err(format!("too many hyphens: {text}")),
@@ -115,14 +115,14 @@ fn parse_range(text: &str, (least, most, words): Bounds) -> Result<u64, String> 
         Some(step) => {
             let step = self::number(step)?;
             if ends.len() == 1 {
-                end = most;
+                end = max;
             }
             step
         }
     };
     match () {
-        () if start < least => Err(format!("beginning of range ({start}) below minimum ({least}): {text}")),
-        () if end > most => Err(format!("end of range ({end}) above maximum ({most}): {text}")),
+        () if start < min => Err(format!("beginning of range ({start}) below minimum ({min}): {text}")),
+        () if end > max => Err(format!("end of range ({end}) above maximum ({max}): {text}")),
         () if start > end => Err(format!("beginning of range ({start}) beyond end of range ({end}): {text}")),
         () if step == 0 => Err(format!("step of range should be a positive number: {text}")),
         () => {

@@ -54,9 +54,9 @@ impl KindNames<'_> {
 
     /// Returns whether a CRD could have these names. Invalid names are never interned, whatever their source.
     fn are_valid(&self) -> bool {
-        let fits = |text: &str, most: usize, dot: bool| {
+        let fits = |text: &str, max_len: usize, dot: bool| {
             let known = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || (dot && b == b'.');
-            !text.is_empty() && text.len() <= most && text.bytes().all(known)
+            !text.is_empty() && text.len() <= max_len && text.bytes().all(known)
         };
         fits(self.group, MAX_GROUP_BYTES, true)
             && [self.version, self.plural, self.kind].iter().all(|n| fits(n, MAX_NAME_BYTES, false))

@@ -101,7 +101,7 @@ impl Rule {
 
 /// Runs the schema's CEL rules on `object`; `old` is its previous state. `faults` are the schema validation errors,
 /// some of which prevent rules from running.
-pub fn validate_rules(object: &Value, old: Option<&Value>, schema: &Schema, faults: &[Cause]) -> Vec<Cause> {
+pub fn validate_rules(object: &Value, old: Option<&Value>, schema: &Schema, errors: &[Cause]) -> Vec<Cause> {
     use CauseReason::{
         FieldValueNotSupported, FieldValueRequired, FieldValueTooLong, FieldValueTooMany, FieldValueTypeInvalid,
     };
@@ -110,7 +110,7 @@ pub fn validate_rules(object: &Value, old: Option<&Value>, schema: &Schema, faul
     if !schema.has_cel_rules {
         return Vec::new();
     }
-    if faults.iter().any(|fault| BLOCKING.contains(&fault.reason)) {
+    if errors.iter().any(|error| BLOCKING.contains(&error.reason)) {
         let why = "some validation rules were not checked because the object was invalid; correct the existing errors to \
                    complete validation";
         let message = format!("Invalid value: \"null\": {why}");
@@ -179,10 +179,10 @@ impl RuleValidator {
         same: bool,
     ) -> Result<(), Stopped> {
         let Some(compiled) = rule.compiled() else { return Ok(()) };
-        let (of_change, value) = (compiled.is_transition(), Val::of(new, Some(schema)));
+        let (is_transition, value) = (compiled.is_transition(), Val::of(new, Some(schema)));
         let before = old.map(|old| Val::of(old, Some(schema)));
         let mut names = vec![("self", value)];
-        match (of_change, before) {
+        match (is_transition, before) {
             // Validation ratcheting: an unchanged value may stay invalid.
             (false, _) if same => return Ok(()),
             (false, _) => {}
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn faults_are_in_upstreams_words() {
         let bad = json!({"min": 3, "max": 2});
-        for (rule, fault) in [
+        for (rule, error) in [
             (
                 json!({"rule": "self.min <= self.max"}),
                 "spec: Invalid value: \"object\": failed rule: self.min <= self.max",
@@ -306,7 +306,7 @@ mod tests {
                 "spec: Invalid value: \"object\": no such key: other evaluating rule: m",
             ),
         ] {
-            assert_eq!(messages(&schema_with_rule(&rule), None, &bad), [fault]);
+            assert_eq!(messages(&schema_with_rule(&rule), None, &bad), [error]);
         }
         assert!(messages(&schema_with_rule(&json!({"rule": "self.min <= self.max"})), None, &json!({"min": 1, "max": 2})).is_empty());
     }

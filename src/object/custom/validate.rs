@@ -110,13 +110,13 @@ impl SchemaValidator {
     fn text(&mut self, rules: &ValueValidations, path: &str, text: &str) {
         let value = shown(&text.into());
         let length = text.chars().count() as u64;
-        if rules.length.min.is_some_and(|least| length < least) {
-            let least = rules.length.min.unwrap_or_default();
-            self.invalid(path, &value, &format!("should be at least {least} chars long"));
+        if rules.length.min.is_some_and(|min| length < min) {
+            let min = rules.length.min.unwrap_or_default();
+            self.invalid(path, &value, &format!("should be at least {min} chars long"));
         }
-        if let Some(most) = rules.length.max.filter(|most| length > *most) {
-            let unit = if most == 1 { "byte" } else { "bytes" };
-            self.add(CauseReason::FieldValueTooLong, path, format!("Too long: may not be more than {most} {unit}"));
+        if let Some(max) = rules.length.max.filter(|max| length > *max) {
+            let unit = if max == 1 { "byte" } else { "bytes" };
+            self.add(CauseReason::FieldValueTooLong, path, format!("Too long: may not be more than {max} {unit}"));
         }
         if let Some(pattern) = rules.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
             self.invalid(path, &value, &format!("should match '{}'", pattern.text));
@@ -129,18 +129,18 @@ impl SchemaValidator {
     fn number(&mut self, rules: &ValueValidations, path: &str, number: &serde_json::Number) {
         let (value, float) = (number.to_string(), number.as_f64().unwrap_or_default());
         match rules.minimum {
-            Some((least, true)) if float <= least => {
-                self.invalid(path, &value, &format!("should be greater than {least}"));
+            Some((min, true)) if float <= min => {
+                self.invalid(path, &value, &format!("should be greater than {min}"));
             }
-            Some((least, false)) if float < least => {
-                self.invalid(path, &value, &format!("should be greater than or equal to {least}"));
+            Some((min, false)) if float < min => {
+                self.invalid(path, &value, &format!("should be greater than or equal to {min}"));
             }
             _ => {}
         }
         match rules.maximum {
-            Some((most, true)) if float >= most => self.invalid(path, &value, &format!("should be less than {most}")),
-            Some((most, false)) if float > most => {
-                self.invalid(path, &value, &format!("should be less than or equal to {most}"));
+            Some((max, true)) if float >= max => self.invalid(path, &value, &format!("should be less than {max}")),
+            Some((max, false)) if float > max => {
+                self.invalid(path, &value, &format!("should be less than or equal to {max}"));
             }
             _ => {}
         }
@@ -186,23 +186,23 @@ impl SchemaValidator {
 
     fn bounds(&mut self, range: Range, path: &str, count: usize, what: &str) {
         let count = count as u64;
-        if let Some(least) = range.min.filter(|least| count < *least) {
-            self.invalid(path, &count.to_string(), &format!("should have at least {least} {what}"));
+        if let Some(min) = range.min.filter(|min| count < *min) {
+            self.invalid(path, &count.to_string(), &format!("should have at least {min} {what}"));
         }
-        if let Some(most) = range.max.filter(|most| count > *most) {
-            let message = format!("Too many: {count}: must have at most {most} items");
+        if let Some(max) = range.max.filter(|max| count > *max) {
+            let message = format!("Too many: {count}: must have at most {max} items");
             self.add(CauseReason::FieldValueTooMany, path, message);
         }
     }
 
     fn combinators(&mut self, rules: &ValueValidations, path: &str, value: &Value) {
         let tried = |schemas: &[Schema]| -> Vec<Vec<Cause>> {
-            let judge = |schema: &Schema| {
+            let check = |schema: &Schema| {
                 let mut found = Self::default();
                 found.value(schema, path, value);
                 found.0
             };
-            schemas.iter().map(judge).collect()
+            schemas.iter().map(check).collect()
         };
         let best = |found: Vec<Vec<Cause>>, to: &mut Self| {
             to.0.extend(found.into_iter().min_by_key(Vec::len).unwrap_or_default());
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn faults_are_in_upstreams_words() {
-        for (schema, value, fault) in [
+        for (schema, value, expected) in [
             (
                 json!({"type": "integer"}),
                 json!("x"),
@@ -424,7 +424,7 @@ mod tests {
                 "<nil>: Invalid value: \"\": \"spec\" must not validate the schema (not)",
             ),
         ] {
-            assert_eq!(messages(&schema, &value), [fault]);
+            assert_eq!(messages(&schema, &value), [expected]);
         }
     }
 

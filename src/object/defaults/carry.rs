@@ -55,11 +55,11 @@ fn with_node_ports(kind: &str) -> bool {
 }
 
 fn addresses(spec: &mut Members, old: &Value) {
-    let said = text_of(spec, "clusterIP").to_owned();
+    let requested = text_of(spec, "clusterIP").to_owned();
     let list_is_repeated = spec.get("clusterIPs") == Some(&old["clusterIPs"]);
-    if !said.is_empty() && list_is_repeated && old["clusterIPs"][0] != *said {
+    if !requested.is_empty() && list_is_repeated && old["clusterIPs"][0] != *requested {
         // `clusterIP` changed but `clusterIPs` did not. As upstream, update the list to match.
-        spec.insert("clusterIPs".into(), json!([said]));
+        spec.insert("clusterIPs".into(), json!([requested]));
     }
     fill_text(spec, "clusterIP", old["clusterIP"].as_str().unwrap_or_default());
     for name in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {

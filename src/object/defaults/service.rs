@@ -54,12 +54,12 @@ fn affinity(spec: &mut Members) {
 
 fn port(port: &mut Members) {
     fill_text(port, "protocol", "TCP");
-    let unsaid = match port.get("targetPort") {
+    let is_unset = match port.get("targetPort") {
         None | Some(Value::Null) => true,
         Some(Value::String(name)) => name.is_empty(),
         Some(number) => number.as_i64() == Some(0),
     };
-    if unsaid && let Some(number) = port.get("port").cloned() {
+    if is_unset && let Some(number) = port.get("port").cloned() {
         port.insert("targetPort".into(), number);
     }
 }

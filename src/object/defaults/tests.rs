@@ -83,9 +83,9 @@ fn requests_default_to_limits_in_pods_only() {
 
 #[test]
 fn quantities_become_canonical_and_stay_so() {
-    for (said, kept) in [("1000m", "1"), ("687.5Ki", "704k"), ("1.0001", "1001m"), ("64Mi", "64Mi"), ("junk", "junk")] {
-        let container = defaulted_container(json!({"resources": {"limits": {"x.io/y": said}}}));
-        assert_eq!(container["resources"]["requests"]["x.io/y"], kept, "{said}");
+    for (input, expected) in [("1000m", "1"), ("687.5Ki", "704k"), ("1.0001", "1001m"), ("64Mi", "64Mi"), ("junk", "junk")] {
+        let container = defaulted_container(json!({"resources": {"limits": {"x.io/y": input}}}));
+        assert_eq!(container["resources"]["requests"]["x.io/y"], expected, "{input}");
     }
 }
 
@@ -303,14 +303,14 @@ fn a_job_gets_all_its_defaults_and_its_own_labels() {
         assert_eq!(*members, once);
         job
     };
-    let made = named(defaulted(&kinds::JOB, json!({"spec": {}})));
-    assert_eq!(made["spec"]["selector"], json!({"matchLabels": {CONTROLLER_UID: uid.to_string()}}));
-    let labels = &made["spec"]["template"]["metadata"]["labels"];
+    let created = named(defaulted(&kinds::JOB, json!({"spec": {}})));
+    assert_eq!(created["spec"]["selector"], json!({"matchLabels": {CONTROLLER_UID: uid.to_string()}}));
+    let labels = &created["spec"]["template"]["metadata"]["labels"];
     assert_eq!(
         (&labels[JOB_NAME], &labels["job-name"], &labels["controller-uid"]),
         (&json!("pi"), &json!("pi"), &json!(uid.to_string()))
     );
-    assert_eq!(&made["metadata"]["labels"], labels, "a Job without labels inherits the pod labels");
+    assert_eq!(&created["metadata"]["labels"], labels, "a Job without labels inherits the pod labels");
     let manual = json!({"spec": {"manualSelector": true, "selector": {"matchLabels": {"a": "b"}}}});
     assert_eq!(named(manual.clone()), manual);
 }

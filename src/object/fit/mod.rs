@@ -189,8 +189,8 @@ fn is_unschedulable(spec: &PodSpec, node: &Node) -> bool {
 
 fn shortages(requested: &Resources, allocatable: &Resources, usage: &Usage) -> Vec<Misfit> {
     let mut short = Vec::new();
-    let most = allocatable.get("pods").map_or(0, |q| q.value());
-    if i64::try_from(usage.pods).is_ok_and(|pods| pods >= most) {
+    let max_pods = allocatable.get("pods").map_or(0, |q| q.value());
+    if i64::try_from(usage.pods).is_ok_and(|pods| pods >= max_pods) {
         short.push(Misfit::TooManyPods);
     }
     for (name, amount) in requested.iter().filter(|(_, amount)| !amount.is_zero()) {

@@ -24,9 +24,9 @@ pub(super) fn add(sum: &mut Resources, more: &Resources) {
     }
 }
 
-fn raise(most: &mut Resources, other: &Resources) {
+fn raise(peak: &mut Resources, other: &Resources) {
     for (name, amount) in other {
-        let entry = most.entry(name.clone()).or_default();
+        let entry = peak.entry(name.clone()).or_default();
         *entry = (*entry).max(*amount);
     }
 }
@@ -82,7 +82,7 @@ fn requests_with(spec: &PodSpec, of: &dyn Fn(&Container) -> Resources) -> Resour
 }
 
 fn of_containers(spec: &PodSpec, of: &dyn Fn(&Container) -> Resources) -> Resources {
-    let (mut sum, mut sidecars, mut most) = (Resources::new(), Resources::new(), Resources::new());
+    let (mut sum, mut sidecars, mut peak) = (Resources::new(), Resources::new(), Resources::new());
     for container in &spec.containers {
         add(&mut sum, &of(container));
     }
@@ -91,14 +91,14 @@ fn of_containers(spec: &PodSpec, of: &dyn Fn(&Container) -> Resources) -> Resour
         if is_sidecar(container) {
             add(&mut sum, &own);
             add(&mut sidecars, &own);
-            raise(&mut most, &sidecars);
+            raise(&mut peak, &sidecars);
         } else {
             let mut beside = sidecars.clone();
             add(&mut beside, &own);
-            raise(&mut most, &beside);
+            raise(&mut peak, &beside);
         }
     }
-    raise(&mut sum, &most);
+    raise(&mut sum, &peak);
     sum
 }
 

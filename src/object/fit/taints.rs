@@ -4,14 +4,14 @@ use k8s_openapi::api::core::v1::{Node, PodSpec, Taint, Toleration};
 
 /// Returns whether `toleration` tolerates `taint`.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let said = |text: &Option<String>| text.as_deref().filter(|t| !t.is_empty()).map(str::to_owned);
-    if said(&toleration.effect).is_some_and(|effect| effect != taint.effect)
-        || said(&toleration.key).is_some_and(|key| key != taint.key)
+    let non_empty = |text: &Option<String>| text.as_deref().filter(|t| !t.is_empty()).map(str::to_owned);
+    if non_empty(&toleration.effect).is_some_and(|effect| effect != taint.effect)
+        || non_empty(&toleration.key).is_some_and(|key| key != taint.key)
     {
         return false;
     }
     match toleration.operator.as_deref().unwrap_or_default() {
-        "" | "Equal" => said(&toleration.value) == said(&taint.value),
+        "" | "Equal" => non_empty(&toleration.value) == non_empty(&taint.value),
         "Exists" => true,
         _ => false,
     }

@@ -132,8 +132,8 @@ fn nodes_that_are_not_ready_or_cordoned_get_no_pods() {
     node.spec = None;
     for (status, key) in [("False", "not-ready"), ("Unknown", "unreachable")] {
         node.status.as_mut().unwrap().conditions.as_mut().unwrap()[0].status = status.into();
-        let words = format!("node(s) had untolerated taint {{node.kubernetes.io/{key}: }}");
-        assert_eq!(reasons(&pod(json!({})), &node, &Usage::default()), [words]);
+        let expected = format!("node(s) had untolerated taint {{node.kubernetes.io/{key}: }}");
+        assert_eq!(reasons(&pod(json!({})), &node, &Usage::default()), [expected]);
     }
     node.status.as_mut().unwrap().conditions = None;
     assert_eq!(reasons(&pod(json!({})), &node, &Usage::default()).len(), 1);
@@ -144,8 +144,8 @@ fn a_node_without_addresses_gets_only_pods_that_need_none() {
     let mut node = node(json!({}));
     let conditions = node.status.as_mut().unwrap().conditions.as_mut().unwrap();
     conditions.push(serde_json::from_value(json!({"type": "NetworkUnavailable", "status": "True"})).unwrap());
-    let words = "node(s) had untolerated taint {node.kubernetes.io/network-unavailable: }";
-    assert_eq!(reasons(&pod(json!({})), &node, &Usage::default()), [words]);
+    let expected = "node(s) had untolerated taint {node.kubernetes.io/network-unavailable: }";
+    assert_eq!(reasons(&pod(json!({})), &node, &Usage::default()), [expected]);
     assert_eq!(reasons(&pod(json!({"hostNetwork": true})), &node, &Usage::default()), [""; 0]);
 }
 
@@ -170,8 +170,8 @@ fn selectors_and_affinity_choose_nodes() {
         (required(json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}])), false),
     ];
     for (spec, fits) in table {
-        let words = if fits { vec![] } else { vec!["node(s) didn't match Pod's node affinity/selector"] };
-        assert_eq!(reasons(&pod(spec.clone()), &node(json!({})), &Usage::default()), words, "{spec}");
+        let expected = if fits { vec![] } else { vec!["node(s) didn't match Pod's node affinity/selector"] };
+        assert_eq!(reasons(&pod(spec.clone()), &node(json!({})), &Usage::default()), expected, "{spec}");
     }
     let preferred = json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
         {"weight": 30, "preference": expression("zone", "In", &["a"])},
@@ -197,7 +197,7 @@ fn a_port_of_the_host_is_held_once() {
         (json!({"containerPort": 1, "hostPort": 81}), false),
     ];
     for (port, clashes) in table {
-        let words = reasons(&on(port.clone()), &node(json!({})), &usage);
-        assert_eq!(words.first().map(String::as_str), clashes.then_some(clash[0]), "{port}");
+        let expected = reasons(&on(port.clone()), &node(json!({})), &usage);
+        assert_eq!(expected.first().map(String::as_str), clashes.then_some(clash[0]), "{port}");
     }
 }

@@ -118,7 +118,7 @@ mod tests {
         let prefix = "{path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}";
         let rewrite = format!("filters: [{{type: URLRewrite, urlRewrite: {prefix}}}]");
         let redirect = format!("filters: [{{type: RequestRedirect, requestRedirect: {prefix}}}]");
-        for ((kind, spec), words) in [
+        for ((kind, spec), expected) in [
             (listener("protocol: HTTPS, hostname: a, tls: {certificateRefs: [{name: s}]}"), ""),
             (listener("protocol: HTTP, tls: {certificateRefs: [{name: s}]}"), "tls must not be specified"),
             (listener("protocol: HTTPS, tls: {mode: Passthrough}"), "tls mode must be Terminate"),
@@ -144,14 +144,14 @@ mod tests {
                 "must not contain both",
             ),
         ] {
-            let (said, _) = validate_spec(kind, &spec);
-            assert!(said.contains(words) && said.is_empty() == words.is_empty(), "{spec}: {said}");
+            let (errors, _) = validate_spec(kind, &spec);
+            assert!(errors.contains(expected) && errors.is_empty() == expected.is_empty(), "{spec}: {errors}");
         }
     }
 
     #[test]
     fn a_class_of_no_controller_is_pending() {
-        let (said, class) = validate_spec("GatewayClass", "controllerName: a.test/b");
-        assert_eq!((&*said, &class["status"]["conditions"][0]["reason"]), ("", &json!("Pending")));
+        let (errors, class) = validate_spec("GatewayClass", "controllerName: a.test/b");
+        assert_eq!((&*errors, &class["status"]["conditions"][0]["reason"]), ("", &json!("Pending")));
     }
 }

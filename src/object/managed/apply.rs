@@ -105,12 +105,12 @@ impl ApplyContext<'_> {
         let version = self.kind.api_version();
         let me = Manager::new(Operation::Apply, self.by.manager, &version, self.by.subresource);
         let last = self.managers.get(&me).map(|owned| owned.fields.clone()).unwrap_or_default();
-        let said = fields(self.root, self.config);
-        let mine = ownable(self.kind, self.by.subresource, &said);
+        let specified = fields(self.root, self.config);
+        let mine = ownable(self.kind, self.by.subresource, &specified);
         let merged = merge(self.root, self.live, self.config);
         let others = self.managers.others(&me).fold(FieldSet::default(), |all, (_, owned)| all.union(&owned.fields));
         // Keep all specified fields, including the unowned name. Otherwise `metadata` could be pruned.
-        let object = self.prune(merged, &others.union(&said), &last);
+        let object = self.prune(merged, &others.union(&specified), &last);
 
         let changes = Comparison::of(self.root, self.live, &object);
         let written = changes.written();

@@ -103,8 +103,8 @@ fn field_sets_have_upstreams_form() {
 
 #[test]
 fn who_creates_owns_what_it_said_and_the_defaults() {
-    let made = post(&DEPLOYMENT, &deployment(), &writer("kubectl-create", 0));
-    let entry = &made["metadata"]["managedFields"][0];
+    let created = post(&DEPLOYMENT, &deployment(), &writer("kubectl-create", 0));
+    let entry = &created["metadata"]["managedFields"][0];
     assert_eq!(
         (&entry["operation"], &entry["apiVersion"], &entry["fieldsType"], &entry["time"], entry.get("subresource")),
         (&json!("Update"), &json!("apps/v1"), &json!("FieldsV1"), &json!("2023-11-14T22:13:20Z"), None)
@@ -125,11 +125,11 @@ fn who_creates_owns_what_it_said_and_the_defaults() {
 
 #[test]
 fn who_changes_a_field_owns_it_and_who_removes_it_leaves_it_to_nobody() {
-    let made = post(&DEPLOYMENT, &deployment(), &writer("a", 0));
-    let mut body = made.clone();
+    let created = post(&DEPLOYMENT, &deployment(), &writer("a", 0));
+    let mut body = created.clone();
     body["spec"]["replicas"] = 5.into();
     body["metadata"]["labels"] = json!({"tier": "front"});
-    let changed = put(&DEPLOYMENT, &made, &body, &writer("b", 100));
+    let changed = put(&DEPLOYMENT, &created, &body, &writer("b", 100));
     assert_eq!(owned(&changed, "b"), json!({"f:metadata": {"f:labels": {"f:tier": {}}}, "f:spec": {"f:replicas": {}}}));
     assert_eq!(owned(&changed, "a")["f:spec"].get("f:replicas"), None);
     assert_eq!(owned(&changed, "a")["f:metadata"], json!({"f:labels": {}}), "the removed label has no owner");
@@ -140,31 +140,31 @@ fn who_changes_a_field_owns_it_and_who_removes_it_leaves_it_to_nobody() {
 
 #[test]
 fn a_write_that_changes_nothing_leaves_the_entries_alone() {
-    let made = post(&DEPLOYMENT, &deployment(), &writer("a", 0));
-    assert_eq!(put(&DEPLOYMENT, &made, &made, &writer("b", 1_000)), made);
-    assert_eq!(put(&DEPLOYMENT, &made, &made, &writer("a", 1_000)), made);
+    let created = post(&DEPLOYMENT, &deployment(), &writer("a", 0));
+    assert_eq!(put(&DEPLOYMENT, &created, &created, &writer("b", 1_000)), created);
+    assert_eq!(put(&DEPLOYMENT, &created, &created, &writer("a", 1_000)), created);
 }
 
 #[test]
 fn an_entrys_time_is_renewed_by_other_fields_at_once_and_by_other_values_after_a_minute() {
-    let made = post(&CONFIG_MAP, &map(&json!({"a": "1"})), &writer("a", 0));
+    let created = post(&CONFIG_MAP, &map(&json!({"a": "1"})), &writer("a", 0));
     let time = |o: &Value| o["metadata"]["managedFields"][0]["time"].clone();
-    let soon = put(&CONFIG_MAP, &made, &map(&json!({"a": "2"})), &writer("a", 59));
-    assert_eq!(time(&soon), time(&made));
+    let soon = put(&CONFIG_MAP, &created, &map(&json!({"a": "2"})), &writer("a", 59));
+    assert_eq!(time(&soon), time(&created));
     let late = put(&CONFIG_MAP, &soon, &map(&json!({"a": "3"})), &writer("a", 61));
     assert_eq!(time(&late), "2023-11-14T22:14:21Z");
-    let more = put(&CONFIG_MAP, &made, &map(&json!({"a": "1", "b": "1"})), &writer("a", 5));
+    let more = put(&CONFIG_MAP, &created, &map(&json!({"a": "1", "b": "1"})), &writer("a", 5));
     assert_eq!(time(&more), "2023-11-14T22:13:25Z");
 }
 
 #[test]
 fn an_apply_makes_what_is_not_there_and_owns_what_it_names() {
-    let made = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
-    assert_eq!(made["metadata"]["namespace"], "shop");
-    assert_eq!(made["spec"]["revisionHistoryLimit"], 10, "defaults are applied");
-    let entry = &made["metadata"]["managedFields"][0];
+    let created = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
+    assert_eq!(created["metadata"]["namespace"], "shop");
+    assert_eq!(created["spec"]["revisionHistoryLimit"], 10, "defaults are applied");
+    let entry = &created["metadata"]["managedFields"][0];
     assert_eq!(
-        (&entry["operation"], made["metadata"]["managedFields"].as_array().unwrap().len()),
+        (&entry["operation"], created["metadata"]["managedFields"].as_array().unwrap().len()),
         (&json!("Apply"), 1)
     );
     let fields = &entry["fieldsV1"];
@@ -182,20 +182,20 @@ fn an_apply_makes_what_is_not_there_and_owns_what_it_names() {
 
 #[test]
 fn to_apply_again_changes_nothing() {
-    let made = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
-    assert_eq!(applied(&DEPLOYMENT, Some(&made), &deployment(), options("me", false, 500)).unwrap(), made);
+    let created = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
+    assert_eq!(applied(&DEPLOYMENT, Some(&created), &deployment(), options("me", false, 500)).unwrap(), created);
 }
 
 #[test]
 fn what_is_no_longer_applied_goes_with_the_defaults_it_brought() {
-    let made = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
+    let created = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     let mut less = deployment();
     let container = &mut less["spec"]["template"]["spec"]["containers"][0];
     container["env"] = json!([{"name": "B", "value": "2"}]);
     container.as_object_mut().unwrap().remove("ports");
     container.as_object_mut().unwrap().remove("args");
     less["spec"].as_object_mut().unwrap().remove("replicas");
-    let after = applied(&DEPLOYMENT, Some(&made), &less, options("me", false, 1)).unwrap();
+    let after = applied(&DEPLOYMENT, Some(&created), &less, options("me", false, 1)).unwrap();
     let container = &after["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["env"], json!([{"name": "B", "value": "2"}]));
     assert_eq!((container.get("ports"), container.get("args")), (None, None));
@@ -205,8 +205,8 @@ fn what_is_no_longer_applied_goes_with_the_defaults_it_brought() {
 
 #[test]
 fn what_another_owns_too_stays() {
-    let made = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
-    let shared = apply_as("b", Some(&made), &map(&json!({"x": "1"}))).unwrap();
+    let created = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
+    let shared = apply_as("b", Some(&created), &map(&json!({"x": "1"}))).unwrap();
     assert_eq!(owned(&shared, "b"), json!({"f:data": {"f:x": {}}}), "the same value is no conflict");
     let less = apply_as("a", Some(&shared), &map(&json!({}))).unwrap();
     assert_eq!(less["data"], json!({"x": "1"}), "only a owned y");
@@ -218,17 +218,17 @@ fn what_another_owns_too_stays() {
 
 #[test]
 fn to_change_what_others_own_is_a_conflict_in_upstreams_words() {
-    let made = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
+    let created = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
     let other = map(&json!({"x": "2"}));
-    let WriteError::FieldConflicts { message, conflicts } = apply_as("b", Some(&made), &other).unwrap_err() else {
+    let WriteError::FieldConflicts { message, conflicts } = apply_as("b", Some(&created), &other).unwrap_err() else {
         panic!("no conflict")
     };
     assert_eq!(message, "Apply failed with 1 conflict: conflict with \"a\": .data.x");
     assert_eq!((&*conflicts[0].manager, &*conflicts[0].field), ("\"a\"", ".data.x"));
 
-    let made = put(&CONFIG_MAP, &made, &map(&json!({"x": "1", "y": "1", "z": "1"})), &writer("edit", 0));
+    let created = put(&CONFIG_MAP, &created, &map(&json!({"x": "1", "y": "1", "z": "1"})), &writer("edit", 0));
     let other = map(&json!({"x": "2", "y": "2", "z": "2"}));
-    let WriteError::FieldConflicts { message, conflicts } = apply_as("b", Some(&made), &other).unwrap_err() else {
+    let WriteError::FieldConflicts { message, conflicts } = apply_as("b", Some(&created), &other).unwrap_err() else {
         panic!("no conflict")
     };
     assert_eq!(
@@ -240,8 +240,8 @@ fn to_change_what_others_own_is_a_conflict_in_upstreams_words() {
 
 #[test]
 fn force_takes_what_others_own() {
-    let made = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
-    let forced = applied(&CONFIG_MAP, Some(&made), &map(&json!({"x": "2"})), options("b", true, 9)).unwrap();
+    let created = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
+    let forced = applied(&CONFIG_MAP, Some(&created), &map(&json!({"x": "2"})), options("b", true, 9)).unwrap();
     assert_eq!(forced["data"], json!({"x": "2", "y": "1"}));
     assert_eq!(owned(&forced, "a"), json!({"f:data": {"f:y": {}}}));
     assert_eq!(owned(&forced, "b"), json!({"f:data": {"f:x": {}}}));
@@ -257,8 +257,8 @@ fn elements_of_lists_and_sets_have_owners_of_their_own() {
     };
     let a = with(&json!([{"name": "B", "value": "b"}, {"name": "A", "value": "a"}]), &json!(["x/a"]));
     let b = with(&json!([{"name": "C", "value": "c"}, {"name": "A", "value": "a"}]), &json!(["x/b"]));
-    let made = applied(&DEPLOYMENT, None, &a, options("a", false, 0)).unwrap();
-    let both = applied(&DEPLOYMENT, Some(&made), &b, options("b", false, 0)).unwrap();
+    let created = applied(&DEPLOYMENT, None, &a, options("a", false, 0)).unwrap();
+    let both = applied(&DEPLOYMENT, Some(&created), &b, options("b", false, 0)).unwrap();
     let names = |o: &Value| {
         let env = o["spec"]["template"]["spec"]["containers"][0]["env"].as_array().cloned().unwrap_or_default();
         env.iter().map(|e| e["name"].as_str().unwrap().to_owned()).collect::<String>()
@@ -292,11 +292,11 @@ fn a_pod_is_noted_from_its_first_apply_on() {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"},
             "spec": {"containers": [{"name": "web", "image": image}]}})
     };
-    let made = post(&POD, &pod("nginx:1"), &writer("kubectl-run", 0));
-    assert_eq!(made["metadata"].get("managedFields"), None);
-    let mut labelled = made.clone();
+    let created = post(&POD, &pod("nginx:1"), &writer("kubectl-run", 0));
+    assert_eq!(created["metadata"].get("managedFields"), None);
+    let mut labelled = created.clone();
     labelled["metadata"]["labels"] = json!({"a": "b"});
-    let labelled = put(&POD, &made, &labelled, &writer("kubectl-label", 0));
+    let labelled = put(&POD, &created, &labelled, &writer("kubectl-label", 0));
     assert_eq!(labelled["metadata"].get("managedFields"), None);
     let after = applied(&POD, Some(&labelled), &pod("nginx:1"), options("me", false, 0)).unwrap();
     assert_eq!(after["metadata"]["managedFields"].as_array().unwrap().len(), 2, "the applier and before-first-apply");
@@ -311,15 +311,15 @@ fn kubectl_may_take_over_what_it_applied_on_the_clients_side() {
         body["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/last-applied-configuration": last});
         body
     };
-    let made = post(&CONFIG_MAP, &annotated(&json!({"x": "1", "y": "1"})), &writer("kubectl-client-side-apply", 0));
+    let created = post(&CONFIG_MAP, &annotated(&json!({"x": "1", "y": "1"})), &writer("kubectl-client-side-apply", 0));
     let config = map(&json!({"x": "2"}));
-    assert!(apply_as("other", Some(&made), &config).is_err());
-    assert_eq!(apply_as("kubectl", Some(&made), &config).unwrap()["data"], json!({"x": "2", "y": "1"}));
-    let after = apply_as("kubectl", Some(&made), &config).unwrap();
-    let said = after["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"].as_str().unwrap();
-    assert_eq!(serde_json::from_str::<Value>(said).unwrap()["data"], json!({"x": "2"}), "the annotation is updated");
+    assert!(apply_as("other", Some(&created), &config).is_err());
+    assert_eq!(apply_as("kubectl", Some(&created), &config).unwrap()["data"], json!({"x": "2", "y": "1"}));
+    let after = apply_as("kubectl", Some(&created), &config).unwrap();
+    let annotation = after["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"].as_str().unwrap();
+    assert_eq!(serde_json::from_str::<Value>(annotation).unwrap()["data"], json!({"x": "2"}), "the annotation is updated");
     assert_eq!(apply_as("kubectl", Some(&after), &config).unwrap(), after);
-    let edited = put(&CONFIG_MAP, &made, &annotated(&json!({"x": "7", "y": "1"})), &writer("edit", 0));
+    let edited = put(&CONFIG_MAP, &created, &annotated(&json!({"x": "7", "y": "1"})), &writer("edit", 0));
     assert!(apply_as("kubectl", Some(&edited), &config).is_err(), "another manager changed the field");
 }
 
@@ -327,14 +327,14 @@ fn kubectl_may_take_over_what_it_applied_on_the_clients_side() {
 fn a_status_that_is_applied_with_the_object_is_dropped() {
     let mut config = deployment();
     config["status"] = json!({"replicas": 7});
-    let made = applied(&DEPLOYMENT, None, &config, options("me", false, 0)).unwrap();
-    assert_eq!(made["status"], json!({}));
-    assert_eq!(owned(&made, "me").get("f:status"), None);
+    let created = applied(&DEPLOYMENT, None, &config, options("me", false, 0)).unwrap();
+    assert_eq!(created["status"], json!({}));
+    assert_eq!(owned(&created, "me").get("f:status"), None);
 }
 
 #[test]
 fn a_status_and_a_scale_are_applied_apart() {
-    let made = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
+    let created = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     let part = |part: Part, force| ApplyOptions {
         part,
         by: WriteInfo { subresource: part.subresource(), ..writer("op", 0) },
@@ -342,23 +342,23 @@ fn a_status_and_a_scale_are_applied_apart() {
     };
     let status = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "labels": {"x": "y"}},
         "spec": {"replicas": 9}, "status": {"replicas": 2}});
-    let after = applied(&DEPLOYMENT, Some(&made), &status, part(Part::Status, false)).unwrap();
-    assert_eq!((&after["status"], &after["spec"]), (&json!({"replicas": 2}), &made["spec"]));
+    let after = applied(&DEPLOYMENT, Some(&created), &status, part(Part::Status, false)).unwrap();
+    assert_eq!((&after["status"], &after["spec"]), (&json!({"replicas": 2}), &created["spec"]));
     assert_eq!(owned(&after, "op"), json!({"f:status": {"f:replicas": {}}}));
-    assert_eq!(after["metadata"]["labels"], made["metadata"]["labels"]);
+    assert_eq!(after["metadata"]["labels"], created["metadata"]["labels"]);
 
     let scale =
         json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"}, "spec": {"replicas": 7}});
-    let refused = applied(&DEPLOYMENT, Some(&made), &scale, part(Part::Scale, false)).unwrap_err();
+    let refused = applied(&DEPLOYMENT, Some(&created), &scale, part(Part::Scale, false)).unwrap_err();
     assert!(matches!(refused, WriteError::FieldConflicts { .. }), "{refused}");
-    let after = applied(&DEPLOYMENT, Some(&made), &scale, part(Part::Scale, true)).unwrap();
+    let after = applied(&DEPLOYMENT, Some(&created), &scale, part(Part::Scale, true)).unwrap();
     assert_eq!(after["spec"]["replicas"], 7);
     assert_eq!(owned(&after, "op"), json!({"f:spec": {"f:replicas": {}}}));
 }
 
 #[test]
 fn what_cannot_be_applied_is_refused() {
-    let made = apply_as("a", None, &map(&json!({"x": "1"}))).unwrap();
+    let created = apply_as("a", None, &map(&json!({"x": "1"}))).unwrap();
     let with = |path: &str, name: &str, value: Value| {
         let mut config = map(&json!({"x": "1"}));
         config.pointer_mut(path).unwrap()[name] = value;
@@ -366,15 +366,15 @@ fn what_cannot_be_applied_is_refused() {
     };
     let bad = |config: &Value, live: Option<&Value>| apply_as("me", live, config).unwrap_err().to_string();
     assert_eq!(
-        bad(&with("/metadata", "managedFields", json!([{}])), Some(&made)),
+        bad(&with("/metadata", "managedFields", json!([{}])), Some(&created)),
         "metadata.managedFields must be nil"
     );
     assert_eq!(
-        bad(&with("", "datum", json!({})), Some(&made)),
+        bad(&with("", "datum", json!({})), Some(&created)),
         "failed to create typed patch object (shop/web; v1, Kind=ConfigMap): .datum: field not declared in schema"
     );
     assert_eq!(
-        bad(&with("/metadata", "name", json!("other")), Some(&made)),
+        bad(&with("/metadata", "name", json!("other")), Some(&created)),
         "the name of the object (other) does not match the name on the URL (web)"
     );
     assert_eq!(
@@ -403,17 +403,17 @@ fn what_cannot_be_applied_is_refused() {
 
 #[test]
 fn a_client_may_rewrite_the_entries_and_nonsense_is_passed_over() {
-    let made = post(&CONFIG_MAP, &map(&json!({"x": "1"})), &writer("a", 0));
+    let created = post(&CONFIG_MAP, &map(&json!({"x": "1"})), &writer("a", 0));
     let with = |entries: Value| {
-        let mut body = made.clone();
+        let mut body = created.clone();
         body["metadata"]["managedFields"] = entries;
-        put(&CONFIG_MAP, &made, &body, &writer("b", 0))["metadata"].get("managedFields").cloned()
+        put(&CONFIG_MAP, &created, &body, &writer("b", 0))["metadata"].get("managedFields").cloned()
     };
-    let mut renamed = made["metadata"]["managedFields"].clone();
+    let mut renamed = created["metadata"]["managedFields"].clone();
     renamed[0]["manager"] = "c".into();
     renamed[0]["operation"] = "Apply".into();
     assert_eq!(with(renamed.clone()), Some(renamed));
-    assert_eq!(with(json!([{"operation": "Guess"}])), made["metadata"].get("managedFields").cloned());
+    assert_eq!(with(json!([{"operation": "Guess"}])), created["metadata"].get("managedFields").cloned());
     assert_eq!(with(json!([{}])), None, "cleared");
 }
 
@@ -433,12 +433,12 @@ fn of_many_updaters_the_oldest_become_one() {
 
 /// Builds a configuration that has each entry as a label (map), an environment variable (associative list) and a
 /// finalizer (set).
-fn config(says: &BTreeMap<String, u8>) -> Value {
+fn config(values: &BTreeMap<String, u8>) -> Value {
     let mut config = deployment();
-    let env: Vec<_> = says.iter().map(|(name, value)| json!({"name": name, "value": value.to_string()})).collect();
-    let labels: BTreeMap<_, _> = says.iter().map(|(name, value)| (name.clone(), value.to_string())).collect();
+    let env: Vec<_> = values.iter().map(|(name, value)| json!({"name": name, "value": value.to_string()})).collect();
+    let labels: BTreeMap<_, _> = values.iter().map(|(name, value)| (name.clone(), value.to_string())).collect();
     config["metadata"] = json!({"name": "web", "labels": labels,
-        "finalizers": says.keys().map(|name| format!("x/{name}")).collect::<Vec<_>>()});
+        "finalizers": values.keys().map(|name| format!("x/{name}")).collect::<Vec<_>>()});
     config["spec"]["template"]["spec"]["containers"] = json!([{"name": "web", "image": "nginx:1", "env": env}]);
     config
 }
@@ -447,13 +447,13 @@ fn config(says: &BTreeMap<String, u8>) -> Value {
 fn state(object: &Value) -> BTreeMap<String, u8> {
     let env = object["spec"]["template"]["spec"]["containers"][0]["env"].as_array().cloned().unwrap_or_default();
     let number = |v: &Value| v.as_str().unwrap().parse::<u8>().unwrap();
-    let says: BTreeMap<_, _> =
+    let values: BTreeMap<_, _> =
         env.iter().map(|e| (e["name"].as_str().unwrap().to_owned(), number(&e["value"]))).collect();
     let labels = object["metadata"]["labels"].as_object().cloned().unwrap_or_default();
-    assert_eq!(says, labels.iter().map(|(name, v)| (name.clone(), number(v))).collect(), "{object}");
+    assert_eq!(values, labels.iter().map(|(name, v)| (name.clone(), number(v))).collect(), "{object}");
     let finalizers = object["metadata"]["finalizers"].as_array().map_or(0, Vec::len);
-    assert_eq!(finalizers, says.len());
-    says
+    assert_eq!(finalizers, values.len());
+    values
 }
 
 fn applied_values() -> impl Strategy<Value = BTreeMap<String, u8>> {
@@ -465,8 +465,8 @@ proptest! {
 
     #[test]
     fn an_apply_is_idempotent(first in applied_values(), second in applied_values(), other in applied_values()) {
-        let run = |live: Option<&Value>, who: &str, says: &BTreeMap<String, u8>, time| {
-            applied(&DEPLOYMENT, live, &config(says), options(who, true, time)).unwrap()
+        let run = |live: Option<&Value>, manager: &str, values: &BTreeMap<String, u8>, time| {
+            applied(&DEPLOYMENT, live, &config(values), options(manager, true, time)).unwrap()
         };
         let live = run(None, "a", &first, 0);
         let live = run(Some(&live), "b", &other, 1);

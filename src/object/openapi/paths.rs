@@ -26,7 +26,7 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
         paths.push((all.clone(), item(&all, vec![("get", list_operation(&everywhere))])));
     }
     for subresource in kind.subresources {
-        let (name, place) = match subresource {
+        let (name, target) = match subresource {
             Subresource::Status => ("status", at("Status")),
             Subresource::Approval => ("approval", at("Approval")),
             Subresource::Finalize => ("finalize", at("Finalize")),
@@ -43,20 +43,20 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
         };
         let path = format!("{one}/{name}");
         let operations = match subresource {
-            Subresource::Log => vec![("get", log(&place))],
-            Subresource::Finalize => vec![("put", replace(&place))],
-            Subresource::Eviction => vec![("post", create(&place))],
-            Subresource::Token => vec![("post", create(&place))],
+            Subresource::Log => vec![("get", log(&target))],
+            Subresource::Finalize => vec![("put", replace(&target))],
+            Subresource::Eviction => vec![("post", create(&target))],
+            Subresource::Token => vec![("post", create(&target))],
             Subresource::Exec | Subresource::Attach | Subresource::PortForward => {
-                vec![("get", connect("Get", &place)), ("post", connect("Post", &place))]
+                vec![("get", connect("Get", &target)), ("post", connect("Post", &target))]
             }
-            Subresource::Proxy => METHODS.iter().map(|method| (*method, connect(&capital(method), &place))).collect(),
+            Subresource::Proxy => METHODS.iter().map(|method| (*method, connect(&capital(method), &target))).collect(),
             Subresource::Status
             | Subresource::Scale
             | Subresource::Approval
             | Subresource::EphemeralContainers
             | Subresource::Resize => {
-                vec![("get", read(&place)), ("put", replace(&place)), ("patch", patch(&place))]
+                vec![("get", read(&target)), ("put", replace(&target)), ("patch", patch(&target))]
             }
         };
         let operations = item(&path, operations);
@@ -137,86 +137,86 @@ fn item(path: &str, operations: Vec<(&str, Value)>) -> Value {
     item.into()
 }
 
-fn collection(path: &str, place: &OperationTarget<'_>) -> Value {
+fn collection(path: &str, target: &OperationTarget<'_>) -> Value {
     let operations =
-        vec![("get", list_operation(place)), ("post", create(place)), ("delete", delete_collection(place))];
+        vec![("get", list_operation(target)), ("post", create(target)), ("delete", delete_collection(target))];
     item(path, operations)
 }
 
-fn object(path: &str, place: &OperationTarget<'_>) -> Value {
+fn object(path: &str, target: &OperationTarget<'_>) -> Value {
     let operations =
-        vec![("get", read(place)), ("put", replace(place)), ("patch", patch(place)), ("delete", delete(place))];
+        vec![("get", read(target)), ("put", replace(target)), ("patch", patch(target)), ("delete", delete(target))];
     item(path, operations)
 }
 
-fn list_operation(place: &OperationTarget<'_>) -> Value {
-    let id = place.id("list", "");
-    let mut list = place.operation("list", &id, &place.text("list or watch objects of kind"));
-    let shape = format!("{}List", place.shape);
+fn list_operation(target: &OperationTarget<'_>) -> Value {
+    let id = target.id("list", "");
+    let mut list = target.operation("list", &id, &target.text("list or watch objects of kind"));
+    let shape = format!("{}List", target.shape);
     list.insert("parameters".into(), parameters::query(parameters::LIST));
     list.insert("responses".into(), responses(&[("200", "OK")], &shape, LIST_MEDIA_TYPES));
     list.into()
 }
 
-fn create(place: &OperationTarget<'_>) -> Value {
-    let mut post = place.operation("post", &place.id("create", ""), &place.text("create a"));
+fn create(target: &OperationTarget<'_>) -> Value {
+    let mut post = target.operation("post", &target.id("create", ""), &target.text("create a"));
     post.insert("parameters".into(), parameters::query(parameters::WRITE));
-    post.insert("requestBody".into(), body(&["*/*"], place.shape, true));
+    post.insert("requestBody".into(), body(&["*/*"], target.shape, true));
     let codes = [("200", "OK"), ("201", "Created"), ("202", "Accepted")];
-    post.insert("responses".into(), responses(&codes, place.shape, MEDIA_TYPES));
+    post.insert("responses".into(), responses(&codes, target.shape, MEDIA_TYPES));
     post.into()
 }
 
-fn delete_collection(place: &OperationTarget<'_>) -> Value {
-    let id = place.id("delete", "Collection");
-    let mut delete = place.operation("deletecollection", &id, &place.text("delete collection of"));
+fn delete_collection(target: &OperationTarget<'_>) -> Value {
+    let id = target.id("delete", "Collection");
+    let mut delete = target.operation("deletecollection", &id, &target.text("delete collection of"));
     delete.insert("parameters".into(), parameters::query(parameters::DELETE_COLLECTION));
     delete.insert("requestBody".into(), body(&["*/*"], &format!("{META}.DeleteOptions"), false));
     delete.insert("responses".into(), responses(&[("200", "OK")], &format!("{META}.Status"), MEDIA_TYPES));
     delete.into()
 }
 
-fn read(place: &OperationTarget<'_>) -> Value {
-    let mut get = place.operation("get", &place.id("read", ""), &place.text("read the specified"));
-    get.insert("responses".into(), responses(&[("200", "OK")], place.shape, MEDIA_TYPES));
+fn read(target: &OperationTarget<'_>) -> Value {
+    let mut get = target.operation("get", &target.id("read", ""), &target.text("read the specified"));
+    get.insert("responses".into(), responses(&[("200", "OK")], target.shape, MEDIA_TYPES));
     get.into()
 }
 
-fn replace(place: &OperationTarget<'_>) -> Value {
-    let mut put = place.operation("put", &place.id("replace", ""), &place.text("replace the specified"));
+fn replace(target: &OperationTarget<'_>) -> Value {
+    let mut put = target.operation("put", &target.id("replace", ""), &target.text("replace the specified"));
     put.insert("parameters".into(), parameters::query(parameters::WRITE));
-    put.insert("requestBody".into(), body(&["*/*"], place.shape, true));
-    put.insert("responses".into(), responses(&[("200", "OK"), ("201", "Created")], place.shape, MEDIA_TYPES));
+    put.insert("requestBody".into(), body(&["*/*"], target.shape, true));
+    put.insert("responses".into(), responses(&[("200", "OK"), ("201", "Created")], target.shape, MEDIA_TYPES));
     put.into()
 }
 
-fn patch(place: &OperationTarget<'_>) -> Value {
+fn patch(target: &OperationTarget<'_>) -> Value {
     const PATCHES: &[&str] = &[
         "application/apply-patch+yaml",
         "application/json-patch+json",
         "application/merge-patch+json",
         "application/strategic-merge-patch+json",
     ];
-    let mut patch = place.operation("patch", &place.id("patch", ""), &place.text("partially update the specified"));
+    let mut patch = target.operation("patch", &target.id("patch", ""), &target.text("partially update the specified"));
     patch.insert("parameters".into(), parameters::query(parameters::PATCH));
-    let patches = if place.kind.is_custom() { &PATCHES[..3] } else { PATCHES };
+    let patches = if target.kind.is_custom() { &PATCHES[..3] } else { PATCHES };
     patch.insert("requestBody".into(), body(patches, &format!("{META}.Patch"), true));
-    patch.insert("responses".into(), responses(&[("200", "OK"), ("201", "Created")], place.shape, MEDIA_TYPES));
+    patch.insert("responses".into(), responses(&[("200", "OK"), ("201", "Created")], target.shape, MEDIA_TYPES));
     patch.into()
 }
 
-fn delete(place: &OperationTarget<'_>) -> Value {
+fn delete(target: &OperationTarget<'_>) -> Value {
     let status = format!("{META}.Status");
-    let shape = if place.kind.returns_deleted_object { place.shape } else { &status };
-    let mut delete = place.operation("delete", &place.id("delete", ""), &place.text("delete a"));
+    let shape = if target.kind.returns_deleted_object { target.shape } else { &status };
+    let mut delete = target.operation("delete", &target.id("delete", ""), &target.text("delete a"));
     delete.insert("parameters".into(), parameters::query(parameters::DELETE));
     delete.insert("requestBody".into(), body(&["*/*"], &format!("{META}.DeleteOptions"), false));
     delete.insert("responses".into(), responses(&[("200", "OK"), ("202", "Accepted")], shape, MEDIA_TYPES));
     delete.into()
 }
 
-fn log(place: &OperationTarget<'_>) -> Value {
-    let mut get = place.operation("get", &place.id("read", ""), &place.text("read"));
+fn log(target: &OperationTarget<'_>) -> Value {
+    let mut get = target.operation("get", &target.id("read", ""), &target.text("read"));
     get.insert("parameters".into(), parameters::query(parameters::LOG));
     let text = json!({"text/plain": {"schema": {"type": "string"}}});
     let ok = json!({"description": "OK", "content": text});
@@ -225,9 +225,9 @@ fn log(place: &OperationTarget<'_>) -> Value {
 }
 
 /// Builds a `connect` operation, for streaming and proxy subresources.
-fn connect(method: &str, place: &OperationTarget<'_>) -> Value {
-    let id = place.id(&format!("connect{method}"), "");
-    let mut operation = place.operation("connect", &id, &format!("connect {method} requests to {}", place.text("")));
+fn connect(method: &str, target: &OperationTarget<'_>) -> Value {
+    let id = target.id(&format!("connect{method}"), "");
+    let mut operation = target.operation("connect", &id, &format!("connect {method} requests to {}", target.text("")));
     operation.insert("parameters".into(), parameters::query(parameters::SESSION));
     let text = json!({"*/*": {"schema": {"type": "string"}}});
     let ok = json!({"description": "OK", "content": text});

@@ -59,23 +59,23 @@ mod tests {
 
     #[test]
     fn neither_the_folder_nor_what_is_in_it_nor_what_it_is_in() {
-        let shows = |path: &str| {
+        let exposes = |path: &str| {
             let spec = json!({"volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "hostPath": {"path": path}}]});
             check_volumes(&spec, Path::new("/var/lib/skein/")).is_some()
         };
         for path in
             ["/", "/var", "/var/lib/", "/var/lib/skein", "//var/./lib/skein/pods", "/srv/../var/lib", "var/lib", ""]
         {
-            assert!(shows(path), "{path}");
+            assert!(exposes(path), "{path}");
         }
         for path in ["/var/lib/skein2", "/var/log", "/srv", "/var/lib/docker", "/var/run/docker.sock"] {
-            assert!(!shows(path), "{path}");
+            assert!(!exposes(path), "{path}");
         }
-        let said =
+        let message =
             check_volumes(&json!({"volumes": [{"name": "a", "hostPath": {"path": "/var"}}]}), Path::new("/var/lib/skein"));
         let text = "hostPath \"/var\" exposes the agent's data directory, which requires a namespace with the label \
              pod-security.kubernetes.io/enforce=privileged";
-        assert_eq!(said.as_deref(), Some(text));
+        assert_eq!(message.as_deref(), Some(text));
         assert!(allows_data_dir(Some("privileged")) && !allows_data_dir(Some("baseline")) && !allows_data_dir(None));
     }
 }

@@ -174,14 +174,14 @@ fn little_bytes_do_not_become_much() {
 /// The field numbers and the schema come from different packages, whose versions may differ.
 #[test]
 fn every_number_leads_to_a_field_of_the_schema_that_holds_the_same() {
-    let mut looked_at = 0;
+    let mut checked = 0;
     for (name, fields) in numbers::all() {
         let Some(shape) = schema::definition(name) else { continue };
         for field in fields.iter().filter(|f| &*f.name != INLINE && &*f.name != WRAPPED) {
             let place = format!("{name}.{}", field.name);
             let known = shape.field(&field.name).unwrap_or_else(|| panic!("{place} is not in the schema"));
             assert!(fits(field, &known.shape), "{place}: {field:?} is {:?} in the schema", known.shape);
-            looked_at += 1;
+            checked += 1;
         }
         for field in fields.iter().filter(|f| &*f.name == INLINE) {
             let Kind::Message(inner) = &field.kind else { panic!("{name}: only a message is inlined") };
@@ -189,7 +189,7 @@ fn every_number_leads_to_a_field_of_the_schema_that_holds_the_same() {
             assert!(inner.iter().all(|f| &*f.name == INLINE || shape.field(&f.name).is_some()), "{name}: {field:?}");
         }
     }
-    assert!(looked_at > 1_500, "{looked_at}");
+    assert!(checked > 1_500, "{checked}");
     for kind in crate::kinds::KINDS {
         assert!(numbers::fields(kind.definition).is_some(), "{kind}");
     }

@@ -252,8 +252,8 @@ impl fmt::Display for Quantity {
     }
 }
 
-fn reduced(mut number: i128, base: i128, mut power: usize, most: usize) -> (i128, usize) {
-    while power < most && number % base == 0 {
+fn reduced(mut number: i128, base: i128, mut power: usize, max_power: usize) -> (i128, usize) {
+    while power < max_power && number % base == 0 {
         number /= base;
         power += 1;
     }

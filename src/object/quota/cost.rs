@@ -140,30 +140,30 @@ pub fn may_grow(kind: &Kind) -> bool {
     [&kinds::POD, &kinds::SERVICE, &kinds::PERSISTENT_VOLUME_CLAIM].contains(&kind)
 }
 
-fn count(takes: &mut Resources, name: &str, number: usize) {
-    takes.insert(name.to_owned(), Quantity::units(i64::try_from(number).unwrap_or(i64::MAX)));
+fn count(usage: &mut Resources, name: &str, number: usize) {
+    usage.insert(name.to_owned(), Quantity::units(i64::try_from(number).unwrap_or(i64::MAX)));
 }
 
 /// Adds the usage of a pod. A finished pod counts only toward `count/pods`.
-fn of_pod(takes: &mut Resources, pod: &Pod) {
+fn of_pod(usage: &mut Resources, pod: &Pod) {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     let Some(spec) = pod.spec.as_ref().filter(|_| !matches!(phase, Some("Succeeded" | "Failed"))) else { return };
-    count(takes, "pods", 1);
+    count(usage, "pods", 1);
     for (name, amount) in fit::requests(spec) {
         // Extended resources cannot be overcommitted, so only their requests can be limited.
         if !name.contains('/') {
-            takes.insert(name.clone(), amount);
+            usage.insert(name.clone(), amount);
         }
-        takes.insert(format!("requests.{name}"), amount);
+        usage.insert(format!("requests.{name}"), amount);
     }
     for (name, amount) in fit::limits(spec) {
         if ["cpu", "memory", "ephemeral-storage"].contains(&name.as_str()) {
-            takes.insert(format!("limits.{name}"), amount);
+            usage.insert(format!("limits.{name}"), amount);
         }
     }
 }
 
-fn of_service(takes: &mut Resources, service: &Service) {
+fn of_service(usage: &mut Resources, service: &Service) {
     let spec = service.spec.as_ref();
     let ports = || spec.and_then(|spec| spec.ports.as_ref()).into_iter().flatten();
     let kind = spec.and_then(|spec| spec.type_.as_deref()).unwrap_or_default();
@@ -174,28 +174,28 @@ fn of_service(takes: &mut Resources, service: &Service) {
         "LoadBalancer" => ports().filter(|port| port.node_port.is_some_and(|number| number != 0)).count(),
         _ => 0,
     };
-    count(takes, "services", 1);
-    count(takes, "services.nodeports", node_ports);
-    count(takes, "services.loadbalancers", usize::from(kind == "LoadBalancer"));
+    count(usage, "services", 1);
+    count(usage, "services.nodeports", node_ports);
+    count(usage, "services.loadbalancers", usize::from(kind == "LoadBalancer"));
 }
 
-fn of_claim(takes: &mut Resources, claim: &PersistentVolumeClaim) {
+fn of_claim(usage: &mut Resources, claim: &PersistentVolumeClaim) {
     let spec = claim.spec.as_ref();
     let class = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(OLD_CLASS));
     let class = class.or_else(|| spec?.storage_class_name.as_ref()).filter(|class| !class.is_empty());
-    let asked = amounts(spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref()));
+    let requested = amounts(spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref()));
     // During a volume expansion, or after a failed one, more storage may be allocated than requested.
-    let given = amounts(claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref()));
-    let storage = asked.get("storage").map(|asked| given.get("storage").copied().unwrap_or_default().max(*asked));
+    let allocated = amounts(claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref()));
+    let storage = requested.get("storage").map(|requested| allocated.get("storage").copied().unwrap_or_default().max(*requested));
     let storage = storage.map(|size| if size.is_integer() { size } else { Quantity::units(size.value()) });
-    count(takes, "persistentvolumeclaims", 1);
+    count(usage, "persistentvolumeclaims", 1);
     if let Some(storage) = storage {
-        takes.insert("requests.storage".into(), storage);
+        usage.insert("requests.storage".into(), storage);
     }
     if let Some(class) = class {
-        count(takes, &format!("{class}{BY_CLASS}persistentvolumeclaims"), 1);
+        count(usage, &format!("{class}{BY_CLASS}persistentvolumeclaims"), 1);
         if let Some(storage) = storage {
-            takes.insert(format!("{class}{BY_CLASS}requests.storage"), storage);
+            usage.insert(format!("{class}{BY_CLASS}requests.storage"), storage);
         }
     }
 }
@@ -211,8 +211,8 @@ fn until(meta: &ObjectMeta) -> Option<Wall> {
 fn is_best_effort(spec: &PodSpec) -> bool {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let lists = containers.filter_map(|c| c.resources.as_ref()).flat_map(|r| [r.requests.as_ref(), r.limits.as_ref()]);
-    let asks = |list: Resources| ["cpu", "memory"].iter().any(|name| list.get(*name).is_some_and(|q| !q.is_zero()));
-    !lists.map(amounts).any(asks)
+    let has_compute = |list: Resources| ["cpu", "memory"].iter().any(|name| list.get(*name).is_some_and(|q| !q.is_zero()));
+    !lists.map(amounts).any(has_compute)
 }
 
 fn has_cross_namespace_affinity(spec: &PodSpec) -> bool {

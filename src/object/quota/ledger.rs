@@ -91,7 +91,7 @@ impl Ledger {
         let all: Vec<ChargeGroup> = serde_json::from_str(text).unwrap_or_default();
         let counts = |at: i64| (seconds(now) - at).abs() <= MAX_CHARGE_AGE_SECS;
         let namespace = lease["metadata"]["namespace"].as_str().unwrap_or_default();
-        Self(all.into_iter().filter(|alike| counts(alike.at)).flat_map(|alike| charges(&alike, namespace)).collect())
+        Self(all.into_iter().filter(|group| counts(group.at)).flat_map(|group| charges(&group, namespace)).collect())
     }
 
     /// Serializes the charges. Returns `None` if they exceed `MAX_LEDGER_BYTES`.
@@ -139,20 +139,20 @@ fn seconds(at: Wall) -> i64 {
     at.0.div_euclid(1_000_000)
 }
 
-fn charges(alike: &ChargeGroup, namespace: &str) -> Vec<Charge> {
-    let takes = amounts(Some(&alike.takes));
+fn charges(group: &ChargeGroup, namespace: &str) -> Vec<Charge> {
+    let takes = amounts(Some(&group.takes));
     let uid = |text: &[u8]| BASE64.decode(text).ok()?.try_into().ok().map(Uid);
-    let uids = alike.of.as_bytes().chunks(ENCODED_UID_LEN).filter_map(uid);
+    let uids = group.of.as_bytes().chunks(ENCODED_UID_LEN).filter_map(uid);
     let key = |[version, kind, name]: &[String; 3]| {
         kinds::by_api_version(version, kind).map(|kind| Key::new(kind, namespace, name.as_str()))
     };
-    let key = alike.named.as_ref().and_then(key);
+    let key = group.named.as_ref().and_then(key);
     let charge = |uid| Charge {
         uid,
         key: key.clone(),
-        at: Wall::from_secs(alike.at),
-        cost: Cost { class: alike.class.clone(), usage: takes.clone() },
-        grows: alike.grows,
+        at: Wall::from_secs(group.at),
+        cost: Cost { class: group.class.clone(), usage: takes.clone() },
+        grows: group.grows,
     };
     uids.map(charge).collect()
 }

@@ -81,14 +81,14 @@ impl Quota {
 
     /// Returns the error message if adding `more` to `used` would exceed the quota.
     pub fn exceeded(&self, more: &Resources, used: &Resources) -> Option<String> {
-        let most = |name: &String| self.hard.get(name).copied();
+        let limit = |name: &String| self.hard.get(name).copied();
         let sum = |name: &String, amount: super::Quantity| {
             let mut sum = used.get(name).copied().unwrap_or_default();
             sum += amount;
             sum
         };
         let is_too_much = |(name, amount): &(&String, &super::Quantity)| {
-            !amount.is_zero() && most(name).is_some_and(|most| sum(name, **amount) > most)
+            !amount.is_zero() && limit(name).is_some_and(|limit| sum(name, **amount) > limit)
         };
         let names: BTreeSet<&String> = more.iter().filter(is_too_much).map(|(name, _)| name).collect();
         let shown = |amounts: &Resources| {
@@ -96,8 +96,8 @@ impl Quota {
             shown.collect::<Vec<_>>().join(",")
         };
         let text = || {
-            let (name, asked, used, hard) = (&self.name, shown(more), shown(used), shown(&self.hard));
-            format!("exceeded quota: {name}, requested: {asked}, used: {used}, limited: {hard}")
+            let (name, requested, used, hard) = (&self.name, shown(more), shown(used), shown(&self.hard));
+            format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {hard}")
         };
         (!names.is_empty()).then(text)
     }
@@ -107,9 +107,9 @@ impl Quota {
         let spec = Pod::deserialize(pod).ok()?.spec?;
         let all = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let missing = REQUIRED_RESOURCES.iter().filter(|name| self.hard.contains_key(**name)).filter_map(|name| {
-            let silent: BTreeSet<&str> = all().filter(|c| !specifies(c, name)).map(|c| c.name.as_str()).collect();
-            let names = || silent.iter().copied().collect::<Vec<_>>().join(",");
-            (!silent.is_empty()).then(|| format!("{name} for: {}", names()))
+            let missing_in: BTreeSet<&str> = all().filter(|c| !specifies(c, name)).map(|c| c.name.as_str()).collect();
+            let names = || missing_in.iter().copied().collect::<Vec<_>>().join(",");
+            (!missing_in.is_empty()).then(|| format!("{name} for: {}", names()))
         });
         let mut missing: Vec<String> = missing.collect();
         missing.sort();

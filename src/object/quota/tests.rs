@@ -32,8 +32,8 @@ fn objects_take_what_upstream_says() {
     ended["status"] = json!({"phase": "Succeeded"});
     let ports = json!([{"port": 80}, {"port": 81, "nodePort": 30081}]);
     let service = |kind: &str| json!({"spec": {"type": kind, "ports": ports}});
-    let mut sparing = service("LoadBalancer");
-    sparing["spec"]["allocateLoadBalancerNodePorts"] = json!(false);
+    let mut no_node_ports = service("LoadBalancer");
+    no_node_ports["spec"]["allocateLoadBalancerNodePorts"] = json!(false);
     let table = [
         (
             &kinds::POD,
@@ -56,7 +56,7 @@ fn objects_take_what_upstream_says() {
             service("NodePort"),
             "count/services=1 services=1 services.loadbalancers=0 services.nodeports=2",
         ),
-        (&kinds::SERVICE, sparing, "count/services=1 services=1 services.loadbalancers=1 services.nodeports=1"),
+        (&kinds::SERVICE, no_node_ports, "count/services=1 services=1 services.loadbalancers=1 services.nodeports=1"),
         (
             &kinds::PERSISTENT_VOLUME_CLAIM,
             json!({"spec": {"storageClassName": "fast", "resources": {"requests": {"storage": "5Gi"}}}}),
@@ -71,14 +71,14 @@ fn objects_take_what_upstream_says() {
 
 #[test]
 fn scopes_tell_pods_apart() {
-    let asks = json!({"requests": {"cpu": "1"}});
+    let requests = json!({"requests": {"cpu": "1"}});
     let mut ends = pod(&json!({}));
     ends["spec"]["activeDeadlineSeconds"] = json!(5);
     ends["spec"]["priorityClassName"] = json!("high");
-    let mut far = pod(&asks);
+    let mut far = pod(&requests);
     far["spec"]["affinity"] = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
         {"topologyKey": "host", "namespaceSelector": {}}]}});
-    let pods = [pod(&asks), ends, far].map(|pod| Cost::of(&kinds::POD, &pod).class.unwrap());
+    let pods = [pod(&requests), ends, far].map(|pod| Cost::of(&kinds::POD, &pod).class.unwrap());
     let priority = |operator: &str, values: Value| {
         let scope = json!({"scopeName": "PriorityClass", "operator": operator, "values": values});
         json!({"scopeSelector": {"matchExpressions": [scope]}})
@@ -107,8 +107,8 @@ fn scopes_tell_pods_apart() {
 fn what_is_too_much_is_said_as_upstream_says_it() {
     let quota = quota(&json!({"hard": {"pods": "2", "requests.cpu": "1", "requests.memory": "4Gi"}}));
     let mut tally = Tally::default();
-    let asks = json!({"requests": {"cpu": "600m", "memory": "1Gi"}});
-    let cost = Cost::of(&kinds::POD, pod(&asks));
+    let requests = json!({"requests": {"cpu": "600m", "memory": "1Gi"}});
+    let cost = Cost::of(&kinds::POD, pod(&requests));
     assert_eq!(quota.exceeded(&cost.usage, &quota.used(&tally, NOW)), None);
     tally.add(cost.clone());
     let text = "exceeded quota: q, requested: requests.cpu=600m, used: requests.cpu=600m, limited: requests.cpu=1";
@@ -118,7 +118,7 @@ fn what_is_too_much_is_said_as_upstream_says_it() {
 
     let text = "failed quota: q: must specify requests.cpu for: a; requests.memory for: a";
     assert_eq!(quota.missing_resources(&pod(&json!({}))).as_deref(), Some(text));
-    assert_eq!(quota.missing_resources(&pod(&asks)), None);
+    assert_eq!(quota.missing_resources(&pod(&requests)), None);
 }
 
 #[test]

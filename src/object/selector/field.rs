@@ -197,13 +197,13 @@ fn text(value: &Value) -> String {
 
 /// Splits at unescaped commas.
 fn terms(text: &str) -> Vec<&str> {
-    let (mut terms, mut start, mut protected) = (Vec::new(), 0, false);
+    let (mut terms, mut start, mut escaped) = (Vec::new(), 0, false);
     for (i, c) in text.char_indices() {
-        if c == ',' && !protected {
+        if c == ',' && !escaped {
             terms.push(&text[start..i]);
             start = i + 1;
         }
-        protected = c == '\\' && !protected;
+        escaped = c == '\\' && !escaped;
     }
     terms.push(&text[start..]);
     terms

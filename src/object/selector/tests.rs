@@ -96,8 +96,8 @@ fn bad_grammar_is_refused_in_upstreams_words() {
             "unable to parse requirement: values[0][a]: Invalid value: \"-\": a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')",
         ),
     ];
-    for (text, words) in table {
-        assert_eq!(text.parse::<Selector>().map_err(|e| e.to_string()), Err(words.to_owned()), "{text:?}");
+    for (text, expected_error) in table {
+        assert_eq!(text.parse::<Selector>().map_err(|e| e.to_string()), Err(expected_error.to_owned()), "{text:?}");
     }
 }
 

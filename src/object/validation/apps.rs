@@ -260,8 +260,8 @@ pub(super) fn at_most_100_percent(share: &Field<'_>, causes: &mut Causes) {
 
 pub(super) fn number_or_percent(field: &Field<'_>, causes: &mut Causes) {
     if field.value.is_string() {
-        for fault in names::percent(field.text()) {
-            causes.invalid_as(field, &shown(field), &fault);
+        for error in names::percent(field.text()) {
+            causes.invalid_as(field, &shown(field), &error);
         }
     } else {
         causes.not_negative(field);
@@ -425,8 +425,8 @@ mod tests {
                 &["spec.template.spec.containers[0].image: Required value"],
             ),
         ];
-        for (change, words) in table {
-            assert_eq!(errors(change), words);
+        for (change, messages) in table {
+            assert_eq!(errors(change), messages);
         }
     }
 
@@ -477,9 +477,9 @@ mod tests {
             w["spec"]["selector"]["matchLabels"]["tier"] = json!("front");
             w["spec"]["template"]["metadata"]["labels"]["tier"] = json!("front");
         });
-        let words: Vec<_> = on_update(&kinds::DEPLOYMENT, &new, &old).iter().map(ToString::to_string).collect();
+        let messages: Vec<_> = on_update(&kinds::DEPLOYMENT, &new, &old).iter().map(ToString::to_string).collect();
         assert_eq!(
-            words,
+            messages,
             [
                 "spec.selector: Invalid value: v1.LabelSelector{MatchLabels:map[string]string{\"app\":\"web\", \"tier\":\"front\"}, MatchExpressions:[]v1.LabelSelectorRequirement(nil)}: field is immutable"
             ]
@@ -493,7 +493,7 @@ mod tests {
         new["status"] = json!({"replicas": 3, "readyReplicas": 3, "availableReplicas": 2, "updatedReplicas": 3});
         assert_eq!(on_status(&kinds::DEPLOYMENT, &new, &old), []);
         new["status"]["readyReplicas"] = json!(4);
-        let words: Vec<_> = on_status(&kinds::DEPLOYMENT, &new, &old).iter().map(ToString::to_string).collect();
-        assert_eq!(words, ["status.readyReplicas: Invalid value: 4: cannot be greater than status.replicas"]);
+        let messages: Vec<_> = on_status(&kinds::DEPLOYMENT, &new, &old).iter().map(ToString::to_string).collect();
+        assert_eq!(messages, ["status.readyReplicas: Invalid value: 4: cannot be greater than status.replicas"]);
     }
 }

@@ -256,8 +256,8 @@ mod tests {
             ),
             (&kinds::SERVICE_ACCOUNT, json!({}), &[]),
         ];
-        for (kind, object, words) in table {
-            assert_eq!(faults(kind, object.clone()), words, "{object}");
+        for (kind, object, messages) in table {
+            assert_eq!(faults(kind, object.clone()), messages, "{object}");
         }
         let slice = json!({"addressType": "IPv4", "endpoints": vec![json!({"addresses": ["1.2.3.4"]}); 1_001]});
         assert_eq!(faults(&kinds::ENDPOINT_SLICE, slice), ["endpoints: Too many: 1001: must have at most 1000 items"]);
@@ -269,12 +269,12 @@ mod tests {
         let mut new = old.clone();
         assert_eq!(on_update(&kinds::NODE, &new, &old), []);
         new["spec"]["podCIDRs"] = json!(["10.240.2.0/24"]);
-        let words: Vec<_> = on_update(&kinds::NODE, &new, &old).iter().map(ToString::to_string).collect();
-        assert_eq!(words, ["spec.podCIDRs: Forbidden: node updates may not change podCIDR except from \"\" to valid"]);
+        let messages: Vec<_> = on_update(&kinds::NODE, &new, &old).iter().map(ToString::to_string).collect();
+        assert_eq!(messages, ["spec.podCIDRs: Forbidden: node updates may not change podCIDR except from \"\" to valid"]);
         new["status"] = json!({"capacity": {"cpu": "-1", "pods": "1.5"}});
-        let words: Vec<_> = on_status(&kinds::NODE, &new, &old).iter().map(ToString::to_string).collect();
+        let messages: Vec<_> = on_status(&kinds::NODE, &new, &old).iter().map(ToString::to_string).collect();
         assert_eq!(
-            words,
+            messages,
             [
                 "status.capacity.cpu: Invalid value: \"-1\": must be greater than or equal to 0",
                 "status.capacity.pods: Invalid value: \"1500m\": must be an integer"

@@ -155,8 +155,8 @@ mod tests {
                 vec![],
             ),
         ];
-        for (kind, object, words) in table {
-            assert_eq!(faults(kind, object), words);
+        for (kind, object, messages) in table {
+            assert_eq!(faults(kind, object), messages);
         }
     }
 
@@ -169,16 +169,16 @@ mod tests {
         assert_eq!(on_update(&kinds::CONFIG_MAP, &new, &old), []);
         new["data"]["a"] = json!("2");
         new["immutable"] = json!(false);
-        let words: Vec<_> = on_update(&kinds::CONFIG_MAP, &new, &old).iter().map(ToString::to_string).collect();
+        let messages: Vec<_> = on_update(&kinds::CONFIG_MAP, &new, &old).iter().map(ToString::to_string).collect();
         assert_eq!(
-            words,
+            messages,
             [
                 "immutable: Forbidden: field is immutable when `immutable` is set",
                 "data: Forbidden: field is immutable when `immutable` is set"
             ]
         );
         let (a, b) = (json!({"type": "Opaque"}), json!({"type": "x"}));
-        let words: Vec<_> = on_update(&kinds::SECRET, &b, &a).iter().map(ToString::to_string).collect();
-        assert_eq!(words, ["type: Invalid value: \"x\": field is immutable"]);
+        let messages: Vec<_> = on_update(&kinds::SECRET, &b, &a).iter().map(ToString::to_string).collect();
+        assert_eq!(messages, ["type: Invalid value: \"x\": field is immutable"]);
     }
 }

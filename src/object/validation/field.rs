@@ -204,13 +204,13 @@ impl Causes {
         self.add(CauseReason::FieldValueNotSupported, field, "Unsupported value", Some(&value), &detail);
     }
 
-    pub(super) fn too_long(&mut self, field: &Field<'_>, most: usize) {
-        let detail = format!("may not be more than {most} bytes");
+    pub(super) fn too_long(&mut self, field: &Field<'_>, max: usize) {
+        let detail = format!("may not be more than {max} bytes");
         self.add(CauseReason::FieldValueTooLong, field, "Too long", None, &detail);
     }
 
-    pub(super) fn too_many(&mut self, field: &Field<'_>, most: usize) {
-        let (count, detail) = (field.len().to_string(), format!("must have at most {most} items"));
+    pub(super) fn too_many(&mut self, field: &Field<'_>, max: usize) {
+        let (count, detail) = (field.len().to_string(), format!("must have at most {max} items"));
         self.add(CauseReason::FieldValueTooMany, field, "Too many", Some(&count), &detail);
     }
 

@@ -59,9 +59,9 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
             None => {}
         }
         causes.not_negative(&count);
-        for (most, what) in bounds {
-            if count.number().is_some_and(|count| count > most) {
-                causes.invalid(&count, &format!("must be less than or equal to {most} ({what})"));
+        for (max, what) in bounds {
+            if count.number().is_some_and(|count| count > max) {
+                causes.invalid(&count, &format!("must be less than or equal to {max} ({what})"));
             }
         }
     }
@@ -91,12 +91,12 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
 
 /// Checks `maxFailedIndexes`.
 pub(super) fn limits(spec: &Field<'_>, causes: &mut Causes) {
-    let most = spec.child("maxFailedIndexes");
-    let Some(number) = most.number() else { return };
+    let max = spec.child("maxFailedIndexes");
+    let Some(number) = max.number() else { return };
     if !spec.child("backoffLimitPerIndex").is_set() {
         causes.required(&spec.child("backoffLimitPerIndex"), "when maxFailedIndexes is specified");
     }
     if spec.child("completions").number().is_some_and(|completions| number > completions) {
-        causes.invalid(&most, "must be less than or equal to completions");
+        causes.invalid(&max, "must be less than or equal to completions");
     }
 }

@@ -117,12 +117,12 @@ pub(super) fn partition(root: &Field<'_>, causes: &mut Causes) {
 /// Checks that a pod's slot is unchanged, so that a running pod is never attributed to another slot.
 pub(super) fn slot_is_kept(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("metadata").child("annotations"), old.child("metadata").child("annotations"));
-    let keeps = |annotations: &Field<'_>| annotations.key(hold::PARTITION).text() == hold::HOLD;
-    let kept: &[&str] = if keeps(&old) { &[hold::PARTITION, hold::SLOT, hold::SLOT_OF] } else { &[] };
+    let holds = |annotations: &Field<'_>| annotations.key(hold::PARTITION).text() == hold::HOLD;
+    let kept: &[&str] = if holds(&old) { &[hold::PARTITION, hold::SLOT, hold::SLOT_OF] } else { &[] };
     for name in kept {
         causes.immutable(&new.key(name), &old.key(name));
     }
-    if keeps(&new) && !keeps(&old) {
+    if holds(&new) && !holds(&old) {
         causes.forbidden(&new.key(hold::PARTITION), "cannot be set to hold on an existing pod");
     }
 }

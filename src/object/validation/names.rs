@@ -7,9 +7,9 @@ const DNS_LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 
 /// Checks an RFC 1123 label, as used for container, volume and namespace names.
 pub fn dns_label(text: &str) -> Vec<String> {
-    let mut wrong = too_long(text, 63);
+    let mut errors = too_long(text, 63);
     if !is_label(text) {
-        wrong.push(if is_subdomain(text) {
+        errors.push(if is_subdomain(text) {
             "must not contain dots".into()
         } else {
             regex_error(
@@ -20,21 +20,21 @@ pub fn dns_label(text: &str) -> Vec<String> {
             )
         });
     }
-    wrong
+    errors
 }
 
 /// Checks an RFC 1123 subdomain, as used for most object names.
 pub fn dns_subdomain(text: &str) -> Vec<String> {
-    let mut wrong = too_long(text, 253);
+    let mut errors = too_long(text, 253);
     if !is_subdomain(text) {
-        wrong.push(regex_error(
+        errors.push(regex_error(
             "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must \
              start and end with an alphanumeric character",
             &format!("{DNS_LABEL}(\\.{DNS_LABEL})*"),
             &["example.com"],
         ));
     }
-    wrong
+    errors
 }
 
 /// Checks a path segment, as used for role and binding names.
@@ -47,16 +47,16 @@ pub fn path_segment(text: &str) -> Vec<String> {
 
 /// Checks an RFC 1035 label, as used for Service names.
 pub fn dns1035_label(text: &str) -> Vec<String> {
-    let mut wrong = too_long(text, 63);
+    let mut errors = too_long(text, 63);
     if !is_label(text) || !text.starts_with(|c: char| c.is_ascii_lowercase()) {
-        wrong.push(regex_error(
+        errors.push(regex_error(
             "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic \
              character, and end with an alphanumeric character",
             "[a-z]([-a-z0-9]*[a-z0-9])?",
             &["my-name", "abc-123"],
         ));
     }
-    wrong
+    errors
 }
 
 /// Checks a label or annotation key: `name` or `example.com/name`.
@@ -65,13 +65,13 @@ pub fn qualified_name(text: &str) -> Vec<String> {
                          alphanumeric character";
     const EXAMPLES: &[&str] = &["MyName", "my.name", "123-abc"];
     const FORM: &str = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]";
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     let parts: Vec<_> = text.split('/').collect();
     let name = match parts[..] {
         [name] => name,
         [prefix, name] => {
             let why = if prefix.is_empty() { vec!["must be non-empty".into()] } else { dns_subdomain(prefix) };
-            wrong.extend(why.into_iter().map(|w| format!("prefix part {w}")));
+            errors.extend(why.into_iter().map(|w| format!("prefix part {w}")));
             name
         }
         _ => {
@@ -82,78 +82,78 @@ pub fn qualified_name(text: &str) -> Vec<String> {
         }
     };
     if name.is_empty() {
-        wrong.push("name part must be non-empty".into());
+        errors.push("name part must be non-empty".into());
     } else {
-        wrong.extend(too_long(name, 63).into_iter().map(|w| format!("name part {w}")));
+        errors.extend(too_long(name, 63).into_iter().map(|w| format!("name part {w}")));
     }
     if !is_qualified(name) {
-        wrong.push(format!("name part {}", regex_error(MESSAGE, FORM, EXAMPLES)));
+        errors.push(format!("name part {}", regex_error(MESSAGE, FORM, EXAMPLES)));
     }
-    wrong
+    errors
 }
 
 /// Checks a label value.
 pub fn label_value(text: &str) -> Vec<String> {
-    let mut wrong = too_long(text, 63);
+    let mut errors = too_long(text, 63);
     if !text.is_empty() && !is_qualified(text) {
-        wrong.push(regex_error(
+        errors.push(regex_error(
             "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must \
              start and end with an alphanumeric character",
             "(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?",
             &["MyValue", "my_value", "12345"],
         ));
     }
-    wrong
+    errors
 }
 
 /// Checks a key of a ConfigMap or Secret.
 pub fn config_key(text: &str) -> Vec<String> {
-    let mut wrong = too_long(text, 253);
+    let mut errors = too_long(text, 253);
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
-        wrong.push(regex_error(
+        errors.push(regex_error(
             "a valid config key must consist of alphanumeric characters, '-', '_' or '.'",
             "[-._a-zA-Z0-9]+",
             &["key.name", "KEY_NAME", "key-name"],
         ));
     }
     match text {
-        "." | ".." => wrong.push(format!("must not be '{text}'")),
-        _ if text.starts_with("..") => wrong.push("must not start with '..'".into()),
+        "." | ".." => errors.push(format!("must not be '{text}'")),
+        _ if text.starts_with("..") => errors.push("must not start with '..'".into()),
         _ => {}
     }
-    wrong
+    errors
 }
 
 /// Checks an environment variable name or prefix. Since 1.32, any printable ASCII character except `=` is allowed.
 pub fn env_name(text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     if text.is_empty() {
-        wrong.push("environment variable name must be non-empty".into());
+        errors.push("environment variable name must be non-empty".into());
     }
     if !text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=') {
-        wrong.push(
+        errors.push(
             "a valid environment variable name must consist only of printable ASCII characters other than '='".into(),
         );
     }
-    wrong
+    errors
 }
 
 /// Checks a container port name.
 pub fn port_name(text: &str) -> Vec<String> {
-    let mut wrong = too_long(text, 15);
+    let mut errors = too_long(text, 15);
     if text.is_empty() || !text.bytes().all(|b| b == b'-' || b.is_ascii_lowercase() || b.is_ascii_digit()) {
-        wrong.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".into());
+        errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".into());
     }
     if !text.bytes().any(|b| b.is_ascii_lowercase()) {
-        wrong.push("must contain at least one letter (a-z)".into());
+        errors.push("must contain at least one letter (a-z)".into());
     }
     if text.contains("--") {
-        wrong.push("must not contain consecutive hyphens".into());
+        errors.push("must not contain consecutive hyphens".into());
     }
     if text.starts_with('-') || text.ends_with('-') {
-        wrong.push("must not begin or end with a hyphen".into());
+        errors.push("must not begin or end with a hyphen".into());
     }
-    wrong
+    errors
 }
 
 /// Checks a port number.
@@ -162,11 +162,11 @@ pub fn port_number(port: i64) -> Vec<String> {
 }
 
 /// Checks that an integer is within an inclusive range.
-pub fn in_range(number: i64, least: i64, most: i64) -> Vec<String> {
-    if (least..=most).contains(&number) {
+pub fn in_range(number: i64, min: i64, max: i64) -> Vec<String> {
+    if (min..=max).contains(&number) {
         return Vec::new();
     }
-    vec![format!("must be between {least} and {most}, inclusive")]
+    vec![format!("must be between {min} and {max}, inclusive")]
 }
 
 /// Checks a percentage such as `25%`.
@@ -174,8 +174,8 @@ pub fn percent(text: &str) -> Vec<String> {
     if percent_value(text).is_some() {
         return Vec::new();
     }
-    let words = "a valid percent string must be a numeric string followed by an ending '%'";
-    vec![regex_error(words, "[0-9]+%", &["1%", "93%"])]
+    let message = "a valid percent string must be a numeric string followed by an ending '%'";
+    vec![regex_error(message, "[0-9]+%", &["1%", "93%"])]
 }
 
 /// Parses the number in a percentage, saturating at `i64::MAX`.
@@ -189,8 +189,8 @@ pub fn http_header(text: &str) -> Vec<String> {
     if !text.is_empty() && text.bytes().all(|b| b == b'-' || b.is_ascii_alphanumeric()) {
         return Vec::new();
     }
-    let words = "a valid HTTP header must consist of alphanumeric characters or '-'";
-    vec![regex_error(words, "[-A-Za-z0-9]+", &["X-Header-Name"])]
+    let message = "a valid HTTP header must consist of alphanumeric characters or '-'";
+    vec![regex_error(message, "[-A-Za-z0-9]+", &["X-Header-Name"])]
 }
 
 /// Checks an IPv4 or IPv6 address.
@@ -225,14 +225,14 @@ pub fn special_address(address: std::net::IpAddr) -> Option<&'static str> {
     faults.into_iter().find_map(|(is, fault)| is.then_some(fault))
 }
 
-fn too_long(text: &str, most: usize) -> Vec<String> {
-    if text.len() <= most { Vec::new() } else { vec![format!("must be no more than {most} bytes")] }
+fn too_long(text: &str, max: usize) -> Vec<String> {
+    if text.len() <= max { Vec::new() } else { vec![format!("must be no more than {max} bytes")] }
 }
 
-fn regex_error(words: &str, form: &str, examples: &[&str]) -> String {
+fn regex_error(message: &str, form: &str, examples: &[&str]) -> String {
     // Upstream joins the examples this way, including the double space.
     let examples: Vec<_> = examples.iter().map(|e| format!("'{e}', ")).collect();
-    format!("{words} (e.g. {}regex used for validation is '{form}')", examples.join(" or "))
+    format!("{message} (e.g. {}regex used for validation is '{form}')", examples.join(" or "))
 }
 
 fn is_label(text: &str) -> bool {

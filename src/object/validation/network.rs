@@ -10,8 +10,8 @@ use super::names;
 pub(super) fn ingress(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     for rule in spec.child("rules").items() {
-        for way in rule.child("http").child("paths").items() {
-            path(&way, causes);
+        for http_path in rule.child("http").child("paths").items() {
+            path(&http_path, causes);
         }
     }
     for tls in spec.child("tls").items() {
@@ -25,10 +25,10 @@ pub(super) fn ingress(root: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn path(way: &Field<'_>, causes: &mut Causes) {
-    let path = way.child("path");
+fn path(http_path: &Field<'_>, causes: &mut Causes) {
+    let path = http_path.child("path");
     let text = path.text();
-    if way.child("pathType").text() == "ImplementationSpecific" {
+    if http_path.child("pathType").text() == "ImplementationSpecific" {
         if !text.is_empty() && !text.starts_with('/') {
             causes.invalid(&path, "must be an absolute path");
         }
@@ -87,8 +87,8 @@ mod tests {
 
     fn check(kind: &'static Kind, spec: &str, expected: &str) {
         let object = json!({"spec": serde_yaml_ng::from_str::<Value>(spec).unwrap()});
-        let said: String = on_client_create(kind, &object).iter().map(ToString::to_string).collect();
-        assert!(said.contains(expected) && said.is_empty() == expected.is_empty(), "{spec}: {said}");
+        let errors: String = on_client_create(kind, &object).iter().map(ToString::to_string).collect();
+        assert!(errors.contains(expected) && errors.is_empty() == expected.is_empty(), "{spec}: {errors}");
         assert_eq!(on_client_update(kind, &object, &object), [], "existing errors are tolerated on update");
     }
 

@@ -11,11 +11,11 @@ use super::{apps, names, selector};
 /// Checks a PodDisruptionBudget.
 pub(super) fn budget(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
-    let (least, most) = (spec.child("minAvailable"), spec.child("maxUnavailable"));
-    if least.is_set() && most.is_set() {
+    let (min, max) = (spec.child("minAvailable"), spec.child("maxUnavailable"));
+    if min.is_set() && max.is_set() {
         causes.invalid_as(&spec, &spec.value.to_string(), "minAvailable and maxUnavailable cannot be both set");
     }
-    for amount in [&least, &most] {
+    for amount in [&min, &max] {
         apps::number_or_percent(amount, causes);
         if names::percent_value(amount.text()).is_some_and(|percent| percent > 100) {
             causes.invalid(amount, "must not be greater than 100%");
@@ -113,18 +113,18 @@ pub(super) fn binding_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Caus
 /// Checks a HorizontalPodAutoscaler.
 pub(super) fn autoscaler(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
-    let (least, most) = (spec.child("minReplicas"), spec.child("maxReplicas"));
-    causes.not_negative(&least);
+    let (min, max) = (spec.child("minReplicas"), spec.child("maxReplicas"));
+    causes.not_negative(&min);
     let needs_no_pod = |metric: Field<'_>| ["Object", "External"].contains(&metric.child("type").text());
-    if least.number() == Some(0) && !spec.child("metrics").items().any(needs_no_pod) {
+    if min.number() == Some(0) && !spec.child("metrics").items().any(needs_no_pod) {
         let why = "must specify at least one Object or External metric to support scaling to zero replicas";
         causes.forbidden(&spec.child("metrics"), why);
     }
-    if most.number().unwrap_or_default() < 1 {
-        let shown = most.number().unwrap_or_default().to_string();
-        causes.invalid_as(&most, &shown, "must be greater than 0");
-    } else if least.number().is_some_and(|n| most.number().is_some_and(|most| most < n)) {
-        causes.invalid(&most, "must be greater than or equal to `minReplicas`");
+    if max.number().unwrap_or_default() < 1 {
+        let shown = max.number().unwrap_or_default().to_string();
+        causes.invalid_as(&max, &shown, "must be greater than 0");
+    } else if min.number().is_some_and(|n| max.number().is_some_and(|max| max < n)) {
+        causes.invalid(&max, "must be greater than or equal to `minReplicas`");
     }
     let target = spec.child("scaleTargetRef");
     for name in ["kind", "name"].map(|name| target.child(name)) {
@@ -135,11 +135,11 @@ pub(super) fn autoscaler(root: &Field<'_>, causes: &mut Causes) {
         }
     }
     for metric in spec.child("metrics").items() {
-        let sorts = ["ContainerResource", "External", "Object", "Pods", "Resource"];
-        causes.one_of(&metric.child("type"), &sorts);
+        let types = ["ContainerResource", "External", "Object", "Pods", "Resource"];
+        causes.one_of(&metric.child("type"), &types);
         let mut letters = metric.child("type").text().chars();
         let member: String = letters.next().map(|c| c.to_ascii_lowercase()).into_iter().chain(letters).collect();
-        if sorts.contains(&metric.child("type").text()) && !metric.has(&member) {
+        if types.contains(&metric.child("type").text()) && !metric.has(&member) {
             causes.required(&metric.child(&member), "must populate information for the given metric source");
         }
     }

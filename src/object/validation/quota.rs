@@ -187,10 +187,10 @@ fn amounts(item: &Field<'_>, causes: &mut Causes) {
         let value: &Value = item.child(list).value.get(name)?;
         Quantity::of(value).ok()
     };
-    for (lower, higher, blamed, less_name, more_name) in ORDER {
+    for (lower, higher, reported, less_name, more_name) in ORDER {
         // For an invalid default limit, upstream shows the violated bound as the value.
-        let shown = if blamed != "default" {
-            blamed
+        let shown = if reported != "default" {
+            reported
         } else if lower == "default" {
             higher
         } else {
@@ -201,7 +201,7 @@ fn amounts(item: &Field<'_>, causes: &mut Causes) {
             if less > more {
                 let shown = amount(shown, name).unwrap_or_default().to_string();
                 let why = format!("{less_name} {less} is greater than {more_name} {more}");
-                causes.invalid_as(&item.child(blamed).key(name), &quoted(&shown), &why);
+                causes.invalid_as(&item.child(reported).key(name), &quoted(&shown), &why);
             }
         }
     }
@@ -217,8 +217,8 @@ fn amounts(item: &Field<'_>, causes: &mut Causes) {
         if ratio < Quantity::units(1) {
             causes.invalid_as(&field, &quoted(&ratio.to_string()), &format!("ratio {ratio} is less than 1"));
         }
-        if let (Some(least), Some(most)) = (amount("min", name), amount("max", name)) {
-            let widest = most.as_f64() / least.as_f64();
+        if let (Some(min), Some(max)) = (amount("min", name), amount("max", name)) {
+            let widest = max.as_f64() / min.as_f64();
             if ratio.as_f64() > widest {
                 let why = format!("ratio {ratio} is greater than max/min = {widest:.6}");
                 causes.invalid_as(&field, &quoted(&ratio.to_string()), &why);
@@ -267,13 +267,13 @@ mod tests {
         for (spec, text) in table {
             assert_eq!(faults(&kinds::RESOURCE_QUOTA, &spec), [text], "{spec}");
         }
-        let words = ["must be a standard resource type or fully qualified", "must be a standard resource for quota"];
-        let words = words.map(|why| format!("spec.hard[podz]: Invalid value: \"podz\": {why}"));
-        assert_eq!(faults(&kinds::RESOURCE_QUOTA, &json!({"hard": {"podz": "1"}})), words);
+        let messages = ["must be a standard resource type or fully qualified", "must be a standard resource for quota"];
+        let messages = messages.map(|why| format!("spec.hard[podz]: Invalid value: \"podz\": {why}"));
+        assert_eq!(faults(&kinds::RESOURCE_QUOTA, &json!({"hard": {"podz": "1"}})), messages);
         let [old, new] = ["BestEffort", "Terminating"].map(|scope| json!({"spec": {"scopes": [scope]}}));
         assert_eq!(on_client_update(&kinds::RESOURCE_QUOTA, &old, &old), []);
-        let words = on_client_update(&kinds::RESOURCE_QUOTA, &new, &old);
-        assert_eq!(words[0].to_string(), "spec.scopes: Invalid value: [\"Terminating\"]: field is immutable");
+        let messages = on_client_update(&kinds::RESOURCE_QUOTA, &new, &old);
+        assert_eq!(messages[0].to_string(), "spec.scopes: Invalid value: [\"Terminating\"]: field is immutable");
     }
 
     #[test]

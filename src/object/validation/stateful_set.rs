@@ -85,12 +85,12 @@ mod tests {
             ),
             (json!({"revisionHistoryLimit": -1}), &[]),
         ];
-        for (spec, words) in table {
-            assert_eq!(faults(spec), *words, "{spec}");
+        for (spec, messages) in table {
+            assert_eq!(faults(spec), *messages, "{spec}");
         }
         let on_delete = json!({"updateStrategy": {"type": "OnDelete", "rollingUpdate": {"partition": 1}}});
-        let words = faults(&on_delete);
-        assert!(words.len() == 1 && words[0].ends_with("only allowed for updateStrategy 'RollingUpdate'"), "{words:?}");
+        let messages = faults(&on_delete);
+        assert!(messages.len() == 1 && messages[0].ends_with("only allowed for updateStrategy 'RollingUpdate'"), "{messages:?}");
     }
 
     #[test]

@@ -39,7 +39,7 @@ fn template(restart: &str) -> Value {
 fn jobs_are_judged_in_upstreams_words() {
     let never = template("Never");
     assert_eq!(faults(&kinds::JOB, json!({"spec": {"template": never}})), Vec::<String>::new());
-    for (spec, words) in [
+    for (spec, messages) in [
         (
             json!({"template": template("Always")}),
             "spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\"",
@@ -65,10 +65,10 @@ fn jobs_are_judged_in_upstreams_words() {
             "spec.template.spec.restartPolicy: Invalid value: \"OnFailure\": only \"Never\" is supported when podFailurePolicy is specified",
         ),
     ] {
-        assert_eq!(faults(&kinds::JOB, json!({"spec": spec})), [words]);
+        assert_eq!(faults(&kinds::JOB, json!({"spec": spec})), [messages]);
     }
     let rule = |rule: Value| json!({"successPolicy": {"rules": [rule]}});
-    for (more, words) in [
+    for (more, messages) in [
         (rule(json!({"succeededIndexes": "0-2,4"})), ""),
         (
             rule(json!({})),
@@ -97,7 +97,7 @@ fn jobs_are_judged_in_upstreams_words() {
     ] {
         let mut spec = json!({"template": never, "completions": 5, "parallelism": 1, "completionMode": "Indexed"});
         json_patch::merge(&mut spec, &more);
-        let expected: &[&str] = if words.is_empty() { &[] } else { &[words] };
+        let expected: &[&str] = if messages.is_empty() { &[] } else { &[messages] };
         assert_eq!(faults(&kinds::JOB, json!({"spec": spec})), expected);
     }
     let job = json!({"spec": {"template": never, "suspend": true}});
@@ -115,17 +115,17 @@ fn jobs_are_judged_in_upstreams_words() {
 fn cron_jobs_are_judged_in_upstreams_words() {
     let with = |schedule: &str| json!({"spec": {"schedule": schedule, "jobTemplate": {"spec": {"template": template("Never")}}}});
     assert_eq!(faults(&kinds::CRON_JOB, with("*/5 * * * *")), Vec::<String>::new());
-    let words = ["spec.schedule: Invalid value: \"* * *\": expected exactly 5 fields, found 3: [* * *]"];
-    assert_eq!(faults(&kinds::CRON_JOB, with("* * *")), words);
+    let messages = ["spec.schedule: Invalid value: \"* * *\": expected exactly 5 fields, found 3: [* * *]"];
+    assert_eq!(faults(&kinds::CRON_JOB, with("* * *")), messages);
     assert_eq!(faults(&kinds::CRON_JOB, with("")), ["spec.schedule: Required value"]);
-    let words = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
+    let messages = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
     let schedule = "TZ=UTC 0 * * * *";
     assert_eq!(
         faults(&kinds::CRON_JOB, with(schedule)),
-        [format!("spec.schedule: Invalid value: {schedule:?}: {words}")]
+        [format!("spec.schedule: Invalid value: {schedule:?}: {messages}")]
     );
     let explicit = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
-    for (zone, words) in [
+    for (zone, messages) in [
         ("Europe/Berlin", &[][..]),
         ("", &["timeZone must be nil or non-empty string"]),
         ("Europe/Nowhere", &["unknown time zone Europe/Nowhere"]),
@@ -136,8 +136,8 @@ fn cron_jobs_are_judged_in_upstreams_words() {
     ] {
         let mut job = with("@hourly");
         job["spec"]["timeZone"] = zone.into();
-        let words: Vec<_> = words.iter().map(|why| format!("spec.timeZone: Invalid value: {zone:?}: {why}")).collect();
-        assert_eq!(faults(&kinds::CRON_JOB, job), words);
+        let messages: Vec<_> = messages.iter().map(|why| format!("spec.timeZone: Invalid value: {zone:?}: {why}")).collect();
+        assert_eq!(faults(&kinds::CRON_JOB, job), messages);
     }
 }
 
@@ -177,16 +177,16 @@ fn a_daemon_set_has_one_way_to_replace_pods() {
         let spec = json!({"selector": selector, "template": template("Always"), "updateStrategy": strategy});
         faults(&kinds::DAEMON_SET, json!({ "spec": spec }))
     };
-    let at = |field: &str, words: &str| vec![format!("spec.updateStrategy.rollingUpdate.{field}: {words}")];
+    let at = |field: &str, messages: &str| vec![format!("spec.updateStrategy.rollingUpdate.{field}: {messages}")];
     assert_eq!(rolling(json!("30%"), json!(0)), Vec::<String>::new());
     assert_eq!(rolling(json!(0), json!(2)), Vec::<String>::new());
     assert_eq!(rolling(json!(0), json!("0%")), at("maxUnavailable", "Required value: cannot be 0 when maxSurge is 0"));
     let shown = "intstr.IntOrString{Type:0, IntVal:1, StrVal:\"\"}";
-    let words = format!("Invalid value: {shown}: may not be set when maxUnavailable is non-zero");
-    assert_eq!(rolling(json!(1), json!(1)), at("maxSurge", &words));
+    let messages = format!("Invalid value: {shown}: may not be set when maxUnavailable is non-zero");
+    assert_eq!(rolling(json!(1), json!(1)), at("maxSurge", &messages));
     let shown = "intstr.IntOrString{Type:1, IntVal:0, StrVal:\"101%\"}";
-    let words = format!("Invalid value: {shown}: must not be greater than 100%");
-    assert_eq!(rolling(json!("101%"), json!(0)), at("maxUnavailable", &words));
+    let messages = format!("Invalid value: {shown}: must not be greater than 100%");
+    assert_eq!(rolling(json!("101%"), json!(0)), at("maxUnavailable", &messages));
     let both = json!({"spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template("Always"),
         "updateStrategy": {"rollingUpdate": {"maxSurge": 1}}}});
     assert_eq!(update_errors(&kinds::DAEMON_SET, &both, |_| {}), Vec::<String>::new(), "stored objects stay valid");
@@ -201,7 +201,7 @@ fn policies_are_judged_in_upstreams_words() {
         spec["scaleTargetRef"] = json!({"kind": "Deployment", "name": "web"});
         json!({ "spec": spec })
     };
-    for (kind, object, words) in [
+    for (kind, object, messages) in [
         (&kinds::POD_DISRUPTION_BUDGET, json!({"spec": {"minAvailable": "50%"}}), &[][..]),
         (
             &kinds::POD_DISRUPTION_BUDGET,
@@ -259,13 +259,13 @@ fn policies_are_judged_in_upstreams_words() {
             ],
         ),
     ] {
-        assert_eq!(faults(kind, object), words, "{kind}");
+        assert_eq!(faults(kind, object), messages, "{kind}");
     }
-    let words = update_errors(&kinds::ROLE_BINDING, &binding, |b| b["roleRef"]["name"] = json!("other"));
+    let messages = update_errors(&kinds::ROLE_BINDING, &binding, |b| b["roleRef"]["name"] = json!("other"));
     let shown = format!(
         "roleRef: Invalid value: rbac.RoleRef{{APIGroup:\"{rbac}\", Kind:\"Role\", Name:\"other\"}}: cannot change roleRef"
     );
-    assert_eq!(words, [shown]);
+    assert_eq!(messages, [shown]);
     let mut role = json!({"metadata": {"name": "system:Node/x", "namespace": "shop"}, "rules": []});
     let name = on_create(&kinds::ROLE, &role);
     assert_eq!(
@@ -290,7 +290,7 @@ fn storage_and_networks_are_judged_in_upstreams_words() {
         json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"}}});
     let backend = |port: Value| json!({"service": {"name": "web", "port": port}});
     let ingress = |kind: &str| json!({"spec": {"rules": [{"http": {"paths": [{"path": "/", "pathType": kind, "backend": backend(json!({"number": 80}))}]}}]}});
-    for (kind, object, words) in [
+    for (kind, object, messages) in [
         (&kinds::PERSISTENT_VOLUME_CLAIM, claim.clone(), &[][..]),
         (
             &kinds::PERSISTENT_VOLUME_CLAIM,
@@ -329,7 +329,7 @@ fn storage_and_networks_are_judged_in_upstreams_words() {
             &["spec.ingress[0].from[0]: Required value: must specify a peer"],
         ),
     ] {
-        assert_eq!(faults(kind, object), words, "{kind}");
+        assert_eq!(faults(kind, object), messages, "{kind}");
     }
     assert_eq!(
         update_errors(&kinds::PERSISTENT_VOLUME_CLAIM, &claim, |c| c["spec"]["volumeName"] = json!("v")),
@@ -341,6 +341,6 @@ fn storage_and_networks_are_judged_in_upstreams_words() {
     );
     assert_eq!(update_errors(&kinds::PERSISTENT_VOLUME, &volume, |v| v["spec"]["hostPath"]["path"] = json!("/y")).len(), 1);
     let class = json!({"provisioner": "test.dev/it", "parameters": {"a": "b"}});
-    let words = update_errors(&kinds::STORAGE_CLASS, &class, |c| c["parameters"] = json!({}));
-    assert_eq!(words, ["parameters: Forbidden: updates to parameters are forbidden."]);
+    let messages = update_errors(&kinds::STORAGE_CLASS, &class, |c| c["parameters"] = json!({}));
+    assert_eq!(messages, ["parameters: Forbidden: updates to parameters are forbidden."]);
 }

@@ -35,11 +35,11 @@ pub fn apply<'a>(
     key: &Key,
     current: Option<&Value>,
     body: &[u8],
-    how: ApplyOptions<'_>,
+    options: ApplyOptions<'_>,
 ) -> Result<Written, WriteError> {
     let rules = rules.into();
-    let (config, mut warnings) = read(rules, key, body, how)?;
-    let mut config = if how.part == Part::Scale { config } else { view::to_stored(key.kind, config) };
+    let (config, mut warnings) = read(rules, key, body, options)?;
+    let mut config = if options.part == Part::Scale { config } else { view::to_stored(key.kind, config) };
     if current.is_none() {
         warnings.extend(key.kind.warning());
     }
@@ -61,18 +61,18 @@ pub fn apply<'a>(
     if current.is_none() && revision.is_some() {
         return Err(WriteError::BadRequest("resourceVersion should not be set on objects to be created".into()));
     }
-    let said = config.clone();
-    let config = restrict_to_part(rules, config, how.part);
+    let specified = config.clone();
+    let config = restrict_to_part(rules, config, options.part);
 
-    let applied = managed::apply(key.kind, rules.schema(), live, current.is_none(), &config, &how.by, how.force);
+    let applied = managed::apply(key.kind, rules.schema(), live, current.is_none(), &config, &options.by, options.force);
     let Applied { mut object, managed } = applied.map_err(|e| to_write_error(key, e))?;
-    if how.by.manager == managed::KUBECTL && how.part == Part::Spec {
-        renew_last_applied(&mut object, said);
+    if options.by.manager == managed::KUBECTL && options.part == Part::Spec {
+        renew_last_applied(&mut object, specified);
     }
     let mut object = match current {
         // The Scale has already been converted to fields of the object.
         Some(current) => {
-            let part = if how.part == Part::Scale { Part::Spec } else { how.part };
+            let part = if options.part == Part::Scale { Part::Spec } else { options.part };
             prepare_update(rules, current, object, part)?
         }
         None => prepare_create(rules, &key.namespace, object, "")?,
@@ -86,15 +86,15 @@ pub fn apply<'a>(
 
 /// Updates the `last-applied-configuration` annotation, if present, to this apply's configuration. Otherwise a later
 /// client-side `kubectl apply` would remove fields that now belong to other managers.
-fn renew_last_applied(object: &mut Value, mut said: Value) {
+fn renew_last_applied(object: &mut Value, mut specified: Value) {
     /// Maximum size of annotations, in bytes.
     const MAX_ANNOTATIONS_BYTES: usize = 256 * 1024;
     let Some(annotations) = object["metadata"].get_mut("annotations").and_then(Value::as_object_mut) else { return };
     if annotations.contains_key(managed::LAST_APPLIED) {
-        if let Some(own) = said["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
+        if let Some(own) = specified["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
             own.remove(managed::LAST_APPLIED);
         }
-        let text = format!("{said}\n");
+        let text = format!("{specified}\n");
         if text.len() > MAX_ANNOTATIONS_BYTES {
             annotations.remove(managed::LAST_APPLIED);
         } else {
@@ -103,11 +103,11 @@ fn renew_last_applied(object: &mut Value, mut said: Value) {
     }
 }
 
-fn read(rules: Rules<'_>, key: &Key, body: &[u8], how: ApplyOptions<'_>) -> Result<(Value, Vec<String>), WriteError> {
+fn read(rules: Rules<'_>, key: &Key, body: &[u8], options: ApplyOptions<'_>) -> Result<(Value, Vec<String>), WriteError> {
     let malformed = |why: String| WriteError::BadRequest(format!("error decoding YAML: {why}"));
     let raw = if body.first() == Some(&b'{') { Raw::json(body).or_else(|_| Raw::yaml(body)) } else { Raw::yaml(body) };
     let raw = raw.map_err(malformed)?;
-    let target = rules.target(how.part);
+    let target = rules.target(options.part);
     for name in ["kind", "apiVersion"] {
         if raw.member(name).and_then(Raw::as_str).unwrap_or_default().is_empty() {
             return Err(WriteError::BadRequest(format!("Object '{name}' is missing in the applied configuration")));
@@ -118,12 +118,12 @@ fn read(rules: Rules<'_>, key: &Key, body: &[u8], how: ApplyOptions<'_>) -> Resu
         WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::describe(key)))
     };
     let duplicates = raw.duplicates();
-    let (mut object, faults) = rules.typed(how.part, raw).map_err(refuse)?;
+    let (mut object, faults) = rules.typed(options.part, raw).map_err(refuse)?;
     let unknown = |fault: &String| fault.strip_prefix("unknown field \"").map(|f| f.trim_end_matches('"').to_owned());
     if let Some(field) = faults.iter().find_map(unknown) {
         return Err(refuse(format!(".{field}: field not declared in schema")));
     }
-    let warnings = decode::apply_field_validation(duplicates, how.validation).map_err(WriteError::BadRequest)?;
+    let warnings = decode::apply_field_validation(duplicates, options.validation).map_err(WriteError::BadRequest)?;
     if object["metadata"].get("managedFields").is_some() {
         return Err(WriteError::BadRequest("metadata.managedFields must be nil".into()));
     }
@@ -145,9 +145,9 @@ fn restrict_to_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
     match part {
         Part::Spec if kind.has(crate::kinds::Subresource::Status) => set(&mut config, "status", None),
         Part::Status | Part::Approval => {
-            let (status, said) = (config.get("status").cloned(), config.clone());
+            let (status, specified) = (config.get("status").cloned(), config.clone());
             config = identity_only(kind, &config);
-            meta::copy_status_metadata(kind, &mut config, &said);
+            meta::copy_status_metadata(kind, &mut config, &specified);
             set(&mut config, "status", status);
         }
         Part::EphemeralContainers => {

@@ -114,14 +114,14 @@ fn status_metadata_fields(kind: &Kind) -> &'static [&'static str] {
 
 /// Copies from `new` the metadata that a status update may change.
 pub(super) fn copy_status_metadata(kind: &Kind, object: &mut Value, new: &Value) {
-    let says_nothing = |value: &Value| match value {
+    let is_unset = |value: &Value| match value {
         Value::Object(members) => members.is_empty(),
         Value::Array(items) => items.is_empty(),
         other => other.is_null(),
     };
     let Some(meta) = metadata(object) else { return };
     for field in status_metadata_fields(kind) {
-        match new["metadata"].get(field).filter(|value| !says_nothing(value)) {
+        match new["metadata"].get(field).filter(|value| !is_unset(value)) {
             Some(value) => meta.insert((*field).to_owned(), value.clone()),
             None => meta.remove(*field),
         };

@@ -171,10 +171,10 @@ impl<'a> Rules<'a> {
 
 /// Returns only the errors that an update introduces. An earlier build may have stored an object that current rules
 /// reject, which must not block unrelated changes or the removal of its last finalizer.
-fn introduced_errors(new: &Value, old: &Value, judge: impl Fn(&Value, &Value) -> Vec<Cause>) -> Vec<Cause> {
-    let mut causes = judge(new, old);
+fn introduced_errors(new: &Value, old: &Value, validate: impl Fn(&Value, &Value) -> Vec<Cause>) -> Vec<Cause> {
+    let mut causes = validate(new, old);
     if !causes.is_empty() {
-        let before = judge(old, old);
+        let before = validate(old, old);
         causes.retain(|cause| !before.contains(cause));
     }
     causes

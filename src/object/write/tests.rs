@@ -236,7 +236,7 @@ fn a_status_is_written_alone() {
 
 #[test]
 fn what_else_a_status_may_change_is_said_by_kind() {
-    let said = json!({"labels": {"a": "b"}, "annotations": {"c": "d"}, "finalizers": ["x.dev/y"]});
+    let metadata = json!({"labels": {"a": "b"}, "annotations": {"c": "d"}, "finalizers": ["x.dev/y"]});
     for (kind, taken) in [
         (&kinds::DEPLOYMENT, &["annotations", "finalizers"][..]),
         (&kinds::POD, &["annotations", "finalizers", "labels"]),
@@ -246,11 +246,11 @@ fn what_else_a_status_may_change_is_said_by_kind() {
         let current = json!({"apiVersion": kind.api_version(), "kind": kind.kind,
             "metadata": {"name": "a", "namespace": if kind.namespaced { "shop" } else { "" }, "labels": {"old": "1"}}});
         let mut body = current.clone();
-        let members = said.as_object().unwrap().clone();
+        let members = metadata.as_object().unwrap().clone();
         body["metadata"].as_object_mut().unwrap().extend(members);
         let rules = Rules::from(kind).lenient();
         let after = update(rules, &current, body.to_string().as_bytes(), JSON, Part::Status, STRICT).unwrap().object;
-        for (name, value) in said.as_object().unwrap() {
+        for (name, value) in metadata.as_object().unwrap() {
             let expected = if taken.contains(&&**name) { value } else { &current["metadata"][name] };
             assert_eq!(&after["metadata"][name], expected, "{kind} {name}");
         }
@@ -313,12 +313,12 @@ fn a_patch_that_does_not_fit_is_told_from_one_that_is_malformed() {
 
 #[test]
 fn a_patch_keeps_what_the_cluster_gives() {
-    let theft = json!([
+    let tampering = json!([
         {"op": "remove", "path": "/metadata/creationTimestamp"},
         {"op": "replace", "path": "/metadata/generation", "value": 77},
         {"op": "replace", "path": "/spec/replicas", "value": 4},
     ]);
-    let written = patched(&stored(), &theft, PatchType::Json, Part::Spec).unwrap();
+    let written = patched(&stored(), &tampering, PatchType::Json, Part::Spec).unwrap();
     let mut expected = stored();
     expected["spec"]["replicas"] = 4.into();
     assert_eq!(written.object, expected);

@@ -44,15 +44,15 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
     plan.notes = certificates::plan(reader, std::mem::take(&mut report.cert_requests)).1;
     plan.notes.extend(settings::warnings(reader));
     let balanced = services::managed(reader, &members);
-    let wishes: Vec<_> = balanced.iter().map(services::address_request).chain(web::address_requests(&report)).collect();
-    let mut answers = wishes.iter().zip(addresses::allocate(&wishes, &members));
-    for (service, (request, granted)) in balanced.iter().zip(&mut answers) {
-        if granted == Ok(Allocation::Nodes) {
+    let requests: Vec<_> = balanced.iter().map(services::address_request).chain(web::address_requests(&report)).collect();
+    let mut results = requests.iter().zip(addresses::allocate(&requests, &members));
+    for (service, (request, allocation)) in balanced.iter().zip(&mut results) {
+        if allocation == Ok(Allocation::Nodes) {
             web::yield_ports(&mut report, request);
         }
-        services::write_status(reader, &mut plan, service, &members, (request, granted));
+        services::write_status(reader, &mut plan, service, &members, (request, allocation));
     }
-    web::write_statuses(&mut plan, report, &members, answers);
+    web::write_statuses(&mut plan, report, &members, results);
     web::ensure_classes(reader, &mut plan);
     sleep::plan(reader, &mut plan);
     plan
@@ -123,11 +123,11 @@ impl StatusPlan {
 
 /// Returns the client-facing addresses of an allocation, and a message listing nodes that cannot open one of `ports`.
 fn reachable_addresses<'a>(
-    granted: Allocation,
+    allocation: Allocation,
     ports: &[Listen],
     members: impl Iterator<Item = &'a Member>,
 ) -> (Vec<Ipv4Addr>, Option<String>) {
-    if let Allocation::Lan(address) = granted {
+    if let Allocation::Lan(address) = allocation {
         return (vec![address], None);
     }
     let (mut open, mut closed) = (Vec::new(), Vec::new());

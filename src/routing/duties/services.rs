@@ -68,9 +68,9 @@ pub fn write_status(
     plan: &mut StatusPlan,
     service: &Object,
     members: &[Member],
-    (request, granted): (&AddressRequest, Result<Allocation, String>),
+    (request, allocation): (&AddressRequest, Result<Allocation, String>),
 ) {
-    let (reason, (addresses, problem)) = match granted {
+    let (reason, (addresses, problem)) = match allocation {
         Err(why) => ("AllocationFailed", (Vec::new(), Some(why))),
         Ok(Allocation::Lan(address)) => ("LanAddress", (vec![address], None)),
         Ok(Allocation::Nodes) => {

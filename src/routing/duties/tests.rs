@@ -18,14 +18,14 @@ fn ingress_ip(view: &Snapshot, name: &str) -> String {
 
 #[test]
 fn addresses_are_kept_shared_and_given_again() {
-    let asks = "loadBalancerIP: 192.0.2.2";
+    let requested = "loadBalancerIP: 192.0.2.2";
     let mut view =
-        view([node(1, json!({LAN_ADDRESSES: "192.0.2.1-192.0.2.3"})), balancer("m", 80, ""), balancer("o", 80, asks)]);
+        view([node(1, json!({LAN_ADDRESSES: "192.0.2.1-192.0.2.3"})), balancer("m", 80, ""), balancer("o", 80, requested)]);
     settle(&mut view, 0);
     for late in [
         balancer("a", 80, ""),
-        balancer("b", 80, asks),
-        balancer("c", 81, asks),
+        balancer("b", 80, requested),
+        balancer("c", 81, requested),
         balancer("d", 80, "loadBalancerIP: x"),
     ] {
         show(&mut view, late);

@@ -38,8 +38,8 @@ pub fn ensure_classes(reader: &Reader, plan: &mut StatusPlan) {
     }
     let kind = gateway::kind("GatewayClass");
     // A terminating CRD waits until all its objects are gone.
-    let is_going = reader.get(&kinds::CUSTOM_RESOURCE_DEFINITION, "", &kind.to_string()).is_some_and(|d| d.terminating);
-    if reader.get(kind, "", CLASS).is_none() && !is_going {
+    let is_terminating = reader.get(&kinds::CUSTOM_RESOURCE_DEFINITION, "", &kind.to_string()).is_some_and(|d| d.terminating);
+    if reader.get(kind, "", CLASS).is_none() && !is_terminating {
         plan.changes.push(creation(Key::cluster(kind, CLASS), json!({"spec": {"controllerName": CONTROLLER}})));
     }
 }
@@ -86,7 +86,7 @@ pub fn write_statuses<'a>(
     plan: &mut StatusPlan,
     report: Report,
     members: &[Member],
-    mut answers: impl Iterator<Item = (&'a AddressRequest, Result<Allocation, String>)>,
+    mut results: impl Iterator<Item = (&'a AddressRequest, Result<Allocation, String>)>,
 ) {
     plan.notes.extend(report.notes);
     for (class, accepted) in report.classes {
@@ -94,11 +94,11 @@ pub fn write_statuses<'a>(
         let features = FEATURES.split_whitespace().map(|name| json!({"name": name})).collect();
         plan.set_status(&class, [("conditions", conditions), ("supportedFeatures", features)]);
     }
-    for (gateway, (request, granted)) in report.gateways.iter().zip(&mut answers) {
-        write_gateway_status(plan, gateway, members, request, &granted);
+    for (gateway, (request, allocation)) in report.gateways.iter().zip(&mut results) {
+        write_gateway_status(plan, gateway, members, request, &allocation);
     }
-    if let Some((request, granted)) = answers.next() {
-        let (addresses, problem) = reachable_addresses(granted.unwrap_or(Allocation::Nodes), &request.ports, members.iter());
+    if let Some((request, allocation)) = results.next() {
+        let (addresses, problem) = reachable_addresses(allocation.unwrap_or(Allocation::Nodes), &request.ports, members.iter());
         let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
         let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
         for ingress in &report.ingresses {
@@ -119,12 +119,12 @@ fn write_gateway_status(
     gateway: &Gateway,
     members: &[Member],
     request: &AddressRequest,
-    granted: &Result<Allocation, String>,
+    allocation: &Result<Allocation, String>,
 ) {
     let Gateway { object, accepted, listeners, .. } = gateway;
     let before = &object.value["status"];
-    let reach = |ports: &[Listen]| match granted {
-        Ok(granted) => reachable_addresses(*granted, ports, members.iter().filter(|member| request.accepts(member))),
+    let reach = |ports: &[Listen]| match allocation {
+        Ok(allocation) => reachable_addresses(*allocation, ports, members.iter().filter(|member| request.accepts(member))),
         Err(why) => (Vec::new(), Some(why.clone())),
     };
     let (addresses, problem) = reach(&request.ports);
@@ -135,7 +135,7 @@ fn write_gateway_status(
     };
     let listeners = listeners.iter().map(|listener| {
         let accepted = match reach(&[listener.at(None)]) {
-            (open, Some(why)) if open.is_empty() && granted.is_ok() => Err(("PortUnavailable", why)),
+            (open, Some(why)) if open.is_empty() && allocation.is_ok() => Err(("PortUnavailable", why)),
             _ => listener.accepted.clone(),
         };
         let programmed = accepted.clone().and(listener.secured.clone()).map_err(|(_, why)| ("Invalid", why));

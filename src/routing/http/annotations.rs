@@ -43,25 +43,25 @@ impl Annotations {
     pub fn of(ingress: &Object) -> Self {
         let all = ingress.value["metadata"]["annotations"].as_object().into_iter().flatten();
         let remaining = all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, text(value).trim()))).collect();
-        let mut given = AnnotationParser { remaining, invalid: Vec::new() };
-        let size = given.remaining.values().map(|value| value.len()).sum();
-        let mut read = Annotations { size, ..given.all() };
-        for (name, value) in &given.invalid {
+        let mut parser = AnnotationParser { remaining, invalid: Vec::new() };
+        let size = parser.remaining.values().map(|value| value.len()).sum();
+        let mut read = Annotations { size, ..parser.all() };
+        for (name, value) in &parser.invalid {
             read.warnings.push(("InvalidAnnotation", format!("{PREFIX}{name}: {value:?} is invalid")));
         }
-        if !given.remaining.is_empty() {
-            let names: Vec<_> = given.remaining.keys().map(|name| format!("{PREFIX}{name}")).collect();
+        if !parser.remaining.is_empty() {
+            let names: Vec<_> = parser.remaining.keys().map(|name| format!("{PREFIX}{name}")).collect();
             read.warnings.push(("UnsupportedAnnotation", format!("unsupported annotations: {}", names.join(", "))));
         }
         let is_applied = |key: &str, value: &str| {
             // Charts often repeat a guard under the prefixes of several controllers.
             let name = key.rsplit('/').next().unwrap_or(key);
             ingress.annotation(&format!("{PREFIX}{name}")).is_some_and(|ours| ours.trim() == value)
-                && !given.remaining.contains_key(name)
+                && !parser.remaining.contains_key(name)
         };
         let ignored = guards::of(&ingress.value).filter(|(key, value)| !is_applied(key, value));
         let invalid =
-            given.invalid.iter().filter(|(name, _)| name.starts_with("auth-") || name.ends_with("-source-range"));
+            parser.invalid.iter().filter(|(name, _)| name.starts_with("auth-") || name.ends_with("-source-range"));
         let failed: Vec<_> =
             invalid.map(|(name, _)| format!("{PREFIX}{name}")).chain(ignored.map(|(key, _)| key.to_owned())).collect();
         read.host_guard = failed.iter().find(|key| guards::covers_host(key)).cloned();

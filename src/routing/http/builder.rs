@@ -116,9 +116,9 @@ impl Builder<'_> {
     }
 
     /// Returns whether a Gateway that requests this address, or none, is served on the nodes' own addresses.
-    pub fn is_on_nodes(&mut self, asked: Option<&str>) -> bool {
-        match asked {
-            Some(asked) => self.is_node(asked),
+    pub fn is_on_nodes(&mut self, requested: Option<&str>) -> bool {
+        match requested {
+            Some(requested) => self.is_node(requested),
             None => Pool::of(self.members()) == Pool::default(),
         }
     }
@@ -169,17 +169,17 @@ impl Builder<'_> {
 
     /// Loads the certificate from a Secret and returns the name by which sites refer to it.
     pub fn certificate(&mut self, namespace: &str, name: &str) -> Result<String, String> {
-        let whole = format!("{namespace}/{name}");
-        if !self.web.certificates.contains_key(&whole) {
+        let full_name = format!("{namespace}/{name}");
+        if !self.web.certificates.contains_key(&full_name) {
             let Some(secret) = self.reader.get(&kinds::SECRET, namespace, name) else {
-                let why = self.order_state.refusals.get(&whole).map(|refusal| format!(": {refusal}")).unwrap_or_default();
-                return Err(format!("Secret {whole} does not exist{why}"));
+                let why = self.order_state.refusals.get(&full_name).map(|refusal| format!(": {refusal}")).unwrap_or_default();
+                return Err(format!("Secret {full_name} does not exist{why}"));
             };
             let pair = TlsPair::of(&secret.value());
-            pair.load().map_err(|why| format!("Secret {whole}: {why}"))?;
-            self.web.certificates.insert(whole.clone(), pair);
+            pair.load().map_err(|why| format!("Secret {full_name}: {why}"))?;
+            self.web.certificates.insert(full_name.clone(), pair);
         }
-        Ok(whole)
+        Ok(full_name)
     }
 
     pub fn warn(&mut self, about: &Object, reason: &'static str, message: String) {

@@ -13,18 +13,18 @@ use super::rule::{Filter, Rule};
 
 impl IngressCompiler<'_, '_> {
     /// Responds with 503 to everything a rule might have matched, at the precedence that the rule would have had.
-    pub(super) fn close_path(&mut self, ingress: &Object, annotations: &Annotations, way: &IngressPath, why: &str) {
-        let test = way.test(annotations).unwrap_or_else(|_| way.widest_test());
-        self.close(ingress, way.host, way.text_prefix(&test).into_iter().chain([test]), why);
+    pub(super) fn close_path(&mut self, ingress: &Object, annotations: &Annotations, entry: &IngressPath, why: &str) {
+        let test = entry.test(annotations).unwrap_or_else(|_| entry.widest_test());
+        self.close(ingress, entry.host, entry.text_prefix(&test).into_iter().chain([test]), why);
     }
 
     /// Closes the common path prefix of each host. Used for an Ingress that is too large to get one match per path.
     pub(super) fn close_all(&mut self, ingress: &Object, why: &str, mut wanted: impl FnMut(&str) -> bool) {
         let mut hosts: BTreeMap<&str, (String, usize)> = BTreeMap::new();
-        for way in ingress_paths(ingress) {
-            let path = way.written().unwrap_or("/");
+        for entry in ingress_paths(ingress) {
+            let path = entry.written().unwrap_or("/");
             let own = literal_prefix(path);
-            let (common, rank) = hosts.entry(way.host).or_insert_with(|| (own.clone(), 0));
+            let (common, rank) = hosts.entry(entry.host).or_insert_with(|| (own.clone(), 0));
             common.truncate(common.bytes().zip(own.bytes()).take_while(|(a, b)| a == b).count());
             *rank = (*rank).max(path.len() - 1);
         }
@@ -38,12 +38,12 @@ impl IngressCompiler<'_, '_> {
     pub(super) fn close_classless(&mut self, ingress: &Object, served: &[Object]) {
         let neighbours = || served.iter().filter(|other| other.namespace() == ingress.namespace());
         let has_default = neighbours().any(|other| other.spec()["defaultBackend"].is_object());
-        let hosts: BTreeSet<_> = neighbours().flat_map(ingress_paths).map(|way| way.host).collect();
+        let hosts: BTreeSet<_> = neighbours().flat_map(ingress_paths).map(|entry| entry.host).collect();
         let is_served = |host: &str| has_default || hosts.iter().any(|other| intersection(other, host).is_some());
         let annotations = Annotations::of(ingress);
         if fits(ingress, &annotations) {
-            for way in ingress_paths(ingress).iter().filter(|way| is_served(way.host)) {
-                self.close_path(ingress, &annotations, way, "its class does not exist");
+            for entry in ingress_paths(ingress).iter().filter(|entry| is_served(entry.host)) {
+                self.close_path(ingress, &annotations, entry, "its class does not exist");
             }
         } else {
             self.close_all(ingress, "its class does not exist", is_served);

@@ -49,8 +49,8 @@ pub(super) fn open(builder: &mut Builder) -> Vec<Gateway> {
     let mut gateways = Vec::new();
     for object in builder.reader.by_age(gateway::kind("Gateway")) {
         if let Some(class) = classes.iter().find(|class| object.spec()["gatewayClassName"] == class.entry.key.name) {
-            let understood = without_parameters(class.spec()).and(check_supported(object.spec()));
-            gateways.push(Gateway::open(builder, object, understood));
+            let supported = without_parameters(class.spec()).and(check_supported(object.spec()));
+            gateways.push(Gateway::open(builder, object, supported));
         }
     }
     for class in classes {
@@ -78,19 +78,19 @@ fn check_supported(spec: &Value) -> Result<(), Rejection> {
 }
 
 impl Gateway {
-    fn open(builder: &mut Builder, object: Object, understood: Result<(), Rejection>) -> Self {
+    fn open(builder: &mut Builder, object: Object, supported: Result<(), Rejection>) -> Self {
         let shown = &object.value["status"]["addresses"][0]["value"];
         let address = builder.lan_address(shown);
         let requested = items(&object.spec()["addresses"]).map(|address| text(&address["value"]));
         let requested =
             requested.filter(|value| !value.is_empty()).map(str::to_owned).reduce(|all, next| format!("{all}, {next}"));
         // A Gateway waiting for its own address must not be exposed on the nodes' addresses in the meantime.
-        let has_place = address.is_some() || builder.is_on_nodes(requested.as_deref());
+        let has_address = address.is_some() || builder.is_on_nodes(requested.as_deref());
         let mut listeners: Vec<_> =
             items(&object.spec()["listeners"]).map(|spec| Listener::of(spec, &object)).collect();
         for listener in &mut listeners {
             let certificates = listener.certificates(builder, &object);
-            if has_place && understood.is_ok() && listener.accepted.is_ok() {
+            if has_address && supported.is_ok() && listener.accepted.is_ok() {
                 // Open the site even without a certificate: an ACME server may connect to validate a challenge.
                 let site = builder.site(listener.at(address), is_tls(&listener.spec), listener.mode(), listener.host());
                 listener.accepted = site.map(|site| {
@@ -101,7 +101,7 @@ impl Gateway {
             }
         }
         let refused: Vec<_> = listeners.iter().filter(|l| l.accepted.is_err()).map(|l| l.name.as_str()).collect();
-        let mut accepted = Condition::of("Accepted", understood);
+        let mut accepted = Condition::of("Accepted", supported);
         if accepted.holds && !refused.is_empty() {
             let (holds, message) = (refused.len() < listeners.len(), format!("not accepted: {}", refused.join(", ")));
             accepted = Condition { holds, reason: "ListenersNotValid", message, ..accepted };

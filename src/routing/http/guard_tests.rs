@@ -138,8 +138,8 @@ fn a_guard_covers_every_spelling_of_its_path() {
     ] {
         for (written, annotations) in spellings.iter().flat_map(|it| [(it, &[RANGE][..]), (it, &[RANGE, REGEX][..])]) {
             let site = beside_site(ingress("b", written, annotations));
-            for asked in spellings {
-                assert_eq!(site.get(&format!("{asked}/x")), "403", "{written} {annotations:?} {asked}");
+            for requested in spellings {
+                assert_eq!(site.get(&format!("{requested}/x")), "403", "{written} {annotations:?} {requested}");
             }
             assert_eq!(site.get("/caf%C3%A8"), "/caf%C3%A8", "{written} {annotations:?}");
         }
@@ -148,12 +148,12 @@ fn a_guard_covers_every_spelling_of_its_path() {
 
 #[test]
 fn a_rewrite_keeps_the_escapes_of_what_it_captures() {
-    for (path, asked, expected) in [
+    for (path, requested, expected) in [
         ("/a/(.*)", "/a/b;c%3bd", "/b;c%3bd"),
         ("/café/(.*)", "/caf%C3%A9/a%3Fb%0A", "/a%3Fb"),
         ("/caf%C3%A9/(.*)", "/café/a%20b", "/a%20b"),
     ] {
-        assert_eq!(Compiled::of([ingress("a", path, &[("rewrite-target", "/$1")])]).get(asked), expected, "{path}");
+        assert_eq!(Compiled::of([ingress("a", path, &[("rewrite-target", "/$1")])]).get(requested), expected, "{path}");
     }
     let prefix = RouteMatch::of(0, path::test("/café", false).unwrap());
     assert_eq!(prefix.rewritten("/café/a%2Fb", &PathRewrite::Prefix("/x".into())), "/x/a%2Fb");
@@ -163,8 +163,8 @@ fn a_rewrite_keeps_the_escapes_of_what_it_captures() {
 fn a_guarded_implementation_specific_path_is_a_prefix_of_the_text() {
     let longer = ingress("c", "/admin-help", &[]);
     let site = Compiled::of([ingress("a", "/", &[]), ingress("b", "/admin", &[RANGE]), longer]);
-    let asked = ["/adminer", "/admin;x/users", "/admin-help/x", "/admi"];
-    assert_eq!(asked.map(|path| site.get(path)), ["403", "403", "/admin-help/x", "/admi"]);
+    let requested = ["/adminer", "/admin;x/users", "/admin-help/x", "/admi"];
+    assert_eq!(requested.map(|path| site.get(path)), ["403", "403", "/admin-help/x", "/admi"]);
 
     let (mut by_segment, mut classless) = (ingress("b", "/admin", &[RANGE]), ingress("b", "/admin", &[RANGE]));
     by_segment["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Prefix".into();
@@ -291,7 +291,7 @@ fn a_negative_lookahead_after_a_literal_is_matched() {
 /// Expected values come from nginx 1.22 with the `location` and `rewrite` directives that ingress-nginx generates.
 #[test]
 fn paths_are_rewritten_as_ingress_nginx_does() {
-    for (path, target, asked, expected) in [
+    for (path, target, requested, expected) in [
         ("/", "/", "/static/app.js", "/static/app.js"),
         ("/app", "/app", "/app/x", "/app/x"),
         ("/app", "/", "/app/x", "/"),
@@ -304,7 +304,7 @@ fn paths_are_rewritten_as_ingress_nginx_does() {
         ("/old/(.*)", "/n?p=$1", "/old/a&b=c+d", "/n?p=a%26b=c%2Bd"),
         ("/old/(.*)", "https://b.example/$1", "/old/x", "https://b.example/x"),
     ] {
-        assert_eq!(Compiled::of([ingress("a", path, &[("rewrite-target", target)])]).get(asked), expected, "{path}");
+        assert_eq!(Compiled::of([ingress("a", path, &[("rewrite-target", target)])]).get(requested), expected, "{path}");
     }
     let mut exact = ingress("a", "/exact", &[("rewrite-target", "/e/$1")]);
     exact["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Exact".into();

@@ -52,26 +52,26 @@ pub(super) fn add(builder: &mut Builder) {
     let ports = |address| [80, 443].map(|port| (Listen::outside(Protocol::Tcp, address, port), port == 443));
     let listeners = [None, address].into_iter().flat_map(ports).collect();
     let (secured, mains, closed_hosts) = Default::default();
-    let mut adding = IngressCompiler { builder, listeners, secured, mains, closed_hosts };
-    let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, adding.annotations(ingress))).collect();
+    let mut compiler = IngressCompiler { builder, listeners, secured, mains, closed_hosts };
+    let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, compiler.annotations(ingress))).collect();
     all.retain(|(ingress, annotations)| {
         let fits = fits(ingress, annotations);
         if !fits {
-            adding.builder.warn(ingress, "InvalidRule", "the Ingress has too many paths and is not served; split it".into());
+            compiler.builder.warn(ingress, "InvalidRule", "the Ingress has too many paths and is not served; split it".into());
             if annotations.is_guarded() {
-                adding.close_all(ingress, "it has too many paths", |_| true);
+                compiler.close_all(ingress, "it has too many paths", |_| true);
             }
         }
         fits
     });
-    all.iter().for_each(|(ingress, _)| adding.certificates(ingress));
-    all.iter().for_each(|(ingress, _)| adding.report_default_certificates(ingress));
+    all.iter().for_each(|(ingress, _)| compiler.certificates(ingress));
+    all.iter().for_each(|(ingress, _)| compiler.report_default_certificates(ingress));
     all.sort_by_key(|(_, annotations)| annotations.canary.is_some());
     for (ingress, annotations) in &all {
-        annotations.warnings.iter().for_each(|(reason, why)| adding.builder.warn(ingress, reason, why.clone()));
-        for way in ingress_paths(ingress) {
-            if let Err(why) = adding.add_path(ingress, annotations, &way, true) {
-                adding.builder.warn(ingress, "InvalidRule", why);
+        annotations.warnings.iter().for_each(|(reason, why)| compiler.builder.warn(ingress, reason, why.clone()));
+        for entry in ingress_paths(ingress) {
+            if let Err(why) = compiler.add_path(ingress, annotations, &entry, true) {
+                compiler.builder.warn(ingress, "InvalidRule", why);
             }
         }
     }
@@ -80,11 +80,11 @@ pub(super) fn add(builder: &mut Builder) {
     for (ingress, annotations) in all.iter().filter(|(_, annotations)| annotations.canary.is_none()) {
         if let Some(backend) = ingress.spec().get("defaultBackend").filter(|_| !ingress.spec()["rules"][0].is_null()) {
             // A conflict with another default backend is not this Ingress's error.
-            adding.add_path(ingress, annotations, &IngressPath { host: "", path: None, backend }, false).ok();
+            compiler.add_path(ingress, annotations, &IngressPath { host: "", path: None, backend }, false).ok();
         }
     }
     for ingress in classless.iter().filter(|ingress| Annotations::of(ingress).is_guarded()) {
-        adding.close_classless(ingress, &ours);
+        compiler.close_classless(ingress, &ours);
     }
     (builder.report.ingresses, builder.report.ingress_address) = (ours, address);
 }
@@ -117,8 +117,8 @@ fn partition_by_class(builder: &mut Builder) -> (Vec<Object>, Vec<Object>) {
 /// all paths.
 pub(super) fn fits(ingress: &Object, annotations: &Annotations) -> bool {
     let for_all = items(&ingress.spec()["tls"]).filter(|tls| tls["hosts"][0].is_null()).count();
-    let size = |way: &IngressPath| {
-        let patterns = match way.written().filter(|path| annotations.is_pattern(path)) {
+    let size = |entry: &IngressPath| {
+        let patterns = match entry.written().filter(|path| annotations.is_pattern(path)) {
             Some(path) => 1 + usize::from(path.contains("(?!")),
             None => 0,
         };
@@ -216,7 +216,7 @@ impl IngressCompiler<'_, '_> {
         }
         if let Some(key) = &annotations.host_guard {
             let hosts =
-                ingress_paths(ingress).into_iter().map(|way| (way.host.to_owned(), format!("{key} of {}", ingress.title())));
+                ingress_paths(ingress).into_iter().map(|entry| (entry.host.to_owned(), format!("{key} of {}", ingress.title())));
             self.closed_hosts.entry(ingress.namespace().to_owned()).or_default().extend(hosts);
         }
         annotations
@@ -226,7 +226,7 @@ impl IngressCompiler<'_, '_> {
         for tls in items(&ingress.spec()["tls"]) {
             let (secret, mut hosts) = (text(&tls["secretName"]), texts(&tls["hosts"]));
             if hosts.is_empty() {
-                hosts = ingress_paths(ingress).iter().map(|way| way.host.to_owned()).collect();
+                hosts = ingress_paths(ingress).iter().map(|entry| entry.host.to_owned()).collect();
             }
             self.builder.report.cert_requests.extend(CertRequest::of(ingress, secret, hosts.iter().cloned()));
             // Without a certificate, that of a less specific host is presented.
@@ -249,7 +249,7 @@ impl IngressCompiler<'_, '_> {
         for tls in items(&ingress.spec()["tls"]).filter(|tls| text(&tls["secretName"]).is_empty()) {
             let mut hosts = texts(&tls["hosts"]);
             if hosts.is_empty() {
-                hosts = ingress_paths(ingress).iter().map(|way| way.host.to_owned()).collect();
+                hosts = ingress_paths(ingress).iter().map(|entry| entry.host.to_owned()).collect();
             }
             let has_certificate = |host: &str| self.secured.get(host) == Some(&true);
             if let Some(host) =
@@ -264,12 +264,12 @@ impl IngressCompiler<'_, '_> {
     }
 
     /// Adds one path. If `claims` is set, its guards are also enforced on an older rule with the same match.
-    fn add_path(&mut self, ingress: &Object, annotations: &Annotations, way: &IngressPath, claims: bool) -> Result<(), String> {
-        let share = self.share(ingress, annotations, &way.backend["service"]);
-        let name = [ingress.namespace(), way.host, way.written().unwrap_or_default()].map(str::to_owned);
-        let dropped = |adding: &mut Self, why: String| {
+    fn add_path(&mut self, ingress: &Object, annotations: &Annotations, entry: &IngressPath, claims: bool) -> Result<(), String> {
+        let share = self.share(ingress, annotations, &entry.backend["service"]);
+        let name = [ingress.namespace(), entry.host, entry.written().unwrap_or_default()].map(str::to_owned);
+        let dropped = |compiler: &mut Self, why: String| {
             if annotations.is_guarded() {
-                adding.close_path(ingress, annotations, way, &why);
+                compiler.close_path(ingress, annotations, entry, &why);
             }
             why
         };
@@ -283,35 +283,35 @@ impl IngressCompiler<'_, '_> {
             let inherited = &self.builder.web.rules[main.rule].filters;
             let own = annotations.rule.filters.iter().filter(|filter| filter.is_guard() && !inherited.contains(filter));
             let share = WeightedBackend { filters: own.cloned().collect(), ..share };
-            return self.canary(way.host, &main, share, canary);
+            return self.canary(entry.host, &main, share, canary);
         }
-        let test = way.test(annotations).map_err(|why| dropped(self, why))?;
-        if let (Matcher::Prefix(_), Some(path)) = (&test, way.written())
+        let test = entry.test(annotations).map_err(|why| dropped(self, why))?;
+        if let (Matcher::Prefix(_), Some(path)) = (&test, entry.written())
             && annotations.is_guarded()
             && expression::looks_like_regex(path)
         {
             let why = format!("the path {path:?} looks like an expression, but use-regex is not set");
-            self.close(ingress, way.host, [way.widest_test()], &why);
+            self.close(ingress, entry.host, [entry.widest_test()], &why);
         }
         let mut rule = Rule { source: ingress.title(), backends: vec![share], ..annotations.rule.clone() };
-        rule.filters.retain(|filter| !matches!(filter, Filter::Path(_)) || annotations.rewrites(way.written()));
-        if let Some(guard) = self.host_guard(ingress, way.host).filter(|_| annotations.host_guard.is_none()) {
-            let why = format!("the host {:?} answers 503, since {guard} cannot be applied", way.host);
+        rule.filters.retain(|filter| !matches!(filter, Filter::Path(_)) || annotations.rewrites(entry.written()));
+        if let Some(guard) = self.host_guard(ingress, entry.host).filter(|_| annotations.host_guard.is_none()) {
+            let why = format!("the host {:?} answers 503, since {guard} cannot be applied", entry.host);
             self.builder.warn(ingress, "Unguarded", why);
             rule.filters = vec![Filter::Fail(503)];
         }
-        let is_secured = self.secured.contains_key(way.host)
-            || way.host.contains('.') && self.secured.contains_key(&wildcard(way.host));
+        let is_secured = self.secured.contains_key(entry.host)
+            || entry.host.contains('.') && self.secured.contains_key(&wildcard(entry.host));
         if annotations.secure.unwrap_or(is_secured) {
             rule.filters.insert(0, Filter::Secure);
         }
         let choice = RouteMatch::of(self.builder.rule(rule), test);
         self.mains.entry(name).or_insert_with(|| choice.clone());
-        if let Some(wider) = way.text_prefix(&choice.path).filter(|_| annotations.is_guarded()) {
+        if let Some(wider) = entry.text_prefix(&choice.path).filter(|_| annotations.is_guarded()) {
             // A conflict is reported once, for the path itself.
-            self.add_on_all_ports(way.host, &RouteMatch::of(choice.rule, wider), None).ok();
+            self.add_on_all_ports(entry.host, &RouteMatch::of(choice.rule, wider), None).ok();
         }
-        self.add_on_all_ports(way.host, &choice, Some(ingress).filter(|_| claims))
+        self.add_on_all_ports(entry.host, &choice, Some(ingress).filter(|_| claims))
     }
 
     /// Finds an unapplied guard of the whole host among the Ingresses of the same namespace.

@@ -170,12 +170,12 @@ impl RouteMatch {
         MATCH_OVERHEAD_BYTES + size(&self.path) + others.sum::<usize>()
     }
 
-    fn matches(&self, path: &str, alternatives: &[Vec<u8>], asked: &impl RequestInfo) -> bool {
+    fn matches(&self, path: &str, alternatives: &[Vec<u8>], request: &impl RequestInfo) -> bool {
         let parameter =
-            |name: &str| url::form_urlencoded::parse(asked.query().as_bytes()).find(|(found, _)| found == name);
+            |name: &str| url::form_urlencoded::parse(request.query().as_bytes()).find(|(found, _)| found == name);
         self.path.matches(path, alternatives)
-            && self.method.as_ref().is_none_or(|method| method == asked.method())
-            && self.headers.iter().all(|(name, test)| asked.header(name).is_some_and(|value| test.matches(&value, &[])))
+            && self.method.as_ref().is_none_or(|method| method == request.method())
+            && self.headers.iter().all(|(name, test)| request.header(name).is_some_and(|value| test.matches(&value, &[])))
             && self.query.iter().all(|(name, test)| parameter(name).is_some_and(|(_, value)| test.matches(&value, &[])))
     }
 
@@ -227,10 +227,10 @@ impl Paths {
         self.rest.first()
     }
 
-    pub(super) fn find<'a>(&'a self, path: &str, asked: &impl RequestInfo) -> Option<&'a RouteMatch> {
+    pub(super) fn find<'a>(&'a self, path: &str, request: &impl RequestInfo) -> Option<&'a RouteMatch> {
         let (canonical, alternatives) = (spelling::canonical(path), spelling::alternatives(path));
         let path = &*canonical;
-        let first = |list: &'a Vec<RouteMatch>| list.iter().find(|choice| choice.matches(path, &alternatives, asked));
+        let first = |list: &'a Vec<RouteMatch>| list.iter().find(|choice| choice.matches(path, &alternatives, request));
         self.exact.get(path).and_then(first).or_else(|| {
             let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
             let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));

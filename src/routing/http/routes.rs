@@ -54,10 +54,10 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
         Err(why) if copies > 0 => rules::close_guarded(builder, route, copies, why),
         _ => Vec::new(),
     };
-    let (mut counted, mut relatives) = (BTreeSet::new(), Vec::new());
+    let (mut counted, mut statuses) = (BTreeSet::new(), Vec::new());
     for (to, n, taken) in parents {
-        let understood = choices.as_ref().map(drop).map_err(|why| ("UnsupportedValue", why.clone()));
-        let mut accepted = Condition::of("Accepted", taken.clone().and(understood));
+        let supported = choices.as_ref().map(drop).map_err(|why| ("UnsupportedValue", why.clone()));
+        let mut accepted = Condition::of("Accepted", taken.clone().and(supported));
         for index in taken.into_iter().flatten() {
             let listener = &mut gateways[n].listeners[index];
             listener.attached += u32::from(choices.is_ok() && counted.insert((n, index)));
@@ -73,9 +73,9 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
             }
             listener.hosts.extend(hosts.into_iter().filter(|_| choices.is_ok()));
         }
-        relatives.push((to.clone(), vec![accepted, Condition::of("ResolvedRefs", resolved.clone())]));
+        statuses.push((to.clone(), vec![accepted, Condition::of("ResolvedRefs", resolved.clone())]));
     }
-    relatives
+    statuses
 }
 
 /// Returns the Gateway that a `parentRef` names; `None` if it names something else.

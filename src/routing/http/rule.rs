@@ -53,8 +53,8 @@ pub struct WeightedBackend {
 }
 
 /// Picks a backend by weight, using the random number `random`.
-pub fn pick_weighted(shares: &[WeightedBackend], lot: u64) -> Option<&WeightedBackend> {
-    let mut left = lot.checked_rem(shares.iter().map(|share| u64::from(share.weight)).sum())?;
+pub fn pick_weighted(shares: &[WeightedBackend], random: u64) -> Option<&WeightedBackend> {
+    let mut left = random.checked_rem(shares.iter().map(|share| u64::from(share.weight)).sum())?;
     shares.iter().find(|share| left.checked_sub(share.weight.into()).map(|rest| left = rest).is_none())
 }
 

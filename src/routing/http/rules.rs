@@ -26,11 +26,11 @@ pub(super) fn compile(
     gateways: &[&Object],
     copies: usize,
 ) -> (Result<Vec<RouteMatch>, String>, Result<(), Rejection>) {
-    let mut reading = RuleParser { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
+    let mut parser = RuleParser { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
     let (mut choices, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies.max(1));
     let read = items(&route.spec()["rules"]).try_for_each(|spec| {
         let rule = builder.web.rules.len();
-        builder.web.rules.push(reading.rule(spec)?);
+        builder.web.rules.push(parser.rule(spec)?);
         let any = spec["matches"][0].is_null().then_some(&Value::Null);
         for wanted in items(&spec["matches"]).chain(any) {
             let choice = choice(route.entry.key.kind.kind, rule, wanted)?;
@@ -41,7 +41,7 @@ pub(super) fn compile(
         }
         Ok::<_, String>(())
     });
-    let RuleParser { resolved, unguarded, .. } = reading;
+    let RuleParser { resolved, unguarded, .. } = parser;
     if let Some(why) = unguarded {
         builder.warn(route, "Unguarded", why);
     }
@@ -113,10 +113,10 @@ fn grpc_matcher(wanted: &Value) -> Result<Matcher, String> {
 }
 
 /// Builds header or query matchers. If a name occurs twice, the first entry wins.
-fn matchers(list: &Value, spelt: fn(&str) -> String) -> Result<Vec<(String, Matcher)>, String> {
+fn matchers(list: &Value, normalize_name: fn(&str) -> String) -> Result<Vec<(String, Matcher)>, String> {
     let mut tests: Vec<(String, Matcher)> = Vec::new();
     for item in items(list) {
-        let (name, value) = (spelt(text(&item["name"])), text(&item["value"]));
+        let (name, value) = (normalize_name(text(&item["name"])), text(&item["value"]));
         if tests.iter().all(|(other, _)| *other != name) {
             let is_pattern = item["type"] == "RegularExpression";
             tests.push((

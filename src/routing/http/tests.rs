@@ -47,11 +47,11 @@ fn route(name: &str, spec: &str) -> Value {
 }
 
 /// Returns the name of the object that serves a request on port 80, or the error status.
-fn served_by(view: &Snapshot, greeted: Option<&str>, host: &str, target: &str) -> String {
+fn served_by(view: &Snapshot, sni: Option<&str>, host: &str, target: &str) -> String {
     let web: GatewayConfig = serde_json::from_value(json!(Reader::track(view, GatewayConfig::of).0)).unwrap();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let found = web.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap().choose(
-        greeted,
+        sni,
         host,
         path,
         &Get(query),
@@ -194,8 +194,8 @@ fn ingresses_share_hosts_and_the_first_has_a_path() {
     let mut view =
         cluster([ingress("a", "a.test", "/x"), ingress("b", "a.test", "/x/"), ingress("wild", "*.example", "/"), rest]);
     assert_eq!(settle(&mut view, 0), ["b: Ingress shop/a has the same match for host a.test and takes precedence"]);
-    let asked = [("a.test", "/x/y"), ("a.test", "/xy"), ("a.example", "/"), ("a.b.example", "/")];
-    assert_eq!(asked.map(|(host, path)| served_by(&view, None, host, path)), ["a", "rest", "wild", "rest"]);
+    let requested = [("a.test", "/x/y"), ("a.test", "/xy"), ("a.example", "/"), ("a.b.example", "/")];
+    assert_eq!(requested.map(|(host, path)| served_by(&view, None, host, path)), ["a", "rest", "wild", "rest"]);
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn no_object_takes_all_memory() {
 
 #[test]
 fn a_gateway_is_told_which_addresses_it_can_have() {
-    for (asked, gateway_faults, listener_faults, shown) in [
+    for (requested, gateway_faults, listener_faults, shown) in [
         ("{type: IPAddress}", "", "", "192.0.2.9"),
         ("{value: 192.0.2.10}", "", "", "192.0.2.10"),
         ("{value: 192.0.2.2}", "", "", "192.0.2.2"),
@@ -243,13 +243,13 @@ fn a_gateway_is_told_which_addresses_it_can_have() {
         ("{value: 192.0.2.10}, {type: Hostname, value: a.test}", "UnsupportedAddress Invalid", "Invalid", ""),
     ] {
         let mut door =
-            yaml_object("Gateway", "door", &format!("gatewayClassName: skein, addresses: [{asked}], listeners: [{HTTP}]"));
+            yaml_object("Gateway", "door", &format!("gatewayClassName: skein, addresses: [{requested}], listeners: [{HTTP}]"));
         door["metadata"]["generation"] = 7.into();
         let status =
             &named(&cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9-192.0.2.10"})), door]), "door")["status"];
         let addresses: String = items(&status["addresses"]).map(|address| text(&address["value"])).collect();
         let listener = &status["listeners"][0];
-        assert_eq!([faults(status), faults(listener), addresses], [gateway_faults, listener_faults, shown], "{asked}");
+        assert_eq!([faults(status), faults(listener), addresses], [gateway_faults, listener_faults, shown], "{requested}");
         assert!(
             items(&status["conditions"]).chain(items(&listener["conditions"])).all(|c| c["observedGeneration"] == 7)
         );

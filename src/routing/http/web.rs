@@ -107,17 +107,17 @@ impl GatewayPort {
     ///
     /// # Errors
     /// Returns the status code to respond with.
-    pub fn choose(&self, greeted: Option<&str>, host: &str, path: &str, asked: &impl RequestInfo) -> Result<&RouteMatch, u16> {
+    pub fn choose(&self, sni: Option<&str>, host: &str, path: &str, request: &impl RequestInfo) -> Result<&RouteMatch, u16> {
         // Browsers reuse a connection for all names in its certificate, and open a new one on a 421.
         if let Some((name, site)) =
-            greeted.filter(|name| *name != host).and_then(|name| Some((name, self.sites(host).next()?)))
+            sni.filter(|name| *name != host).and_then(|name| Some((name, self.sites(host).next()?)))
             && site.isolated
             && self.sites(name).next().is_none_or(|other| !std::ptr::eq(site, other))
         {
             return Err(421);
         }
         for site in self.sites(host).take_while(|site| site.mode == Mode::Http) {
-            let found = site.hosts.find(host).find_map(|(_, paths)| paths.find(path, asked));
+            let found = site.hosts.find(host).find_map(|(_, paths)| paths.find(path, request));
             if found.is_some() || site.isolated {
                 return found.ok_or(404);
             }

@@ -37,13 +37,13 @@ impl Policy {
         let mut builder = Builder::new(reader, dns);
         for policy in &policies {
             let selector = selector(&policy.spec()["podSelector"]);
-            let is_meant = |pod: &Entry| pod.key.namespace == policy.namespace() && selector.matches(&pod.labels);
-            let meant: Vec<_> = here.iter().filter(|pod| pod.entry.is_some_and(is_meant)).collect();
-            for way in items(&policy.spec()["policyTypes"]).filter(|_| !meant.is_empty()) {
-                let out = way == "Egress";
-                for (pod, gaps) in meant.iter().zip(builder.allow_rules(policy, out, &meant)) {
-                    let walls = pods.entry(pod.address).or_default();
-                    if out { &mut walls.egress } else { &mut walls.ingress }.get_or_insert_default().extend(gaps);
+            let is_selected = |pod: &Entry| pod.key.namespace == policy.namespace() && selector.matches(&pod.labels);
+            let selected: Vec<_> = here.iter().filter(|pod| pod.entry.is_some_and(is_selected)).collect();
+            for direction in items(&policy.spec()["policyTypes"]).filter(|_| !selected.is_empty()) {
+                let out = direction == "Egress";
+                for (pod, gaps) in selected.iter().zip(builder.allow_rules(policy, out, &selected)) {
+                    let pod_rules = pods.entry(pod.address).or_default();
+                    if out { &mut pod_rules.egress } else { &mut pod_rules.ingress }.get_or_insert_default().extend(gaps);
                 }
             }
         }
@@ -115,13 +115,13 @@ impl<'a> Builder<'a> {
     fn remote_ingress(mut self, policies: &[Object], own: Ipv4Net) -> RemoteIngress {
         (self.within, self.known) = (own, BTreeMap::new());
         let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for policy in policies.iter().filter(|policy| items(&policy.spec()["policyTypes"]).any(|way| way == "Ingress"))
+        for policy in policies.iter().filter(|policy| items(&policy.spec()["policyTypes"]).any(|direction| direction == "Ingress"))
         {
             let selector = selector(&policy.spec()["podSelector"]);
             let all = self.pods(Some(policy.namespace()), &selector);
-            let meant: Vec<_> = all.iter().filter(|pod| pod.entry.is_some() && !own.contains(&pod.address)).collect();
-            if !meant.is_empty() {
-                for (pod, gaps) in meant.iter().zip(self.allow_rules(policy, false, &meant)) {
+            let selected: Vec<_> = all.iter().filter(|pod| pod.entry.is_some() && !own.contains(&pod.address)).collect();
+            if !selected.is_empty() {
+                for (pod, gaps) in selected.iter().zip(self.allow_rules(policy, false, &selected)) {
                     pods.entry(pod.address).or_default().extend(gaps);
                 }
             }
@@ -130,9 +130,9 @@ impl<'a> Builder<'a> {
     }
 
     /// Returns a policy's rules for each selected pod: egress rules if `out` is set, otherwise ingress rules.
-    fn allow_rules(&mut self, policy: &Object, out: bool, meant: &[&Peer]) -> Vec<Vec<AllowRule>> {
+    fn allow_rules(&mut self, policy: &Object, out: bool, selected: &[&Peer]) -> Vec<Vec<AllowRule>> {
         let (rules, ends) = if out { ("egress", "to") } else { ("ingress", "from") };
-        let (mut each, mut all) = (vec![Vec::new(); meant.len()], Vec::new());
+        let (mut each, mut all) = (vec![Vec::new(); selected.len()], Vec::new());
         for rule in items(&policy.spec()[rules]) {
             let peers = self.peers_of(policy.namespace(), &rule[ends]);
             if items(&rule["ports"]).len() == 0 {
@@ -152,7 +152,7 @@ impl<'a> Builder<'a> {
                         }
                     }
                     (_, Some(name)) => {
-                        for (pod, gaps) in meant.iter().zip(&mut each) {
+                        for (pod, gaps) in selected.iter().zip(&mut each) {
                             gaps.extend(pod.port(name, protocol).map(|port| gap(peers, port, port)));
                         }
                     }

@@ -26,7 +26,7 @@ pub struct ServiceBlocker {
 impl ServiceBlocker {
     /// Returns the blocked Services for `routes`.
     pub fn update(&mut self, routes: &Routes) -> BlockedServices {
-        let (mut before, mut shut) = (std::mem::take(&mut self.known), BlockedServices::new());
+        let (mut before, mut blocked) = (std::mem::take(&mut self.known), BlockedServices::new());
         if self.policy != routes.policy {
             before.clear();
         }
@@ -38,11 +38,11 @@ impl ServiceBlocker {
                 _ => blocked_pods(&self.policy, backends),
             };
             if !pods.is_empty() {
-                shut.entry(Arc::clone(&pods)).or_default().push(address);
+                blocked.entry(Arc::clone(&pods)).or_default().push(address);
             }
             self.known.insert(address, (Arc::clone(backends), pods));
         }
-        shut
+        blocked
     }
 }
 
@@ -50,8 +50,8 @@ impl ServiceBlocker {
 /// up.
 fn blocked_pods(policy: &Policy, Backends { endpoints, .. }: &Backends) -> Arc<[Ipv4Addr]> {
     let reaches = |pod: Ipv4Addr, to: SocketAddrV4| {
-        let fits = |gap: &AllowRule| gap.matches(&policy.remote.peers, Protocol::Tcp, pod, to.port());
-        policy.remote.pods.get(to.ip()).is_none_or(|gaps| gaps.iter().any(fits)) && policy.allows(Protocol::Tcp, pod, to)
+        let fits = |rule: &AllowRule| rule.matches(&policy.remote.peers, Protocol::Tcp, pod, to.port());
+        policy.remote.pods.get(to.ip()).is_none_or(|rules| rules.iter().any(fits)) && policy.allows(Protocol::Tcp, pod, to)
     };
     let is_out = |pod: &Ipv4Addr| !endpoints.is_empty() && endpoints.iter().all(|to| !reaches(*pod, to.address));
     policy.pods.keys().copied().filter(is_out).collect()

@@ -85,9 +85,9 @@ impl Policy {
     /// Returns whether `from` may connect to `to`. Only ends that are local pods are checked.
     pub fn allows(&self, protocol: Protocol, from: Ipv4Addr, to: SocketAddrV4) -> bool {
         let Some(own) = self.guarded.filter(|_| from != *to.ip()) else { return true };
-        let passes = |pod: Ipv4Addr, other: Ipv4Addr, wall: fn(&PodRules) -> &Option<Vec<AllowRule>>| {
-            let fits = |gap: &AllowRule| gap.matches(&self.peers, protocol, other, to.port());
-            let is_open = |walls| wall(walls).as_ref().is_none_or(|gaps| gaps.iter().any(fits));
+        let passes = |pod: Ipv4Addr, other: Ipv4Addr, direction: fn(&PodRules) -> &Option<Vec<AllowRule>>| {
+            let fits = |rule: &AllowRule| rule.matches(&self.peers, protocol, other, to.port());
+            let is_open = |pod_rules| direction(pod_rules).as_ref().is_none_or(|rules| rules.iter().any(fits));
             !own.contains(&pod) || self.pods.get(&pod).is_some_and(is_open)
         };
         // A node can always reach its own pods. It is identified by the lowest address of its pod CIDR.

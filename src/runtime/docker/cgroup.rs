@@ -42,13 +42,13 @@ impl FreezerFile {
 pub struct ThawGuard(Child);
 
 impl ThawGuard {
-    pub fn start(switches: &[FreezerFile]) -> io::Result<Self> {
+    pub fn start(files: &[FreezerFile]) -> io::Result<Self> {
         // systemd and terminals send these signals to all of the agent's child processes.
         const SCRIPT: &str = r#"trap '' HUP INT TERM; read _; while [ $# -gt 0 ]; do echo "$1" >"$2"; shift 2; done"#;
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SCRIPT, "skein-thaw"]).process_group(0);
-        for switch in switches {
-            shell.arg(switch.state_value(false)).arg(&switch.0);
+        for freezer in files {
+            shell.arg(freezer.state_value(false)).arg(&freezer.0);
         }
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
     }
@@ -77,11 +77,11 @@ mod tests {
     /// Runs on each cgroup version that this machine has.
     #[test]
     fn a_writer_stands_still_until_whoever_has_frozen_it_dies() {
-        let places = [("freezer", V1_STATE_FILE), ("unified", "cgroup.freeze"), ("", "cgroup.freeze")];
-        let places = places.map(|(name, file)| (Path::new(ROOT).join(name), file));
-        let places = Vec::from_iter(places.iter().filter(|(root, _)| root.join("cgroup.procs").exists()));
-        assert!(!places.is_empty(), "this machine has no freezer");
-        for (root, file) in places {
+        let hierarchies = [("freezer", V1_STATE_FILE), ("unified", "cgroup.freeze"), ("", "cgroup.freeze")];
+        let hierarchies = hierarchies.map(|(name, file)| (Path::new(ROOT).join(name), file));
+        let hierarchies = Vec::from_iter(hierarchies.iter().filter(|(root, _)| root.join("cgroup.procs").exists()));
+        assert!(!hierarchies.is_empty(), "this machine has no freezer");
+        for (root, file) in hierarchies {
             let (group, log) =
                 (root.join(format!("skein-test-{}", std::process::id())), tempfile::NamedTempFile::new().unwrap());
             // Move the writer to a child cgroup, as an init system in a container does.
@@ -90,16 +90,16 @@ mod tests {
             let mut writer =
                 writer.args(["-c", "while :; do echo; done"]).stdout(log.reopen().unwrap()).spawn().unwrap();
             let moved = fs::write(group.join("below/cgroup.procs"), writer.id().to_string()).is_ok();
-            let (switches, size) = ([FreezerFile(group.join(file))], || log.as_file().metadata().unwrap().len());
-            let (mut safeguard, switch) = (ThawGuard::start(&switches).unwrap(), &switches[0]);
+            let (files, size) = ([FreezerFile(group.join(file))], || log.as_file().metadata().unwrap().len());
+            let (mut guard, freezer) = (ThawGuard::start(&files).unwrap(), &files[0]);
             let freezes =
-                eventually(|| size() > 0) && eventually(|| switch.set(true).and_then(|()| switch.is_frozen()).unwrap_or(false));
+                eventually(|| size() > 0) && eventually(|| freezer.set(true).and_then(|()| freezer.is_frozen()).unwrap_or(false));
             let then = size();
             sleep(Duration::from_millis(50));
             let stands = size() == then;
-            drop(safeguard.0.stdin.take());
-            let goes_on = eventually(|| size() > then) && !switch.is_frozen().unwrap();
-            switch.set(false).and_then(|()| writer.kill()).unwrap();
+            drop(guard.0.stdin.take());
+            let goes_on = eventually(|| size() > then) && !freezer.is_frozen().unwrap();
+            freezer.set(false).and_then(|()| writer.kill()).unwrap();
             writer.wait().unwrap();
             eventually(|| fs::remove_dir(group.join("below")).and_then(|()| fs::remove_dir(&group)).is_ok());
             assert_eq!([moved, freezes, stands, goes_on], [true; 4], "{}", root.display());

@@ -106,8 +106,8 @@ impl Client {
     /// Creates a container and returns its ID.
     pub async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<String, Error> {
         let options = CreateContainerOptionsBuilder::default().name(name).build();
-        let made = self.call("create a container", WRITE_TIMEOUT, self.docker.create_container(Some(options), body)).await?;
-        Ok(made.id)
+        let created = self.call("create a container", WRITE_TIMEOUT, self.docker.create_container(Some(options), body)).await?;
+        Ok(created.id)
     }
 
     /// Starts a container.
@@ -209,7 +209,7 @@ impl Client {
     }
 
     /// Runs a command in a container. Returns its exit code and at most `max_bytes` of its output.
-    pub async fn exec(&self, container: &str, command: &[String], most: usize) -> Result<(i64, Vec<u8>), Error> {
+    pub async fn exec(&self, container: &str, command: &[String], max_bytes: usize) -> Result<(i64, Vec<u8>), Error> {
         use bollard::exec::{CreateExecOptions, StartExecResults};
         let options = CreateExecOptions {
             cmd: Some(command.to_vec()),
@@ -223,7 +223,7 @@ impl Client {
         if let StartExecResults::Attached { mut output, .. } = started {
             while let Some(piece) = output.next().await {
                 let piece = piece.map_err(|e| Error::classify(&self.socket, e))?.into_bytes();
-                let remaining = most.saturating_sub(written.len());
+                let remaining = max_bytes.saturating_sub(written.len());
                 written.extend_from_slice(&piece[..piece.len().min(remaining)]);
             }
         }

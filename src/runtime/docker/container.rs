@@ -74,7 +74,7 @@ impl Engine {
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let _thawed = if self.dir(pod.uid).persistent().exists() { Some(self.freeze_lock.read().await) } else { None };
         let mut tries = NAME_CONFLICT_RETRIES;
-        let made = loop {
+        let created_id = loop {
             match self.create(&client, pod, &name, body.clone()).await {
                 Err(error) if error.is_conflict() && tries > 0 => {
                     if let Some(found) = self.adopt_or_clear(&client, pod, &name, &spec, &sandbox).await? {
@@ -87,7 +87,7 @@ impl Engine {
                 other => break other?,
             }
         };
-        let started = self.start(&client, pod, &name, made, body).await;
+        let started = self.start(&client, pod, &name, created_id, body).await;
         let id = started.map_err(|error| StartFailure { created: true, error })?;
         let found = client.inspect(&id).await?;
         Ok((id, found))
@@ -130,25 +130,25 @@ impl Engine {
     }
 
     async fn mounts(&self, pod: &PodRef, spec: &ContainerSpec) -> Result<Vec<Mount>, Error> {
-        let (dir, spec, own) = (self.dir(pod.uid), spec.clone(), self.config.dir.clone());
+        let (dir, spec, data_dir) = (self.dir(pod.uid), spec.clone(), self.config.dir.clone());
         blocking(move || {
             let mut binds = Vec::new();
             for (index, mount) in spec.mounts.iter().enumerate() {
                 let mut source = dir.volume(&mount.volume)?;
                 let both_ways = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, both)| *both);
                 if !spec.may_mount_data_dir && dir.is_host_path(&mount.volume) {
-                    let place = dir.sub_paths(&spec.name).join(format!("{index}.host"));
-                    host_paths::pin(&source, &place, &own)?;
+                    let target = dir.sub_paths(&spec.name).join(format!("{index}.host"));
+                    host_paths::pin(&source, &target, &data_dir)?;
                     // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full
                     // control of the host anyway.
                     if both_ways != Some(true) {
-                        source = place;
+                        source = target;
                     }
                 }
                 if !mount.sub_path.is_empty() {
-                    let place = dir.sub_paths(&spec.name).join(index.to_string());
-                    mounts::mount_sub_path(&source, &mount.sub_path, &place)?;
-                    source = place;
+                    let target = dir.sub_paths(&spec.name).join(index.to_string());
+                    mounts::mount_sub_path(&source, &mount.sub_path, &target)?;
+                    source = target;
                 }
                 let propagation = both_ways.map(|both| host_paths::propagation(&source, both)).transpose()?;
                 let bind_options =
@@ -202,11 +202,11 @@ impl Engine {
         client: &Client,
         pod: &PodRef,
         name: &str,
-        made: String,
+        created_id: String,
         mut body: ContainerCreateBody,
     ) -> Result<String, Error> {
         let known = self.oom_score_floor.load(Ordering::Relaxed);
-        let first = match self.start_or_remove(client, pod, made).await {
+        let first = match self.start_or_remove(client, pod, created_id).await {
             Err(error @ Error::Refused { .. }) if !known && raise_oom_score(&mut body) => error,
             other => return other,
         };

@@ -210,76 +210,76 @@ mod tests {
 
     #[test]
     fn files_are_replaced_as_one() {
-        let place = test_volume();
-        place.write(&[file("a", "1", 0o644), file("sub/b", "2", 0o400)]);
-        assert_eq!((place.read("a").as_deref(), place.read("sub/b").as_deref()), (Some("1"), Some("2")));
-        let mode = |path: &str| fs::metadata(place.1.join(path)).unwrap().mode() & 0o7777;
+        let fixture = test_volume();
+        fixture.write(&[file("a", "1", 0o644), file("sub/b", "2", 0o400)]);
+        assert_eq!((fixture.read("a").as_deref(), fixture.read("sub/b").as_deref()), (Some("1"), Some("2")));
+        let mode = |path: &str| fs::metadata(fixture.1.join(path)).unwrap().mode() & 0o7777;
         assert_eq!((mode("sub"), mode("sub/b")), (0o755, 0o400));
 
         // A reader that holds the old directory open never sees a mix of old and new files.
-        place.write(&[file("a", "3", 0o644), file("c", "4", 0o644)]);
-        assert_eq!((place.read("a").as_deref(), place.read("c").as_deref()), (Some("3"), Some("4")));
-        assert_eq!(place.names(), ["..1", "..data", "a", "c"].map(String::from).into());
+        fixture.write(&[file("a", "3", 0o644), file("c", "4", 0o644)]);
+        assert_eq!((fixture.read("a").as_deref(), fixture.read("c").as_deref()), (Some("3"), Some("4")));
+        assert_eq!(fixture.names(), ["..1", "..data", "a", "c"].map(String::from).into());
     }
 
     #[test]
     fn an_equal_rewrite_changes_nothing() {
-        let place = test_volume();
+        let fixture = test_volume();
         let files = [file("a", "1", 0o644), file("sub/b", "2", 0o644)];
-        place.write(&files);
-        let before = place.data();
-        place.write(&files);
-        assert_eq!(place.data(), before);
-        place.write(&[file("a", "1", 0o600), file("sub/b", "2", 0o644)]);
-        assert_ne!(place.data(), before, "a mode is a change");
-        let before = place.data();
-        place.write(&[file("a", "1", 0o600)]);
-        assert_ne!(place.data(), before, "removing a file is a change");
+        fixture.write(&files);
+        let before = fixture.data();
+        fixture.write(&files);
+        assert_eq!(fixture.data(), before);
+        fixture.write(&[file("a", "1", 0o600), file("sub/b", "2", 0o644)]);
+        assert_ne!(fixture.data(), before, "a mode is a change");
+        let before = fixture.data();
+        fixture.write(&[file("a", "1", 0o600)]);
+        assert_ne!(fixture.data(), before, "removing a file is a change");
     }
 
     #[test]
     fn what_a_crash_left_is_swept() {
-        let place = test_volume();
-        fs::create_dir(place.1.join("..0")).unwrap();
-        symlink("..0", place.1.join(NEXT)).unwrap();
-        place.write(&[file("a", "1", 0o644)]);
-        assert_eq!(place.read("a").as_deref(), Some("1"));
-        assert_eq!(place.names().len(), 3, "a, ..data and its directory");
+        let fixture = test_volume();
+        fs::create_dir(fixture.1.join("..0")).unwrap();
+        symlink("..0", fixture.1.join(NEXT)).unwrap();
+        fixture.write(&[file("a", "1", 0o644)]);
+        assert_eq!(fixture.read("a").as_deref(), Some("1"));
+        assert_eq!(fixture.names().len(), 3, "a, ..data and its directory");
     }
 
     #[test]
     fn a_volume_may_have_no_files_and_two_of_one_path() {
-        let place = test_volume();
-        place.write(&[file("a", "1", 0o644), file("./a", "2", 0o644)]);
-        assert_eq!(place.read("a").as_deref(), Some("2"));
-        place.write(&[]);
-        assert_eq!(place.names(), ["..1", "..data"].map(String::from).into());
+        let fixture = test_volume();
+        fixture.write(&[file("a", "1", 0o644), file("./a", "2", 0o644)]);
+        assert_eq!(fixture.read("a").as_deref(), Some("2"));
+        fixture.write(&[]);
+        assert_eq!(fixture.names(), ["..1", "..data"].map(String::from).into());
     }
 
     #[test]
     fn a_groups_files_are_the_groups() {
-        let place = test_volume();
+        let fixture = test_volume();
         let files = [file("sub/key", "k", 0o440)];
-        write(&place.1, &files, None).unwrap();
-        write(&place.1, &files, Some(2000)).unwrap();
+        write(&fixture.1, &files, None).unwrap();
+        write(&fixture.1, &files, Some(2000)).unwrap();
         let of = |path: &str| {
-            let found = fs::metadata(place.1.join(path)).unwrap();
+            let found = fs::metadata(fixture.1.join(path)).unwrap();
             (found.uid(), found.gid(), found.mode() & 0o7777)
         };
         assert_eq!((of("sub"), of("sub/key")), ((0, 2000, 0o2755), (0, 2000, 0o440)));
-        let before = place.data();
-        write(&place.1, &files, Some(2000)).unwrap();
-        assert_eq!(place.data(), before);
+        let before = fixture.data();
+        write(&fixture.1, &files, Some(2000)).unwrap();
+        assert_eq!(fixture.data(), before);
     }
 
     #[test]
     fn folders_made_for_a_sub_path_are_not_in_the_way() {
-        let place = test_volume();
-        place.write(&[file("a", "1", 0o644)]);
-        fs::create_dir(place.1.join("later")).unwrap();
-        place.write(&[file("a", "2", 0o644)]);
-        place.write(&[file("later", "3", 0o644)]);
-        assert!(place.1.join("later").is_dir(), "a container may have it mounted");
+        let fixture = test_volume();
+        fixture.write(&[file("a", "1", 0o644)]);
+        fs::create_dir(fixture.1.join("later")).unwrap();
+        fixture.write(&[file("a", "2", 0o644)]);
+        fixture.write(&[file("later", "3", 0o644)]);
+        assert!(fixture.1.join("later").is_dir(), "a container may have it mounted");
     }
 
     /// Tampers with a volume, given its path and a host directory.
@@ -311,15 +311,15 @@ mod tests {
             }),
         ];
         for (what, prepare) in hostile {
-            let place = test_volume();
-            let host = place.0.path().join("host");
+            let fixture = test_volume();
+            let host = fixture.0.path().join("host");
             fs::create_dir(&host).unwrap();
             fs::write(host.join("a"), "the host's").unwrap();
-            place.write(&[file("a", "1", 0o644)]);
-            prepare(&place.1, &host);
-            place.write(&[file("a", "2", 0o666)]);
-            place.write(&[file("b", "3", 0o666)]);
-            assert_eq!(place.read("b").as_deref(), Some("3"), "{what}");
+            fixture.write(&[file("a", "1", 0o644)]);
+            prepare(&fixture.1, &host);
+            fixture.write(&[file("a", "2", 0o666)]);
+            fixture.write(&[file("b", "3", 0o666)]);
+            assert_eq!(fixture.read("b").as_deref(), Some("3"), "{what}");
             assert_eq!(fs::read_to_string(host.join("a")).unwrap(), "the host's", "{what}");
             assert_eq!(fs::metadata(host.join("a")).unwrap().mode() & 0o777, 0o644, "{what}");
             assert_eq!(fs::read_dir(&host).unwrap().count(), 1, "{what}");

@@ -220,11 +220,11 @@ impl Session<'_> {
 
     /// Requests a listing if the container was removed externally.
     fn vanished(&self, pod: &PodRef, id: &str) {
-        let robbed = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
+        let removed_externally = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
             known.ended.remove(id);
             !known.removing && known.tracked.contains(id)
         });
-        if robbed {
+        if removed_externally {
             self.engine.needs_relist.store(true, Ordering::Relaxed);
         }
     }
@@ -288,16 +288,16 @@ mod tests {
             .with_ansi(false)
             .with_writer(move || writer.clone())
             .finish();
-        let news = tracing::subscriber::with_default(subscriber, || {
+        let is_new = tracing::subscriber::with_default(subscriber, || {
             let mut outage = Outage::default();
             outage.mark_up("docker://27.1.0");
-            let whys = ["cannot reach Docker at /run/d.sock: no answer", "the same", "the same"];
-            let news = whys.map(|why| outage.mark_down(why));
+            let causes = ["cannot reach Docker at /run/d.sock: no answer", "the same", "the same"];
+            let is_new = causes.map(|why| outage.mark_down(why));
             outage.mark_up("docker://27.1.0");
             outage.mark_up("docker://27.1.0");
-            news
+            is_new
         });
-        assert_eq!(news, [true, true, false], "a new cause is reported but not logged");
+        assert_eq!(is_new, [true, true, false], "a new cause is reported but not logged");
         let logged = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
         let lines: Vec<&str> = logged.lines().map(str::trim).collect();
         assert_eq!(

@@ -55,19 +55,19 @@ async fn hold(
     released: oneshot::Receiver<()>,
 ) -> Result<Duration, Error> {
     let _gate = engine.freeze_lock.write().await;
-    let switches = engine.freezer_files(dir).await?;
+    let freezers = engine.freezer_files(dir).await?;
     let (list, lines) =
-        (engine.frozen_list(), String::from_iter(switches.iter().map(|one| format!("{}\n", one.0.display()))));
+        (engine.frozen_list(), String::from_iter(freezers.iter().map(|one| format!("{}\n", one.0.display()))));
     fs::write(&list, lines).map_err(failed("write", &list))?;
-    let _safeguard = ThawGuard::start(&switches).inspect_err(
+    let _guard = ThawGuard::start(&freezers).inspect_err(
         |error| tracing::warn!(%error, "failed to start the thaw guard; an agent crash now leaves the pod frozen"),
     );
     engine.freezes.fetch_add(1, Ordering::Relaxed);
     let began = Instant::now();
-    let held = timeout(MAX_FREEZE, engine.shutdown.run_until_cancelled(keep_frozen(&switches, frozen, released))).await;
-    thaw(&switches, &list);
+    let held = timeout(MAX_FREEZE, engine.shutdown.run_until_cancelled(keep_frozen(&freezers, frozen, released))).await;
+    thaw(&freezers, &list);
     match held {
-        Ok(Some(done)) => done.map(|()| if switches.is_empty() { Duration::ZERO } else { began.elapsed() }),
+        Ok(Some(done)) => done.map(|()| if freezers.is_empty() { Duration::ZERO } else { began.elapsed() }),
         Ok(None) => Err(Error::Files("the agent is shutting down".into())),
         Err(_) => Err(Error::Files(format!(
             "failed to read the files being written within the freeze limit of {MAX_FREEZE:?}: the disk is too slow \
@@ -77,14 +77,14 @@ async fn hold(
 }
 
 async fn keep_frozen(
-    switches: &[FreezerFile],
+    freezers: &[FreezerFile],
     frozen: oneshot::Sender<()>,
     released: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
-    let are_frozen = || switches.iter().all(|switch| switch.is_frozen().unwrap_or(false));
+    let are_frozen = || freezers.iter().all(|freezer| freezer.is_frozen().unwrap_or(false));
     while !are_frozen() {
         // With cgroup v1, the write must be repeated for tasks that were busy.
-        switches.iter().try_for_each(|switch| switch.set(true).map_err(failed("freeze", &switch.0)))?;
+        freezers.iter().try_for_each(|freezer| freezer.set(true).map_err(failed("freeze", &freezer.0)))?;
         sleep(Duration::from_millis(1)).await;
     }
     frozen.send(()).ok();
@@ -92,9 +92,9 @@ async fn keep_frozen(
     if are_frozen() { Ok(()) } else { Err(Error::Files("a container was thawed or exited during the sync".into())) }
 }
 
-fn thaw(switches: &[FreezerFile], list: &Path) {
+fn thaw(freezers: &[FreezerFile], list: &Path) {
     // A container that has exited has no freezer file any more.
-    switches.iter().for_each(|switch| drop(switch.set(false)));
+    freezers.iter().for_each(|freezer| drop(freezer.set(false)));
     fs::remove_file(list).ok();
 }
 
@@ -106,16 +106,16 @@ impl Engine {
     }
 
     async fn freezer_files(&self, dir: PathBuf) -> Result<Vec<FreezerFile>, Error> {
-        let mut switches = Vec::new();
+        let mut freezers = Vec::new();
         for id in self.running_on(dir).await?.into_iter().filter(|c| !is_sandbox(c)).filter_map(|c| c.id) {
             let state = state_of(&self.client()?.inspect(&id).await?);
             // Leave externally paused containers paused.
             let Some(pid) = state.pid.filter(|pid| *pid > 0 && state.paused != Some(true)) else { continue };
             let found =
                 fs::read_to_string(format!("/proc/{pid}/cgroup")).ok().and_then(|table| FreezerFile::of(&table, &id));
-            switches.push(found.ok_or_else(|| Error::Files(format!("failed to find the cgroup of container {id}")))?);
+            freezers.push(found.ok_or_else(|| Error::Files(format!("failed to find the cgroup of container {id}")))?);
         }
-        Ok(switches)
+        Ok(freezers)
     }
 
     /// Lists the running containers and sandboxes of the pods that link to a directory.

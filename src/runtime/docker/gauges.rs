@@ -68,13 +68,13 @@ async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
 
 /// Executes a host action.
 pub async fn execute(engine: Arc<Engine>, action: HostAction) {
-    let weights = match action {
+    let usage = match action {
         HostAction::MeasureMemory(pods) => weigh::memory(&engine, pods).await,
         HostAction::MeasureDisk(pods) => weigh::disk(&engine, pods).await,
         HostAction::Kill(pod, containers) => return engine.kill(&pod, containers).await,
         HostAction::RemoveImages(ids) => return remove_images(&engine, ids).await,
     };
-    engine.reporter.send(Observation::Measured(weights)).await;
+    engine.reporter.send(Observation::Measured(usage)).await;
 }
 
 async fn remove_images(engine: &Engine, ids: Vec<String>) {

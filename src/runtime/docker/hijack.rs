@@ -147,9 +147,9 @@ mod tests {
         for early in ["", "prompt> "] {
             let daemon = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let mut asked = Vec::new();
-                while !asked.ends_with(b"{}") {
-                    assert!(stream.read_buf(&mut asked).await.unwrap() > 0);
+                let mut request_bytes = Vec::new();
+                while !request_bytes.ends_with(b"{}") {
+                    assert!(stream.read_buf(&mut request_bytes).await.unwrap() > 0);
                 }
                 stream.write_all(format!("{HEAD}{early}").as_bytes()).await.unwrap();
                 stream
@@ -157,10 +157,10 @@ mod tests {
             let path = socket.to_str().unwrap();
             let (opened, mut daemon) = tokio::join!(open(path, "/exec/1/start", "{}".into()), daemon);
             let (mut reader, mut writer) = opened.unwrap().into_split();
-            let mut heard = vec![0; early.len()];
+            let mut received = vec![0; early.len()];
             // The process writes nothing more until it gets input.
-            reader.read_exact(&mut heard).await.unwrap();
-            assert_eq!(heard, early.as_bytes());
+            reader.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, early.as_bytes());
             writer.write_all(b"ls").await.unwrap();
             let mut typed = [0; 2];
             daemon.read_exact(&mut typed).await.unwrap();
@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     fn a_terminal_may_say_anything() {
-        let said = b"\x01\0\0\0\0\0\0\x03not a head";
-        assert_eq!(read(true, &[said]), [Frame::Output(Bytes::from_static(said))]);
+        let raw = b"\x01\0\0\0\0\0\0\x03not a head";
+        assert_eq!(read(true, &[raw]), [Frame::Output(Bytes::from_static(raw))]);
     }
 
     #[test]

@@ -42,15 +42,15 @@ struct Location {
 
 /// Bind-mounts the resolved host `path` at `target`, which is created. Fails if that would expose the agent's
 /// `data_dir`.
-pub fn pin(path: &Path, place: &Path, own: &Path) -> Result<(), Error> {
+pub fn pin(path: &Path, target: &Path, data_dir: &Path) -> Result<(), Error> {
     let opened = open(path)?;
-    if exposes(&opened, own)? {
+    if exposes(&opened, data_dir)? {
         return Err(Error::Files(data_dir_error(&path.display().to_string())));
     }
     let source = fd_path(&opened);
     let is_dir = fs::metadata(&source).map_err(failed("read", path))?.is_dir();
-    create_mount_point(place, is_dir)?;
-    let at = |source: Option<&Path>, flags| mount(source, place, None::<&str>, flags, None::<&str>);
+    create_mount_point(target, is_dir)?;
+    let at = |source: Option<&Path>, flags| mount(source, target, None::<&str>, flags, None::<&str>);
     at(Some(&source), MsFlags::MS_BIND | MsFlags::MS_REC)
         // Otherwise an unmount here would propagate to the host.
         .and_then(|()| at(None, MsFlags::MS_SLAVE | MsFlags::MS_REC))
@@ -69,19 +69,19 @@ pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
     }
     if !found.as_ref().is_some_and(|mount| mount.is_shared) {
         let at = |source: Option<&Path>, flag| mount(source, path, None::<&str>, flag | MsFlags::MS_REC, None::<&str>);
-        let own =
+        let data_dir =
             if found.is_some_and(|mount| mount.point == path) { Ok(()) } else { at(Some(path), MsFlags::MS_BIND) };
-        own.and_then(|()| at(None, MsFlags::MS_SHARED)).map_err(|errno| failed("share", path)(errno.into()))?;
+        data_dir.and_then(|()| at(None, MsFlags::MS_SHARED)).map_err(|errno| failed("share", path)(errno.into()))?;
     }
     Ok(Propagation::RSHARED)
 }
 
 /// Fails if `path` is missing and would be created inside `data_dir`, where the agent would mistake it for its own
 /// file.
-pub fn check_creatable(path: &Path, own: &Path) -> Result<(), Error> {
+pub fn check_creatable(path: &Path, data_dir: &Path) -> Result<(), Error> {
     let there = path.ancestors().find(|above| fs::symlink_metadata(above).is_ok());
     match there {
-        Some(above) if above != path && is_within(&open(above)?, own)? => {
+        Some(above) if above != path && is_within(&open(above)?, data_dir)? => {
             Err(Error::Files(format!("hostPath {path:?} would be created in the agent's data directory")))
         }
         // A dangling symlink, whose target would be created.
@@ -101,16 +101,16 @@ fn fd_path(opened: &File) -> PathBuf {
 }
 
 /// Returns whether the opened path is the data directory, is inside it, or contains it.
-fn exposes(opened: &File, own: &Path) -> Result<bool, Error> {
-    let (table, spot) = (table()?, locate(opened)?);
+fn exposes(opened: &File, data_dir: &Path) -> Result<bool, Error> {
+    let (table, location) = (table()?, locate(opened)?);
     // A mount in another namespace, such as a container's, cannot be checked from here and is refused.
-    let is_known = table.iter().any(|mount| mount.id == spot.mount);
-    Ok(!is_known || aliases(&table, &self::locate(&open(own)?)?).iter().any(|place| paths_overlap(&spot.path, place)))
+    let is_known = table.iter().any(|mount| mount.id == location.mount);
+    Ok(!is_known || aliases(&table, &self::locate(&open(data_dir)?)?).iter().any(|target| paths_overlap(&location.path, target)))
 }
 
-fn is_within(opened: &File, own: &Path) -> Result<bool, Error> {
-    let (table, spot) = (table()?, locate(opened)?);
-    Ok(aliases(&table, &self::locate(&open(own)?)?).iter().any(|place| spot.path.starts_with(place)))
+fn is_within(opened: &File, data_dir: &Path) -> Result<bool, Error> {
+    let (table, location) = (table()?, locate(opened)?);
+    Ok(aliases(&table, &self::locate(&open(data_dir)?)?).iter().any(|target| location.path.starts_with(target)))
 }
 
 fn locate(opened: &File) -> Result<Location, Error> {
@@ -179,11 +179,11 @@ mod tests {
     fn neither_links_nor_detours_lead_to_the_data_folder() {
         let keep = tempfile::tempdir().unwrap();
         let at = |path: &str| keep.path().join(path);
-        let own = at("var/skein");
-        fs::create_dir_all(own.join("pods")).unwrap();
+        let data_dir = at("var/skein");
+        fs::create_dir_all(data_dir.join("pods")).unwrap();
         fs::create_dir_all(at("srv/in")).unwrap();
-        fs::write(own.join("identity"), "secret").unwrap();
-        symlink(&own, at("srv/folder")).unwrap();
+        fs::write(data_dir.join("identity"), "secret").unwrap();
+        symlink(&data_dir, at("srv/folder")).unwrap();
         symlink("../var", at("srv/above")).unwrap();
         symlink("folder/identity", at("srv/file")).unwrap();
         symlink("/proc/self/root", at("srv/root")).unwrap();
@@ -199,12 +199,12 @@ mod tests {
             "srv/../var",
             "srv/in/../folder/pods",
         ] {
-            assert!(exposes(&open(&at(path)).unwrap(), &own).unwrap(), "{path}");
+            assert!(exposes(&open(&at(path)).unwrap(), &data_dir).unwrap(), "{path}");
         }
         for path in [at("srv"), at("srv/in"), "/dev/null".into(), process] {
-            assert!(!exposes(&open(&path).unwrap(), &own).unwrap(), "{}", path.display());
+            assert!(!exposes(&open(&path).unwrap(), &data_dir).unwrap(), "{}", path.display());
         }
-        let refused = pin(&at("srv/file"), &at("place"), &own).unwrap_err().to_string();
+        let refused = pin(&at("srv/file"), &at("place"), &data_dir).unwrap_err().to_string();
         assert!(refused.contains("srv/file\" exposes the agent's data directory"), "{refused}");
         assert!(!at("place").exists());
     }
@@ -213,15 +213,15 @@ mod tests {
     fn nothing_is_made_in_the_data_folder() {
         let keep = tempfile::tempdir().unwrap();
         let at = |path: &str| keep.path().join(path);
-        let own = at("skein");
-        fs::create_dir(&own).unwrap();
-        symlink(&own, at("link")).unwrap();
-        symlink(own.join("joining"), at("nowhere")).unwrap();
+        let data_dir = at("skein");
+        fs::create_dir(&data_dir).unwrap();
+        symlink(&data_dir, at("link")).unwrap();
+        symlink(data_dir.join("joining"), at("nowhere")).unwrap();
         for path in ["skein/new", "skein/new/deep", "link/new", "nowhere"] {
-            assert!(check_creatable(&at(path), &own).is_err(), "{path}");
+            assert!(check_creatable(&at(path), &data_dir).is_err(), "{path}");
         }
         for path in ["skein", "new", "new/deep"] {
-            check_creatable(&at(path), &own).unwrap();
+            check_creatable(&at(path), &data_dir).unwrap();
         }
     }
 }

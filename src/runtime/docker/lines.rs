@@ -34,11 +34,11 @@ impl Lines {
     pub fn take(&mut self, piece: LogOutput, now: Wall) -> Bytes {
         let state = &mut self.streams[usize::from(matches!(piece, LogOutput::StdErr { .. }))];
         // Terminal output is unframed and arrives up to the end of a line.
-        let most = if matches!(piece, LogOutput::Console { .. }) { MAX_CHUNK_BYTES } else { usize::MAX };
+        let max_len = if matches!(piece, LogOutput::Console { .. }) { MAX_CHUNK_BYTES } else { usize::MAX };
         let (piece, mut shown) = (piece.into_bytes(), Vec::new());
         let mut rest = &piece[..];
         while let Some((time, length)) = stamp(rest) {
-            let (whole, more) = rest.split_at(length.saturating_add(most).min(rest.len()));
+            let (whole, more) = rest.split_at(length.saturating_add(max_len).min(rest.len()));
             if !state.repeats(time, now) {
                 shown.extend(if self.with_times && !state.is_within_a_line { whole } else { &whole[length..] });
                 state.is_within_a_line = !whole.ends_with(b"\n");

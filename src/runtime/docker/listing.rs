@@ -105,8 +105,8 @@ impl Engine {
         if uids.is_empty() {
             return;
         }
-        let mended = self.network.repair(&uids).await;
-        let ports = match (mended, self.network.ports().await) {
+        let repaired = self.network.repair(&uids).await;
+        let ports = match (repaired, self.network.ports().await) {
             (Ok(()), Ok(ports)) => ports,
             // If the network cannot be inspected, leave the sandboxes as they are.
             (Err(error), _) | (_, Err(error)) => return tracing::warn!(%error, "failed to inspect the pod network"),

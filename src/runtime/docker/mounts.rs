@@ -35,7 +35,7 @@ pub fn mount_tmpfs(path: &Path, limit: Option<u64>) -> Result<(), Error> {
 ///
 /// Symlinks in the volume, even ones swapped concurrently, cannot escape it: the path is resolved beneath the volume,
 /// and the opened file descriptor is what gets mounted.
-pub fn mount_sub_path(volume: &Path, sub_path: &str, place: &Path) -> Result<(), Error> {
+pub fn mount_sub_path(volume: &Path, sub_path: &str, target: &Path) -> Result<(), Error> {
     if !is_plain(Path::new(sub_path)) {
         return Err(Error::Files(format!("subPath {sub_path:?} must be a path below its volume")));
     }
@@ -43,11 +43,11 @@ pub fn mount_sub_path(volume: &Path, sub_path: &str, place: &Path) -> Result<(),
     let part = open_or_create(&root, Path::new(sub_path))?;
     let source = safe_fs::fd_path(&part);
     let is_dir = fs::metadata(&source).map_err(failed("read", volume))?.is_dir();
-    create_mount_point(place, is_dir)?;
-    mount(Some(&source), place, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
+    create_mount_point(target, is_dir)?;
+    mount(Some(&source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
         // Otherwise unmounting here would propagate to host mounts below the path.
-        .and_then(|()| mount(None::<&str>, place, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>))
-        .map_err(refused("mount a sub path at", place))
+        .and_then(|()| mount(None::<&str>, target, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>))
+        .map_err(refused("mount a sub path at", target))
 }
 
 /// Opens a path beneath `root`, creating missing directories. As upstream, they get the permissions of `root`, so that
@@ -65,22 +65,22 @@ fn open_or_create(root: &Dir, path: &Path) -> Result<File, Error> {
         result => return result.map_err(fails),
     }
     let open_to = fs::metadata(safe_fs::fd_path(root)).map_err(failed("read volume of subPath", path))?.permissions();
-    safe_fs::create_dirs(root, path, |made| fs::set_permissions(made, open_to.clone())).map_err(fails)?;
+    safe_fs::create_dirs(root, path, |created| fs::set_permissions(created, open_to.clone())).map_err(fails)?;
     safe_fs::open_path(root, path).map_err(fails)
 }
 
 /// Creates an empty directory or file as a mount point, after unmounting any earlier attempt.
-pub fn create_mount_point(place: &Path, is_dir: bool) -> Result<(), Error> {
-    unmount_below(place)?;
-    let _ = fs::remove_file(place);
-    let _ = fs::remove_dir(place);
+pub fn create_mount_point(target: &Path, is_dir: bool) -> Result<(), Error> {
+    unmount_below(target)?;
+    let _ = fs::remove_file(target);
+    let _ = fs::remove_dir(target);
     if is_dir {
-        return fs::create_dir_all(place).map_err(failed("create", place));
+        return fs::create_dir_all(target).map_err(failed("create", target));
     }
-    if let Some(parent) = place.parent() {
+    if let Some(parent) = target.parent() {
         fs::create_dir_all(parent).map_err(failed("create", parent))?;
     }
-    fs::write(place, "").map_err(failed("create", place))
+    fs::write(target, "").map_err(failed("create", target))
 }
 
 /// Unmounts everything at or below a directory, in reverse mount order.

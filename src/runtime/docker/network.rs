@@ -196,7 +196,7 @@ pub fn namespace_to_dial(pid: u32) -> Result<OwnedFd, NetworkError> {
 /// Fails if the connection fails or the namespace cannot be entered.
 pub async fn dial_within(namespace: &OwnedFd, at: SocketAddr) -> io::Result<TcpStream> {
     let namespace = namespace.try_clone()?;
-    let (made_in, made) = tokio::sync::oneshot::channel();
+    let (socket_tx, socket_rx) = tokio::sync::oneshot::channel();
     let inside = move || -> io::Result<TcpSocket> {
         setns(&namespace, CloneFlags::CLONE_NEWNET)?;
         let socket = socket2::Socket::new(socket2::Domain::for_address(at), socket2::Type::STREAM, None)?;
@@ -204,9 +204,9 @@ pub async fn dial_within(namespace: &OwnedFd, at: SocketAddr) -> io::Result<TcpS
         Ok(TcpSocket::from_std_stream(socket.into()))
     };
     std::thread::Builder::new().name("pod-dial".into()).spawn(move || {
-        let _ = made_in.send(inside());
+        let _ = socket_tx.send(inside());
     })?;
-    let socket = made.await.map_err(|_| io::Error::other("the thread died"))??;
+    let socket = socket_rx.await.map_err(|_| io::Error::other("the thread died"))??;
     socket.connect(at).await
 }
 

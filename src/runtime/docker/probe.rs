@@ -55,7 +55,7 @@ enum Failure {
 }
 
 async fn try_once(engine: &Engine, spec: &ProbeSpec) -> Result<String, Failure> {
-    let asked = match &spec.handler {
+    let result = match &spec.handler {
         ProbeHandler::Http { https, host, port, path, headers } => {
             let url = probe_http::Url { https: *https, host: host.clone(), port: *port, path: path.clone() };
             let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
@@ -69,7 +69,7 @@ async fn try_once(engine: &Engine, spec: &ProbeSpec) -> Result<String, Failure> 
         ProbeHandler::Grpc { host, port, service } => probe_grpc::check(host, *port, service, spec.timeout).await,
         ProbeHandler::Exec { command } => return exec(engine, &spec.container, command, spec.timeout).await,
     };
-    asked.map_err(Failure::Container)
+    result.map_err(Failure::Container)
 }
 
 async fn tcp(host: &str, port: u16, limit: Duration) -> Result<String, String> {

@@ -214,11 +214,11 @@ mod tests {
 
     /// A mock health service that knows the services `db` and `""`.
     async fn health(request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        let (head, asked) = request.into_parts();
+        let (head, incoming) = request.into_parts();
         assert_eq!((head.uri.path(), head.method.as_str()), (METHOD, "POST"));
         assert!(head.headers["content-type"] == "application/grpc" && head.headers["te"] == "trailers");
-        let asked = asked.collect().await.unwrap().to_bytes();
-        let status = match &asked[5..] {
+        let incoming = incoming.collect().await.unwrap().to_bytes();
+        let status = match &incoming[5..] {
             b"" => 1,
             b"\x0a\x02db" => 2,
             b"\x0a\x04slow" => {
@@ -277,9 +277,9 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         drop(listener);
-        let said = check("127.0.0.1", port, "", Duration::from_millis(100)).await;
+        let result = check("127.0.0.1", port, "", Duration::from_millis(100)).await;
         let late = "within 100ms: context deadline exceeded";
-        assert_eq!(said, Err(format!("timeout: failed to connect service \"127.0.0.1:{port}\" {late}")));
+        assert_eq!(result, Err(format!("timeout: failed to connect service \"127.0.0.1:{port}\" {late}")));
     }
 
     #[tokio::test]
@@ -293,7 +293,7 @@ mod tests {
             stream.read_exact(&mut some).await.unwrap();
             stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").await.unwrap();
         });
-        let said = check("127.0.0.1", port, "", TIMEOUT).await.unwrap_err();
-        assert!(said.starts_with(&format!("error: failed to connect service at \"127.0.0.1:{port}\": ")), "{said}");
+        let result = check("127.0.0.1", port, "", TIMEOUT).await.unwrap_err();
+        assert!(result.starts_with(&format!("error: failed to connect service at \"127.0.0.1:{port}\": ")), "{result}");
     }
 }

@@ -94,11 +94,11 @@ pub async fn call_hook(url: Url, headers: &[(String, String)], limit: Duration) 
 }
 
 async fn get_with_timeout(url: Url, headers: &[(String, String)], limit: Duration) -> Result<ProbeResponse, String> {
-    let asked = url.clone();
+    let requested = url.clone();
     match tokio::time::timeout(limit, get_following(url, headers)).await {
         Ok(result) => result,
         Err(_) => {
-            Err(format!("Get \"{asked}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"))
+            Err(format!("Get \"{requested}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"))
         }
     }
 }
@@ -152,11 +152,11 @@ async fn send<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<ProbeRespo
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let said = |error: hyper::Error| if error.is_incomplete_message() { "EOF".into() } else { error.to_string() };
+    let outcome = |error: hyper::Error| if error.is_incomplete_message() { "EOF".into() } else { error.to_string() };
     let mut client = hyper::client::conn::http1::Builder::new();
     // Match Go's header case: some minimal servers match `Host:` case-sensitively.
     client.title_case_headers(true);
-    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(said)?;
+    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(outcome)?;
     // The request and the connection are both dropped on return.
     let answer = async {
         let answer = sender.send_request(request).await?;
@@ -173,10 +173,10 @@ where
     tokio::pin!(answer, connection);
     tokio::select! {
         biased;
-        answer = &mut answer => answer.map_err(said),
+        answer = &mut answer => answer.map_err(outcome),
         ended = &mut connection => match ended {
-            Ok(()) => answer.await.map_err(said),
-            Err(error) => Err(said(error)),
+            Ok(()) => answer.await.map_err(outcome),
+            Err(error) => Err(outcome(error)),
         },
     }
 }
@@ -285,17 +285,17 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let task = tokio::spawn(async move {
-            let mut asked = Vec::new();
+            let mut requested = Vec::new();
             for answer in answers {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut text = Vec::new();
                 while !text.ends_with(b"\r\n\r\n") {
                     text.push(stream.read_u8().await.unwrap());
                 }
-                asked.push(String::from_utf8(text).unwrap());
+                requested.push(String::from_utf8(text).unwrap());
                 stream.write_all(answer.as_bytes()).await.unwrap();
             }
-            asked
+            requested
         });
         (port, task)
     }
@@ -323,19 +323,19 @@ mod tests {
 
     #[tokio::test]
     async fn headers_are_the_kubelets_and_the_users() {
-        let (port, asked) = serve(vec![status(200, "")]).await;
+        let (port, requested) = serve(vec![status(200, "")]).await;
         let headers = [("X-Goose".to_string(), "honk".to_string()), ("Host".into(), "shop.example".into())];
         get(url(port, "ready?now=1"), &headers, TIMEOUT).await.unwrap();
-        let asked = asked.await.unwrap().remove(0).to_lowercase();
-        assert!(asked.starts_with("get /ready?now=1 http/1.1\r\n"), "{asked}");
+        let requested = requested.await.unwrap().remove(0).to_lowercase();
+        assert!(requested.starts_with("get /ready?now=1 http/1.1\r\n"), "{requested}");
         for line in
             ["x-goose: honk\r\n", "host: shop.example\r\n", "user-agent: kube-probe/1.33\r\n", "accept: */*\r\n"]
         {
-            assert!(asked.contains(line), "{line} in {asked}");
+            assert!(requested.contains(line), "{line} in {requested}");
         }
         let bad = [("X Y".to_string(), "z".to_string())];
-        let said = get(url(port, "/"), &bad, TIMEOUT).await;
-        assert!(said.is_err_and(|e| e.contains("invalid header field name")));
+        let outcome = get(url(port, "/"), &bad, TIMEOUT).await;
+        assert!(outcome.is_err_and(|e| e.contains("invalid header field name")));
     }
 
     #[test]
@@ -396,12 +396,12 @@ mod tests {
     #[tokio::test]
     async fn a_host_that_was_asked_for_is_kept_within_the_server() {
         let to = |location: &str| status(302, &format!("Location: {location}\r\n"));
-        let (port, asked) = serve(vec![to("/there"), to("/ü"), status(200, "")]).await;
+        let (port, requested) = serve(vec![to("/there"), to("/ü"), status(200, "")]).await;
         let headers = [("Host".to_owned(), "shop.example".to_owned())];
         get(url(port, "/"), &headers, TIMEOUT).await.unwrap();
-        let asked = asked.await.unwrap();
-        assert!(asked.iter().all(|a| a.contains("Host: shop.example\r\n")), "{asked:?}");
-        assert!(asked[2].starts_with("GET /%C3%BC "), "{asked:?}");
+        let requested = requested.await.unwrap();
+        assert!(requested.iter().all(|a| a.contains("Host: shop.example\r\n")), "{requested:?}");
+        assert!(requested[2].starts_with("GET /%C3%BC "), "{requested:?}");
 
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let second = listener.local_addr().unwrap().port();
@@ -416,10 +416,10 @@ mod tests {
 
     #[tokio::test]
     async fn redirects_are_followed_on_the_same_host_only() {
-        let (port, asked) = serve(vec![status(302, "Location: /there\r\n"), status(404, "")]).await;
-        let said = get(url(port, "/"), &[], TIMEOUT).await;
-        assert_eq!(said, Err("HTTP probe failed with statuscode: 404".into()));
-        assert!(asked.await.unwrap()[1].starts_with("GET /there "));
+        let (port, requested) = serve(vec![status(302, "Location: /there\r\n"), status(404, "")]).await;
+        let outcome = get(url(port, "/"), &[], TIMEOUT).await;
+        assert_eq!(outcome, Err("HTTP probe failed with statuscode: 404".into()));
+        assert!(requested.await.unwrap()[1].starts_with("GET /there "));
 
         let (port, _) = serve(vec![status(301, "Location: http://elsewhere.invalid/\r\n")]).await;
         assert!(get(url(port, "/"), &[], TIMEOUT).await.is_ok());
@@ -453,15 +453,15 @@ mod tests {
     async fn failures_are_told_in_gos_words() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let said = get(url(port, "/slow"), &[], Duration::from_millis(100)).await.unwrap_err();
+        let outcome = get(url(port, "/slow"), &[], Duration::from_millis(100)).await.unwrap_err();
         let expected = format!(
             "Get \"http://127.0.0.1:{port}/slow\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
         );
-        assert_eq!(said, expected);
+        assert_eq!(outcome, expected);
         drop(listener);
-        let said = get(url(port, "/"), &[], TIMEOUT).await.unwrap_err();
+        let outcome = get(url(port, "/"), &[], TIMEOUT).await.unwrap_err();
         let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
-        assert_eq!(said, format!("Get \"http://127.0.0.1:{port}/\": {refused}"));
+        assert_eq!(outcome, format!("Get \"http://127.0.0.1:{port}/\": {refused}"));
         let (port, _) = serve(vec![String::new()]).await;
         assert_eq!(get(url(port, "/"), &[], TIMEOUT).await, Err(format!("Get \"http://127.0.0.1:{port}/\": EOF")));
     }

@@ -31,9 +31,9 @@ impl Engine {
         let client = self.client()?;
         let (dir, files) = (self.dir(pod.uid), spec.clone());
         let labels = self.labels_of(pod);
-        let (prepared, there) = tokio::join!(blocking(move || dir.prepare(&files)), client.list(&labels));
+        let (prepared, existing) = tokio::join!(blocking(move || dir.prepare(&files)), client.list(&labels));
         prepared?;
-        if let Some(found) = self.find_or_clear(&client, pod, &spec, there?).await? {
+        if let Some(found) = self.find_or_clear(&client, pod, &spec, existing?).await? {
             return Ok(found);
         }
         if spec.address.is_some() {
@@ -63,12 +63,12 @@ impl Engine {
         client: &Client,
         pod: &PodRef,
         spec: &SandboxSpec,
-        there: Vec<ContainerSummary>,
+        existing: Vec<ContainerSummary>,
     ) -> Result<Option<ListedSandbox>, Error> {
-        if there.is_empty() {
+        if existing.is_empty() {
             return Ok(None);
         }
-        let (sandboxes, containers): (Vec<_>, Vec<_>) = there.into_iter().partition(is_sandbox);
+        let (sandboxes, containers): (Vec<_>, Vec<_>) = existing.into_iter().partition(is_sandbox);
         for id in sandboxes.into_iter().filter_map(|s| s.id) {
             // Inspect instead of trusting the listing, which lags behind Docker's events.
             match client.inspect(&id).await {
@@ -107,7 +107,7 @@ impl Engine {
         let body = self.with_cgroup_parent(pod, spec.held, body::sandbox(&self.config.node, pod, spec, &images::pause()));
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let mut tries = NAME_CONFLICT_RETRIES;
-        let made = loop {
+        let created = loop {
             match self.create(client, pod, &name, body.clone()).await {
                 Err(error) if error.is_missing() && tries == NAME_CONFLICT_RETRIES => {
                     images::import_pause(client).await?;
@@ -122,7 +122,7 @@ impl Engine {
                 other => break other?,
             }
         };
-        self.start(client, pod, &name, made, body).await
+        self.start(client, pod, &name, created, body).await
     }
 
     async fn connect_sandbox(
@@ -154,8 +154,8 @@ impl Engine {
         let dir = self.dir(pod.uid);
         blocking(move || dir.clear()).await?;
         self.network.unplug(pod.uid).await?;
-        let there = client.list(&self.labels_of(pod)).await?;
-        for id in there.into_iter().filter(is_sandbox).filter_map(|s| s.id) {
+        let existing = client.list(&self.labels_of(pod)).await?;
+        for id in existing.into_iter().filter(is_sandbox).filter_map(|s| s.id) {
             // Suppress `SandboxDied`.
             self.with_pod(pod.uid, |known| known.sandbox = None);
             self.remove(&client, pod, &id).await?;

@@ -97,7 +97,7 @@ impl Process {
     /// pod status instead.
     async fn ended(&self) -> SessionEnd {
         let Self::Command(client, id) = self else { return SessionEnd::Exit(0) };
-        let asked = tokio::time::timeout(EXIT_CODE_TIMEOUT, async {
+        let polled = tokio::time::timeout(EXIT_CODE_TIMEOUT, async {
             loop {
                 match client.exit_code(id).await {
                     Ok(Some(code)) => return SessionEnd::Exit(code),
@@ -106,17 +106,17 @@ impl Process {
                 }
             }
         });
-        asked.await.unwrap_or_else(|_| SessionEnd::Failed("the output ended but the command is still running".into()))
+        polled.await.unwrap_or_else(|_| SessionEnd::Failed("the output ended but the command is still running".into()))
     }
 }
 
 async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -> Result<SessionChannel, Error> {
     let (client, _) = running(engine, &container).await?;
     // The TTY and stdin settings were fixed when the container was created.
-    let made = client.inspect(&container).await?.config.unwrap_or_default();
-    streams.tty = made.tty.unwrap_or_default();
-    streams.stdin &= made.open_stdin.unwrap_or_default();
-    let once = made.stdin_once.unwrap_or_default();
+    let config = client.inspect(&container).await?.config.unwrap_or_default();
+    streams.tty = config.tty.unwrap_or_default();
+    streams.stdin &= config.open_stdin.unwrap_or_default();
+    let once = config.stdin_once.unwrap_or_default();
     let stream = client.attach(&container, streams).await?;
     let (here, there) = session_pair();
     engine.spawn(relay_process(stream, streams, there, Process::Main { client, container, once }));
@@ -127,7 +127,7 @@ async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -
 async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel, process: Process) {
     let SessionChannel { tx, rx } = talk;
     let (reader, writer) = stream.into_split();
-    let telling = async {
+    let forward_output = async {
         let mut output = FramedRead::with_capacity(reader, OutputDecoder { tty: streams.tty, left: (0, 0) }, MAX_CHUNK_BYTES);
         while let Some(frame) = output.next().await {
             match frame {
@@ -138,7 +138,7 @@ async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel,
         tx.send(Frame::Ended(process.ended().await)).await.map_err(|_| ())
     };
     tokio::select! {
-        _ = telling => {}
+        _ = forward_output => {}
         () = feed(streams.stdin.then_some(writer), rx, &process) => {}
     }
 }

@@ -71,8 +71,8 @@ pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
 /// Returns how many bytes of memory each pod uses now, by namespace and name.
 pub async fn memory_by_pod(engine: &Engine) -> BTreeMap<(String, String), u64> {
     let mut pods = BTreeMap::new();
-    for (whose, counts) in sample(engine).await.into_iter().flat_map(|seen| seen.containers.into_values()) {
-        *pods.entry((whose.namespace, whose.pod)).or_default() += counts.memory;
+    for (identity, counts) in sample(engine).await.into_iter().flat_map(|seen| seen.containers.into_values()) {
+        *pods.entry((identity.namespace, identity.pod)).or_default() += counts.memory;
     }
     pods
 }
@@ -83,21 +83,21 @@ async fn sample(engine: &Engine) -> Result<Sample, String> {
     let listed = client.list(&wanted).await.map_err(|e| e.to_string())?;
     let (taken, at) = (Instant::now(), super::now());
     let running = listed.into_iter().filter_map(|c| Some((c.id?, c.labels?)));
-    let asked = running.map(|(id, labels)| {
+    let inspections = running.map(|(id, labels)| {
         let client = client.clone();
         async move {
             let counts = counts::of(&id, client.inspect(&id).await.ok()?.state?.pid?)?;
             let text = |name: &str| labels.get(name).cloned().unwrap_or_default();
-            let whose = ContainerUsage {
+            let identity = ContainerUsage {
                 namespace: text(labels::POD_NAMESPACE),
                 pod: text(labels::POD_NAME),
                 name: text(labels::CONTAINER_NAME),
                 amounts: ResourceUsage::default(),
             };
-            Some((id, (whose, counts)))
+            Some((id, (identity, counts)))
         }
     });
-    let containers = stream::iter(asked).buffer_unordered(MAX_CONCURRENT_INSPECTS).filter_map(|found| async move { found }).collect();
+    let containers = stream::iter(inspections).buffer_unordered(MAX_CONCURRENT_INSPECTS).filter_map(|found| async move { found }).collect();
     Ok(Sample {
         taken,
         at,
@@ -143,10 +143,10 @@ fn between(start: &Sample, end: &Sample) -> Usage {
         let used = u128::from(now.cpu.saturating_sub(before)) * 1_000_000_000 / window.as_nanos().max(1);
         ResourceUsage { nano_cores: u64::try_from(used).unwrap_or(u64::MAX), bytes: now.memory }
     };
-    let containers = end.containers.iter().map(|(id, (whose, now))| {
+    let containers = end.containers.iter().map(|(id, (identity, now))| {
         // A new container used all of its CPU time within the window.
         let before = start.containers.get(id).map_or(0, |(_, counts)| counts.cpu);
-        ContainerUsage { amounts: amounts(before, *now), ..whose.clone() }
+        ContainerUsage { amounts: amounts(before, *now), ..identity.clone() }
     });
     Usage { at: end.at, window, node: amounts(start.machine.cpu, end.machine), containers: containers.collect() }
 }

@@ -11,9 +11,9 @@ use super::{Config, body, images, mounts, remove_bridge};
 /// # Errors
 /// Returns a one-line message if something is still mounted or, unless `force` is set, if Docker fails to remove the
 /// containers.
-pub async fn remove_all(config: &Config, anyway: bool) -> Result<(), String> {
+pub async fn remove_all(config: &Config, force: bool) -> Result<(), String> {
     let removed = remove_containers(config).await;
-    removed.or_else(|error| if anyway { Ok(()) } else { Err(format!("failed to remove pods: {error}")) })?;
+    removed.or_else(|error| if force { Ok(()) } else { Err(format!("failed to remove pods: {error}")) })?;
     remove_bridge(&config.bridge).await;
     remove_leftovers(&config.socket, &config.dir).await
 }

@@ -138,8 +138,8 @@ impl PodDir {
         if secret.exists() {
             return Ok(secret);
         }
-        let lasting = self.volume_path("lasting", name)?;
-        let path = if fs::symlink_metadata(&lasting).is_ok() { lasting } else { self.volume_path("volumes", name)? };
+        let persistent = self.volume_path("lasting", name)?;
+        let path = if fs::symlink_metadata(&persistent).is_ok() { persistent } else { self.volume_path("volumes", name)? };
         match fs::symlink_metadata(&path) {
             Ok(found) if found.is_symlink() => fs::read_link(&path).map_err(failed("read", &path)),
             Ok(_) => Ok(path),
@@ -445,27 +445,27 @@ mod tests {
     fn a_host_path_is_checked_and_made_as_its_type_says() {
         let ((_agents, pod), keep) = (pod(), tempfile::tempdir().unwrap());
         let at = |name: &str| keep.path().join(name);
-        let says = |path: &Path, kind: &str| pod.write_volumes(&[host(path, kind)]).map_err(|e| e.to_string());
+        let try_write = |path: &Path, kind: &str| pod.write_volumes(&[host(path, kind)]).map_err(|e| e.to_string());
         let not =
             |path: &Path, what: &str| Err(format!("hostPath type check failed: {} is not a {what}", path.display()));
 
-        assert_eq!(says(&at("dir"), "Directory"), not(&at("dir"), "directory"));
-        assert_eq!(says(&at("dir"), "DirectoryOrCreate"), Ok(()));
+        assert_eq!(try_write(&at("dir"), "Directory"), not(&at("dir"), "directory"));
+        assert_eq!(try_write(&at("dir"), "DirectoryOrCreate"), Ok(()));
         assert_eq!(pod.volume("host").unwrap(), at("dir"));
-        assert_eq!(says(&at("dir"), "Directory"), Ok(()));
-        assert_eq!(says(&at("dir"), "File"), not(&at("dir"), "file"));
-        assert_eq!(says(&at("file"), "File"), not(&at("file"), "file"));
-        assert_eq!(says(&at("file"), "FileOrCreate"), Ok(()));
-        assert_eq!(says(&at("file"), "Directory"), not(&at("file"), "directory"));
-        assert_eq!(says(&at("file"), "Socket"), not(&at("file"), "socket file"));
-        assert_eq!(says(Path::new("/dev/null"), "CharDevice"), Ok(()));
-        assert_eq!(says(Path::new("/dev/null"), "BlockDevice"), not(Path::new("/dev/null"), "block device"));
-        assert_eq!(says(&at("made"), ""), Ok(()));
+        assert_eq!(try_write(&at("dir"), "Directory"), Ok(()));
+        assert_eq!(try_write(&at("dir"), "File"), not(&at("dir"), "file"));
+        assert_eq!(try_write(&at("file"), "File"), not(&at("file"), "file"));
+        assert_eq!(try_write(&at("file"), "FileOrCreate"), Ok(()));
+        assert_eq!(try_write(&at("file"), "Directory"), not(&at("file"), "directory"));
+        assert_eq!(try_write(&at("file"), "Socket"), not(&at("file"), "socket file"));
+        assert_eq!(try_write(Path::new("/dev/null"), "CharDevice"), Ok(()));
+        assert_eq!(try_write(Path::new("/dev/null"), "BlockDevice"), not(Path::new("/dev/null"), "block device"));
+        assert_eq!(try_write(&at("made"), ""), Ok(()));
         assert!(at("made").is_dir());
-        assert!(says(&at("dir"), "Potato").is_err());
+        assert!(try_write(&at("dir"), "Potato").is_err());
 
         fs::write(at("dir").join("precious"), "x").unwrap();
-        says(&at("dir"), "Directory").unwrap();
+        try_write(&at("dir"), "Directory").unwrap();
         pod.delete().unwrap();
         assert!(at("dir").join("precious").exists(), "the host's files outlive the pod");
     }

@@ -142,9 +142,9 @@ async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
 }
 
 async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: bool, logins: &[RegistryAuth]) -> PodEvent {
-    let cut = CancellationToken::new();
-    engine.with_pod(uid, |known| known.pulling = Some(cut.clone()));
-    let event = cut.run_until_cancelled(images::ensure(engine, &image, always, never, logins)).await;
+    let cancel = CancellationToken::new();
+    engine.with_pod(uid, |known| known.pulling = Some(cancel.clone()));
+    let event = cancel.run_until_cancelled(images::ensure(engine, &image, always, never, logins)).await;
     engine.with_pod(uid, |known| known.pulling = None);
     event.unwrap_or_else(|| {
         let message = "the pull was cancelled because the pod is being removed".into();

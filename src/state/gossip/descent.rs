@@ -54,14 +54,14 @@ impl RangeSearch {
 
     /// Continues the search with the peer's answer to the last probes.
     pub fn advance(&mut self, probes: &[Probe], rest: bool, holdings: &dyn RecordSet) {
-        let mut asked = std::mem::take(&mut self.probing);
+        let mut probing = std::mem::take(&mut self.probing);
         self.rest |= rest;
         let mut found = Vec::new();
         for probe in probes {
             // Accept one answer per subrange of a probed range, and ignore anything else.
-            let within = probe.range.parent().is_some_and(|whole| asked.contains(&whole));
-            if within && !asked.contains(&probe.range) {
-                asked.insert(probe.range);
+            let within = probe.range.parent().is_some_and(|whole| probing.contains(&whole));
+            if within && !probing.contains(&probe.range) {
+                probing.insert(probe.range);
                 found.extend(probe.differing(holdings));
             }
         }

@@ -93,8 +93,8 @@ impl Peer {
     }
 
     /// Requests another session, not before `from`.
-    fn retry(&mut self, asked: Mono, from: Mono) {
-        self.request = Some(SessionRequest { requested_at: self.request.map_or(asked, |request| request.requested_at.max(asked)), from });
+    fn retry(&mut self, requested_at: Mono, from: Mono) {
+        self.request = Some(SessionRequest { requested_at: self.request.map_or(requested_at, |request| request.requested_at.max(requested_at)), from });
     }
 }
 
@@ -286,6 +286,6 @@ impl AntiEntropy {
 }
 
 /// Returns a random duration below `max`.
-fn jitter(random: &mut StdRng, most: Duration) -> Duration {
-    most.mul_f64(random.random_range(0.0..1.0))
+fn jitter(random: &mut StdRng, max: Duration) -> Duration {
+    max.mul_f64(random.random_range(0.0..1.0))
 }

@@ -90,12 +90,12 @@ impl BatchLog {
     }
 
     /// Retains a batch for pulls, and drops the oldest ones beyond `MAX_RETAINED_BATCHES` or `max_bytes`.
-    pub fn keep(&mut self, number: u64, raws: &RawRecords, most: usize) {
+    pub fn keep(&mut self, number: u64, raws: &RawRecords, max_bytes: usize) {
         self.kept_bytes += bytes(raws);
         if let Some(former) = self.kept.insert(number, Arc::clone(raws)) {
             self.kept_bytes -= bytes(&former);
         }
-        while self.kept.len() > MAX_RETAINED_BATCHES || self.kept_bytes > most {
+        while self.kept.len() > MAX_RETAINED_BATCHES || self.kept_bytes > max_bytes {
             let Some((_, oldest)) = self.kept.pop_first() else { break };
             self.kept_bytes -= bytes(&oldest);
         }

@@ -194,14 +194,14 @@ impl BatchLogs {
     pub fn repairs(&mut self, now: Mono, connected: &BTreeSet<NodeId>, busy: impl Fn(NodeId) -> bool) -> Vec<RepairRequest> {
         let me = self.me.node;
         let others = self.logs.iter_mut().filter(|(node, _)| **node != me);
-        let wishes = others.filter_map(|(node, log)| {
+        let requests = others.filter_map(|(node, log)| {
             let origin = Origin { node: *node, incarnation: log.incarnation };
             Some(match log.repair(now, connected.get(node).copied(), &busy)? {
                 GapRepair::Pull(from, numbers) => RepairRequest::Pull { from, origin, numbers },
                 GapRepair::Exchange(peer) => RepairRequest::Exchange(peer),
             })
         });
-        wishes.collect()
+        requests.collect()
     }
 
     /// Returns the log of another node's run, creating it if necessary. Returns `None` for a run older than the known

@@ -270,11 +270,11 @@ impl Session {
             self.send(peer, SessionStep::Want { part, ids }, cx);
         }
         let surplus = ours.difference(&theirs).copied().collect();
-        let seen = self.watch.take().is_some_and(|mut watch| {
+        let saw_removal = self.watch.take().is_some_and(|mut watch| {
             watch.add(ranges.iter().copied());
             watch.saw_removal(cx.holdings)
         });
-        self.send_records(peer, &surplus, seen, cx);
+        self.send_records(peer, &surplus, saw_removal, cx);
         if want.is_empty() {
             self.received(false);
         }
@@ -284,13 +284,13 @@ impl Session {
     ///
     /// The responder always sends at least one part, because the initiator does not know how many to expect. The
     /// initiator sends nothing if nothing is wanted, because the responder knows that.
-    fn send_records(&mut self, peer: NodeId, ids: &BTreeSet<RecordId>, seen: bool, cx: &mut Context<'_>) {
+    fn send_records(&mut self, peer: NodeId, ids: &BTreeSet<RecordId>, saw_removal: bool, cx: &mut Context<'_>) {
         if self.is_initiator && ids.is_empty() {
             self.outgoing = Some(Outgoing::default());
             return;
         }
         let records = cx.holdings.records(ids);
-        let gone = seen || records.len() < cx.holdings.count_held(ids);
+        let gone = saw_removal || records.len() < cx.holdings.count_held(ids);
         self.pump(peer, Outgoing::new(records, gone), cx);
     }
 

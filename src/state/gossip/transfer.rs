@@ -23,10 +23,10 @@ pub(super) struct ReceivedParts {
 
 impl ReceivedParts {
     /// Records a part. Returns whether the transfer is complete, or `None` if the part is a duplicate or invalid.
-    pub fn take(&mut self, part: Part, most: u32) -> Option<bool> {
+    pub fn take(&mut self, part: Part, max: u32) -> Option<bool> {
         let beyond = self.last.is_some_and(|last| part.number > last || part.last && part.number != last);
-        let early = part.last && self.arrived.last().is_some_and(|come| *come > part.number);
-        if part.number >= most || beyond || early || !self.arrived.insert(part.number) {
+        let early = part.last && self.arrived.last().is_some_and(|arrived| *arrived > part.number);
+        if part.number >= max || beyond || early || !self.arrived.insert(part.number) {
             return None;
         }
         if part.last {

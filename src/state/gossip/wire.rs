@@ -32,9 +32,9 @@ fn node(decoder: &mut Decoder<'_>) -> Result<NodeId, Bad> {
     Ok(NodeId(bytes))
 }
 
-fn length(decoder: &mut Decoder<'_>, most: u64) -> Result<u64, Bad> {
+fn length(decoder: &mut Decoder<'_>, max: u64) -> Result<u64, Bad> {
     match decoder.array()? {
-        Some(length) if length <= most => Ok(length),
+        Some(length) if length <= max => Ok(length),
         _ => Err(Bad::message("too long")),
     }
 }

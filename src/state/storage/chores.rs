@@ -61,29 +61,29 @@ pub enum VolumeAction {
 }
 
 /// Returns the next action of node `me` for a volume, if any.
-pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<VolumeAction> {
-    if is_garbage(view, name, held) {
+pub fn next(view: &Snapshot, me: &str, name: &str, local: &LocalState) -> Option<VolumeAction> {
+    if is_garbage(view, name, local) {
         return Some(VolumeAction::Discard);
     }
-    if let Some(volume_action) = view.with_unsaved().and_then(|unsaved| reclaim_early(&unsaved, me, name, held)) {
+    if let Some(volume_action) = view.with_unsaved().and_then(|unsaved| reclaim_early(&unsaved, me, name, local)) {
         return Some(volume_action);
     }
     let binding = VolumeBinding::of(view, name)?;
-    if let Some(&old) = held.generations.first().filter(|generation| **generation < binding.generation) {
+    if let Some(&old) = local.generations.first().filter(|generation| **generation < binding.generation) {
         let was_given = old + 1 == binding.generation && binding.handed_over_by.as_deref() == Some(me);
         return Some(if was_given { VolumeAction::Demote(old) } else { VolumeAction::SetAside(old) });
     }
     // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just
     // restarted.
-    let may_be_stale = !held.may_be_foreign || binding.to.as_deref() == Some(me);
-    if let Some(&other) = held.generations.iter().find(|it| !may_be_stale && (binding.primary != me || **it != binding.generation)) {
+    let may_be_stale = !local.may_be_foreign || binding.to.as_deref() == Some(me);
+    if let Some(&other) = local.generations.iter().find(|it| !may_be_stale && (binding.primary != me || **it != binding.generation)) {
         return Some(VolumeAction::SetAside(other));
     }
-    let replica = held.replica.filter(|replica| replica.is_complete);
+    let replica = local.replica.filter(|replica| replica.is_complete);
     if binding.primary != me {
-        let is_asked = binding.forced && binding.to.as_deref() == Some(me);
-        let taken = replica.filter(|replica| is_asked || replica.is_restored).map(|_| VolumeAction::TakeOver(binding));
-        return taken.or(is_asked.then_some(VolumeAction::Decline));
+        let is_target = binding.forced && binding.to.as_deref() == Some(me);
+        let taken = replica.filter(|replica| is_target || replica.is_restored).map(|_| VolumeAction::TakeOver(binding));
+        return taken.or(is_target.then_some(VolumeAction::Decline));
     }
     let claim = binding.claim.and_then(|uid| Claim::by_uid(view, uid));
     let Some(volume) = Volume::named(view, name) else {
@@ -96,7 +96,7 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
     if binding.kind != VolumeKind::Local {
         return None;
     }
-    if !held.generations.contains(&binding.generation) {
+    if !local.generations.contains(&binding.generation) {
         return Some(if replica.is_some() { VolumeAction::Promote(binding.generation) } else { VolumeAction::ReportMissing(binding) });
     }
     let is_idle = claim.is_some_and(|claim| claim.users(view).all(|(_, node)| node != me));
@@ -107,17 +107,17 @@ pub fn next(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<
 }
 
 /// Returns whether the disk holds the replica of a deleted volume, or the draft of a volume whose claim was deleted.
-fn is_garbage(view: &Snapshot, name: &str, held: &LocalState) -> bool {
+fn is_garbage(view: &Snapshot, name: &str, local: &LocalState) -> bool {
     let is_deleted = |uid: Uid| view.is_gone(uid) && !view.is_displaced(uid);
     let claim = name.strip_prefix("pvc-").and_then(|uid| uid.parse().ok());
-    held.replica.and_then(|replica| replica.volume_uid).is_some_and(is_deleted)
-        || held.has_draft && held.replica.is_none() && claim.is_some_and(is_deleted)
+    local.replica.and_then(|replica| replica.volume_uid).is_some_and(is_deleted)
+        || local.has_draft && local.replica.is_none() && claim.is_some_and(is_deleted)
 }
 
 /// Finds data to delete in a snapshot with unsaved changes, on a node whose WAL needs the space. Such a node may never
 /// learn that the binding was released, so the volume's phase is used instead.
-fn reclaim_early(view: &Snapshot, me: &str, name: &str, held: &LocalState) -> Option<VolumeAction> {
-    if is_garbage(view, name, held) {
+fn reclaim_early(view: &Snapshot, me: &str, name: &str, local: &LocalState) -> Option<VolumeAction> {
+    if is_garbage(view, name, local) {
         return Some(VolumeAction::Discard);
     }
     let binding = VolumeBinding::of(view, name).filter(|binding| binding.primary == me && binding.kind == VolumeKind::Local)?;
@@ -148,11 +148,11 @@ pub fn erased(volume: &Volume) -> Option<Change> {
 ///
 /// # Errors
 /// Returns the reason for refusing.
-pub fn accepts(view: &Snapshot, name: &str, held: &LocalState, from: &str, generation: u32) -> Result<(), &'static str> {
+pub fn accepts(view: &Snapshot, name: &str, local: &LocalState, from: &str, generation: u32) -> Result<(), &'static str> {
     if VolumeBinding::of(view, name).is_none_or(|binding| binding.primary != from || binding.generation != generation || binding.forced) {
         return Err("it knows of a different primary for the volume");
     }
-    if !held.generations.is_empty() || held.replica.is_some_and(|replica| replica.is_restored) {
+    if !local.generations.is_empty() || local.replica.is_some_and(|replica| replica.is_restored) {
         return Err("it has not yet set aside its own data for the volume");
     }
     Ok(())

@@ -147,8 +147,8 @@ impl Claim {
         let free = view.tied(&kinds::PERSISTENT_VOLUME, None, "");
         let free = free.filter(|volume| selector.as_ref().is_none_or(|selector| selector.matches(&volume.labels)));
         let all = view.tied(&kinds::PERSISTENT_VOLUME, None, &self.entry.key.name).chain(free).map(Volume::read);
-        let is_untaken = |volume: &Volume| VolumeBinding::of(view, volume.name()).is_none_or(|binding| binding.claim.is_none());
-        let mut all: Vec<_> = all.filter(|v| v.is_for(self) && self.mismatch(v).is_none() && is_untaken(v)).collect();
+        let is_unbound = |volume: &Volume| VolumeBinding::of(view, volume.name()).is_none_or(|binding| binding.claim.is_none());
+        let mut all: Vec<_> = all.filter(|v| v.is_for(self) && self.mismatch(v).is_none() && is_unbound(v)).collect();
         all.sort_by_key(|volume| (!volume.is_reserved(), volume.size()));
         all
     }
@@ -186,10 +186,10 @@ impl Claim {
         }
         let Some(from) = spec.get("dataSource").or(spec.get("dataSourceRef")) else { return Ok(None) };
         let (kind, name) = (text(&from["kind"]), text(&from["name"]));
-        let is_near = from.get("namespace").is_none_or(|other| other == namespace);
+        let is_same_namespace = from.get("namespace").is_none_or(|other| other == namespace);
         let source = match (sort, kind) {
-            (VolumeKind::Local, "VolumeSnapshot") if is_near => snapshots::source(view, namespace, name),
-            (VolumeKind::Local, "PersistentVolumeClaim") if is_near => Self::named(view, namespace, name).and_then(|other| {
+            (VolumeKind::Local, "VolumeSnapshot") if is_same_namespace => snapshots::source(view, namespace, name),
+            (VolumeKind::Local, "PersistentVolumeClaim") if is_same_namespace => Self::named(view, namespace, name).and_then(|other| {
                 let volume = other.volume(view)?;
                 let binding = VolumeBinding::of(view, volume.name()).filter(|binding| binding.kind == VolumeKind::Local)?;
                 Some(DataSource { name: binding.volume, generation: Some(binding.generation), primary: binding.primary, size: volume.size() })
@@ -199,8 +199,8 @@ impl Claim {
         let source =
             source.ok_or_else(|| format!("{kind} {name:?} does not exist, is not ready, or is not backed by a local volume"))?;
         if source.size > self.size() {
-            let [asked, least] = [self.size(), source.size].map(Quantity::binary);
-            return Err(format!("requested volume size {asked} is less than the size {least} of {kind} {name:?}"));
+            let [requested, minimum] = [self.size(), source.size].map(Quantity::binary);
+            return Err(format!("requested volume size {requested} is less than the size {minimum} of {kind} {name:?}"));
         }
         Ok(Some(source))
     }

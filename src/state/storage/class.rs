@@ -63,8 +63,8 @@ pub fn named_by(object: &Value) -> Option<&str> {
 pub fn default(view: &Snapshot) -> Option<String> {
     let marked = view.list(&kinds::STORAGE_CLASS, None).filter_map(|class| {
         let (name, metadata) = (&class.key.name, class.value()["metadata"].take());
-        let made = text(&metadata["creationTimestamp"]).to_owned();
-        (metadata["annotations"][DEFAULT] == "true").then_some((name != BUILT_IN, made, std::cmp::Reverse(name)))
+        let created = text(&metadata["creationTimestamp"]).to_owned();
+        (metadata["annotations"][DEFAULT] == "true").then_some((name != BUILT_IN, created, std::cmp::Reverse(name)))
     });
     marked.max().map(|(.., name)| name.0.clone())
 }

@@ -91,14 +91,14 @@ pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String])
 }
 
 /// Returns the change that reports a successful sync and the point in time that it reflects.
-pub fn synced(claim: &Claim, node: &str, of: Wall, message: &str) -> Option<Change> {
-    set_replica_condition(claim, node, Some(of), "Copied", message, of)
+pub fn synced(claim: &Claim, node: &str, as_of: Wall, message: &str) -> Option<Change> {
+    set_replica_condition(claim, node, Some(as_of), "Copied", message, as_of)
 }
 
 /// Returns the change that reports why a replica is not being updated.
 pub fn behind(claim: &Claim, node: &str, reason: &str, message: &str, now: Wall) -> Option<Change> {
-    let of = known(claim).into_iter().find(|replica| replica.node == node).and_then(|replica| replica.as_of);
-    set_replica_condition(claim, node, of, reason, message, now)
+    let as_of = known(claim).into_iter().find(|replica| replica.node == node).and_then(|replica| replica.as_of);
+    set_replica_condition(claim, node, as_of, reason, message, now)
 }
 
 /// Returns the change that reports that a node's replica is in its first sync and not yet usable.
@@ -143,10 +143,10 @@ pub(super) fn is_routine(event: &WatchEvent) -> bool {
     event.old.as_deref().zip(event.new.as_deref()).is_some_and(|(old, new)| gist(old) == gist(new))
 }
 
-fn set_replica_condition(claim: &Claim, node: &str, of: Option<Wall>, reason: &str, message: &str, now: Wall) -> Option<Change> {
+fn set_replica_condition(claim: &Claim, node: &str, as_of: Option<Wall>, reason: &str, message: &str, now: Wall) -> Option<Change> {
     let mut condition = json!({"status": "False", "reason": reason, "message": message});
-    if let Some(of) = of {
-        (condition["status"], condition["lastProbeTime"]) = ("True".into(), of.to_string().into());
+    if let Some(as_of) = as_of {
+        (condition["status"], condition["lastProbeTime"]) = ("True".into(), as_of.to_string().into());
     }
     set(claim, &format!("{COPY_ON}{node}"), Some(condition), now)
 }

@@ -143,8 +143,8 @@ pub fn presumed_alive_until(view: &Snapshot, node: &str) -> Wall {
 
 /// Returns a node's volume capacity in bytes.
 pub fn capacity(node: &Node) -> i64 {
-    let said = node.metadata.annotations.as_ref().and_then(|all| all.get(CAPACITY));
-    said.and_then(|size| size.parse().ok()).map_or(0, Quantity::value).max(0)
+    let annotation = node.metadata.annotations.as_ref().and_then(|all| all.get(CAPACITY));
+    annotation.and_then(|size| size.parse().ok()).map_or(0, Quantity::value).max(0)
 }
 
 /// Returns the bytes of a node's capacity that are not allocated to volumes.

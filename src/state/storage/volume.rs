@@ -118,11 +118,11 @@ impl Volume {
 
     /// Returns the change that creates the PersistentVolume, once a node has created the directory for a claim.
     pub fn provisioned(binding: &VolumeBinding, claim: &Claim, Class(class): &Class) -> Change {
-        let asked = &claim.object["spec"];
+        let requested = &claim.object["spec"];
         let mut object = json!({
             "metadata": {"annotations": {PROVISIONED_BY: class["provisioner"]}, "finalizers": [VOLUME_PROTECTION]},
             "spec": {
-                "accessModes": asked["accessModes"], "capacity": {"storage": asked["resources"]["requests"]["storage"]},
+                "accessModes": requested["accessModes"], "capacity": {"storage": requested["resources"]["requests"]["storage"]},
                 "claimRef": claim.reference(), "persistentVolumeReclaimPolicy": class["reclaimPolicy"],
                 "storageClassName": claim.class_name(), "volumeMode": "Filesystem",
             },

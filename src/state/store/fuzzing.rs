@@ -113,8 +113,8 @@ pub fn merge(envelopes: &[u8]) {
         }
     }
     let (again, _) = Store::open(config(2), disk, now());
-    let lasting = |store: &Store| store.snapshot().all().filter(|entry| *entry.key.kind != kinds::EVENT).count();
-    assert_eq!(lasting(&again), lasting(&store), "the reopened store has the published objects");
+    let count_durable = |store: &Store| store.snapshot().all().filter(|entry| *entry.key.kind != kinds::EVENT).count();
+    assert_eq!(count_durable(&again), count_durable(&store), "the reopened store has the published objects");
 }
 
 /// Returns whether a change chunk passes the checks for peer input.

@@ -81,9 +81,9 @@ impl Store {
         now: Now,
     ) -> (Self, OpenReport) {
         let mut report = OpenReport::default();
-        let (mut piles, mut unknown_records) = (BTreeMap::<Uid, ObjectRecords>::new(), Vec::new());
+        let (mut by_object, mut unknown_records) = (BTreeMap::<Uid, ObjectRecords>::new(), Vec::new());
         let (mut ceiling, mut ceiling_record) = (0, None);
-        let (mut tombstones, mut sealed) = (Tombstones::default(), GcState::default());
+        let (mut tombstones, mut batches_found) = (Tombstones::default(), GcState::default());
         let mut manifests = Manifests::default();
         for (index, raw) in records.into_iter().enumerate() {
             report.records += 1;
@@ -117,7 +117,7 @@ impl Store {
                     Ok(())
                 }
                 Body::Sealed { number, uids } => {
-                    sealed.insert(*number, uids.clone(), Arc::clone(&record.raw));
+                    batches_found.insert(*number, uids.clone(), Arc::clone(&record.raw));
                     Ok(())
                 }
                 Body::Manifest { .. } => {
@@ -126,21 +126,21 @@ impl Store {
                 }
                 Body::Acked { number, watermark } => {
                     if record.author == config.node {
-                        sealed.restore_ack(*number, watermark, &record.raw);
+                        batches_found.restore_ack(*number, watermark, &record.raw);
                     }
                     Ok(())
                 }
                 Body::Forgotten { uids, batches } => {
                     for uid in uids {
-                        piles.remove(uid);
+                        by_object.remove(uid);
                         tombstones.forget(*uid);
                     }
-                    sealed.remove(batches);
+                    batches_found.remove(batches);
                     Ok(())
                 }
                 // Events are not persisted, so this node never writes these.
                 Body::Event { .. } => Ok(()),
-                _ => group_by_object(&mut piles, index, record),
+                _ => group_by_object(&mut by_object, index, record),
             });
             if let Err(reason) = sorted {
                 report.refused.push(Refusal { index, reason });
@@ -150,15 +150,15 @@ impl Store {
         let mut store = Self::empty(config, now, Revisions::new(tag, ceiling, ceiling_record));
         (store.keys, store.is_worker) = (keys, is_worker);
         store.unknown_records = unknown_records;
-        store.batches = sealed;
+        store.batches = batches_found;
         store.manifests = manifests;
         report.tombstones = tombstones.count();
         tombstones.recount_incarnations(std::iter::empty());
         tombstones.iter().for_each(|(uid, tombstone)| store.snapshot.set_gone(uid, tombstone.displaced));
         store.tombstones = tombstones;
-        for (uid, pile) in piles {
+        for (uid, loaded) in by_object {
             if !store.tombstones.has(uid) {
-                store.open_object(uid, pile, &mut report);
+                store.open_object(uid, loaded, &mut report);
             }
         }
         report.objects = store.objects.len();
@@ -189,47 +189,47 @@ impl Store {
         self.snapshot.set_lost(false);
     }
 
-    fn open_object(&mut self, uid: Uid, pile: ObjectRecords, report: &mut OpenReport) {
-        let name = pile.key().map(ToString::to_string);
+    fn open_object(&mut self, uid: Uid, loaded: ObjectRecords, report: &mut OpenReport) {
+        let name = loaded.key().map(ToString::to_string);
         let mut refuse = |index: usize, reason: &str| {
             let reason = format!("object {}: {reason}", name.as_ref().unwrap_or(&uid.to_string()));
             report.refused.push(Refusal { index, reason });
         };
-        let indexes: Vec<usize> = pile.indexes.iter().copied().chain(pile.others.iter().map(|other| other.0)).collect();
-        let mut made = assemble(uid, pile.epochs, &pile.changes);
-        let Some(birth) = made.birth.take() else {
+        let indexes: Vec<usize> = loaded.indexes.iter().copied().chain(loaded.others.iter().map(|other| other.0)).collect();
+        let mut assembled = assemble(uid, loaded.epochs, &loaded.changes);
+        let Some(birth) = assembled.birth.take() else {
             indexes.into_iter().for_each(|index| refuse(index, "its first change is missing"));
             return;
         };
-        for (at, why) in &made.unplaced {
-            let found = &pile.changes[*at];
-            match why {
+        for (at, cause) in &assembled.unplaced {
+            let found = &loaded.changes[*at];
+            match cause {
                 // The change is obsolete, but the WAL has not been rewritten since.
                 ImageError::TooLate => {}
-                ImageError::Missing if found.base < made.epoch.as_ref().map(|epoch| epoch.name) => {
+                ImageError::Missing if found.base < assembled.epoch.as_ref().map(|epoch| epoch.name) => {
                     // A late change that was already waiting before the restart.
-                    made.former.push(Arc::clone(&found.record));
+                    assembled.former.push(Arc::clone(&found.record));
                     if let Ok(record) = Record::read(Arc::clone(&found.record)) {
                         self.waiting.push(uid, record);
                     }
                 }
-                ImageError::Missing => refuse(pile.indexes[*at], "a change that it depends on is missing or invalid"),
-                ImageError::Unreadable => refuse(pile.indexes[*at], "it has an unreadable operation"),
+                ImageError::Missing => refuse(loaded.indexes[*at], "a change that it depends on is missing or invalid"),
+                ImageError::Unreadable => refuse(loaded.indexes[*at], "it has an unreadable operation"),
             }
         }
         let shape = Shape { kind: birth.key.kind, list_keys: self.list_keys };
-        let intent = match &made.sole {
+        let intent = match &assembled.sole {
             Some(leaves) => inflate(shape, leaves),
-            None => materialize(shape, &birth.key, &made.document).intent,
+            None => materialize(shape, &birth.key, &assembled.document).intent,
         };
         let mut parts = Parts::new(birth, &Value::Object(Map::new()));
         parts.intent = to_json(&intent);
-        parts.spec_changes = made.spec_changes;
+        parts.spec_changes = assembled.spec_changes;
         let mut object = Object::new(parts);
-        object.epoch = made.epoch;
-        object.changes = made.changes;
-        object.former = made.former;
-        for (_, record) in &pile.others {
+        object.epoch = assembled.epoch;
+        object.changes = assembled.changes;
+        object.former = assembled.former;
+        for (_, record) in &loaded.others {
             self.open_other(&mut object, record);
         }
         object.published = Some(object.working.clone());
@@ -290,17 +290,17 @@ impl Store {
     }
 }
 
-fn group_by_object(piles: &mut BTreeMap<Uid, ObjectRecords>, index: usize, record: Record) -> Result<(), String> {
+fn group_by_object(by_object: &mut BTreeMap<Uid, ObjectRecords>, index: usize, record: Record) -> Result<(), String> {
     let Some(uid) = record.body.uid() else { return Ok(()) };
     let named = |e: DocumentError| format!("object {uid}: {e}");
-    let pile = piles.entry(uid).or_default();
+    let loaded = by_object.entry(uid).or_default();
     if let Some((_, epoch)) = Epoch::of(&record) {
-        pile.epochs.push(epoch.map_err(named)?);
+        loaded.epochs.push(epoch.map_err(named)?);
     } else if let Some(found) = ChangeRecord::of(&record) {
-        pile.changes.push(found.map_err(named)?);
-        pile.indexes.push(index);
+        loaded.changes.push(found.map_err(named)?);
+        loaded.indexes.push(index);
     } else {
-        pile.others.push((index, record));
+        loaded.others.push((index, record));
     }
     Ok(())
 }

@@ -49,8 +49,8 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
     }
     for (uid, object) in store.objects.iter().filter(|(_, object)| !object.working.gone) {
         let key = object.working.birth.key.clone();
-        if let Some(why) = omit_reason(object) {
-            restored.left.push((key, why));
+        if let Some(reason) = omit_reason(object) {
+            restored.left.push((key, reason));
             continue;
         }
         match &object.epoch {

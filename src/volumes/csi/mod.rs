@@ -82,11 +82,11 @@ impl Drivers {
     }
 
     /// Stages and publishes a volume for a pod whose symlink will be at `link`. Returns the target path.
-    pub async fn publish(&self, pod: Uid, csi: &CsiVolume, place: &Path) -> io::Result<PathBuf> {
+    pub async fn publish(&self, pod: Uid, csi: &CsiVolume, link: &Path) -> io::Result<PathBuf> {
         let (socket, _lock) = (self.socket(&csi.driver)?, self.locks.lock(&csi.handle).await);
         let Capabilities { all } = call(&socket, "/csi.v1.Node/NodeGetCapabilities", ()).await?;
-        let can = |value| all.iter().any(|one| one.rpc == Some(Number { value }));
-        let staging = (can(STAGE_UNSTAGE_VOLUME) && !csi.inline).then(|| self.staging(&csi.driver, &csi.handle));
+        let has_capability = |value| all.iter().any(|one| one.rpc == Some(Number { value }));
+        let staging = (has_capability(STAGE_UNSTAGE_VOLUME) && !csi.inline).then(|| self.staging(&csi.driver, &csi.handle));
         let record = Published {
             driver: csi.driver.clone(),
             handle: csi.handle.clone(),
@@ -94,12 +94,12 @@ impl Drivers {
             staging,
         };
         // A retry that hits a full disk must not truncate the record: the volume would never be unmounted.
-        let draft = place.with_extension("csi-new");
+        let draft = link.with_extension("csi-new");
         fs::write(&draft, serde_json::to_vec(&record)?)?;
-        fs::rename(draft, place.with_extension("csi"))?;
+        fs::rename(draft, link.with_extension("csi"))?;
         let CsiVolume { handle: volume, attached, context, read_only, publish_secret: secrets, .. } = csi.clone();
         let (access, staging) =
-            (Some(access(csi, can(SINGLE_NODE_MULTI_WRITER))), record.staging.as_deref().map(text).unwrap_or_default());
+            (Some(access(csi, has_capability(SINGLE_NODE_MULTI_WRITER))), record.staging.as_deref().map(text).unwrap_or_default());
         let publish =
             Publish { volume, attached, staging, target: text(&record.target), access, read_only, secrets, context };
         if let Some((users, own)) = record.user() {

@@ -32,7 +32,7 @@ type Socket = (PathBuf, i64, i64);
 impl Drivers {
     /// Tracks drivers as they register and disappear. Never returns.
     pub async fn watch_registry(&self, volume_manager: &VolumeManager) {
-        let (mut news, mut known) = (volume_manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
+        let (mut changes, mut known) = (volume_manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
         let (registry, node) = (self.root.join("plugins_registry"), &volume_manager.config.node);
         loop {
             // Driver manifests require these directories. They are created only once a CSIDriver exists.
@@ -40,12 +40,12 @@ impl Drivers {
                 let made = ["pods", "plugins", "plugins_registry"].map(|name| fs::create_dir_all(self.root.join(name)));
                 tracing::debug!(?made, "created the directories for CSI drivers");
             }
-            let Ok(there) = sockets(&registry) else {
-                timeout(POLL_INTERVAL, news.changed()).await.ok();
+            let Ok(present) = sockets(&registry) else {
+                timeout(POLL_INTERVAL, changes.changed()).await.ok();
                 continue;
             };
-            known.retain(|socket, _| there.contains(socket));
-            for socket in Vec::from_iter(there.into_iter().filter(|socket| !known.contains_key(socket))) {
+            known.retain(|socket, _| present.contains(socket));
+            for socket in Vec::from_iter(present.into_iter().filter(|socket| !known.contains_key(socket))) {
                 match timeout(POLL_INTERVAL, register(&socket.0)).await.unwrap_or_else(|late| Err(late.into())) {
                     Ok(found) => drop(known.insert(socket, found)),
                     Err(error) => tracing::debug!(socket = ?socket.0, ?error, "failed to register a CSI driver"),

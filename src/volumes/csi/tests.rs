@@ -81,11 +81,11 @@ async fn other_users_of_the_host_cannot_reach_a_target() {
 #[tokio::test]
 async fn a_retry_never_truncates_the_record_of_a_mount() {
     let dir = tempfile::tempdir().unwrap();
-    let (drivers, place) = (drivers(dir.path()), dir.path().join("a"));
-    drivers.publish(pod(), &volume("nfs"), &place).await.unwrap();
-    let record = fs::File::open(place.with_extension("csi")).unwrap();
+    let (drivers, link) = (drivers(dir.path()), dir.path().join("a"));
+    drivers.publish(pod(), &volume("nfs"), &link).await.unwrap();
+    let record = fs::File::open(link.with_extension("csi")).unwrap();
     record.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-    drivers.publish(pod(), &volume("nfs"), &place).await.unwrap();
+    drivers.publish(pod(), &volume("nfs"), &link).await.unwrap();
     assert_eq!(record.metadata().unwrap().modified().unwrap(), SystemTime::UNIX_EPOCH);
 }
 

@@ -19,9 +19,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
     socket: &Path,
     method: &'static str,
-    question: Q,
+    message: Q,
 ) -> io::Result<A> {
-    let asked = async {
+    let exchange = async {
         // Connect through a file descriptor: a socket address is limited to 107 bytes, and the driver bound it under a
         // shorter path.
         let found = rustix::fs::open(
@@ -36,14 +36,14 @@ pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
         let service = tower::service_fn(move |request| sender.send_request(request));
         let mut client = tonic::client::Grpc::with_origin(service, hyper::Uri::from_static("http://localhost"));
         let path = hyper::http::uri::PathAndQuery::from_static(method);
-        match client.unary(tonic::Request::new(question), path, tonic_prost::ProstCodec::default()).await {
+        match client.unary(tonic::Request::new(message), path, tonic_prost::ProstCodec::default()).await {
             Ok(answer) => Ok(answer.into_inner()),
             Err(status) => {
                 Err(Error::other(format!("rpc error: code = {:?} desc = {}", status.code(), status.message())))
             }
         }
     };
-    tokio::time::timeout(CALL_TIMEOUT, asked).await?
+    tokio::time::timeout(CALL_TIMEOUT, exchange).await?
 }
 
 /// A registrar's description of its driver.

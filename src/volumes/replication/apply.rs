@@ -37,12 +37,12 @@ impl Tree {
         Ok(Self { root, trash, open: None, touched: BTreeSet::new() })
     }
 
-    pub fn apply(&mut self, path: &[u8], step: &FileOp) -> io::Result<()> {
+    pub fn apply(&mut self, path: &[u8], op: &FileOp) -> io::Result<()> {
         if self.touched.len() <= MAX_INDIVIDUAL_FSYNCS {
             let dir = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or_default()];
             self.touched.extend([path.to_vec(), [dir, b"/."].concat()]);
         }
-        self.try_apply(path, step).map_err(with_path(path))
+        self.try_apply(path, op).map_err(with_path(path))
     }
 
     /// Flushes all applied operations to disk. `syncfs` also flushes the writes of the node's own pods and stalls them.
@@ -52,9 +52,9 @@ impl Tree {
             return self.sync_all();
         }
         for path in &self.touched {
-            let Ok((_dir, place)) = self.find(path) else { return self.sync_all() };
-            match ignore_not_found(fs::symlink_metadata(&place))? {
-                Some(found) if found.is_file() || found.is_dir() => File::open(&place)?.sync_all()?,
+            let Ok((_dir, dest)) = self.find(path) else { return self.sync_all() };
+            match ignore_not_found(fs::symlink_metadata(&dest))? {
+                Some(found) if found.is_file() || found.is_dir() => File::open(&dest)?.sync_all()?,
                 Some(_) => return self.sync_all(),
                 None => {}
             }
@@ -67,8 +67,8 @@ impl Tree {
         Ok(rustix::fs::syncfs(File::open(safe_fs::fd_path(&self.root))?)?)
     }
 
-    fn try_apply(&mut self, path: &[u8], step: &FileOp) -> io::Result<()> {
-        match step {
+    fn try_apply(&mut self, path: &[u8], op: &FileOp) -> io::Result<()> {
+        match op {
             FileOp::Resize(size) => self.file(path)?.set_len(*size),
             FileOp::Write(offset, bytes) => self.file(path)?.write_all_at(bytes, *offset),
             FileOp::Clear(offset, length) => clear(self.file(path)?, *offset, *length),
@@ -86,42 +86,42 @@ impl Tree {
             return Err(invalid_message());
         }
         let dir = self.root.open_dir(OsStr::from_bytes(parent))?;
-        let place = safe_fs::fd_path(&dir).join(OsStr::from_bytes(name));
-        Ok((dir, place))
+        let dest = safe_fs::fd_path(&dir).join(OsStr::from_bytes(name));
+        Ok((dir, dest))
     }
 
     fn file(&mut self, path: &[u8]) -> io::Result<&File> {
         let open = match self.open.take().filter(|(known, _)| known == path) {
             Some(open) => open,
             None => {
-                let (_dir, place) = self.find(path)?;
-                if !fs::symlink_metadata(&place)?.is_file() {
+                let (_dir, dest) = self.find(path)?;
+                if !fs::symlink_metadata(&dest)?.is_file() {
                     return Err(ErrorKind::NotFound.into());
                 }
-                (path.to_vec(), File::options().write(true).open(place)?)
+                (path.to_vec(), File::options().write(true).open(dest)?)
             }
         };
         Ok(&self.open.insert(open).1)
     }
 
-    fn remove(&mut self, place: &Path) -> io::Result<()> {
+    fn remove(&mut self, dest: &Path) -> io::Result<()> {
         self.open = None;
-        match ignore_not_found(fs::symlink_metadata(place))? {
-            Some(found) if found.is_dir() => safe_fs::delete(place, &self.trash),
-            Some(_) => fs::remove_file(place),
+        match ignore_not_found(fs::symlink_metadata(dest))? {
+            Some(found) if found.is_dir() => safe_fs::delete(dest, &self.trash),
+            Some(_) => fs::remove_file(dest),
             None => Ok(()),
         }
     }
 
-    fn make(&mut self, place: &Path, shape: &EntryKind) -> io::Result<()> {
-        self.remove(place)?;
+    fn make(&mut self, dest: &Path, shape: &EntryKind) -> io::Result<()> {
+        self.remove(dest)?;
         match shape {
-            EntryKind::Dir => fs::create_dir(place),
-            EntryKind::File(size) => File::create_new(place)?.set_len(*size),
-            EntryKind::Symlink(target) => symlink(OsStr::from_bytes(target), place),
-            EntryKind::Link(first) => fs::hard_link(&self.find(first)?.1, place),
+            EntryKind::Dir => fs::create_dir(dest),
+            EntryKind::File(size) => File::create_new(dest)?.set_len(*size),
+            EntryKind::Symlink(target) => symlink(OsStr::from_bytes(target), dest),
+            EntryKind::Link(first) => fs::hard_link(&self.find(first)?.1, dest),
             EntryKind::Special(kind, device) => {
-                Ok(mknodat(CWD, place, FileType::from_raw_mode(*kind), Mode::empty(), *device)?)
+                Ok(mknodat(CWD, dest, FileType::from_raw_mode(*kind), Mode::empty(), *device)?)
             }
         }
     }

@@ -45,10 +45,10 @@ pub fn compare(
     mut send: impl FnMut(FileOp) -> io::Result<()>,
 ) -> io::Result<()> {
     let (mut buffers, mut from) = (vec![Vec::new(); threads], 0);
-    let (most, key) = (if threads > 1 { BATCH_SEGMENTS } else { 1 }, |number: u64| key(path, &number.to_be_bytes()));
+    let (batch_size, key) = (if threads > 1 { BATCH_SEGMENTS } else { 1 }, |number: u64| key(path, &number.to_be_bytes()));
     loop {
         let mut batch = Vec::new();
-        while batch.len() < most
+        while batch.len() < batch_size
             && let Some(number) = next(rows, path, file, size, from)?
         {
             batch.push(Segment { number, known: rows.get(&key(number))? });
@@ -62,7 +62,7 @@ pub fn compare(
                 rows.set(&key(segment.number), &hashes)?;
             }
         }
-        if batch.len() < most {
+        if batch.len() < batch_size {
             return Ok(());
         }
     }
@@ -76,9 +76,9 @@ impl Segment {
         let hashes = Vec::from_iter(bytes.chunks(BLOCK_BYTES).map(hash));
         // For each changed block, whether it is now all zeros.
         let had = self.known.as_chunks().0.iter().chain(std::iter::repeat(&ZEROS));
-        let news: Vec<_> = hashes.iter().zip(had).map(|(is, was)| (is != was).then_some(*is == ZEROS)).collect();
+        let changes: Vec<_> = hashes.iter().zip(had).map(|(is, was)| (is != was).then_some(*is == ZEROS)).collect();
         let (mut ops, mut at) = (Vec::new(), 0);
-        for run in news.chunk_by(PartialEq::eq) {
+        for run in changes.chunk_by(PartialEq::eq) {
             let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK_BYTES)], start + at as u64);
             match run[0] {
                 Some(true) => ops.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment"))),

@@ -55,24 +55,24 @@ impl DirDigests {
     /// error.
     pub fn unchanged(&self, root: &Dir) -> Unchanged {
         let found = cores::map(&self.sums, &mut vec![(); cores::count()], |(path, was), ()| {
-            self.digest(root, path).ok().filter(|(is, _)| is == was).map(|(_, within)| (path.clone(), within))
+            self.digest(root, path).ok().filter(|(is, _)| is == was).map(|(_, subdirs)| (path.clone(), subdirs))
         });
         found.into_iter().flatten().collect()
     }
 
     fn digest(&self, root: &Dir, path: &[u8]) -> io::Result<(u64, Vec<Vec<u8>>)> {
         let dir = root.open_dir(OsStr::from_bytes(path))?;
-        let place = safe_fs::fd_path(&dir);
-        let (mut sum, mut within) = (self.add(0, b".", &fs::metadata(&place)?), Vec::new());
-        for entry in fs::read_dir(&place)? {
+        let fd_path = safe_fs::fd_path(&dir);
+        let (mut sum, mut subdirs) = (self.add(0, b".", &fs::metadata(&fd_path)?), Vec::new());
+        for entry in fs::read_dir(&fd_path)? {
             let entry = entry?;
             let (name, found) = (entry.file_name(), entry.metadata()?);
             sum = self.add(sum, name.as_bytes(), &found);
             if found.is_dir() {
-                within.push([path, b"/", name.as_bytes()].concat());
+                subdirs.push([path, b"/", name.as_bytes()].concat());
             }
         }
-        within.sort();
-        Ok((sum, within))
+        subdirs.sort();
+        Ok((sum, subdirs))
     }
 }

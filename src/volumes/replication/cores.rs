@@ -16,22 +16,22 @@ pub fn count() -> usize {
 /// thread gets the first.
 pub fn map<Item: Sync, Tool: Send, Done: Send>(
     items: &[Item],
-    tools: &mut [Tool],
+    states: &mut [Tool],
     work: impl Fn(&Item, &mut Tool) -> Done + Sync,
 ) -> Vec<Done> {
-    let (own, others) = tools.split_first_mut().expect("there is a state for the calling thread");
+    let (own, others) = states.split_first_mut().expect("there is a state for the calling thread");
     if others.is_empty() {
         return items.iter().map(|item| work(item, own)).collect();
     }
     let next = AtomicUsize::new(0);
-    let share = &|tool: &mut Tool| {
+    let share = &|state: &mut Tool| {
         let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        Vec::from_iter(taken.map_while(|at| Some((at, work(items.get(at)?, tool)))))
+        Vec::from_iter(taken.map_while(|at| Some((at, work(items.get(at)?, state)))))
     };
     let mut all = thread::scope(|scope| {
         // If a thread cannot be spawned, the others take over its share.
         let spawned = others.iter_mut().take(items.len().saturating_sub(1));
-        let spawned = spawned.filter_map(|tool| thread::Builder::new().spawn_scoped(scope, move || share(tool)).ok());
+        let spawned = spawned.filter_map(|state| thread::Builder::new().spawn_scoped(scope, move || share(state)).ok());
         let (spawned, mut all) = (Vec::from_iter(spawned), share(own));
         all.extend(spawned.into_iter().flat_map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))));
         all

@@ -134,10 +134,10 @@ impl Replica {
     }
 
     fn replay(&self, pass: &Path) -> io::Result<()> {
-        let (mut tree, mut steps) = (Tree::open(&self.data())?, BufReader::new(File::open(pass)?));
-        while !steps.fill_buf()?.is_empty() {
-            let (Message::Op(path, step), _) = Message::read(&mut steps)? else { return Err(invalid_message()) };
-            tree.apply(&path, &step)?;
+        let (mut tree, mut ops) = (Tree::open(&self.data())?, BufReader::new(File::open(pass)?));
+        while !ops.fill_buf()?.is_empty() {
+            let (Message::Op(path, op), _) = Message::read(&mut ops)? else { return Err(invalid_message()) };
+            tree.apply(&path, &op)?;
         }
         tree.sync()
     }
@@ -157,27 +157,27 @@ impl Replica {
     fn run_protocol(&self, input: &mut impl BufRead, mut out: &UnixStream) -> io::Result<()> {
         self.prepare()?;
         self.recover()?;
-        let (state, mut coming, mut tree) = (self.state(), IncomingSync::default(), Tree::open(&self.data())?);
-        let had = state.and_then(|state| state.sync_id);
-        out.write_all(&Message::Hello(had, Some(VERSION)).frame())?;
+        let (state, mut incoming, mut tree) = (self.state(), IncomingSync::default(), Tree::open(&self.data())?);
+        let previous = state.and_then(|state| state.sync_id);
+        out.write_all(&Message::Hello(previous, Some(VERSION)).frame())?;
         let sync_id = loop {
             match Message::read(input)? {
                 (Message::Describe, _) => self.describe(BufWriter::new(out))?,
-                (Message::Op(path, step), frame) => {
-                    self.check_space(&mut coming, &step, state.is_some())?;
+                (Message::Op(path, op), frame) => {
+                    self.check_space(&mut incoming, &op, state.is_some())?;
                     if state.is_some() {
-                        self.check_supported(&step).map_err(with_path(&path))?;
-                        self.journal(&mut coming)?.write_all(&frame)?;
+                        self.check_supported(&op).map_err(with_path(&path))?;
+                        self.journal(&mut incoming)?.write_all(&frame)?;
                     } else {
-                        tree.apply(&path, &step)?;
+                        tree.apply(&path, &op)?;
                     }
                 }
-                (Message::EndPass, _) => coming.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())?,
-                (Message::Commit(sync_id), _) if coming.pass.is_none() => break Some(sync_id),
+                (Message::EndPass, _) => incoming.pass.take().map_or(Ok(()), |pass| pass.into_inner()?.sync_all())?,
+                (Message::Commit(sync_id), _) if incoming.pass.is_none() => break Some(sync_id),
                 _ => return Err(invalid_message()),
             }
         };
-        if sync_id != had {
+        if sync_id != previous {
             if state.is_none() {
                 tree.sync_all()?;
             }
@@ -190,30 +190,30 @@ impl Replica {
         out.write_all(&Message::Done.frame())
     }
 
-    fn journal<'a>(&self, coming: &'a mut IncomingSync) -> io::Result<&'a mut BufWriter<File>> {
-        let pass = coming.pass.take().map(Ok).unwrap_or_else(|| {
-            coming.passes += 1;
+    fn journal<'a>(&self, incoming: &'a mut IncomingSync) -> io::Result<&'a mut BufWriter<File>> {
+        let pass = incoming.pass.take().map(Ok).unwrap_or_else(|| {
+            incoming.passes += 1;
             fs::create_dir_all(self.0.join("journal"))?;
-            File::create(self.0.join(format!("journal/{:08}", coming.passes))).map(BufWriter::new)
+            File::create(self.0.join(format!("journal/{:08}", incoming.passes))).map(BufWriter::new)
         });
-        Ok(coming.pass.insert(pass?))
+        Ok(incoming.pass.insert(pass?))
     }
 
     /// Rejects a sync early if space is short. Running out while the journal is applied would leave no usable replica.
-    fn check_space(&self, coming: &mut IncomingSync, step: &FileOp, is_deferred: bool) -> io::Result<()> {
-        coming.bytes += match step {
+    fn check_space(&self, incoming: &mut IncomingSync, op: &FileOp, is_deferred: bool) -> io::Result<()> {
+        incoming.bytes += match op {
             FileOp::Write(_, bytes) => bytes.len() as u64,
             FileOp::Create(_) => PAGE,
             _ => 0,
         };
-        if coming.bytes == coming.checked_at || coming.checked_at > 0 && coming.bytes < coming.checked_at + SPACE_CHECK_BYTES {
+        if incoming.bytes == incoming.checked_at || incoming.checked_at > 0 && incoming.bytes < incoming.checked_at + SPACE_CHECK_BYTES {
             return Ok(());
         }
-        coming.checked_at = coming.bytes;
+        incoming.checked_at = incoming.bytes;
         let disk = rustix::fs::statvfs(&self.0)?;
         let (left, reserve) =
             (disk.f_bavail * disk.f_frsize, (disk.f_blocks * disk.f_frsize / 10).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES));
-        if left < reserve + if is_deferred { coming.bytes } else { 0 } {
+        if left < reserve + if is_deferred { incoming.bytes } else { 0 } {
             let why = format!(
                 "the replica's disk is too full: {} MiB are left, of which {} are kept free",
                 left >> 20,
@@ -226,8 +226,8 @@ impl Replica {
 
     /// Rejects an operation that this disk does not support although the source's does, such as a large xattr, before
     /// any file is touched.
-    fn check_supported(&self, step: &FileOp) -> io::Result<()> {
-        let tried = match step {
+    fn check_supported(&self, op: &FileOp) -> io::Result<()> {
+        let tried = match op {
             FileOp::Resize(size) | FileOp::Create(EntryKind::File(size)) if *size >= HUGE_FILE_BYTES => temp_file(&self.0)?.set_len(*size),
             FileOp::SetAttributes(attributes) if !attributes.extended.is_empty() => {
                 let stage = self.0.join("stage");

@@ -84,25 +84,25 @@ impl SyncJob<'_> {
 
     fn run_protocol(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<SyncReport> {
         let root = safe_fs::open_root(self.dir)?;
-        let had = refresh_index(rows, stream)?;
+        let previous = refresh_index(rows, stream)?;
         let mut out = BufWriter::with_capacity(64 << 10, CountingWriter { stream, bytes: 0 });
         let mut report = SyncReport { as_of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
         for pass in 1.. {
             report.as_of = Instant::now();
-            let found = Scan::new(rows, &mut out, ScanMode::Live).run(&root)?;
-            report.changed |= found.ops > 0;
+            let scanned = Scan::new(rows, &mut out, ScanMode::Live).run(&root)?;
+            report.changed |= scanned.ops > 0;
             out.write_all(&Message::EndPass.frame())?;
-            if !found.touched {
+            if !scanned.touched {
                 break;
             }
             if pass == MAX_LIVE_PASSES || report.as_of.elapsed() < SHORT_PASS {
-                self.frozen_pass(rows, (&root, &found.digests), &mut out, &mut report)?;
+                self.frozen_pass(rows, (&root, &scanned.digests), &mut out, &mut report)?;
                 break;
             }
         }
         // Fail if the source directory was deleted manually, rather than emptying the replica too.
         std::fs::metadata(self.dir)?;
-        let sync_id = had.filter(|_| !report.changed).unwrap_or_else(rand::random);
+        let sync_id = previous.filter(|_| !report.changed).unwrap_or_else(rand::random);
         out.write_all(&Message::Commit(sync_id).frame())?;
         out.flush()?;
         let (Message::Done, _) = Message::read(&mut BufReader::new(stream))? else { return Err(invalid_message()) };
@@ -116,19 +116,19 @@ impl SyncJob<'_> {
     fn frozen_pass(
         &self,
         rows: &mut Rows<'_>,
-        (root, calm): (&Dir, &DirDigests),
+        (root, digests): (&Dir, &DirDigests),
         out: &mut impl Write,
         report: &mut SyncReport,
     ) -> io::Result<()> {
         let mut spool = BufWriter::new(temp_file(self.spool)?);
         let thaw = (self.freeze)()?;
         report.as_of = Instant::now();
-        let found = Scan::new(rows, &mut spool, ScanMode::Frozen(self.spool)).run_skipping(root, calm.unchanged(root));
+        let scanned = Scan::new(rows, &mut spool, ScanMode::Frozen(self.spool)).run_skipping(root, digests.unchanged(root));
         report.frozen = thaw()?;
-        let (found, mut spool) = (found?, spool.into_inner()?);
+        let (scanned, mut spool) = (scanned?, spool.into_inner()?);
         spool.rewind()?;
         io::copy(&mut spool, out)?;
-        report.changed |= Scan::new(rows, out, ScanMode::Live).finish(found)? > 0;
+        report.changed |= Scan::new(rows, out, ScanMode::Live).finish(scanned)? > 0;
         out.write_all(&Message::EndPass.frame())
     }
 }
@@ -136,17 +136,17 @@ impl SyncJob<'_> {
 /// Ensures that the index matches the replica, rebuilding it if needed. Returns the replica's sync ID.
 fn refresh_index(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>> {
     let mut input = BufReader::new(stream);
-    let (Message::Hello(had, version), _) = Message::read(&mut input)? else { return Err(invalid_message()) };
+    let (Message::Hello(previous, version), _) = Message::read(&mut input)? else { return Err(invalid_message()) };
     check_version(version)?;
-    if had.map(|sync_id| sync_id.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
-        return Ok(had);
+    if previous.map(|sync_id| sync_id.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
+        return Ok(previous);
     }
     rows.clear(b".")?;
     stream.write_all(&Message::Describe.frame())?;
     loop {
         match Message::read(&mut input)?.0 {
             Message::Row(key, value) => rows.set(&key, &value)?,
-            Message::Done => return Ok(had),
+            Message::Done => return Ok(previous),
             _ => return Err(invalid_message()),
         }
     }

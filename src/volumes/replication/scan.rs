@@ -83,7 +83,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     pub fn run_skipping(mut self, root: &Dir, mut unchanged: Unchanged) -> io::Result<ScanResult> {
         while let Some(path) = self.dirs.pop() {
             match unchanged.remove(&path) {
-                Some(within) => self.dirs.extend(within),
+                Some(subdirs) => self.dirs.extend(subdirs),
                 None => self.scan_dir(root, &path)?,
             }
         }
@@ -123,13 +123,13 @@ impl<'a, 'r> Scan<'a, 'r> {
         // Becomes `None` at the first entry that the next pass must recheck.
         let mut sum = Some(0);
         for (name, entry) in entries {
-            let looked = entry.metadata().and_then(|found| Ok((self.scan_entry(&dir, path, &name, &found)?, found)));
-            let looked = ignore_not_found(looked).map_err(with_path(&name))?;
-            if looked.is_none() {
+            let scanned = entry.metadata().and_then(|found| Ok((self.scan_entry(&dir, path, &name, &found)?, found)));
+            let scanned = ignore_not_found(scanned).map_err(with_path(&name))?;
+            if scanned.is_none() {
                 self.remove(path, &name)?;
             }
-            let calm = looked.filter(|(is_calm, _)| *is_calm);
-            sum = sum.zip(calm).map(|(sum, (_, found))| self.result.digests.add(sum, &name, &found));
+            let stable = scanned.filter(|(is_stable, _)| *is_stable);
+            sum = sum.zip(stable).map(|(sum, (_, found))| self.result.digests.add(sum, &name, &found));
         }
         let itself = self.scan_dir_attributes(&dir, path, self.result.ops > before).map_err(with_path(path))?;
         if let Some((sum, found)) = sum.zip(itself) {
@@ -142,12 +142,12 @@ impl<'a, 'r> Scan<'a, 'r> {
     /// Syncs a directory's attributes. This follows its entries, because each of them changes the replica's mtime.
     /// Returns the metadata if a further change would be visible in it.
     fn scan_dir_attributes(&mut self, dir: &Dir, path: &[u8], is_changed: bool) -> io::Result<Option<Metadata>> {
-        let (place, key) = (safe_fs::fd_path(dir).join("."), key(path, b"."));
-        let (found, known) = (fs::metadata(&place)?, self.rows.item(&key)?);
+        let (fd_path, key) = (safe_fs::fd_path(dir).join("."), key(path, b"."));
+        let (found, known) = (fs::metadata(&fd_path)?, self.rows.item(&key)?);
         if !is_changed && known.as_ref().is_some_and(|known| known.is_unchanged(&found)) {
             return Ok(Some(found));
         }
-        let (stamp, attributes) = (self.stamp(&found), Attributes::read(&place, &found)?);
+        let (stamp, attributes) = (self.stamp(&found), Attributes::read(&fd_path, &found)?);
         if is_changed || known.and_then(|known| known.attributes).as_ref() != Some(&attributes) {
             self.send(&[path, b"/."].concat(), FileOp::SetAttributes(attributes.clone()))?;
         }
@@ -192,9 +192,9 @@ impl<'a, 'r> Scan<'a, 'r> {
         found: &Metadata,
         known: Option<&IndexEntry>,
     ) -> io::Result<IndexEntry> {
-        let (place, before) = (safe_fs::fd_path(dir).join(name), self.result.ops);
+        let (fd_path, before) = (safe_fs::fd_path(dir).join(name), self.result.ops);
         let (stamp, kind, attributes) =
-            (self.stamp(found), EntryKind::read(&place, found)?, Attributes::read(&place, found)?);
+            (self.stamp(found), EntryKind::read(&fd_path, found)?, Attributes::read(&fd_path, found)?);
         // Open the file before sending any operation. If it has vanished it gets removed, and a pass that modifies and
         // then removes a file cannot be replayed after a crash.
         let file = found.is_file().then(|| open(dir, name)).transpose()?;
@@ -216,14 +216,14 @@ impl<'a, 'r> Scan<'a, 'r> {
         Ok(IndexEntry { kind, attributes: Some(attributes), stamp })
     }
 
-    fn sync_kind(&mut self, path: &[u8], known: Option<&IndexEntry>, shape: &EntryKind) -> io::Result<()> {
-        match (known.map(|known| &known.kind), shape) {
-            (Some(was), _) if was == shape => return Ok(()),
+    fn sync_kind(&mut self, path: &[u8], known: Option<&IndexEntry>, kind: &EntryKind) -> io::Result<()> {
+        match (known.map(|known| &known.kind), kind) {
+            (Some(was), _) if was == kind => return Ok(()),
             (Some(EntryKind::File(_)), EntryKind::File(size)) => return self.send(path, FileOp::Resize(*size)),
             (Some(_), _) => self.rows.clear(path)?,
             (None, _) => {}
         }
-        self.send(path, FileOp::Create(shape.clone()))
+        self.send(path, FileOp::Create(kind.clone()))
     }
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
@@ -234,7 +234,7 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     fn content(&mut self, path: &[u8], file: &File, size: u64) -> io::Result<()> {
         let Self { rows, out, mode, result, threads, .. } = self;
-        blocks::compare(rows, path, (file, size), *threads, |step| send(out, *mode, result, path, step))
+        blocks::compare(rows, path, (file, size), *threads, |op| send(out, *mode, result, path, op))
     }
 
     fn remove(&mut self, parent: &[u8], name: &[u8]) -> io::Result<()> {
@@ -253,14 +253,14 @@ impl<'a, 'r> Scan<'a, 'r> {
         self.rows.set_item(key, item)
     }
 
-    fn send(&mut self, path: &[u8], step: FileOp) -> io::Result<()> {
-        send(self.out, self.mode, &mut self.result, path, step)
+    fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()> {
+        send(self.out, self.mode, &mut self.result, path, op)
     }
 }
 
-fn send(out: &mut dyn Write, mode: ScanMode<'_>, found: &mut ScanResult, path: &[u8], step: FileOp) -> io::Result<()> {
+fn send(out: &mut dyn Write, mode: ScanMode<'_>, found: &mut ScanResult, path: &[u8], op: FileOp) -> io::Result<()> {
     (found.touched, found.ops) = (true, found.ops + 1);
-    if mode == ScanMode::Describe { Ok(()) } else { out.write_all(&Message::Op(path.to_vec().into(), step).frame()) }
+    if mode == ScanMode::Describe { Ok(()) } else { out.write_all(&Message::Op(path.to_vec().into(), op).frame()) }
 }
 
 /// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.

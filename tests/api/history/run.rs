@@ -103,8 +103,8 @@ impl Run {
             match self.random.random_range(0..100) {
                 0..42 => self.write(),
                 42..70 => {
-                    let most = if self.random.random_bool(0.1) { 400_000 } else { 5_000 };
-                    self.machine.run(Duration::from_micros(self.random.random_range(0..most)));
+                    let max_micros = if self.random.random_bool(0.1) { 400_000 } else { 5_000 };
+                    self.machine.run(Duration::from_micros(self.random.random_range(0..max_micros)));
                 }
                 70..92 => self.wake_a_watcher().await?,
                 92..98 => self.read().await?,

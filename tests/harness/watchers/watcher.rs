@@ -125,7 +125,7 @@ impl Watcher {
     }
 
     /// Lists in pages of `limit`, and checks the result against the snapshot at its version.
-    pub async fn list(&mut self, api: &Api, truth: &mut Oracle, limit: usize) -> Result<(), Violation> {
+    pub async fn list(&mut self, api: &Api, oracle: &mut Oracle, limit: usize) -> Result<(), Violation> {
         let (mut held, mut at, mut token) = (Objects::new(), None, String::new());
         loop {
             let list = get(api, &format!("{}limit={limit}&continue={token}", self.scope.path())).await?;
@@ -136,7 +136,7 @@ impl Watcher {
             for mut item in list["items"].as_array().cloned().unwrap_or_default() {
                 item["apiVersion"] = "v1".into();
                 item["kind"] = "ConfigMap".into();
-                truth.observe(&item)?;
+                oracle.observe(&item)?;
                 held.insert(name(&item), item);
             }
             token = list["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
@@ -148,13 +148,13 @@ impl Watcher {
         self.held = held;
         self.seen.clear();
         self.unlisted = false;
-        self.check_cache(truth, "a list")
+        self.check_cache(oracle, "a list")
     }
 
     /// Starts a watch from version `from`.
-    pub async fn watch(&mut self, api: &Api, truth: &Oracle, from: u64) -> Result<(), Violation> {
+    pub async fn watch(&mut self, api: &Api, oracle: &Oracle, from: u64) -> Result<(), Violation> {
         let path = format!("{}watch=true&allowWatchBookmarks=true&resourceVersion={from}", self.scope.path());
-        let must_expire = !truth.is_of_this_process(from) || from & 0xffff != truth.newest & 0xffff;
+        let must_expire = !oracle.is_of_this_process(from) || from & 0xffff != oracle.newest & 0xffff;
         let session = Session { must_expire, ..Session::new(open(api, &path).await?) };
         self.session = Some(session);
         Ok(())
@@ -176,7 +176,7 @@ impl Watcher {
     }
 
     /// Reads all available events, then compares the cache with the oracle. Returns the number of lines read.
-    pub async fn read(&mut self, truth: &mut Oracle, mut way: impl FnMut() -> Delivery) -> Result<u64, Violation> {
+    pub async fn read(&mut self, oracle: &mut Oracle, mut delivery: impl FnMut() -> Delivery) -> Result<u64, Violation> {
         let (mut count, mut late) = (0, None);
         while let Some(session) = &mut self.session {
             if let Some(end) = session.rest.iter().position(|b| *b == b'\n') {
@@ -184,27 +184,27 @@ impl Watcher {
                 let line: Value = serde_json::from_slice(&line).map_err(|e| format!("a line is no JSON: {e}"))?;
                 count += 1;
                 let is_event = line["type"] != "ERROR" && line["type"] != "BOOKMARK";
-                match if is_event { way() } else { Delivery::Intact } {
+                match if is_event { delivery() } else { Delivery::Intact } {
                     Delivery::Lost => continue,
-                    Delivery::Twice => self.take(truth, &line)?,
+                    Delivery::Twice => self.take(oracle, &line)?,
                     Delivery::Late if late.is_none() => {
                         late = Some(line);
                         continue;
                     }
                     Delivery::Late | Delivery::Intact => {}
                 }
-                self.take(truth, &line)?;
-                late.take().map_or(Ok(()), |late| self.take(truth, &late))?;
+                self.take(oracle, &line)?;
+                late.take().map_or(Ok(()), |late| self.take(oracle, &late))?;
                 continue;
             }
             // Nothing more can become ready: all other tasks have already run in this step.
             match tokio::task::unconstrained(session.stream.next()).now_or_never() {
-                Some(Some(piece)) => session.rest.extend_from_slice(&piece.map_err(|e| e.to_string())?),
+                Some(Some(chunk)) => session.rest.extend_from_slice(&chunk.map_err(|e| e.to_string())?),
                 Some(None) if session.must_expire => return Err("an unknown version ends in silence".into()),
                 Some(None) => self.hang_up(),
                 None => {
-                    late.take().map_or(Ok(()), |late| self.take(truth, &late))?;
-                    self.caught_up(truth)?;
+                    late.take().map_or(Ok(()), |late| self.take(oracle, &late))?;
+                    self.caught_up(oracle)?;
                     break;
                 }
             }
@@ -213,7 +213,7 @@ impl Watcher {
     }
 
     /// Checks that a watcher with no pending events has seen everything published.
-    fn caught_up(&mut self, truth: &Oracle) -> Result<(), Violation> {
+    fn caught_up(&mut self, oracle: &Oracle) -> Result<(), Violation> {
         let Some(session) = &self.session else { return Ok(()) };
         if session.must_expire {
             return Err(format!("the unknown version {} is accepted", self.at));
@@ -222,18 +222,18 @@ impl Watcher {
             return Err("the end of what was there is not told".into());
         }
         let missed = |(version, object): &(&u64, &Value)| !self.seen.contains(version) && self.scope.has(object);
-        if let Some((_, object)) = truth.after(self.base).find(missed) {
+        if let Some((_, object)) = oracle.after(self.base).find(missed) {
             return Err(format!("something is missed by {:?}: {object}", self.scope));
         }
-        if self.held != self.scope.of(truth.now()) {
-            let (held, now) = (&self.held, self.scope.of(truth.now()));
+        if self.held != self.scope.of(oracle.now()) {
+            let (held, now) = (&self.held, self.scope.of(oracle.now()));
             return Err(format!("something is missed by {:?}: it has {held:?}, there is {now:?}", self.scope));
         }
         Ok(())
     }
 
-    fn check_cache(&self, truth: &Oracle, what: &str) -> Result<(), Violation> {
-        match truth.at(self.at) {
+    fn check_cache(&self, oracle: &Oracle, what: &str) -> Result<(), Violation> {
+        match oracle.at(self.at) {
             Some(shown) if self.scope.of(shown) == self.held => Ok(()),
             Some(shown) => {
                 let (held, shown) = (&self.held, self.scope.of(shown));
@@ -243,7 +243,7 @@ impl Watcher {
         }
     }
 
-    fn take(&mut self, truth: &mut Oracle, line: &Value) -> Result<(), Violation> {
+    fn take(&mut self, oracle: &mut Oracle, line: &Value) -> Result<(), Violation> {
         let Some(session) = &mut self.session else { return Ok(()) };
         let object = &line["object"];
         if line["type"] == "ERROR" {
@@ -260,7 +260,7 @@ impl Watcher {
                 (session.initial, self.base, self.unlisted) = (false, now, false);
             }
             self.at = now;
-            return self.check_cache(truth, "a bookmark");
+            return self.check_cache(oracle, "a bookmark");
         }
         if !session.initial {
             if now <= self.at {
@@ -279,7 +279,7 @@ impl Watcher {
             }
             _ => return Err(format!("something is missed or repeated before {line}, {held:?} was held")),
         }
-        truth.check_version(object)?;
+        oracle.check_version(object)?;
         self.held.insert(key, object.clone());
         Ok(())
     }

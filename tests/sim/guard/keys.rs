@@ -38,11 +38,11 @@ fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
 fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
     for seed in 0..number("SKEIN_SEEDS").unwrap_or(6) {
         let mut world = world(seed);
-        let (first, mut made) = (key_ids(&world), vec!["other".to_owned()]);
+        let (first, mut created) = (key_ids(&world), vec!["other".to_owned()]);
         for round in 0..8 {
-            let [asked, hit, writer] = [3, 4, 3].map(|hosts| world.random.random_range(0..hosts));
+            let [rotator, hit, writer] = [3, 4, 3].map(|hosts| world.random.random_range(0..hosts));
             world
-                .deliver(asked, Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) })
+                .deliver(rotator, Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) })
                 .expect("invariants hold");
             let pause = world.random_delay(0, 1_500);
             world.run_until(world.now + pause).expect("invariants hold");
@@ -53,7 +53,7 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
             }
             create_object(&mut world, writer, &secret(&format!("s{round}")), json!({"data": {"word": SECRET_VALUE}}));
             pass(&mut world, 6);
-            made.extend(secret_value(&world, writer, &format!("s{round}")).map(|_| format!("s{round}")));
+            created.extend(secret_value(&world, writer, &format!("s{round}")).map(|_| format!("s{round}")));
             world.heal();
             pass(&mut world, seed % 3 * 5 + 1);
         }
@@ -62,7 +62,7 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
         pass(&mut world, 60);
         assert!(key_ids(&world).len() == 1 && key_ids(&world) != first, "seed {seed}: {:?}", key_ids(&world));
         for (host, name) in
-            (0..3).flat_map(|host| made.iter().map(move |name| (host, name.as_str()))).chain([(WORKER, "mine")])
+            (0..3).flat_map(|host| created.iter().map(move |name| (host, name.as_str()))).chain([(WORKER, "mine")])
         {
             assert_eq!(secret_value(&world, host, name).as_deref(), Some(SECRET_VALUE), "seed {seed}: {name} on host {host}");
         }
@@ -95,17 +95,17 @@ fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
     pass(&mut world, 20);
     create_object(&mut world, 0, &secret("old"), json!({"data": {"word": SECRET_VALUE}}));
     assert!(order(&mut world, 1, &Order::RotateKey).unwrap_err().contains("upgrade all members first"));
-    let stands = |world: &World, host| {
+    let has_plaintext = |world: &World, host| {
         node(world, host).records().iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))
     };
-    assert!(stands(&world, 1));
+    assert!(has_plaintext(&world, 1));
     for host in [0, 2] {
         world.hosts[host].level = LEVEL;
         world.crash(host).expect("invariants hold");
         pass(&mut world, 60);
     }
     for host in 0..3 {
-        assert_eq!((stands(&world, host), secret_value(&world, host, "old").as_deref()), (false, Some(SECRET_VALUE)));
+        assert_eq!((has_plaintext(&world, host), secret_value(&world, host, "old").as_deref()), (false, Some(SECRET_VALUE)));
     }
 }
 

@@ -137,9 +137,9 @@ fn state(world: &World) -> Vec<String> {
 /// Counts the Events about n4 that contain `text`.
 fn event_count(world: &World, text: &str) -> u64 {
     let events = world.hosts[0].view.list(&kinds::EVENT, None).map(|event| event.value());
-    let saying =
-        events.filter(|event| event["message"].as_str().is_some_and(|said| said.contains(text) && said.contains("n4")));
-    saying.map(|event| event["count"].as_u64().unwrap_or(1)).sum()
+    let matching =
+        events.filter(|event| event["message"].as_str().is_some_and(|message| message.contains(text) && message.contains("n4")));
+    matching.map(|event| event["count"].as_u64().unwrap_or(1)).sum()
 }
 
 #[test]
@@ -208,8 +208,8 @@ fn long_a_workers_record_costs_a_tenth_more_at_most() {
         for (times, (host, name)) in times.iter_mut().zip([(WORKER, "mine"), (0, "other")]) {
             let status = json!({"phase": "Running", "message": round.to_string()});
             let change = Change::Status { key: pod(name), status, when: Precondition::default() };
-            let Message::Gossip(said) = signed_on(host, &world, Author::Kubelet, change) else { unreachable!() };
-            let (bytes, from, began) = (said.to_bytes(), world.hosts[host].id(), std::time::Instant::now());
+            let Message::Gossip(message) = signed_on(host, &world, Author::Kubelet, change) else { unreachable!() };
+            let (bytes, from, began) = (message.to_bytes(), world.hosts[host].id(), std::time::Instant::now());
             let messages = vec![Message::Gossip(gossip::Message::of_bytes(&bytes).unwrap())];
             world.deliver(1, Input::Received { from, messages }).expect("invariants hold");
             times.push(began.elapsed());

@@ -26,9 +26,9 @@ pub fn check(now: Duration, hosts: &[Host]) -> Result<(), String> {
     let median = errors[errors.len() / 2];
     for host in hosts {
         let off = (host.error(now) - median).abs();
-        let says = reports_clock_skew(host);
-        if (off > WRONG_CLOCK_MICROS && !says) || (off < TOLERATED_SKEW_MICROS && says) {
-            return Err(format!("{NAME}: {} is {off} us off, and says so: {says}", host.name()));
+        let reports_skew = reports_clock_skew(host);
+        if (off > WRONG_CLOCK_MICROS && !reports_skew) || (off < TOLERATED_SKEW_MICROS && reports_skew) {
+            return Err(format!("{NAME}: {} is {off} us off, and says so: {reports_skew}", host.name()));
         }
         // The node's Lease reveals which time it uses.
         let right = WALL.0 + i64::try_from(now.as_micros()).expect("time fits in the integer") + median;

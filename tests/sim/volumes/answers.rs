@@ -61,34 +61,34 @@ struct Texts {
 }
 
 impl Texts {
-    fn uid(place: usize) -> Uid {
-        Uid::derived(&[&place.to_be_bytes()])
+    fn uid(index: usize) -> Uid {
+        Uid::derived(&[&index.to_be_bytes()])
     }
 
-    fn number(&mut self, place: usize, mut object: Value) -> TextId {
-        object["metadata"]["uid"] = json!(Self::uid(place));
-        let entry = Entry::of(self.keys[place].clone(), Revision(1), &object);
+    fn number(&mut self, index: usize, mut object: Value) -> TextId {
+        object["metadata"]["uid"] = json!(Self::uid(index));
+        let entry = Entry::of(self.keys[index].clone(), Revision(1), &object);
         *self.numbers.entry(entry.json.clone()).or_insert_with(|| {
             self.entries.push(Arc::new(entry));
             (self.entries.len() - 1) as TextId
         })
     }
 
-    fn create(&mut self, place: usize, object: Value) -> TextId {
-        self.write(&[None; 8], storage::create(self.keys[place].clone(), object)).text.expect("create succeeds")
+    fn create(&mut self, index: usize, object: Value) -> TextId {
+        self.write(&[None; 8], storage::create(self.keys[index].clone(), object)).text.expect("create succeeds")
     }
 
-    fn view(&self, sight: &ViewKey) -> Snapshot {
+    fn view(&self, view_key: &ViewKey) -> Snapshot {
         let mut view = Snapshot::default();
         // Mark the snapshot as incomplete, like that of a new leader.
         view.set_complete(false);
-        for entry in sight.iter().flatten().map(|text| &self.entries[*text as usize]) {
+        for entry in view_key.iter().flatten().map(|text| &self.entries[*text as usize]) {
             view.publish(&entry.key, Some(entry.clone()), view.revision().next());
         }
         view
     }
 
-    fn write(&mut self, sight: &ViewKey, change: Change) -> Write {
+    fn write(&mut self, view_key: &ViewKey, change: Change) -> Write {
         let index = self.keys.iter().position(|key| key == change.key()).expect("nothing else is written");
         let condition = |when: Precondition| match (when.revision, when.uid) {
             (Some(_), _) => WriteCondition::Unchanged,
@@ -99,7 +99,7 @@ impl Texts {
             Change::Create { object, .. } => (Some(object), WriteCondition::Absent),
             Change::Update { object, when, .. } => (Some(object), condition(when)),
             Change::Status { status, when, .. } if when.revision.is_some() => {
-                let mut object = self.entries[sight[index].expect("it was seen") as usize].value();
+                let mut object = self.entries[view_key[index].expect("it was seen") as usize].value();
                 object["status"] = status;
                 (Some(object), WriteCondition::Unchanged)
             }
@@ -137,10 +137,10 @@ impl Memo {
         let (class, binding) = (Key::cluster(&kinds::STORAGE_CLASS, "local"), VolumeBinding::key(&volume));
         let keys = [n1, n2, n3, class, claim, pod, Key::cluster(&kinds::PERSISTENT_VOLUME, volume), binding];
         let mut texts = Texts { keys, entries: Vec::new(), numbers: BTreeMap::new() };
-        let nodes = [0, 1, 2].map(|place| {
+        let nodes = [0, 1, 2].map(|index| {
             [json!([]), json!([{"key": UNREACHABLE, "effect": "NoSchedule"}])].map(|taints| {
                 texts.create(
-                    place,
+                    index,
                     json!({"metadata": {"annotations": {disk::CAPACITY: "9Gi"}}, "spec": {"taints": taints}}),
                 )
             })
@@ -149,7 +149,7 @@ impl Memo {
         let pods = NODES.map(|node| {
             texts.create(POD, json!({"spec": {"nodeName": node, "volumes": volumes}, "status": {"phase": "Pending"}}))
         });
-        let mut first: ViewKey = std::array::from_fn(|place| nodes.get(place).map(|node| node[0]));
+        let mut first: ViewKey = std::array::from_fn(|index| nodes.get(index).map(|node| node[0]));
         first[CLASS] = Some(texts.create(CLASS, class::built_in(&Snapshot::default())));
         first[CLAIM] = Some(
             texts
@@ -165,52 +165,52 @@ impl Memo {
     }
 
     /// Hides objects from a view. A test checks that this changes no schedule.
-    fn without(&self, mut sight: ViewKey, places: &[usize]) -> ViewKey {
-        places.iter().filter(|_| self.is_narrow).for_each(|place| sight[*place] = None);
-        sight
+    fn without(&self, mut view_key: ViewKey, indexes: &[usize]) -> ViewKey {
+        indexes.iter().filter(|_| self.is_narrow).for_each(|index| view_key[*index] = None);
+        view_key
     }
 
     /// Returns the writes planned by the claim and volume controllers.
-    pub fn plan(&mut self, sight: ViewKey) -> Vec<Write> {
+    pub fn plan(&mut self, view_key: ViewKey) -> Vec<Write> {
         let now = Now { mono: Mono::default(), wall: Wall(0) };
         // Once the volume exists, the claim controller has no more choices to make.
-        let of_claim = if sight[VOLUME].is_some() && sight[BINDING].is_some() {
-            self.without(sight, &[0, 1, 2, POD, BINDING])
+        let of_claim = if view_key[VOLUME].is_some() && view_key[BINDING].is_some() {
+            self.without(view_key, &[0, 1, 2, POD, BINDING])
         } else {
-            sight
+            view_key
         };
-        let (asked, texts) =
-            ([(Controller::Claim, CLAIM, of_claim), (Controller::Volume, VOLUME, sight)], &mut self.texts);
+        let (inputs, texts) =
+            ([(Controller::Claim, CLAIM, of_claim), (Controller::Volume, VOLUME, view_key)], &mut self.texts);
         let mut all = Vec::new();
-        for (plans, (controller, place, sight)) in self.plans.iter_mut().zip(asked) {
-            all.extend_from_slice(plans.entry(sight).or_insert_with(|| {
-                let plan = reconcile(controller, &texts.view(&sight), &texts.keys[place], now);
-                plan.changes.into_iter().map(|change| texts.write(&sight, change)).collect()
+        for (plans, (controller, index, view_key)) in self.plans.iter_mut().zip(inputs) {
+            all.extend_from_slice(plans.entry(view_key).or_insert_with(|| {
+                let plan = reconcile(controller, &texts.view(&view_key), &texts.keys[index], now);
+                plan.changes.into_iter().map(|change| texts.write(&view_key, change)).collect()
             }));
         }
         all
     }
 
     /// Returns a host's next volume action.
-    pub fn task(&mut self, sight: ViewKey, host: usize, held: &LocalState, fault: Option<Cause>) -> Task<Write> {
-        let (sight, texts) = (self.without(sight, &[0, 1, 2]), &mut self.texts);
-        let task = || Task::of(&texts.view(&sight), host, held, (fault, Wall(0)), |change| texts.write(&sight, change));
-        *self.tasks.entry((sight, host, disk_key(held), fault.is_some())).or_insert_with(task)
+    pub fn task(&mut self, view_key: ViewKey, host: usize, held: &LocalState, fault: Option<Cause>) -> Task<Write> {
+        let (view_key, texts) = (self.without(view_key, &[0, 1, 2]), &mut self.texts);
+        let task = || Task::of(&texts.view(&view_key), host, held, (fault, Wall(0)), |change| texts.write(&view_key, change));
+        *self.tasks.entry((view_key, host, disk_key(held), fault.is_some())).or_insert_with(task)
     }
 
     /// Returns whether a host accepts a sync from the host `from` at the given generation.
-    pub fn accepts(&mut self, sight: ViewKey, held: &LocalState, from: usize, generation: u32) -> bool {
-        let sight = self.without(sight, &[0, 1, 2, CLASS, POD, VOLUME]);
-        let accepts = || shelves::accepts(&self.texts.view(&sight), held, from, generation);
-        *self.syncs.entry((sight, disk_key(held), from, generation)).or_insert_with(accepts)
+    pub fn accepts(&mut self, view_key: ViewKey, held: &LocalState, from: usize, generation: u32) -> bool {
+        let view_key = self.without(view_key, &[0, 1, 2, CLASS, POD, VOLUME]);
+        let accepts = || shelves::accepts(&self.texts.view(&view_key), held, from, generation);
+        *self.syncs.entry((view_key, disk_key(held), from, generation)).or_insert_with(accepts)
     }
 
     /// Returns the generation on which a host's kubelet would start the pod, if it would.
-    pub fn start(&mut self, sight: ViewKey, host: usize) -> Option<u32> {
-        sight[POD].filter(|pod| *pod == self.pods[host])?;
-        let sight = self.without(sight, &[0, 1, 2]);
-        *self.starts.entry((sight, host)).or_insert_with(|| {
-            let view = self.texts.view(&sight);
+    pub fn start(&mut self, view_key: ViewKey, host: usize) -> Option<u32> {
+        view_key[POD].filter(|pod| *pod == self.pods[host])?;
+        let view_key = self.without(view_key, &[0, 1, 2]);
+        *self.starts.entry((view_key, host)).or_insert_with(|| {
+            let view = self.texts.view(&view_key);
             let pod = view.on_node(NODES[host]).next()?.typed().expect("it is a pod");
             lasting::find(&view, NODES[host], &pod).ok()?;
             Some(VolumeBinding::of(&view, &self.texts.keys[VOLUME].name).expect("it has one").generation)

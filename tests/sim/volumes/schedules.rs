@@ -70,11 +70,11 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn put(&mut self, place: usize, text: Option<TextId>) {
+    fn put(&mut self, index: usize, text: Option<TextId>) {
         self.revision += 1;
-        let (revision, created_at) = (self.revision, self.truth[place].map_or(self.revision, |old| old.created_at));
-        self.truth[place] = text.map(|text| Version { text, revision, created_at });
-        let binding = text.filter(|_| place == BINDING).map(|text| self.memo.binding(text));
+        let (revision, created_at) = (self.revision, self.truth[index].map_or(self.revision, |old| old.created_at));
+        self.truth[index] = text.map(|text| Version { text, revision, created_at });
+        let binding = text.filter(|_| index == BINDING).map(|text| self.memo.binding(text));
         if let Some(binding) = binding.filter(|binding| binding.handed_over_by.is_none()) {
             self.promoted = binding.generation;
         }
@@ -103,10 +103,10 @@ impl<'a> Run<'a> {
         let hasty = hasty.map(|binding| memo.binding(binding.text).generation);
         let runs = self.running[host].is_some_and(|(_, generation)| hasty != Some(generation));
         let task = memo.task(view_key(&views[host]), host, &volumes.held(host), volumes.fault(host));
-        let asked = volumes.work(task, host, Some(other), runs, |to, held, generation| {
+        let pending = volumes.work(task, host, Some(other), runs, |to, held, generation| {
             memo.accepts(view_key(&views[to]), held, host, generation)
         })?;
-        self.pending[host] = asked.map(|write| (write, views[host][write.index]));
+        self.pending[host] = pending.map(|write| (write, views[host][write.index]));
         Ok(())
     }
 
@@ -121,14 +121,14 @@ impl<'a> Run<'a> {
     }
 }
 
-fn run(answers: &mut Memo, seed: u64, bug: Option<Bug>) -> Result<FakeVolumes, String> {
-    run_on_disks(answers, seed, bug, false)
+fn run(memo: &mut Memo, seed: u64, bug: Option<Bug>) -> Result<FakeVolumes, String> {
+    run_on_disks(memo, seed, bug, false)
 }
 
 /// Runs one schedule. With `disks_fail`, all nodes stay reachable, but disks fill up, fail and recover, and users
 /// request a promotion when one has failed.
-fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: bool) -> Result<FakeVolumes, String> {
-    let (mut run, mut random) = (Run::new(answers, bug), StdRng::seed_from_u64(seed));
+fn run_on_disks(memo: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: bool) -> Result<FakeVolumes, String> {
+    let (mut run, mut random) = (Run::new(memo, bug), StdRng::seed_from_u64(seed));
     for step in 0..STEPS {
         let host = random.random_range(0..3);
         if step < 12 || random.random_bool(0.06) {
@@ -142,8 +142,8 @@ fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: boo
             let claim = run.truth[CLAIM].map(|claim| run.memo.with_promotion(claim.text));
             run.put(CLAIM, claim);
         }
-        for heard in [0..BINDING, BINDING..BINDING + 1].into_iter().filter(|_| random.random_bool(0.7)) {
-            run.views[host][heard.clone()].copy_from_slice(&run.truth[heard]);
+        for range in [0..BINDING, BINDING..BINDING + 1].into_iter().filter(|_| random.random_bool(0.7)) {
+            run.views[host][range.clone()].copy_from_slice(&run.truth[range]);
         }
         if random.random_bool(0.4) {
             run.lead(host);
@@ -163,11 +163,11 @@ fn run_on_disks(answers: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: boo
     Ok(run.volumes)
 }
 
-fn check_schedules(answers: &mut Memo, seeds: u64) {
-    let runs = (0..seeds).map(|seed| run(answers, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
+fn check_schedules(memo: &mut Memo, seeds: u64) {
+    let runs = (0..seeds).map(|seed| run(memo, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
         runs.fold((0, 0), |(moves, kept), volumes| (moves + volumes.moves(), kept + volumes.set_aside));
-    println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} answers", answers.count());
+    println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} answers", memo.count());
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
 }
 
@@ -180,17 +180,17 @@ fn check_narrow_views_are_equivalent(narrow: &mut Memo, seeds: u64) {
 
 #[test]
 fn a_volume_never_has_two_writers() {
-    let mut answers = Memo::new(true);
-    check_schedules(&mut answers, number("SKEIN_SEEDS").unwrap_or(100));
-    check_narrow_views_are_equivalent(&mut answers, 20);
+    let mut memo = Memo::new(true);
+    check_schedules(&mut memo, number("SKEIN_SEEDS").unwrap_or(100));
+    check_narrow_views_are_equivalent(&mut memo, 20);
     let planted = [(Bug::BindingsMerge, "two primaries"), (Bug::NoWaitForContainers, "writes of generation")];
-    planted_bugs_are_caught(&planted, |seed, bug| run(&mut answers, seed, Some(bug)).map(drop));
+    planted_bugs_are_caught(&planted, |seed, bug| run(&mut memo, seed, Some(bug)).map(drop));
 }
 
-fn check_schedules_with_disk_faults(answers: &mut Memo, seeds: u64) {
+fn check_schedules_with_disk_faults(memo: &mut Memo, seeds: u64) {
     let mut counts = [0; 3];
     for seed in 0..seeds {
-        let volumes = run_on_disks(answers, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        let volumes = run_on_disks(memo, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         let more = [volumes.moves(), volumes.refused, volumes.set_aside];
         counts = std::array::from_fn(|index| counts[index] + more[index] as u64);
     }
@@ -205,8 +205,8 @@ fn a_volume_has_one_writer_and_moves_whole_while_disks_fill_up_and_fail() {
 #[test]
 #[ignore = "long: a hundred thousand schedules"]
 fn long_a_volume_never_has_two_writers() {
-    let mut answers = Memo::new(true);
-    check_schedules(&mut answers, 100_000);
-    check_schedules_with_disk_faults(&mut answers, 10_000);
-    check_narrow_views_are_equivalent(&mut answers, 1_000);
+    let mut memo = Memo::new(true);
+    check_schedules(&mut memo, 100_000);
+    check_schedules_with_disk_faults(&mut memo, 10_000);
+    check_narrow_views_are_equivalent(&mut memo, 1_000);
 }

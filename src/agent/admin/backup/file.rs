@@ -89,12 +89,12 @@ pub enum BackupError {
 /// # Errors
 /// Returns any I/O error.
 pub fn write(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".tmp");
-    let written = write_to(Path::new(&draft), header, records).and_then(|()| fs::rename(&draft, path));
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".tmp");
+    let written = write_to(Path::new(&temp_path), header, records).and_then(|()| fs::rename(&temp_path, path));
     if written.is_err() {
         // Do not leave a partial backup behind.
-        let _ = fs::remove_file(&draft);
+        let _ = fs::remove_file(&temp_path);
     }
     written?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));

@@ -40,19 +40,19 @@ pub(crate) fn keys(dir: &Path) -> anyhow::Result<(Option<KeyRing>, SecretKeys)> 
 }
 
 /// Wraps `ring` for a backup. With a `key_file`, the wrapping key is read from that file, which is created if missing.
-pub(super) fn wrap_keys(ring: KeyRing, apart: Option<&Path>) -> anyhow::Result<WrappedKeys> {
+pub(super) fn wrap_keys(ring: KeyRing, key_file: Option<&Path>) -> anyhow::Result<WrappedKeys> {
     let mut key = EncryptionKey(rand::random());
-    match apart {
+    match key_file {
         Some(file) if file.exists() => key = read(file)?,
         Some(file) => write(file, &key).with_context(|| format!("failed to write {}", file.display()))?,
         None => {}
     }
     let sealed = hex::encode(key.encrypt(LABEL, &json(&KeyRing { authority: None, ..ring })));
-    Ok(WrappedKeys { sealed, name: key.id(), key: apart.is_none().then_some(key) })
+    Ok(WrappedKeys { sealed, name: key.id(), key: key_file.is_none().then_some(key) })
 }
 
-pub(super) fn unwrap_keys(enclosed: &WrappedKeys, apart: Option<&Path>) -> anyhow::Result<KeyRing> {
-    let key = match (enclosed.key, apart) {
+pub(super) fn unwrap_keys(enclosed: &WrappedKeys, key_file: Option<&Path>) -> anyhow::Result<KeyRing> {
+    let key = match (enclosed.key, key_file) {
         (Some(key), _) => key,
         (None, Some(file)) => read(file)?,
         (None, None) => {

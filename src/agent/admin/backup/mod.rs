@@ -109,14 +109,14 @@ pub fn socket(dir: &Path) -> PathBuf {
 
 /// Drops superseded records from `log` and counts live objects by kind. Records that cannot be parsed are kept.
 fn live_records(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
-    let (mut kinds, mut graves) = (BTreeMap::<Uid, String>::new(), BTreeSet::new());
+    let (mut kinds, mut deleted) = (BTreeMap::<Uid, String>::new(), BTreeSet::new());
     let (mut newest, mut ceiling) = (BTreeMap::new(), 0);
     for record in log.iter().filter_map(|raw| Record::read(raw.as_slice()).ok()) {
         match &record.body {
             Body::Change { uid, birth: Some(birth), .. } | Body::Epoch { uid, birth, .. } => {
                 drop(kinds.insert(*uid, birth.key.kind.to_string()));
             }
-            Body::Tombstone { uid, .. } => drop(graves.insert(*uid)),
+            Body::Tombstone { uid, .. } => drop(deleted.insert(*uid)),
             Body::Register { uid, slot, stamp, .. } => {
                 let known = newest.entry(register_key(*uid, *slot, record.author)).or_insert(*stamp);
                 *known = (*known).max(*stamp);
@@ -132,13 +132,13 @@ fn live_records(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
             Body::Ceiling { ceiling: found } => *found == ceiling,
             Body::Event { .. } => false,
             Body::Register { uid, slot, stamp, .. } => {
-                !graves.contains(uid) && newest.get(&register_key(*uid, *slot, record.author)) == Some(stamp)
+                !deleted.contains(uid) && newest.get(&register_key(*uid, *slot, record.author)) == Some(stamp)
             }
-            body => body.uid().is_none_or(|uid| !graves.contains(&uid)),
+            body => body.uid().is_none_or(|uid| !deleted.contains(&uid)),
         }
     };
     let mut objects = BTreeMap::new();
-    for (_, kind) in kinds.iter().filter(|(uid, _)| !graves.contains(uid)) {
+    for (_, kind) in kinds.iter().filter(|(uid, _)| !deleted.contains(uid)) {
         *objects.entry(kind.clone()).or_default() += 1;
     }
     (log.iter().filter(|raw| counts(raw)).cloned().collect(), objects)

@@ -73,16 +73,16 @@ fn cluster() -> TempDir {
 
 fn backup(of: &TempDir) -> (std::path::PathBuf, BackupReport) {
     let file = of.path().join("cluster.backup");
-    let made = create(of.path(), &file, None).unwrap();
-    (file, made)
+    let report = create(of.path(), &file, None).unwrap();
+    (file, report)
 }
 
 #[test]
 fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
-    let (file, made) = backup(&old);
+    let (file, report) = backup(&old);
     assert_eq!(
-        made.header.objects,
+        report.header.objects,
         [("configmaps", 1), ("namespaces", 1), ("secrets", 1)].map(|(k, n)| (k.into(), n)).into()
     );
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -97,15 +97,15 @@ fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
     wanted.given.services = None;
     let done = restore(wanted.clone(), &file, None).unwrap();
     assert_eq!((done.kept, done.left.len()), (3, 0));
-    assert_ne!(done.cluster, made.header.cluster);
+    assert_ne!(done.cluster, report.header.cluster);
     let data = DataDir::open(&target).unwrap();
     check_not_interrupted(&data).unwrap();
     founding::adopt(&data.files().unwrap(), &mut wanted).unwrap();
-    assert_eq!(wanted.services, made.header.services);
+    assert_eq!(wanted.services, report.header.services);
     let genesis = founding::load(&mut data.files().unwrap(), &wanted, clock::now().wall).unwrap();
     assert!(!genesis.fresh && genesis.identity.name == "m1" && genesis.identity.key != identity.key);
     assert!(
-        genesis.vote.ballot.as_ref().is_some_and(|b| b.term >= made.header.term && b.voters.only(&genesis.node_id()))
+        genesis.vote.ballot.as_ref().is_some_and(|b| b.term >= report.header.term && b.voters.only(&genesis.node_id()))
     );
     let (_, recovered) = Wal::open(data.log_files().unwrap()).unwrap();
     let store = store_of(&wanted, &genesis, recovered.records);
@@ -167,7 +167,7 @@ fn a_backup_cut_or_changed_anywhere_is_refused_by_name_and_nothing_is_written() 
 #[test]
 fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
-    let (file, made) = backup(&old);
+    let (file, report) = backup(&old);
     let error = restore(config(old.path(), "n1"), &file, None).unwrap_err().to_string();
     assert!(error.contains("is not empty") && error.contains("fresh"), "{error}");
     let target = fresh.path().join("data");
@@ -178,7 +178,7 @@ fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
         error,
         "the backup's services range is 10.97.0.0/16, not 10.98.0.0/16: leave --services out when restoring"
     );
-    let newer = Header { level: features::LEVEL + 1, ..made.header };
+    let newer = Header { level: features::LEVEL + 1, ..report.header };
     file::write(&file, &Header { records: 0, ..newer }, &[]).unwrap();
     let error = restore(config(&target, "m1"), &file, None).unwrap_err().to_string();
     assert!(error.contains(&features::too_old(features::LEVEL, features::LEVEL + 1)), "{error}");

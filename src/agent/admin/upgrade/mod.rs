@@ -261,11 +261,11 @@ async fn level_of(program: &Path) -> anyhow::Result<u32> {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => sleep(Duration::from_millis(100)).await,
             Err(error) => bail!("failed to run the build: {error}"),
             Ok(done) => {
-                let said = String::from_utf8_lossy(&done.stderr).lines().next().unwrap_or_default().to_owned();
+                let stderr = String::from_utf8_lossy(&done.stderr).lines().next().unwrap_or_default().to_owned();
                 let level = String::from_utf8_lossy(&done.stdout).trim().parse().ok().filter(|_| done.status.success());
                 return level.with_context(|| {
                     format!("the build is not an agent that supports upgrades, or does not run on this machine: \
-                         {said:?}")
+                         {stderr:?}")
                 });
             }
         }

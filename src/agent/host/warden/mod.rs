@@ -95,9 +95,9 @@ impl DeadlineFile {
         for (pod, until) in deadlines {
             text.push_str(&format!("{pod} {}\n", until.0.as_micros()));
         }
-        let draft = self.dir.join(format!("{DEADLINES}.tmp"));
-        std::fs::write(&draft, text)?;
-        std::fs::rename(draft, self.dir.join(DEADLINES))?;
+        let temp_path = self.dir.join(format!("{DEADLINES}.tmp"));
+        std::fs::write(&temp_path, text)?;
+        std::fs::rename(temp_path, self.dir.join(DEADLINES))?;
         if deadlines.is_empty() { Ok(()) } else { self.ensure_pod_fencer() }
     }
 

@@ -298,7 +298,7 @@ fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
     let mut rig = Rig::new(20);
     rig.run(ms(1_000));
     rig.answering.remove(&id(7));
-    let (mut asked, mut notified) = (Vec::new(), Vec::new());
+    let (mut requested, mut notified) = (Vec::new(), Vec::new());
     for _ in 0..60 {
         rig.now = rig.now + TICK;
         for output in rig.machine.handle(rig.now, Input::Tick) {
@@ -307,8 +307,8 @@ fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
                 continue;
             };
             assert_eq!(about, id(7));
-            asked.push(to);
-            let answers = reached && asked.len().is_multiple_of(3);
+            requested.push(to);
+            let answers = reached && requested.len().is_multiple_of(3);
             let input = Input::Received { from: to, message: Message::Told { number, answers } };
             notified.extend(rig.machine.handle(rig.now, input).into_iter().filter_map(|output| match output {
                 Output::Send { to, message: Message::News(_) } => Some(to),
@@ -316,16 +316,16 @@ fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
             }));
         }
     }
-    (asked, notified)
+    (requested, notified)
 }
 
 #[test]
 fn who_does_not_answer_is_asked_about_and_accused_only_if_others_do_not_reach_it_either() {
-    let (asked, notified) = silence(true);
-    assert!(asked.len() >= 6 && asked.len().is_multiple_of(3), "{asked:?}");
+    let (requested, notified) = silence(true);
+    assert!(requested.len() >= 6 && requested.len().is_multiple_of(3), "{requested:?}");
     assert_eq!(notified, []);
-    let (asked, notified) = silence(false);
-    let helpers: BTreeSet<_> = asked.into_iter().take(3).collect();
+    let (requested, notified) = silence(false);
+    let helpers: BTreeSet<_> = requested.into_iter().take(3).collect();
     assert!(helpers.len() == 3 && !helpers.contains(&id(7)), "{helpers:?}");
     let notified: BTreeSet<_> = notified.into_iter().collect();
     assert!(notified.len() == 5 && notified.contains(&id(7)), "four others and itself: {notified:?}");

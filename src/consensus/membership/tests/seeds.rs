@@ -22,7 +22,7 @@ fn death(count: usize, seed: u64) -> (Duration, Duration) {
     (times[0], times[1])
 }
 
-fn deaths(count: usize, seeds: u64, most: Duration) {
+fn deaths(count: usize, seeds: u64, limit: Duration) {
     let mut times: Vec<(Duration, Duration)> = (0..seeds).map(|seed| death(count, seed)).collect();
     times.sort_unstable();
     let at = |share: usize| times[(times.len() - 1) * share / 100];
@@ -33,7 +33,7 @@ fn deaths(count: usize, seeds: u64, most: Duration) {
         at(100).0,
         at(99).1
     );
-    assert!(at(99).0 <= most, "{:?}", at(99));
+    assert!(at(99).0 <= limit, "{:?}", at(99));
 }
 
 #[test]

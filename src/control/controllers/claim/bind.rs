@@ -30,8 +30,8 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
     let node = claim.users(view).find(|(pod, _)| !pod.terminating).map(|(_, node)| node);
     let node = node.or(edit::annotation(&claim.object, SELECTED_NODE)).and_then(|node| StorageNode::of(view, node));
     let waits = node.is_none() && class.as_ref().is_some_and(Class::waits_for_consumer);
-    let will_do = |v: &Volume| v.is_reserved() || !waits && node.as_ref().is_none_or(|disk| v.allows_node(&disk.node));
-    if let Some(volume) = claim.candidates(view).into_iter().find(will_do) {
+    let is_suitable = |v: &Volume| v.is_reserved() || !waits && node.as_ref().is_none_or(|disk| v.allows_node(&disk.node));
+    if let Some(volume) = claim.candidates(view).into_iter().find(is_suitable) {
         return bind(view, claim, &volume);
     }
     let name = claim.class_name();
@@ -128,8 +128,8 @@ fn choose_primary(
     };
     match disks.iter().map(|disk| (disk::free(view, &disk.node).max(0), disk.name())).max() {
         Some((free, node)) if sort == VolumeKind::Local && free < claim.size() => {
-            let [asked, free] = [claim.size(), free].map(Quantity::binary);
-            Err(format!("requested {asked}, but at most {free} is available, on node {node}"))
+            let [requested, free] = [claim.size(), free].map(Quantity::binary);
+            Err(format!("requested {requested}, but at most {free} is available, on node {node}"))
         }
         best => Ok(best.map(|(_, node)| node.to_owned())),
     }

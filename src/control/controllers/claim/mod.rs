@@ -75,24 +75,24 @@ fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
 }
 
 fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
-    let asked = &claim.object["spec"]["resources"]["requests"]["storage"];
+    let requested = &claim.object["spec"]["resources"]["requests"]["storage"];
     if volume.kind() == VolumeKind::Local {
         let Some(primary) = VolumeBinding::of(view, volume.name()).and_then(|binding| StorageNode::of(view, &binding.primary)) else {
             return Plan::default();
         };
-        let most = disk::free(view, &primary.node).max(0).saturating_add(volume.size());
-        if claim.size() > most {
+        let max_size = disk::free(view, &primary.node).max(0).saturating_add(volume.size());
+        if claim.size() > max_size {
             let message = format!(
                 "node {} has room for {}, but {} was requested",
                 primary.name(),
-                Quantity::binary(most),
-                storage::text(asked)
+                Quantity::binary(max_size),
+                storage::text(requested)
             );
             return plan_event(&claim.entry, Warning, "VolumeResizeFailed", message);
         }
     }
     let mut object = volume.object.clone();
-    object["spec"]["capacity"]["storage"] = asked.clone();
+    object["spec"]["capacity"]["storage"] = requested.clone();
     let event = plan_event(&claim.entry, Normal, "VolumeResizeSuccessful", "Resize volume succeeded");
     Plan { changes: vec![edit::update(&volume.entry, object)], ..event }
 }

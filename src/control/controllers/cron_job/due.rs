@@ -45,11 +45,11 @@ pub fn find(
 }
 
 /// Returns the time until the next scheduled run after `now`, capped at `max`.
-pub fn until_next(schedule: &Schedule, zone: &Zone, since: Wall, now: Wall, most: Duration) -> Duration {
+pub fn until_next(schedule: &Schedule, zone: &Zone, since: Wall, now: Wall, max: Duration) -> Duration {
     // An `@every` interval counts from the previous run.
     let from = if matches!(schedule, Schedule::Every(_)) { schedule.latest(zone, since, now) } else { now };
     let next = schedule.next(zone, from).and_then(|next| u64::try_from(next.0 - now.0).ok());
-    next.map_or(most, |micros| Duration::from_micros(micros).min(most))
+    next.map_or(max, |micros| Duration::from_micros(micros).min(max))
 }
 
 #[cfg(test)]

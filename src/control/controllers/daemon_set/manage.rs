@@ -24,11 +24,11 @@ pub fn manage(step: &mut DaemonSetSync<'_>, node: &str, site: &NodePods) {
     if !site.eligibility.should_continue_running {
         return delete_all(step, live);
     }
-    let (over, running): (Vec<&DaemonPod>, Vec<&DaemonPod>) = live.partition(|daemon| pod::finished(&daemon.entry));
-    let is_free = over.len() == site.pods.len() || step.surges && running.is_empty();
+    let (finished, running): (Vec<&DaemonPod>, Vec<&DaemonPod>) = live.partition(|daemon| pod::finished(&daemon.entry));
+    let is_free = finished.len() == site.pods.len() || step.surges && running.is_empty();
     let mut failures = 0;
     let mut is_ready = true;
-    for daemon in over {
+    for daemon in finished {
         match delete_finished(step, node, daemon) {
             Some(count) => failures = count.max(failures),
             None => is_ready = false,

@@ -28,19 +28,19 @@ pub fn roll(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
     }
     let nodes = sites.values().filter(|site| site.eligibility.should_run).count();
     let (surge, unavailable) = limits(step.spec, i32::try_from(nodes).unwrap_or(i32::MAX));
-    let most = if step.surges { surge } else { unavailable };
+    let budget = if step.surges { surge } else { unavailable };
     // Each node with an update in progress uses one unit of the budget. Replacing an unavailable old pod is free.
-    let (mut busy, mut broken, mut sound) = (0, Vec::new(), Vec::new());
+    let (mut busy, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
     for (name, site) in sites.iter().filter(|(_, site)| site.eligibility.is_settled && site.eligibility.should_continue_running) {
         match stage(step, site) {
             Stage::Done => {}
             Stage::Busy => busy += 1,
             Stage::OldUnavailable(old) => broken.push((name, site, old)),
-            Stage::OldAvailable(old) => sound.push((name, site, old)),
+            Stage::OldAvailable(old) => healthy.push((name, site, old)),
         }
     }
-    let remaining = most.saturating_sub(busy);
-    for (name, site, old) in broken.into_iter().chain(sound.into_iter().take(remaining)) {
+    let remaining = budget.saturating_sub(busy);
+    for (name, site, old) in broken.into_iter().chain(healthy.into_iter().take(remaining)) {
         if step.surges && site.eligibility.should_run {
             step.create_pod(name, 0);
         } else {

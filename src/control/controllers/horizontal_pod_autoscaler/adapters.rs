@@ -120,10 +120,10 @@ fn segment(name: &str) -> Result<String, String> {
 }
 
 /// Computes replicas from one value for the whole workload, given its desired, existing and ready replica counts.
-fn replicas_for_total(sum: f64, goal: &MetricTarget, [wanted, there, ready]: [i32; 3]) -> Result<Calculation, String> {
+fn replicas_for_total(sum: f64, goal: &MetricTarget, [wanted, existing, ready]: [i32; 3]) -> Result<Calculation, String> {
     if let Some(each) = amount(goal.average_value.as_ref()) {
-        let average = sum / f64::from(there.max(1));
-        let replicas = if there > 0 && is_within_tolerance(average / each) { wanted } else { round_up(sum / each) };
+        let average = sum / f64::from(existing.max(1));
+        let replicas = if existing > 0 && is_within_tolerance(average / each) { wanted } else { round_up(sum / each) };
         return Ok(Calculation { replicas, current: json!({"averageValue": format_amount(average)}) });
     }
     let ratio =

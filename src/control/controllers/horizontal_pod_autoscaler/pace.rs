@@ -125,13 +125,13 @@ impl ScaleHistory {
     }
 
     /// Returns the furthest replica count from `current` that the policies allow.
-    fn limit(&self, now: Mono, way: Direction, rules: Option<&HPAScalingRules>, current: i32) -> i32 {
+    fn limit(&self, now: Mono, direction: Direction, rules: Option<&HPAScalingRules>, current: i32) -> i32 {
         let choice = rules.and_then(|rules| rules.select_policy.as_deref()).unwrap_or("Max");
         if choice == "Disabled" {
             return current;
         }
         let given = rules.and_then(|rules| rules.policies.as_ref()).filter(|policies| !policies.is_empty());
-        let policies: Vec<(&str, i64, i32)> = match (given, way) {
+        let policies: Vec<(&str, i64, i32)> = match (given, direction) {
             (Some(given), _) => given.iter().map(|p| (p.type_.as_str(), p.value.into(), p.period_seconds)).collect(),
             (None, Direction::Up) => vec![("Pods", 4, 15), ("Percent", 100, 15)],
             (None, Direction::Down) => vec![("Percent", 100, 15)],
@@ -140,7 +140,7 @@ impl ScaleHistory {
             let period = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
             let changed: i64 = self.changes.iter().filter(|(at, _)| now.since(*at) < period).map(|(_, by)| by).sum();
             let before = i64::from(current) - changed;
-            match (way, sort) {
+            match (direction, sort) {
                 (Direction::Up, "Pods") => before + value,
                 // Round as upstream does: up for the upper limit, down for the lower limit.
                 (Direction::Up, _) => (before * (100 + value) + 99).div_euclid(100),
@@ -148,7 +148,7 @@ impl ScaleHistory {
                 (Direction::Down, _) => (before * (100 - value)).div_euclid(100),
             }
         });
-        let farthest = (choice == "Max") == (way == Direction::Up);
+        let farthest = (choice == "Max") == (direction == Direction::Up);
         let limit = if farthest { limits.max() } else { limits.min() };
         i32::try_from(limit.unwrap_or(current.into()).max(0)).unwrap_or(i32::MAX)
     }

@@ -29,17 +29,17 @@ impl<'a> StatusBuilder<'a> {
     }
 
     /// Sets a condition.
-    pub fn set_condition(&mut self, what: &str, so: bool, reason: &str, message: impl Into<String>) {
-        let status = if so { "True" } else { "False" };
+    pub fn set_condition(&mut self, condition_type: &str, is_true: bool, reason: &str, message: impl Into<String>) {
+        let status = if is_true { "True" } else { "False" };
         let mut all = self.new["conditions"].as_array().cloned().unwrap_or_default();
-        let known = all.iter().position(|condition| condition["type"] == what);
+        let known = all.iter().position(|condition| condition["type"] == condition_type);
         // Take the transition time from the stored status, not from earlier in this reconcile.
         let before =
-            self.old["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == what);
+            self.old["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == condition_type);
         let since =
             before.filter(|before| before["status"] == status).map(|before| before["lastTransitionTime"].clone());
         let since = since.unwrap_or_else(|| self.now.wall.to_string().into());
-        let condition = json!({"type": what, "status": status, "reason": reason, "message": message.into(),
+        let condition = json!({"type": condition_type, "status": status, "reason": reason, "message": message.into(),
             "lastTransitionTime": since});
         match known {
             Some(at) => all[at] = condition,
@@ -49,12 +49,12 @@ impl<'a> StatusBuilder<'a> {
     }
 
     /// Sets a condition to `False` and records a warning Event, once per reason.
-    pub fn warn(&mut self, plan: &mut Plan, what: &str, reason: &'static str, message: String) {
+    pub fn warn(&mut self, plan: &mut Plan, condition_type: &str, reason: &'static str, message: String) {
         let known = self.old["conditions"].as_array().into_iter().flatten();
-        if !known.clone().any(|condition| condition["type"] == what && condition["reason"] == reason) {
+        if !known.clone().any(|condition| condition["type"] == condition_type && condition["reason"] == reason) {
             plan.notes.push(note(self.entry, NoteType::Warning, COMPONENT, reason, message.clone()));
         }
-        self.set_condition(what, false, reason, message);
+        self.set_condition(condition_type, false, reason, message);
     }
 
     pub fn replicas(&mut self, current: i32, desired: i32) {

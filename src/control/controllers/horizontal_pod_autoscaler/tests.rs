@@ -25,8 +25,8 @@ fn at(seconds: u64) -> Now {
 }
 
 /// Builds a pod that requests one core and 1Gi and started `age` seconds ago.
-fn pod(n: usize, phase: &str, ready: bool, begun: u64) -> Arc<Entry> {
-    let start = at(10_000 - begun).wall;
+fn pod(n: usize, phase: &str, ready: bool, age: u64) -> Arc<Entry> {
+    let start = at(10_000 - age).wall;
     let since = (start + Duration::from_secs(5)).to_string();
     let name = format!("web-{n}");
     let object = json!({

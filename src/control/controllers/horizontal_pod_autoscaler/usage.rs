@@ -176,7 +176,7 @@ impl Source<'_> {
         let rows = pods.all.iter().map(|(pod, measured)| {
             let used = measured.and_then(|measured| self.used(measured));
             let fair = match share {
-                Some(share) => self.requested(pod).map(|asked| asked * share / 100.0),
+                Some(share) => self.requested(pod).map(|request| request * share / 100.0),
                 None => Ok(amount(target.average_value.as_ref()).unwrap_or_default()),
             };
             Sample { state: self.pod_state(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
@@ -202,12 +202,12 @@ impl Source<'_> {
         let counts = |container: &&Container| self.container.is_none_or(|name| container.name == name);
         let mut sum = 0.0;
         for container in sidecars.chain(mains).filter(counts) {
-            let asked = amounts(container.resources.as_ref().and_then(|r| r.requests.as_ref()));
-            let asked = asked.get(self.resource).ok_or_else(|| {
+            let request = amounts(container.resources.as_ref().and_then(|r| r.requests.as_ref()));
+            let request = request.get(self.resource).ok_or_else(|| {
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
                 format!("missing request for {} in container {} of Pod {name}", self.resource, container.name)
             })?;
-            sum += asked.as_f64();
+            sum += request.as_f64();
         }
         Ok(sum)
     }

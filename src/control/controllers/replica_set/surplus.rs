@@ -67,12 +67,12 @@ fn duplicates(replicas: &[Replica]) -> BTreeSet<Uid> {
             slots.entry(slot).or_default().push(replica);
         }
     }
-    let unripe = |r: &&Replica| {
+    let keep_order = |r: &&Replica| {
         let created = r.pod.metadata.creation_timestamp.as_ref().map_or(Wall(i64::MAX), Wall::of);
         (pod::ready_since(&r.pod).is_none(), created, r.entry.uid)
     };
     let extras = slots.into_values().flat_map(|mut holders| {
-        holders.sort_by_key(unripe);
+        holders.sort_by_key(keep_order);
         holders.into_iter().skip(1)
     });
     extras.map(|r| r.entry.uid).collect()

@@ -60,18 +60,18 @@ impl<'a> Claims<'a> {
     /// controller are skipped.
     pub fn update_owners(&self, wanted: &Range<u64>, ordinal: u64, pod: &Entry) -> Vec<Change> {
         let by_pod = (!wanted.contains(&ordinal) && self.deletes("whenScaled")).then_some(pod);
-        let heir = by_pod.or(self.deletes("whenDeleted").then_some(self.set));
+        let new_owner = by_pod.or(self.deletes("whenDeleted").then_some(self.set));
         let claims = self.each(ordinal).filter_map(|(_, key)| self.view.get(&key));
         let ours = claims.filter(|claim| claim.controller.is_none_or(|uid| uid == pod.uid || uid == self.set.uid));
-        let wrong = ours.filter(|claim| !claim.terminating && claim.controller != heir.map(|heir| heir.uid));
-        let mended = wrong.map(|claim| {
+        let wrong = ours.filter(|claim| !claim.terminating && claim.controller != new_owner.map(|new_owner| new_owner.uid));
+        let updates = wrong.map(|claim| {
             let mut object = claim.value();
             let owners = &mut object["metadata"]["ownerReferences"];
-            *owners = items(owners).cloned().chain(heir.map(owner::reference)).collect();
+            *owners = items(owners).cloned().chain(new_owner.map(owner::reference)).collect();
             edit::retain_owners(&mut object, |reference| reference["uid"] != json!(claim.controller));
             edit::update(claim, object)
         });
-        mended.collect()
+        updates.collect()
     }
 }
 

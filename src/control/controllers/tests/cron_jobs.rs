@@ -132,11 +132,11 @@ fn a_clock_that_jumps_starts_one_run() {
     c.now.wall = today;
     c.edit(&key, |cron| cron["metadata"]["labels"] = json!({"it": "is woken"}));
     c.settle();
-    let made = |c: &Cluster| c.entries(&kinds::JOB).len();
-    assert_eq!((made(&c), c.messages("TooManyMissedTimes").len()), (2, 1));
+    let job_count = |c: &Cluster| c.entries(&kinds::JOB).len();
+    assert_eq!((job_count(&c), c.messages("TooManyMissedTimes").len()), (2, 1));
     c.now.wall = Wall::from_secs(500);
     c.wait(200);
-    assert_eq!(made(&c), 2, "past runs are not repeated");
+    assert_eq!(job_count(&c), 2, "past runs are not repeated");
 }
 
 #[test]

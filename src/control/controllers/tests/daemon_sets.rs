@@ -109,12 +109,12 @@ fn each_node_gets_a_pod_that_is_tied_to_it() {
             revision.labels["controller-revision-hash"].as_str()
         );
         let tolerations = pod["spec"]["tolerations"].as_array().unwrap();
-        let said: Vec<String> = tolerations
+        let actual: Vec<String> = tolerations
             .iter()
             .map(|t| format!("{}:{}", t["key"].as_str().unwrap(), t["effect"].as_str().unwrap_or_default()))
             .collect();
         assert_eq!(
-            said,
+            actual,
             [
                 "mine:",
                 "node.kubernetes.io/not-ready:NoExecute",

@@ -380,14 +380,14 @@ fn pods_that_their_node_refuses_are_made_again_ever_more_rarely() {
         }
         pods.len()
     };
-    let mut made = Vec::new();
+    let mut created_at = Vec::new();
     c.settle();
     for second in 0..1_500 {
         if refuse(&mut c) == 2 {
-            made.push(second);
+            created_at.push(second);
         }
         c.wait(1);
     }
-    let waits: Vec<_> = made.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    let waits: Vec<_> = created_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert_eq!(waits, [10, 20, 40, 80, 160, 300, 300, 300]);
 }

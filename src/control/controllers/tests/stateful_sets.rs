@@ -74,16 +74,16 @@ fn a_pod_has_a_name_that_dns_knows() {
     let mut c = Cluster::new(1);
     let key = c.create(stateful_set("db", 1));
     c.settle();
-    let made = c.value(&pod("db-0"));
+    let created = c.value(&pod("db-0"));
     let revision = c.entries(&kinds::CONTROLLER_REVISION)[0].key.name.clone();
     assert_eq!(
-        made["metadata"]["labels"],
+        created["metadata"]["labels"],
         json!({"app": "db", "controller-revision-hash": revision, "apps.kubernetes.io/pod-index": "0",
             "statefulset.kubernetes.io/pod-name": "db-0"})
     );
-    assert_eq!((&made["spec"]["hostname"], &made["spec"]["subdomain"]), (&json!("db-0"), &json!("peers")));
-    assert_eq!(made["metadata"]["annotations"], json!({"a": "b"}));
-    assert_eq!(made["metadata"]["ownerReferences"][0]["uid"], c.value(&key)["metadata"]["uid"]);
+    assert_eq!((&created["spec"]["hostname"], &created["spec"]["subdomain"]), (&json!("db-0"), &json!("peers")));
+    assert_eq!(created["metadata"]["annotations"], json!({"a": "b"}));
+    assert_eq!(created["metadata"]["ownerReferences"][0]["uid"], c.value(&key)["metadata"]["uid"]);
     assert_eq!(c.messages("SuccessfulCreate"), ["create Pod db-0 in StatefulSet db successful"]);
     assert_eq!(
         c.value(&key)["status"],
@@ -479,7 +479,7 @@ fn a_caretaker_makes_no_pod_and_ends_only_what_is_too_much() {
     let mut c = Cluster::new(14);
     let key = c.create(stateful_set("db", 3));
     c.settle();
-    let cared = |c: &Cluster| -> Vec<String> {
+    let caretaker_changes = |c: &Cluster| -> Vec<String> {
         let plan = reconcile_as_caretaker(Controller::StatefulSet, &c.view, &key, c.now);
         plan.changes.iter().filter(|change| *change.key() != key).map(|change| change.key().name.clone()).collect()
     };
@@ -489,11 +489,11 @@ fn a_caretaker_makes_no_pod_and_ends_only_what_is_too_much() {
             set["spec"]["replicas"] = replicas.into();
             set_image(set, image);
         });
-        assert_eq!(cared(&c), expected, "{replicas} {image}");
+        assert_eq!(caretaker_changes(&c), expected, "{replicas} {image}");
     }
     PartitionedNode::unreachable(&mut c, "n1");
     PartitionedNode::unreachable(&mut c, "n2");
-    assert_eq!(cared(&c), [""; 0], "the pod may be on the leader's side");
+    assert_eq!(caretaker_changes(&c), [""; 0], "the pod may be on the leader's side");
 }
 
 /// Any sequence of spec changes converges to the last one.

@@ -168,7 +168,7 @@ fn a_claim_that_waits_says_why() {
         volume(&mut c, "small", "1Gi", json!({}));
         claim(&mut c, "data", size, more);
         c.settle();
-        assert!(c.messages(reason).last().is_some_and(|said| said.ends_with(words)), "{:?}", c.notes);
+        assert!(c.messages(reason).last().is_some_and(|message| message.ends_with(words)), "{:?}", c.notes);
     }
 }
 
@@ -243,8 +243,8 @@ fn only_a_leader_that_has_heard_of_everything_takes_a_missing_node_for_deleted()
 #[test]
 fn a_copy_is_promoted_only_when_its_time_has_come_and_no_old_word_counts() {
     let (mut c, key, name) = with_local();
-    let wishes = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=10s", PROMOTE: "true"});
-    c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &wishes));
+    let annotations = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=10s", PROMOTE: "true"});
+    c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &annotations));
     c.apply(copies::synced(&Claim::named(&c.view, "shop", "data").unwrap(), "n2", c.now.wall, "").unwrap()).unwrap();
     c.settle();
     let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);

@@ -16,14 +16,14 @@ use super::super::{Plan, note};
 pub fn next(view: &Snapshot, volume: &Volume, claim: Option<&Claim>) -> Plan {
     let (mut plan, spec) = (Plan::default(), &volume.object["spec"]);
     let is_shared = items(&spec["accessModes"]).any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany");
-    let there: Vec<_> = view.tied(&kinds::VOLUME_ATTACHMENT, None, volume.name()).collect();
+    let existing: Vec<_> = view.tied(&kinds::VOLUME_ATTACHMENT, None, volume.name()).collect();
     let mut wanted = BTreeSet::new();
     for (pod, node) in claim.into_iter().flat_map(|claim| claim.users(view)) {
         let Some(key) = drivers::attachment(view, volume, node) else { continue };
         if !wanted.insert(key.clone()) || view.get(&key).is_some() || pod.terminating {
             continue;
         }
-        if is_shared || there.is_empty() && plan.changes.is_empty() {
+        if is_shared || existing.is_empty() && plan.changes.is_empty() {
             let source = json!({"persistentVolumeName": volume.name()});
             let spec = json!({"attacher": spec["csi"]["driver"], "nodeName": node, "source": source});
             plan.changes.push(storage::create(key, json!({"spec": spec})));
@@ -36,10 +36,10 @@ pub fn next(view: &Snapshot, volume: &Volume, claim: Option<&Claim>) -> Plan {
         }
     }
     // Detaching a disk that is still mounted loses the writes that the node has not flushed.
-    if let Some(claim) = claim.filter(|_| !there.is_empty()) {
+    if let Some(claim) = claim.filter(|_| !existing.is_empty()) {
         wanted.extend(unmounting_nodes(view, claim).filter_map(|node| drivers::attachment(view, volume, node)));
     }
-    for entry in there.into_iter().filter(|entry| !entry.terminating && !wanted.contains(&entry.key)) {
+    for entry in existing.into_iter().filter(|entry| !entry.terminating && !wanted.contains(&entry.key)) {
         let ours = entry.node.as_ref().and_then(|node| drivers::attachment(view, volume, node));
         plan.changes.extend((ours.as_ref() == Some(&entry.key)).then(|| storage::delete(entry)));
     }

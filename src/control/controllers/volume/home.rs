@@ -124,8 +124,8 @@ fn is_rescheduled(view: &Snapshot, pod: &Entry) -> bool {
 /// pods, their node reports why they are waiting.
 fn delete_stray(view: &Snapshot, pod: &Entry, node: &str) -> Option<Change> {
     // A started pod is writing to a superseded volume, and an unhealthy node would never report that the pod stopped.
-    let is_sound = StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes() && disk.runtime_failure().is_none());
-    let grace_seconds = (has_started(pod) || !is_sound).then_some(0);
+    let is_healthy = StorageNode::of(view, node).is_some_and(|disk| disk.can_take_volumes() && disk.runtime_failure().is_none());
+    let grace_seconds = (has_started(pod) || !is_healthy).then_some(0);
     let is_done =
         pod.terminating && (grace_seconds.is_none() || pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0);
     let options = DeleteOptions { when: Precondition::same(pod), grace_seconds, propagation: None };

@@ -65,8 +65,8 @@ fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now:
 fn delete_orphaned_binding(view: &Snapshot, binding: &VolumeBinding) -> Option<Change> {
     // A leader that has not received the Node may be missing the volume too. The claim would then get a second, empty
     // volume.
-    let is_homeless = view.is_complete() && binding.kind != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
-    binding.end().filter(|_| binding.claim.is_none() || is_abandoned(view, binding) || is_homeless)
+    let is_primary_gone = view.is_complete() && binding.kind != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
+    binding.end().filter(|_| binding.claim.is_none() || is_abandoned(view, binding) || is_primary_gone)
 }
 
 /// Returns whether the claim in a volume binding is deleted or bound to another volume.
@@ -120,8 +120,8 @@ fn sync_object(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>
         Volume::record_binding(&mut object, binding);
     }
     let is_bound = volume.entry.phase.as_deref() == Some("Bound") || binding.is_some_and(|binding| binding.claim.is_some());
-    let is_there = |node: &str| StorageNode::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
-    let awaits_primary = volume.should_delete(view) && binding.is_some_and(|binding| is_there(&binding.primary));
+    let exists = |node: &str| StorageNode::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
+    let awaits_primary = volume.should_delete(view) && binding.is_some_and(|binding| exists(&binding.primary));
     if !volume.entry.terminating {
         storage::admit(view, volume.entry.key.kind, &mut object);
     } else if !is_bound && !awaits_primary && edit::has_finalizer(&object, VOLUME_PROTECTION) {

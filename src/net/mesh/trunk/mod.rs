@@ -190,10 +190,10 @@ impl TunnelConns {
         &self,
         socket: TcpStream,
         leaving: &CancellationToken,
-        callee: impl Fn(NodeId, Call, Stream),
+        on_call: impl Fn(NodeId, Call, Stream),
     ) -> io::Result<()> {
         let is_member = |node: &NodeId| self.directory.borrow().contains_key(node);
-        let shaken = async {
+        let handshake = async {
             let _permit = self.handshakes.try_acquire().map_err(io::Error::other)?;
             let mut stream = self.server.accept(tuned(socket)?).await?;
             let from = finish_handshake(stream.get_mut().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
@@ -203,8 +203,8 @@ impl TunnelConns {
             }
             io::Result::Ok(Some((from, start_server(stream).await?)))
         };
-        let Some((from, connection)) = timeout(limits::DIAL_TIMEOUT, shaken).await?? else { return Ok(()) };
-        self.accept(from, connection, leaving, &CancellationToken::new(), callee).await
+        let Some((from, connection)) = timeout(limits::DIAL_TIMEOUT, handshake).await?? else { return Ok(()) };
+        self.accept(from, connection, leaving, &CancellationToken::new(), on_call).await
     }
 
     /// Dials a reverse tunnel to a member and serves it like [`Self::serve`]. Cancels `released` when the member needs
@@ -217,16 +217,16 @@ impl TunnelConns {
         node: &str,
         leaving: &CancellationToken,
         released: &CancellationToken,
-        callee: impl Fn(NodeId, Call, Stream),
+        on_call: impl Fn(NodeId, Call, Stream),
     ) -> io::Result<()> {
         let (id, addresses) = self.find(node).ok_or(io::ErrorKind::NotFound)?;
         let dials = addresses.into_iter().map(|address| dial(self.reverse_client.clone(), address, id).boxed());
-        let shaken = async {
+        let handshake = async {
             let (stream, _) = select_ok(dials).await?;
             start_server(stream).await
         };
-        let connection = timeout(limits::DIAL_TIMEOUT, shaken).await??;
-        self.accept(id, connection, leaving, released, callee).await
+        let connection = timeout(limits::DIAL_TIMEOUT, handshake).await??;
+        self.accept(id, connection, leaving, released, on_call).await
     }
 
     /// Uses a reverse tunnel for all further calls to a member.
@@ -250,7 +250,7 @@ impl TunnelConns {
         mut connection: h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
         leaving: &CancellationToken,
         released: &CancellationToken,
-        callee: impl Fn(NodeId, Call, Stream),
+        on_call: impl Fn(NodeId, Call, Stream),
     ) -> io::Result<()> {
         let (mut left, mut has_left) = (std::pin::pin!(leaving.cancelled()), false);
         let mut removed = std::pin::pin!(self.removed(from));
@@ -262,7 +262,7 @@ impl TunnelConns {
                     let Some(next) = next else { return Ok(()) };
                     let (request, answer) = next.map_err(io::Error::other)?;
                     match request.headers().get("call").map(|call| serde_json::from_slice(call.as_bytes())) {
-                        Some(Ok(call)) => callee(from, call, Box::new(H2Stream::of_callee(request.into_body(), answer))),
+                        Some(Ok(call)) => on_call(from, call, Box::new(H2Stream::of_callee(request.into_body(), answer))),
                         Some(Err(_)) => {}
                         None => released.cancel(),
                     }

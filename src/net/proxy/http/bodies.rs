@@ -136,9 +136,9 @@ pub(super) struct Backend {
 
 impl ResponseBody {
     pub fn local(status: u16, text: impl Into<Bytes>) -> Response<Self> {
-        let mut answer = Response::new(Self { text: text.into(), ..Self::default() });
-        *answer.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        answer
+        let mut response = Response::new(Self { text: text.into(), ..Self::default() });
+        *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        response
     }
 
     pub fn of(body: Incoming, conn: PooledConn, deadline: Option<Instant>, idle_timeout: Option<Duration>) -> Self {
@@ -154,7 +154,7 @@ impl Backend {
             return Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)));
         }
         if self.idle_timer.is_none() {
-            self.idle_timer = self.idle_timeout.map(|silence| Box::pin(sleep(silence)));
+            self.idle_timer = self.idle_timeout.map(|idle_timeout| Box::pin(sleep(idle_timeout)));
         }
         let is_late = self.deadline.iter_mut().chain(&mut self.idle_timer).any(|timer| timer.as_mut().poll(cx).is_ready());
         if is_late { Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into()))) } else { Poll::Pending }

@@ -54,7 +54,7 @@ impl FilterChain<'_> {
                 Filter::Secure if self.record.connection.sni.is_none() && !self.path.starts_with(CHALLENGE_PATH) => {
                     return redirect(&self.expand("https://$host$request_uri"), 308);
                 }
-                Filter::BodyLimit(most) => self.limit(*most)?,
+                Filter::BodyLimit(limit) => self.limit(*limit)?,
                 Filter::Request(edit) => headers::edit(&mut self.head.headers, edit),
                 Filter::Host(host) => self.set(header::HOST, host)?,
                 Filter::Path(new) if new.is_url() => return redirect(&self.target(Some(new)), 302),
@@ -82,11 +82,11 @@ impl FilterChain<'_> {
         Ok(())
     }
 
-    fn limit(&mut self, most: u64) -> Result<(), u16> {
+    fn limit(&mut self, limit: u64) -> Result<(), u16> {
         if let RequestBody::Streaming(coming) = &mut self.body {
-            coming.left = most;
+            coming.left = limit;
         }
-        if self.body.size_hint().lower() > most { Err(413) } else { Ok(()) }
+        if self.body.size_hint().lower() > limit { Err(413) } else { Ok(()) }
     }
 
     fn rewrite(&mut self, new: &PathRewrite) -> Result<(), u16> {
@@ -145,25 +145,25 @@ impl FilterChain<'_> {
 
     /// Records the allowed origin, and responds if this is a CORS preflight request.
     fn cors(&mut self, cors: &Cors) -> Option<Response<ResponseBody>> {
-        let asked = &self.head.headers;
-        self.origin = Some(asked.get(header::ORIGIN)?.clone())
+        let requested = &self.head.headers;
+        self.origin = Some(requested.get(header::ORIGIN)?.clone())
             .filter(|origin| origin.to_str().is_ok_and(|origin| cors.allows(origin)));
         let method =
-            asked.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| self.head.method == Method::OPTIONS)?;
-        let allowed = |list: &str, asked: Option<&HeaderValue>| if list == "*" { asked.cloned() } else { filled(list) };
+            requested.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| self.head.method == Method::OPTIONS)?;
+        let allowed = |list: &str, requested: Option<&HeaderValue>| if list == "*" { requested.cloned() } else { filled(list) };
         let granted = [
             (header::ACCESS_CONTROL_ALLOW_METHODS, allowed(&cors.methods, Some(method))),
             (
                 header::ACCESS_CONTROL_ALLOW_HEADERS,
-                allowed(&cors.headers, asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS)),
+                allowed(&cors.headers, requested.get(header::ACCESS_CONTROL_REQUEST_HEADERS)),
             ),
             (header::ACCESS_CONTROL_MAX_AGE, Some(cors.seconds.into())),
         ];
-        let mut answer = ResponseBody::local(204, "");
-        answer.headers_mut().extend(
+        let mut response = ResponseBody::local(204, "");
+        response.headers_mut().extend(
             granted.into_iter().filter(|_| self.origin.is_some()).filter_map(|(name, value)| Some((name, value?))),
         );
-        Some(answer)
+        Some(response)
     }
 
     async fn authorize(&mut self, auth: &Auth) -> Outcome {
@@ -181,11 +181,11 @@ impl FilterChain<'_> {
         let verdict = upstream::send(&self.record.connection, &auth.to, &rule, head, RequestBody::Buffered(Bytes::new()))
             .await
             .map_err(|error| if refusals.record(&self.record.route, &error) { 503_u16 } else { 500 })?;
-        let said = verdict.headers();
-        let mut answer = match (verdict.status().as_u16(), &auth.sign_in) {
+        let auth_headers = verdict.headers();
+        let mut response = match (verdict.status().as_u16(), &auth.sign_in) {
             (200..300, _) => {
                 self.head.headers.extend(
-                    said.iter().filter(|(name, _)| is_vouched(name)).map(|(name, value)| (name.clone(), value.clone())),
+                    auth_headers.iter().filter(|(name, _)| is_vouched(name)).map(|(name, value)| (name.clone(), value.clone())),
                 );
                 return Ok(None);
             }
@@ -193,9 +193,9 @@ impl FilterChain<'_> {
             (status @ (401 | 403), _) => ResponseBody::local(status, ""),
             _ => return Err(500),
         };
-        let passed = said.iter().filter(|(name, _)| [header::WWW_AUTHENTICATE, header::SET_COOKIE].contains(name));
-        answer.headers_mut().extend(passed.map(|(name, value)| (name.clone(), value.clone())));
-        Ok(Some(answer))
+        let passed = auth_headers.iter().filter(|(name, _)| [header::WWW_AUTHENTICATE, header::SET_COOKIE].contains(name));
+        response.headers_mut().extend(passed.map(|(name, value)| (name.clone(), value.clone())));
+        Ok(Some(response))
     }
 
     /// Builds the auth subrequest: the request without its body, with the original URL and method in headers.
@@ -228,22 +228,22 @@ impl FilterChain<'_> {
         }
         let (connection, head) = (Arc::clone(&self.record.connection), self.head.clone());
         tokio::spawn(tokio::time::timeout(SUBREQUEST_TIMEOUT, async move {
-            let mut answer = upstream::send(&connection, &to, &Rule::default(), head, RequestBody::Buffered(body.await.ok()?))
+            let mut response = upstream::send(&connection, &to, &Rule::default(), head, RequestBody::Buffered(body.await.ok()?))
                 .await
                 .ok()?;
-            while let Some(Ok(_)) = answer.frame().await {}
+            while let Some(Ok(_)) = response.frame().await {}
             Some(permit)
         }));
     }
 }
 
 /// Applies the response filters.
-pub(super) fn apply_to_response(steps: [&[Filter]; 2], origin: Option<&HeaderValue>, answer: &mut HeaderMap) {
+pub(super) fn apply_to_response(steps: [&[Filter]; 2], origin: Option<&HeaderValue>, response: &mut HeaderMap) {
     for filter in steps.into_iter().flatten() {
         match filter {
-            Filter::Response(edit) => headers::edit(answer, edit),
+            Filter::Response(edit) => headers::edit(response, edit),
             Filter::Cors(cors) => {
-                answer.append(header::VARY, HeaderValue::from_static("Origin"));
+                response.append(header::VARY, HeaderValue::from_static("Origin"));
                 let granted = [
                     (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.cloned()),
                     (
@@ -253,8 +253,8 @@ pub(super) fn apply_to_response(steps: [&[Filter]; 2], origin: Option<&HeaderVal
                     (header::ACCESS_CONTROL_EXPOSE_HEADERS, filled(&cors.exposed)),
                 ];
                 for (name, value) in granted {
-                    answer.remove(&name);
-                    answer.extend(origin.and(value).map(|value| (name, value)));
+                    response.remove(&name);
+                    response.extend(origin.and(value).map(|value| (name, value)));
                 }
             }
             _ => {}
@@ -267,7 +267,7 @@ fn filled(list: &str) -> Option<HeaderValue> {
 }
 
 fn redirect(to: &str, status: u16) -> Outcome {
-    let mut answer = ResponseBody::local(status, "");
-    answer.headers_mut().insert(header::LOCATION, to.parse().or(Err(500_u16))?);
-    Ok(Some(answer))
+    let mut response = ResponseBody::local(status, "");
+    response.headers_mut().insert(header::LOCATION, to.parse().or(Err(500_u16))?);
+    Ok(Some(response))
 }

@@ -104,28 +104,28 @@ impl Pool {
         let Idle { conns, count } = &mut *lock(&self.0);
         let conns = conns.get_mut(key)?;
         if key.1.h2 {
-            return conns.iter_mut().find_map(|(used, line)| line.share().inspect(|_| *used = Instant::now()));
+            return conns.iter_mut().find_map(|(used, conn)| conn.share().inspect(|_| *used = Instant::now()));
         }
         loop {
-            let (_, mut line) = conns.pop_if(|(used, _)| repeatable || used.elapsed() < MAX_IDLE_WITHOUT_RETRY)?;
+            let (_, mut conn) = conns.pop_if(|(used, _)| repeatable || used.elapsed() < MAX_IDLE_WITHOUT_RETRY)?;
             *count -= 1;
-            if line.is_ready() {
-                return Some(line);
+            if conn.is_ready() {
+                return Some(conn);
             }
         }
     }
 
-    fn put(&self, key: Key, line: BackendConn) {
+    fn put(&self, key: Key, conn: BackendConn) {
         let mut idle = lock(&self.0);
         if idle.count < MAX_IDLE_CONNECTIONS {
             idle.count += 1;
-            idle.conns.entry(key).or_default().push((Instant::now(), line));
+            idle.conns.entry(key).or_default().push((Instant::now(), conn));
         }
     }
 
     pub fn prune(&self) {
         let Idle { conns, count } = &mut *lock(&self.0);
-        conns.values_mut().for_each(|conns| conns.retain_mut(|(used, line)| used.elapsed() < IDLE_TIMEOUT && line.is_ready()));
+        conns.values_mut().for_each(|conns| conns.retain_mut(|(used, conn)| used.elapsed() < IDLE_TIMEOUT && conn.is_ready()));
         conns.retain(|_, conns| !conns.is_empty());
         *count = conns.values().map(Vec::len).sum();
     }
@@ -143,23 +143,23 @@ pub(super) struct PooledConn {
 impl PooledConn {
     /// Wraps a connection. Without a `pool`, it is used for this request only.
     pub fn new(
-        line: BackendConn,
+        conn: BackendConn,
         (address, upstream): Key,
         pick: Option<Pick>,
         is_new: bool,
         pool: Option<&Arc<Shared>>,
     ) -> Self {
-        if let Some((shared, twin)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, line.share()?))) {
+        if let Some((shared, twin)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, conn.share()?))) {
             shared.gateway.pool.put((address, upstream.clone()), twin);
         }
         let return_to = pool.filter(|_| !upstream.h2).map(|shared| (Arc::clone(shared), upstream));
-        Self { address, pick, is_new, conn: Some(line), return_to }
+        Self { address, pick, is_new, conn: Some(conn), return_to }
     }
 
     /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
     /// socket needs to wake the task.
     pub fn poll_with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        let Some(line @ BackendConn::Http1(..)) = &mut self.conn else { return poll(cx) };
+        let Some(conn @ BackendConn::Http1(..)) = &mut self.conn else { return poll(cx) };
         let mut quiet = || {
             std::pin::pin!(tokio::task::unconstrained(poll_fn(&mut poll))).poll(&mut Context::from_waker(Waker::noop()))
         };
@@ -167,25 +167,25 @@ impl PooledConn {
         if first.is_ready() {
             return first;
         }
-        line.drive(cx);
+        conn.drive(cx);
         quiet()
     }
 
     pub fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = io::Result<Response<Incoming>>> + Unpin {
-        let mut answer = match self.conn.as_mut().expect("connection is present until drop") {
+        let mut response = match self.conn.as_mut().expect("connection is present until drop") {
             BackendConn::Http1(sender, _) => sender.send_request(request).boxed(),
             BackendConn::Http2(sender, _) => sender.send_request(request).boxed(),
         };
-        poll_fn(move |cx| self.poll_with(cx, |cx| answer.poll_unpin(cx)).map_err(io::Error::other))
+        poll_fn(move |cx| self.poll_with(cx, |cx| response.poll_unpin(cx)).map_err(io::Error::other))
     }
 }
 
 impl Drop for PooledConn {
     fn drop(&mut self) {
-        if let (Some(mut line), Some((shared, upstream))) = (self.conn.take(), self.return_to.take())
-            && line.is_ready()
+        if let (Some(mut conn), Some((shared, upstream))) = (self.conn.take(), self.return_to.take())
+            && conn.is_ready()
         {
-            shared.gateway.pool.put((self.address, upstream), line);
+            shared.gateway.pool.put((self.address, upstream), conn);
         }
     }
 }

@@ -41,7 +41,7 @@ impl Connectors {
         let Some(trust) = &upstream.tls else { return Ok(stream) };
         let config = match lock(&self.0).entry(upstream.clone()) {
             Entry::Occupied(known) => Arc::clone(known.get()),
-            Entry::Vacant(place) => Arc::clone(place.insert(config(BackendVerifier::of(trust, web)?, upstream.h2))),
+            Entry::Vacant(slot) => Arc::clone(slot.insert(config(BackendVerifier::of(trust, web)?, upstream.h2))),
         };
         // rustls sends no SNI for an IP address.
         let name = ServerName::try_from(trust.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
@@ -53,11 +53,11 @@ impl Connectors {
     }
 }
 
-fn config(judge: BackendVerifier, h2: bool) -> Arc<ClientConfig> {
-    let (provider, judge) = (Arc::new(ring::default_provider()), Arc::new(judge));
+fn config(verifier: BackendVerifier, h2: bool) -> Arc<ClientConfig> {
+    let (provider, verifier) = (Arc::new(ring::default_provider()), Arc::new(verifier));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let mut config =
-        builder.expect("ring supports TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(judge).with_no_client_auth();
+        builder.expect("ring supports TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols.extend(h2.then(|| b"h2".to_vec()));
     Arc::new(config)
 }
@@ -164,13 +164,13 @@ mod tests {
 
     #[test]
     fn a_backend_may_have_signed_its_own_certificate() {
-        let made = || {
+        let generate = || {
             let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
             (params.is_ca, params.not_after) =
                 (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), rcgen::date_time_ymd(2030, 1, 1));
             params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap()
         };
-        let (own, other) = (made(), made());
+        let (own, other) = (generate(), generate());
         let web = GatewayConfig { authorities: [("own".into(), own.pem())].into(), ..GatewayConfig::default() };
         for (shown, name, year, expected) in [
             (&own, "a.test", 2029, true),
@@ -178,11 +178,11 @@ mod tests {
             (&own, "b.test", 2029, false),
             (&own, "a.test", 2031, false),
         ] {
-            let judge =
+            let verifier =
                 BackendVerifier::of(&BackendTls { name: name.into(), alt_names: Vec::new(), roots: Roots::Given("own".into()) }, &web)
                     .unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
-            let verdict = judge.verify_server_cert(shown.der(), &[], &name.try_into().unwrap(), &[], now);
+            let verdict = verifier.verify_server_cert(shown.der(), &[], &name.try_into().unwrap(), &[], now);
             assert_eq!(verdict.is_ok(), expected, "{name} in {year}");
         }
     }

@@ -53,7 +53,7 @@ pub(super) async fn send(
     mut head: Parts,
     mut body: RequestBody,
 ) -> io::Result<Response<ResponseBody>> {
-    let deadline = rule.request_timeout.map(|whole| Instant::now() + whole);
+    let deadline = rule.request_timeout.map(|limit| Instant::now() + limit);
     let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { DEFAULT_RETRIES } else { 0 });
     if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
         let until = deadline.into_iter().fold(Instant::now() + BODY_BUFFER_TIMEOUT, Instant::min);
@@ -68,16 +68,16 @@ pub(super) async fn send(
         let until = deadline.into_iter().chain(rule.attempt_timeout.map(|attempt| Instant::now() + attempt)).min();
         let connected = until.into_iter().chain(rule.connect_timeout.map(|connect| Instant::now() + connect)).min();
         // Dial errors are not retried: the dial has already tried all endpoints.
-        let line = match pooled(connection, to, again.is_some()) {
-            Ok(line) => line,
+        let conn = match pooled(connection, to, again.is_some()) {
+            Ok(conn) => conn,
             Err(first) => Box::pin(within(connected, connect(connection, to, first, again.is_some()))).await?,
         };
-        if !connection.shared.config.pods.contains(line.address.ip()) {
+        if !connection.shared.config.pods.contains(conn.address.ip()) {
             head.headers.append(HOPS, HeaderValue::from_static("1"));
         }
-        let outcome = attempt(line, Request::from_parts(head, body), until, rule.idle_timeout).await;
+        let outcome = attempt(conn, Request::from_parts(head, body), until, rule.idle_timeout).await;
         let has_failed = match &outcome {
-            Ok(answer) => rule.retry_codes.contains(&answer.status().as_u16()),
+            Ok(response) => rule.retry_codes.contains(&response.status().as_u16()),
             Err(error) => error.kind() != ErrorKind::TimedOut || rule.retries.is_some(),
         };
         let pause = rule.backoff.unwrap_or_default();
@@ -114,35 +114,35 @@ fn set_target(head: &mut Parts, to: &Upstream, body: &RequestBody) -> hyper::htt
 }
 
 async fn attempt(
-    mut line: PooledConn,
+    mut conn: PooledConn,
     request: Request<RequestBody>,
     until: Option<Instant>,
-    silence: Option<Duration>,
+    idle_timeout: Option<Duration>,
 ) -> io::Result<Response<ResponseBody>> {
     let progress =
         if let RequestBody::Streaming(coming) = request.body() { Some(Arc::clone(&coming.progress)) } else { None };
     let is = |flag: fn(&Progress) -> &AtomicBool| {
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };
-    let mut answer = line.send(request);
+    let mut response = conn.send(request);
     let outcome = loop {
         let quiet =
-            silence.map(|silence| Instant::now() + silence).filter(|quiet| until.is_none_or(|until| *quiet < until));
-        match within(quiet.or(until), &mut answer).await {
+            idle_timeout.map(|idle_timeout| Instant::now() + idle_timeout).filter(|quiet| until.is_none_or(|until| *quiet < until));
+        match within(quiet.or(until), &mut response).await {
             // A backend that is still receiving the body is not idle.
             Err(error) if error.kind() == ErrorKind::TimedOut && quiet.is_some() && is(|p| &p.moved) => {}
             outcome => break outcome,
         }
     };
-    drop(answer);
+    drop(response);
     match outcome {
-        Ok(answer) => Ok(answer.map(|body| ResponseBody::of(body, line, until, silence))),
+        Ok(response) => Ok(response.map(|body| ResponseBody::of(body, conn, until, idle_timeout))),
         Err(_) if is(|p| &p.too_long) => Err(ErrorKind::FileTooLarge.into()),
         Err(_) if is(|p| &p.broken) => Err(ErrorKind::InvalidInput.into()),
         Err(error) => {
             // Eject the endpoint so that the retry goes elsewhere. A closed pooled connection says nothing about its
             // health.
-            line.pick.iter().filter(|_| line.is_new).for_each(Pick::failed);
+            conn.pick.iter().filter(|_| conn.is_new).for_each(Pick::failed);
             Err(error)
         }
     }
@@ -159,9 +159,9 @@ fn pooled(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<Po
         .ok()
         .and_then(|()| shared.gateway.pool.take(&key, repeatable))
     {
-        Some(line) => {
+        Some(conn) => {
             pick.succeeded();
-            Ok(PooledConn::new(line, key, Some(pick), false, Some(shared)))
+            Ok(PooledConn::new(conn, key, Some(pick), false, Some(shared)))
         }
         None => Err(Some(pick)),
     }
@@ -189,7 +189,7 @@ async fn connect(
             let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
             to.place = BackendAddress::Service(listen);
             match pooled(connection, &to, repeatable) {
-                Ok(line) => return Ok(line),
+                Ok(conn) => return Ok(conn),
                 Err(pick) => first = pick,
             }
             listen
@@ -197,10 +197,10 @@ async fn connect(
     };
     let target = shared.target(listen).ok_or(ErrorKind::NotFound)?;
     let (pick, server) = dial(&target, *client, shared, first).await?;
-    let line = open(shared, server.into_stream(), &to).await?;
+    let conn = open(shared, server.into_stream(), &to).await?;
     // The PROXY protocol names one client for the whole connection, so it cannot be pooled.
     Ok(PooledConn::new(
-        line,
+        conn,
         (pick.address, to),
         Some(pick),
         true,
@@ -209,8 +209,8 @@ async fn connect(
 }
 
 async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repeatable: bool) -> io::Result<PooledConn> {
-    if let Some(line) = shared.gateway.pool.take(&key, repeatable) {
-        return Ok(PooledConn::new(line, key, None, false, Some(shared)));
+    if let Some(conn) = shared.gateway.pool.take(&key, repeatable) {
+        return Ok(PooledConn::new(conn, key, None, false, Some(shared)));
     }
     let stream = timeout(shared.config.dial_timeout, shared.access.tcp(client.identity, key.0)).await?.inspect(prepare)?;
     Ok(PooledConn::new(open(shared, Box::new(stream), &key.1).await?, key, None, true, Some(shared)))

@@ -46,46 +46,46 @@ impl Node {
     }
 
     /// Proposes a write, or queues it behind those in flight for the same Lease.
-    pub(super) fn submit_lease_write(&mut self, now: Now, asker: LeaseRequester, write: LeaseWrite) {
+    pub(super) fn submit_lease_write(&mut self, now: Now, requester: LeaseRequester, write: LeaseWrite) {
         if !self.cluster.leadership.is_leader() {
-            return self.answer_lease(now, asker, Err(Refusal::NotLeader));
+            return self.answer_lease(now, requester, Err(Refusal::NotLeader));
         }
         if !write.is_valid() {
-            return self.answer_lease(now, asker, Err(Refusal::Malformed));
+            return self.answer_lease(now, requester, Err(Refusal::Malformed));
         }
         if !self.cluster.leases.proposed.contains_key(&write.register) {
-            return self.propose_lease(now, asker, write);
+            return self.propose_lease(now, requester, write);
         }
         let queued = self.cluster.leases.queue.iter().map(|(_, write)| write.register.as_str());
         if let Err(message) = check_queue(queued, &write.register) {
-            return self.answer_lease(now, asker, Err(Refusal::QueueFull(message)));
+            return self.answer_lease(now, requester, Err(Refusal::QueueFull(message)));
         }
-        self.cluster.leases.queue.push_back((asker, write));
+        self.cluster.leases.queue.push_back((requester, write));
     }
 
-    fn propose_lease(&mut self, now: Now, asker: LeaseRequester, write: LeaseWrite) {
+    fn propose_lease(&mut self, now: Now, requester: LeaseRequester, write: LeaseWrite) {
         let LeaseWrite { register: key, expected, record } = write;
         let registers = self.cluster.leadership.registers();
         // The committed value is current: this leader is established, and no other write to this register is in flight.
-        let is = registers.get(&key).and_then(|register| version_of(&register.value));
-        if is != expected {
-            return self.answer_lease(now, asker, Err(Refusal::Stale));
+        let current = registers.get(&key).and_then(|register| version_of(&register.value));
+        if current != expected {
+            return self.answer_lease(now, requester, Err(Refusal::Stale));
         }
         let value = record.unwrap_or_default();
         if !value.is_empty()
             && let Err(message) = self.charge_lease(now, &key, &value, false)
         {
-            return self.answer_lease(now, asker, Err(Refusal::OverBudget(message)));
+            return self.answer_lease(now, requester, Err(Refusal::OverBudget(message)));
         }
         let id = self.cluster.leadership.next_proposal_id();
-        self.cluster.leases.proposed.insert(key.clone(), (id, asker));
+        self.cluster.leases.proposed.insert(key.clone(), (id, requester));
         self.elect(now, election::Input::Propose { id, key, value });
     }
 
     /// Handles the outcome of a proposal.
     pub(crate) fn lease_decided(&mut self, now: Now, id: ProposalId, result: Result<(), ProposalError>) {
         let found = self.cluster.leases.proposed.iter().find(|(_, (deciding, _))| *deciding == id);
-        let Some((key, asker)) = found.map(|(key, (_, asker))| (key.clone(), *asker)) else { return };
+        let Some((key, requester)) = found.map(|(key, (_, requester))| (key.clone(), *requester)) else { return };
         self.cluster.leases.proposed.remove(&key);
         let stamp = self.cluster.leadership.registers().get(&key).map(|register| register.stamp).unwrap_or_default();
         let answer = match result {
@@ -94,25 +94,25 @@ impl Node {
             Err(ProposalError::Lost) => Err(Refusal::Unknown),
             Err(ProposalError::OutOfBounds) => Err(Refusal::NoRoom),
         };
-        self.answer_lease(now, asker, answer);
+        self.answer_lease(now, requester, answer);
         while !self.cluster.leases.proposed.contains_key(&key) {
             let Some(next) = self.cluster.leases.queue.iter().position(|(_, write)| write.register == key) else {
                 break;
             };
-            let Some((asker, write)) = self.cluster.leases.queue.remove(next) else { break };
-            self.submit_lease_write(now, asker, write);
+            let Some((requester, write)) = self.cluster.leases.queue.remove(next) else { break };
+            self.submit_lease_write(now, requester, write);
         }
     }
 
     /// Fails the queued writes when this node steps down.
     pub(crate) fn fail_queued_lease_writes(&mut self, now: Now) {
-        for (asker, _) in std::mem::take(&mut self.cluster.leases.queue) {
-            self.answer_lease(now, asker, Err(Refusal::NotLeader));
+        for (requester, _) in std::mem::take(&mut self.cluster.leases.queue) {
+            self.answer_lease(now, requester, Err(Refusal::NotLeader));
         }
     }
 
-    fn answer_lease(&mut self, now: Now, asker: LeaseRequester, answer: Result<Stamp, Refusal>) {
-        match asker {
+    fn answer_lease(&mut self, now: Now, requester: LeaseRequester, answer: Result<Stamp, Refusal>) {
+        match requester {
             LeaseRequester::Local(id) => self.on_lease_response(now, self.ledger.store.node_id(), id, answer),
             LeaseRequester::Remote(to, id) => self.ledger.out.send(to, Message::LeaseResponse { id, answer }),
             LeaseRequester::Internal => {}

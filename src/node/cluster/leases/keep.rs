@@ -105,13 +105,13 @@ impl Node {
         let leases = registers.take_while(|(key, _)| key.starts_with(REGISTERS));
         // `kube-system` is never deleted, and holds thousands of volume bindings.
         let leases = leases.filter(|(key, _)| split_register(key).0 != "kube-system");
-        let homeless = |value: &[u8]| {
+        let orphaned = |value: &[u8]| {
             let namespace = Record::read(value).and_then(|(record, _)| record.namespace_uid());
             namespace.is_some_and(|namespace| self.ledger.store.snapshot().is_gone(namespace))
         };
-        let homeless = leases.filter(|(_, register)| homeless(&register.value));
-        let homeless: Vec<_> = homeless.map(|(key, register)| (key.clone(), version_of(&register.value))).collect();
-        for (register, expected) in homeless {
+        let orphaned = leases.filter(|(_, register)| orphaned(&register.value));
+        let orphaned: Vec<_> = orphaned.map(|(key, register)| (key.clone(), version_of(&register.value))).collect();
+        for (register, expected) in orphaned {
             self.submit_lease_write(now, LeaseRequester::Internal, LeaseWrite { register, expected, record: None });
         }
     }

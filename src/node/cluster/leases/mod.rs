@@ -147,8 +147,8 @@ impl Node {
                 self.cluster.leases.last_id += 1;
                 let id = self.cluster.leases.last_id;
                 let until = now.mono + WRITE_TIMEOUT;
-                let asked = PendingLeaseWrite { key, creates, leader, until, waiter, outcome, result_version, decided: None };
-                self.cluster.leases.pending.insert(id, asked);
+                let pending = PendingLeaseWrite { key, creates, leader, until, waiter, outcome, result_version, decided: None };
+                self.cluster.leases.pending.insert(id, pending);
                 if leader == self.ledger.store.node_id() {
                     self.submit_lease_write(now, LeaseRequester::Local(id), write);
                 } else {
@@ -161,19 +161,19 @@ impl Node {
 
     /// Handles the leader's response.
     pub(crate) fn on_lease_response(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
-        let Some(asked) = self.cluster.leases.pending.get_mut(&id).filter(|asked| asked.leader == from) else { return };
+        let Some(pending) = self.cluster.leases.pending.get_mut(&id).filter(|pending| pending.leader == from) else { return };
         match answer {
-            Ok(stamp) => asked.decided = asked.decided.or(Some(stamp)),
-            Err(refusal) if asked.decided.is_none() => self.refuse_lease(now, id, refusal),
+            Ok(stamp) => pending.decided = pending.decided.or(Some(stamp)),
+            Err(refusal) if pending.decided.is_none() => self.refuse_lease(now, id, refusal),
             Err(_) => {}
         }
     }
 
     fn refuse_lease(&mut self, now: Now, id: u64, refusal: Refusal) {
-        let Some(asked) = self.cluster.leases.pending.remove(&id) else { return };
-        let key = asked.key;
+        let Some(pending) = self.cluster.leases.pending.remove(&id) else { return };
+        let key = pending.key;
         let rejected = match refusal {
-            Refusal::Stale if asked.creates => Rejected::AlreadyExists { key },
+            Refusal::Stale if pending.creates => Rejected::AlreadyExists { key },
             Refusal::Stale => Rejected::Stale { key },
             Refusal::NotLeader => no_leader(&key, NO_LEADER_MESSAGE),
             Refusal::QueueFull(message) => Rejected::NoLeader { key, message },
@@ -192,7 +192,7 @@ impl Node {
                 Rejected::Forbidden { key, message }
             }
         };
-        self.notify_rejected(now, asked.waiter, rejected);
+        self.notify_rejected(now, pending.waiter, rejected);
     }
 
     /// Acknowledges the writes that are committed and visible here, or already superseded.
@@ -201,7 +201,7 @@ impl Node {
             return;
         }
         let in_effect = self.cluster.leadership.commit_stamp();
-        let done = |asked: &PendingLeaseWrite| asked.decided.is_some_and(|stamp| stamp <= in_effect);
+        let done = |pending: &PendingLeaseWrite| pending.decided.is_some_and(|stamp| stamp <= in_effect);
         let done: Vec<u64> = self
             .cluster
             .leases
@@ -211,13 +211,13 @@ impl Node {
             .map(|(id, _)| *id)
             .collect();
         for id in done {
-            let Some(asked) = self.cluster.leases.pending.remove(&id) else { continue };
-            let shown = self.cluster.leases.shown.get(&register_of(&asked.key)).map(|(_, version)| *version);
+            let Some(pending) = self.cluster.leases.pending.remove(&id) else { continue };
+            let shown = self.cluster.leases.shown.get(&register_of(&pending.key)).map(|(_, version)| *version);
             let entry =
-                self.ledger.store.snapshot().get(&asked.key).filter(|_| asked.result_version.is_some() && shown == asked.result_version);
+                self.ledger.store.snapshot().get(&pending.key).filter(|_| pending.result_version.is_some() && shown == pending.result_version);
             // Never return a later write by another client: the caller would mistake it for its own.
             let committed = entry.map(|entry| Committed { entry: Arc::clone(entry), removed: false });
-            self.notify_committed(now, asked.waiter, committed.unwrap_or(asked.outcome));
+            self.notify_committed(now, pending.waiter, committed.unwrap_or(pending.outcome));
         }
     }
 
@@ -226,11 +226,11 @@ impl Node {
         let until = *self.cluster.leases.starting_until.get_or_insert(now.mono + STARTUP_GRACE_PERIOD);
         self.cluster.leases.is_starting = now.mono < until;
         let leader = self.cluster.leadership.leader(self.ledger.store.node_id());
-        let lost = |asked: &PendingLeaseWrite| {
-            asked.until <= now.mono || asked.decided.is_none() && leader.is_some_and(|leader| leader != asked.leader)
+        let lost = |pending: &PendingLeaseWrite| {
+            pending.until <= now.mono || pending.decided.is_none() && leader.is_some_and(|leader| leader != pending.leader)
         };
         let lost: Vec<u64> =
-            self.cluster.leases.pending.iter().filter(|(_, asked)| lost(asked)).map(|(id, _)| *id).collect();
+            self.cluster.leases.pending.iter().filter(|(_, pending)| lost(pending)).map(|(id, _)| *id).collect();
         for id in lost {
             self.refuse_lease(now, id, Refusal::Unknown);
         }

@@ -189,14 +189,14 @@ struct WireResponse {
 
 /// Encodes a write request.
 pub fn encode_request(id: u64, write: &LeaseWrite) -> Vec<u8> {
-    let asked = WireRequest {
+    let request = WireRequest {
         id,
         register: write.register.clone(),
         uid: write.expected.map(|version| version.uid.0.to_vec().into()),
         number: write.expected.map_or(0, |version| version.number),
         record: write.record.clone().map(ByteVec::from),
     };
-    minicbor::to_vec(asked).expect("writing to a Vec cannot fail")
+    minicbor::to_vec(request).expect("writing to a Vec cannot fail")
 }
 
 /// Decodes a write request.
@@ -204,11 +204,11 @@ pub fn encode_request(id: u64, write: &LeaseWrite) -> Vec<u8> {
 /// # Errors
 /// If `bytes` is not a valid request.
 pub fn decode_request(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decode::Error> {
-    let asked: WireRequest = minicbor::decode(bytes)?;
-    let uid = asked.uid.map(|uid| uid.as_slice().try_into().map(Uid)).transpose();
+    let request: WireRequest = minicbor::decode(bytes)?;
+    let uid = request.uid.map(|uid| uid.as_slice().try_into().map(Uid)).transpose();
     let uid = uid.map_err(|_| minicbor::decode::Error::message("a uid has 16 bytes"))?;
-    let expected = uid.map(|uid| Version { uid, number: asked.number });
-    Ok((asked.id, LeaseWrite { register: asked.register, expected, record: asked.record.map(Vec::from) }))
+    let expected = uid.map(|uid| Version { uid, number: request.number });
+    Ok((request.id, LeaseWrite { register: request.register, expected, record: request.record.map(Vec::from) }))
 }
 
 /// Encodes the leader's response.

@@ -26,8 +26,8 @@ fn a_record_reads_back() {
 
 #[test]
 fn what_is_asked_and_answered_reads_back() {
-    for asked in [write(None, 1), write(Some(4), 5), LeaseWrite { record: None, ..write(Some(4), 5) }] {
-        assert_eq!(decode_request(&encode_request(8, &asked)).expect("the request decodes"), (8, asked));
+    for request in [write(None, 1), write(Some(4), 5), LeaseWrite { record: None, ..write(Some(4), 5) }] {
+        assert_eq!(decode_request(&encode_request(8, &request)).expect("the request decodes"), (8, request));
     }
     let stamp = Stamp { term: Term(3), seq: 4 };
     let refusals = [Refusal::Stale, Refusal::NotLeader, Refusal::NoRoom, Refusal::Unknown, Refusal::Malformed];

@@ -156,8 +156,8 @@ pub enum FunctionSupport {
 
 /// Looks up a function by name, call style and number of arguments.
 pub fn lookup(name: &str, method: bool, args: usize) -> FunctionSupport {
-    let fits = |(n, m, least, most): &(&str, bool, usize, usize)| {
-        *n == name && *m == method && (*least..=*most).contains(&args)
+    let fits = |(n, m, min, max): &(&str, bool, usize, usize)| {
+        *n == name && *m == method && (*min..=*max).contains(&args)
     };
     match () {
         () if FUNCTIONS.iter().any(fits) => FunctionSupport::Supported,

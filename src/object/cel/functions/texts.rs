@@ -43,15 +43,15 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
         ("lastIndexOf", [Val::Text(wanted)]) => last_index(text, wanted, i64::MAX),
         ("lastIndexOf", [Val::Text(wanted), Val::Int(to)]) => last_index(text, wanted, *to),
         ("split", [Val::Text(by)]) => split(run, text, by, -1),
-        ("split", [Val::Text(by), Val::Int(most)]) => split(run, text, by, *most),
+        ("split", [Val::Text(by), Val::Int(limit)]) => split(run, text, by, *limit),
         ("replace", [Val::Text(from), Val::Text(to)]) => replace(run, text, from, to, -1),
-        ("replace", [Val::Text(from), Val::Text(to), Val::Int(most)]) => replace(run, text, from, to, *most),
-        ("matches", [Val::Text(form)]) => Ok(Val::Bool(regex_for(run, form, text)?.is_match(text))),
-        ("find", [Val::Text(form)]) => {
-            Ok(Val::text(regex_for(run, form, text)?.find(text).map_or("", |found| found.as_str())))
+        ("replace", [Val::Text(from), Val::Text(to), Val::Int(limit)]) => replace(run, text, from, to, *limit),
+        ("matches", [Val::Text(source)]) => Ok(Val::Bool(regex_for(run, source, text)?.is_match(text))),
+        ("find", [Val::Text(source)]) => {
+            Ok(Val::text(regex_for(run, source, text)?.find(text).map_or("", |found| found.as_str())))
         }
-        ("findAll", [Val::Text(form)]) => find_all(run, form, text, -1),
-        ("findAll", [Val::Text(form), Val::Int(most)]) => find_all(run, form, text, *most),
+        ("findAll", [Val::Text(source)]) => find_all(run, source, text, -1),
+        ("findAll", [Val::Text(source), Val::Int(limit)]) => find_all(run, source, text, *limit),
         ("format", [Val::List(list)]) => {
             let given: Vec<_> = list.iter().collect();
             run.budget.spend(given.iter().map(|value| 1 + value.weight()).sum())?;
@@ -62,20 +62,20 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
 }
 
 /// Returns the compiled regular expression, and charges the cost of matching it against `text`.
-fn regex_for<'a>(run: &mut Evaluator<'a, '_>, form: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, EvalError> {
-    let (length, size) = (1 + text.len() as u64 / 10, 1 + form.len() as u64 / 4);
+fn regex_for<'a>(run: &mut Evaluator<'a, '_>, source: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, EvalError> {
+    let (length, size) = (1 + text.len() as u64 / 10, 1 + source.len() as u64 / 4);
     run.budget.spend(length.saturating_mul(size))?;
-    if let Some(known) = run.patterns.get(&**form).and_then(|pattern| pattern.regex()) {
+    if let Some(known) = run.patterns.get(&**source).and_then(|pattern| pattern.regex()) {
         return Ok(Cow::Borrowed(known));
     }
     run.budget.spend(REGEX_COMPILE_COST)?;
-    pattern(form).map(Cow::Owned).map_err(|why| EvalError::Error(format!("error parsing regexp: {why}")))
+    pattern(source).map(Cow::Owned).map_err(|why| EvalError::Error(format!("error parsing regexp: {why}")))
 }
 
-fn find_all<'a>(run: &mut Evaluator<'a, '_>, form: &Text<'a>, text: &str, most: i64) -> EvalResult<'a> {
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    let regex = regex_for(run, form, text)?;
-    let found: Vec<_> = regex.find_iter(text).take(most).map(|found| Val::text(found.as_str())).collect();
+fn find_all<'a>(run: &mut Evaluator<'a, '_>, source: &Text<'a>, text: &str, limit: i64) -> EvalResult<'a> {
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    let regex = regex_for(run, source, text)?;
+    let found: Vec<_> = regex.find_iter(text).take(limit).map(|found| Val::text(found.as_str())).collect();
     run.budget.spend(found.len() as u64)?;
     Ok(Val::list(found))
 }
@@ -125,16 +125,16 @@ fn last_index<'a>(text: &str, wanted: &str, to: i64) -> EvalResult<'a> {
     Ok(char_index(text, text[..end].rfind(wanted)))
 }
 
-fn split<'a>(run: &mut Evaluator<'a, '_>, text: &str, by: &str, most: i64) -> EvalResult<'a> {
-    let parts: Vec<Val<'a>> = match usize::try_from(most) {
+fn split<'a>(run: &mut Evaluator<'a, '_>, text: &str, by: &str, limit: i64) -> EvalResult<'a> {
+    let parts: Vec<Val<'a>> = match usize::try_from(limit) {
         Ok(0) => Vec::new(),
-        Ok(most) if by.is_empty() => {
-            let cut = byte_offset(text, i64::try_from(most - 1).unwrap_or(i64::MAX));
+        Ok(limit) if by.is_empty() => {
+            let cut = byte_offset(text, i64::try_from(limit - 1).unwrap_or(i64::MAX));
             let (singles, rest) = text.split_at(cut);
             let singles = singles.chars().map(|c| Val::text(c.to_string()));
             singles.chain((!rest.is_empty()).then(|| Val::text(rest))).collect()
         }
-        Ok(most) => text.splitn(most, by).map(Val::text).collect(),
+        Ok(limit) => text.splitn(limit, by).map(Val::text).collect(),
         Err(_) if by.is_empty() => text.chars().map(|c| Val::text(c.to_string())).collect(),
         Err(_) => text.split(by).map(Val::text).collect(),
     };
@@ -142,11 +142,11 @@ fn split<'a>(run: &mut Evaluator<'a, '_>, text: &str, by: &str, most: i64) -> Ev
     Ok(Val::list(parts))
 }
 
-fn replace<'a>(run: &mut Evaluator<'a, '_>, text: &str, from: &str, to: &str, most: i64) -> EvalResult<'a> {
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    let found = text.matches(from).take(most).count() as u64;
+fn replace<'a>(run: &mut Evaluator<'a, '_>, text: &str, from: &str, to: &str, limit: i64) -> EvalResult<'a> {
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    let found = text.matches(from).take(limit).count() as u64;
     run.budget.spend(found.saturating_mul(to.len() as u64) / 10)?;
-    Ok(Val::text(text.replacen(from, to, most)))
+    Ok(Val::text(text.replacen(from, to, limit)))
 }
 
 /// Converts a value to a string, as CEL's `string()` does.

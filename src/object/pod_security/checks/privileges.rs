@@ -76,13 +76,13 @@ pub(super) fn escalation(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 }
 
 pub(super) fn non_root(pod: &Pod<'_>, _: u64) -> Option<Violation> {
-    let says = |of: &Value| of["securityContext"]["runAsNonRoot"].as_bool();
-    let of_pod = says(pod.spec);
-    let setters = setters(of_pod == Some(false), &pod.containers_that(|container| says(container) == Some(false)));
-    let silent = pod.containers_that(|container| says(container).or(of_pod).is_none());
-    let detail = match (setters.is_empty(), silent.is_empty()) {
+    let setting = |of: &Value| of["securityContext"]["runAsNonRoot"].as_bool();
+    let of_pod = setting(pod.spec);
+    let setters = setters(of_pod == Some(false), &pod.containers_that(|container| setting(container) == Some(false)));
+    let unset = pod.containers_that(|container| setting(container).or(of_pod).is_none());
+    let detail = match (setters.is_empty(), unset.is_empty()) {
         (false, _) => format!("{} must not set securityContext.runAsNonRoot=false", setters.join(" and ")),
-        (true, false) => format!("pod or {} must set securityContext.runAsNonRoot=true", containers(&silent)),
+        (true, false) => format!("pod or {} must set securityContext.runAsNonRoot=true", containers(&unset)),
         (true, true) => return None,
     };
     Some(Violation { reason: "runAsNonRoot != true", detail })

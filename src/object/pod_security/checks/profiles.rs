@@ -91,10 +91,10 @@ pub(super) fn se_linux(pod: &Pod<'_>, minor: u64) -> Option<Violation> {
         let user = user.then(|| "user may not be set".to_owned());
         let role = role.then(|| "role may not be set".to_owned());
         let what: Vec<_> = [types, user, role].into_iter().flatten().collect();
-        let (who, what) = (setters.join(" and "), what.join("; "));
+        let (subjects, what) = (setters.join(" and "), what.join("; "));
         Violation {
             reason: "seLinuxOptions",
-            detail: format!("{who} set forbidden securityContext.seLinuxOptions: {what}"),
+            detail: format!("{subjects} set forbidden securityContext.seLinuxOptions: {what}"),
         }
     })
 }
@@ -108,8 +108,8 @@ pub(super) fn seccomp(pod: &Pod<'_>, minor: u64) -> Option<Violation> {
 }
 
 fn must_not_be(setters: &[String], types: &BTreeSet<&str>) -> Violation {
-    let (who, types) = (setters.join(" and "), quoted(types));
-    let detail = format!("{who} must not set securityContext.seccompProfile.type to {types}");
+    let (subjects, types) = (setters.join(" and "), quoted(types));
+    let detail = format!("{subjects} must not set securityContext.seccompProfile.type to {types}");
     Violation { reason: "seccompProfile", detail }
 }
 
@@ -134,11 +134,11 @@ pub(super) fn seccomp_given(pod: &Pod<'_>, _: u64) -> Option<Violation> {
         return Some(must_not_be(&setters, &types));
     }
     let is_given = |of: &Value| of["securityContext"]["seccompProfile"].is_object();
-    let silent = pod.containers_that(|container| !is_given(pod.spec) && !is_given(container));
-    (!silent.is_empty()).then(|| {
-        let who = containers(&silent);
+    let unset = pod.containers_that(|container| !is_given(pod.spec) && !is_given(container));
+    (!unset.is_empty()).then(|| {
+        let subjects = containers(&unset);
         let detail =
-            format!(r#"pod or {who} must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost""#);
+            format!(r#"pod or {subjects} must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost""#);
         Violation { reason: "seccompProfile", detail }
     })
 }

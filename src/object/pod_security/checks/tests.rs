@@ -112,11 +112,11 @@ fn what_may_be_mounted() {
     check("restricted", &two, both);
     check("restricted:v1.0", &two, both);
     let one = volumes(json!([{"name": "a", "hostPath": {"path": "/"}}]));
-    let said = r#"restricted volume types (volume "a" uses restricted volume type "hostPath")"#;
-    check("restricted", &one, said);
-    check("restricted", &volumes(json!([{"name": "a"}])), &said.replace("hostPath", "unknown"));
+    let message = r#"restricted volume types (volume "a" uses restricted volume type "hostPath")"#;
+    check("restricted", &one, message);
+    check("restricted", &volumes(json!([{"name": "a"}])), &message.replace("hostPath", "unknown"));
     let hidden = volumes(json!([{"name": "a", "emptyDir": {}, "hostPath": {"path": "/"}}]));
-    check("restricted", &hidden, said);
+    check("restricted", &hidden, message);
     for kind in ALLOWED_VOLUMES {
         check("restricted", &volumes(json!([{"name": "a", (kind): {}}])), "");
     }
@@ -159,10 +159,10 @@ fn what_processes_may_do() {
     );
 
     let escalates = [(&*of_c("allowPrivilegeEscalation"), Value::Null)];
-    let said =
+    let message =
         r#"allowPrivilegeEscalation != false (container "c" must set securityContext.allowPrivilegeEscalation=false)"#;
-    check("restricted", &escalates, said);
-    check("restricted", &[(&*of_c("allowPrivilegeEscalation"), json!(true))], said);
+    check("restricted", &escalates, message);
+    check("restricted", &[(&*of_c("allowPrivilegeEscalation"), json!(true))], message);
     check("restricted:v1.7", &escalates, "");
     check("baseline", &escalates, "");
 
@@ -207,9 +207,9 @@ fn what_the_kernel_keeps_from_a_pod() {
     check("baseline", &[("/spec/securityContext/appArmorProfile", kind("Localhost"))], "");
 
     let masked = [(&*of_c("procMount"), json!("Unmasked")), ("/spec/hostUsers", json!(false))];
-    let said = r#"procMount (container "c" must not set securityContext.procMount to "Unmasked")"#;
+    let message = r#"procMount (container "c" must not set securityContext.procMount to "Unmasked")"#;
     for standard in ["baseline", "baseline:v1.34", "restricted", "restricted:v1.34"] {
-        check(standard, &masked, said);
+        check(standard, &masked, message);
     }
     check("baseline", &[(&*of_c("procMount"), json!("Default"))], "");
 
@@ -241,9 +241,9 @@ fn what_the_kernel_keeps_from_a_pod() {
     check("restricted:v1.18", &none, "");
     let bad =
         [("/spec/securityContext/seccompProfile", kind("Unconfined")), (&*of_c("seccompProfile"), kind("Localhost"))];
-    let said = r#"seccompProfile (pod must not set securityContext.seccompProfile.type to "Unconfined")"#;
-    check("baseline", &bad, said);
-    check("restricted", &bad, said);
+    let message = r#"seccompProfile (pod must not set securityContext.seccompProfile.type to "Unconfined")"#;
+    check("baseline", &bad, message);
+    check("restricted", &bad, message);
     let name = "container.seccomp.security.alpha.kubernetes.io/c";
     check(
         "baseline:v1.18",
@@ -264,16 +264,16 @@ fn what_the_kernel_keeps_from_a_pod() {
 #[test]
 fn ephemeral_containers_are_looked_at_too() {
     let shell = json!([{"name": "e", "securityContext": {"privileged": true}}]);
-    let said = r#"privileged (container "e" must not set securityContext.privileged=true)"#;
-    check("baseline", &[("/spec/ephemeralContainers", shell)], said);
+    let message = r#"privileged (container "e" must not set securityContext.privileged=true)"#;
+    check("baseline", &[("/spec/ephemeralContainers", shell)], message);
 }
 
 #[test]
 fn what_a_pod_says_of_its_system_spares_it_nothing() {
-    let says =
+    let settings =
         [("/spec/os", json!({"name": "windows"})), ("/spec/hostUsers", json!(false)), (D, json!({"runAsUser": 0}))];
-    let said = violation_message("restricted", &says);
+    let message = violation_message("restricted", &settings);
     for reason in ["allowPrivilegeEscalation != false", "unrestricted capabilities", "runAsUser=0"] {
-        assert!(said.contains(reason), "{said}");
+        assert!(message.contains(reason), "{message}");
     }
 }

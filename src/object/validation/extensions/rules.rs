@@ -25,7 +25,7 @@ struct Checker<'c> {
 impl Checker<'_> {
     /// Checks the rules of `schema` and its nested schemas. `uncorrelatable` is the path of an enclosing list whose
     /// elements cannot be correlated with old values.
-    fn level(&mut self, place: &Field<'_>, schema: &Schema, shape: StaticType<'_>, lost: Option<&str>) {
+    fn level(&mut self, place: &Field<'_>, schema: &Schema, shape: StaticType<'_>, uncorrelatable: Option<&str>) {
         if !schema.has_cel_rules {
             return;
         }
@@ -37,7 +37,7 @@ impl Checker<'_> {
             }
             match rule.compile(shape) {
                 Ok(compiled) => {
-                    if let Some(list) = lost.filter(|_| compiled.is_transition() && !rule.optional_old) {
+                    if let Some(list) = uncorrelatable.filter(|_| compiled.is_transition() && !rule.optional_old) {
                         let why =
                             format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
                         self.causes.invalid(&field.child("rule"), &why);
@@ -51,19 +51,19 @@ impl Checker<'_> {
         }
         for (name, property) in place.child("properties").entries() {
             if let Some(inner) = schema.properties.get(name) {
-                self.level(&property, inner, StaticType::Of(inner), lost);
+                self.level(&property, inner, StaticType::Of(inner), uncorrelatable);
             }
         }
         if let Some(inner) = &schema.values {
-            self.level(&place.child("additionalProperties"), inner, StaticType::Of(inner), lost);
+            self.level(&place.child("additionalProperties"), inner, StaticType::Of(inner), uncorrelatable);
         }
         if let Some(inner) = &schema.items {
-            let lost = if matches!(schema.list, ListType::Map(_)) { lost } else { Some(lost.unwrap_or(&place.path)) };
-            self.level(&place.child("items"), inner, StaticType::Of(inner), lost);
+            let uncorrelatable = if matches!(schema.list, ListType::Map(_)) { uncorrelatable } else { Some(uncorrelatable.unwrap_or(&place.path)) };
+            self.level(&place.child("items"), inner, StaticType::Of(inner), uncorrelatable);
         }
         for (inner, also) in schema.rules.all_of.iter().zip(place.child("allOf").items()) {
             // An `allOf` schema only adds constraints and does not declare fields.
-            self.level(&also, inner, StaticType::Any, lost);
+            self.level(&also, inner, StaticType::Any, uncorrelatable);
         }
     }
 

@@ -78,7 +78,7 @@ mod tests {
             "appArmorProfile": {"type": "Localhost"}}});
         let mut causes = Causes::default();
         of_pod(&Field::root(&spec), &mut causes);
-        let said: Vec<String> =
+        let messages: Vec<String> =
             causes.distinct().iter().map(|cause| cause.to_string().replace(SYSCTL_FORM, "FORM")).collect();
         let expected = [
             "shareProcessNamespace: Invalid value: true: ShareProcessNamespace and HostPID cannot both be enabled",
@@ -89,6 +89,6 @@ mod tests {
             r#"seccompProfile.localhostProfile: Invalid value: "../identity": must not contain '..'"#,
             "appArmorProfile.localhostProfile: Required value: must be set when AppArmor type is Localhost",
         ];
-        assert_eq!(said, expected.map(|text| format!("securityContext.{text}")));
+        assert_eq!(messages, expected.map(|text| format!("securityContext.{text}")));
     }
 }

@@ -36,8 +36,8 @@ fn faults(spec: Value) -> Vec<String> {
 }
 
 fn check(table: &[(Value, &[&str])]) {
-    for (spec, words) in table {
-        assert_eq!(faults(spec.clone()), *words, "{spec}");
+    for (spec, messages) in table {
+        assert_eq!(faults(spec.clone()), *messages, "{spec}");
     }
 }
 
@@ -101,9 +101,9 @@ fn containers_are_checked() {
             ],
         ),
     ]);
-    let words = faults(json!({"containers": [{"name": "Web", "image": "x"}]}));
+    let messages = faults(json!({"containers": [{"name": "Web", "image": "x"}]}));
     assert_eq!(
-        words,
+        messages,
         [
             "spec.containers[0].name: Invalid value: \"Web\": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"
         ]
@@ -289,8 +289,8 @@ fn probes_have_one_handler() {
             ],
         ),
     ];
-    for (probe, words) in table {
-        assert_eq!(faults(with_container(json!({ "livenessProbe": probe }))), words, "{probe}");
+    for (probe, messages) in table {
+        assert_eq!(faults(with_container(json!({ "livenessProbe": probe }))), messages, "{probe}");
     }
     let ready = json!({"tcpSocket": {"port": 80}, "successThreshold": 2, "terminationGracePeriodSeconds": 5});
     assert_eq!(
@@ -338,8 +338,8 @@ fn resources_are_checked() {
             vec![format!("{path}: Forbidden: HugePages require cpu or memory")],
         ),
     ];
-    for (resources, words) in table {
-        assert_eq!(faults(with_container(json!({ "resources": resources }))), words, "{resources}");
+    for (resources, messages) in table {
+        assert_eq!(faults(with_container(json!({ "resources": resources }))), messages, "{resources}");
     }
 }
 
@@ -458,9 +458,9 @@ fn a_status_keeps_to_its_pod() {
     assert_eq!(on_status(&kinds::POD, &new, &old), []);
     new["status"]["containerStatuses"][0]["state"] = json!({"running": {}});
     new["status"]["podIPs"][0]["ip"] = json!("x");
-    let words: Vec<_> = on_status(&kinds::POD, &new, &old).iter().map(ToString::to_string).collect();
+    let messages: Vec<_> = on_status(&kinds::POD, &new, &old).iter().map(ToString::to_string).collect();
     assert_eq!(
-        words,
+        messages,
         [
             "status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state",
             "status.podIPs[0]: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"

@@ -19,7 +19,7 @@ const POD_FIELDS: &[&str] =
 
 /// Checks the volumes of a pod spec and returns the names of the valid ones.
 pub(super) fn volumes(volumes: &Field<'_>, causes: &mut Causes) -> Volumes {
-    let mut sound = Volumes::new();
+    let mut valid = Volumes::new();
     for volume in volumes.items() {
         let before = causes.0.len();
         source(&volume, causes);
@@ -29,14 +29,14 @@ pub(super) fn volumes(volumes: &Field<'_>, causes: &mut Causes) -> Volumes {
         } else {
             causes.invalid_each(&name, names::dns_label(name.text()));
         }
-        if sound.contains(name.text()) {
+        if valid.contains(name.text()) {
             causes.duplicate(&name);
         }
         if causes.0.len() == before {
-            sound.insert(name.text().to_owned());
+            valid.insert(name.text().to_owned());
         }
     }
-    sound
+    valid
 }
 
 fn source(volume: &Field<'_>, causes: &mut Causes) {

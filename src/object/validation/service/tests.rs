@@ -96,8 +96,8 @@ fn faults_are_named_in_upstreams_words() {
             ],
         ),
     ];
-    for (spec, words) in table {
-        assert_eq!(faults(spec.clone()), words, "{spec}");
+    for (spec, messages) in table {
+        assert_eq!(faults(spec.clone()), messages, "{spec}");
     }
 }
 
@@ -112,8 +112,8 @@ fn a_service_name_is_a_dns_1035_label() {
 fn the_address_may_not_change_once_set() {
     let old = web(json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80}]}));
     let new = web(json!({"clusterIP": "10.96.0.10", "ports": [{"port": 80}]}));
-    let words: Vec<_> = on_update(&kinds::SERVICE, &new, &old).iter().map(ToString::to_string).collect();
-    assert_eq!(words, ["spec.clusterIPs[0]: Invalid value: []string{\"10.96.0.10\"}: may not change once set"]);
+    let messages: Vec<_> = on_update(&kinds::SERVICE, &new, &old).iter().map(ToString::to_string).collect();
+    assert_eq!(messages, ["spec.clusterIPs[0]: Invalid value: []string{\"10.96.0.10\"}: may not change once set"]);
     let headless = web(json!({"clusterIP": "None", "ports": [{"port": 80}]}));
     assert!(!on_update(&kinds::SERVICE, &headless, &old).is_empty());
     let external = web(json!({"type": "ExternalName", "externalName": "example.com"}));

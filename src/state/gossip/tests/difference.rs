@@ -57,9 +57,9 @@ fn many_differences_cost_a_few_hundred_bytes_each() {
     let raws: usize = world.write(0, records, 10).iter().map(|record| record.record().raw.len()).sum();
     world.input(1, Input::Exchange(world.nodes[0].id));
     let took = world.settle(ms(2_000));
-    let form = (world.bytes - raws) / records;
-    println!("1,000 differences in 100,000 records: {took:?}, {form} bytes a difference in overhead, {:?}", world.sent);
-    assert!(form < 500, "{form} bytes a difference, {:?}", world.sent);
+    let overhead = (world.bytes - raws) / records;
+    println!("1,000 differences in 100,000 records: {took:?}, {overhead} bytes a difference in overhead, {:?}", world.sent);
+    assert!(overhead < 500, "{overhead} bytes a difference, {:?}", world.sent);
 }
 
 #[test]
@@ -161,7 +161,7 @@ proptest! {
     fn an_exchange_finds_what_a_full_comparison_finds(
         common in prop_oneof![Just(0), 0..500_u32, 3_000..12_000_u32],
         only in (0..60_usize, 0..60_usize),
-        beginner in 0..2_usize,
+        initiator in 0..2_usize,
         gone in prop::collection::vec((0..2_usize, any::<u32>()), 0..3),
     ) {
         let mut world = synced_pair(common);
@@ -169,7 +169,7 @@ proptest! {
         world.write(1, only.1, 10);
         let sets = [0, 1].map(|at: usize| world.nodes[at].held.ids().into_iter().collect::<BTreeSet<_>>());
         let mut union: BTreeSet<_> = sets[0].union(&sets[1]).copied().collect();
-        world.input(beginner, Input::Exchange(world.nodes[1 - beginner].id));
+        world.input(initiator, Input::Exchange(world.nodes[1 - initiator].id));
         // Records that both sides hold may be removed on both during the comparison.
         for (at, n) in gone.iter().filter(|_| common > 0) {
             world.run(ms(1));

@@ -13,7 +13,7 @@ fn messages() -> Vec<Message> {
     let mut world = World::new(2, 3);
     world.write(0, 3, 30);
     world.write(1, 3, 30);
-    let mut said: Vec<Message> = Vec::new();
+    let mut sent: Vec<Message> = Vec::new();
     let [zero, one] = [0, 1].map(|at: usize| std::mem::take(&mut world.nodes[at].held));
     let ids = [world.nodes[0].id, world.nodes[1].id];
     let mut queue = vec![(0, Input::Connected(ids[1])), (1, Input::Connected(ids[0]))];
@@ -24,17 +24,17 @@ fn messages() -> Vec<Message> {
         for output in outputs {
             if let Output::Send { message, .. } = output {
                 let message = Message::of_bytes(&message.to_bytes()).unwrap();
-                said.push(message.clone());
+                sent.push(message.clone());
                 queue.push((1 - at, Input::Received { from: ids[at], message }));
             }
         }
     }
     let origin = Origin { node: ids[0], incarnation: 1 };
-    said.push(Message::Pull { origin, numbers: vec![1, 2, 3] });
-    said.push(Message::Lacking { origin });
-    let kinds: BTreeSet<_> = said.iter().map(kind).collect();
+    sent.push(Message::Pull { origin, numbers: vec![1, 2, 3] });
+    sent.push(Message::Lacking { origin });
+    let kinds: BTreeSet<_> = sent.iter().map(kind).collect();
     assert!(kinds.len() >= 9, "{kinds:?}");
-    said
+    sent
 }
 
 #[test]

@@ -172,12 +172,12 @@ fn of_two_that_begin_at_once_neither_waits_for_what_the_other_gave_up() {
             world.run(ms(seed % 20));
         }
         world.run(ms(30));
-        let asked = world.now;
+        let requested_at = world.now;
         world.input(0, Input::Exchange(world.nodes[1].id));
-        while world.nodes[0].exchanged.iter().all(|(began, _)| *began < asked) {
+        while world.nodes[0].exchanged.iter().all(|(began, _)| *began < requested_at) {
             world.run(ms(10));
         }
-        slowest = slowest.max(world.now.since(asked));
+        slowest = slowest.max(world.now.since(requested_at));
     }
     assert!(slowest < ms(1_000), "{slowest:?}");
 }
@@ -217,10 +217,10 @@ fn an_exchange_asked_for_during_one_is_made_after_it() {
     let mut world = World::new(2, 1);
     world.connect(0, 1);
     world.run(ms(2));
-    let asked = world.now;
+    let requested_at = world.now;
     world.input(0, Input::Exchange(world.nodes[1].id));
     world.run(ms(300));
-    let began: Vec<bool> = world.nodes[0].exchanged.iter().map(|(began, _)| *began >= asked).collect();
+    let began: Vec<bool> = world.nodes[0].exchanged.iter().map(|(began, _)| *began >= requested_at).collect();
     assert_eq!(began, [false, true]);
 }
 

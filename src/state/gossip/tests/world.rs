@@ -335,10 +335,10 @@ impl World {
     }
 
     /// Runs until all nodes have the same records, and returns the elapsed time. Panics after `timeout`.
-    pub fn settle(&mut self, most: Duration) -> Duration {
+    pub fn settle(&mut self, timeout: Duration) -> Duration {
         let start = self.now;
         while !self.agree() {
-            assert!(self.now.since(start) < most, "not converged after {most:?}: {:?}", self.counts());
+            assert!(self.now.since(start) < timeout, "not converged after {timeout:?}: {:?}", self.counts());
             self.run(ms(10));
         }
         self.now.since(start)

@@ -77,33 +77,33 @@ impl Allocations {
         key: &Key,
         uid: Uid,
         intent: &mut Map<String, Value>,
-        elder: impl Fn(&Uid) -> bool,
+        is_older: impl Fn(&Uid) -> bool,
     ) -> Result<Vec<String>, Rejected> {
         let mut moves = Vec::new();
-        let taken = |users: Option<&BTreeSet<Uid>>| users.is_some_and(|users| users.iter().any(&elder));
-        let had: Option<Ipv4Addr> = addresses(intent).next();
+        let taken = |users: Option<&BTreeSet<Uid>>| users.is_some_and(|users| users.iter().any(&is_older));
+        let previous: Option<Ipv4Addr> = addresses(intent).next();
         let lacks = lacks_address(intent);
         let mut given: BTreeSet<u16> = node_ports(intent).into_iter().collect();
         let Some(Value::Object(spec)) = intent.get_mut("spec") else { return Ok(moves) };
-        if lacks || had.is_some_and(|had| taken(self.addresses.get(&had))) {
+        if lacks || previous.is_some_and(|previous| taken(self.addresses.get(&previous))) {
             let address = self.free_address(key, uid)?.to_string();
-            let had = had.map_or_else(|| "none".to_owned(), |had| had.to_string());
-            moves.push(format!("clusterIP {had} becomes {address}"));
+            let previous = previous.map_or_else(|| "none".to_owned(), |previous| previous.to_string());
+            moves.push(format!("clusterIP {previous} becomes {address}"));
             spec.insert("clusterIPs".into(), json!([address]));
             spec.insert("clusterIP".into(), address.into());
         }
         for (i, port) in spec.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten().enumerate() {
-            let Some(had) = port["nodePort"].as_u64().and_then(|n| u16::try_from(n).ok()) else { continue };
-            if taken(self.node_ports.get(&had)) {
+            let Some(previous) = port["nodePort"].as_u64().and_then(|n| u16::try_from(n).ok()) else { continue };
+            if taken(self.node_ports.get(&previous)) {
                 let number = self.free_port(key, uid, i, &given)?;
                 given.insert(number);
-                moves.push(format!("nodePort {had} becomes {number}"));
+                moves.push(format!("nodePort {previous} becomes {number}"));
                 port["nodePort"] = number.into();
             }
         }
-        if let Some(had) = health_port(spec).filter(|had| taken(self.node_ports.get(had))) {
+        if let Some(previous) = health_port(spec).filter(|previous| taken(self.node_ports.get(previous))) {
             let number = self.free_port(key, uid, given.len(), &given)?;
-            moves.push(format!("{HEALTH_PORT_FIELD} {had} becomes {number}"));
+            moves.push(format!("{HEALTH_PORT_FIELD} {previous} becomes {number}"));
             spec.insert(HEALTH_PORT_FIELD.into(), number.into());
         }
         Ok(moves)
@@ -156,13 +156,13 @@ impl Allocations {
             }
             return Ok(());
         }
-        let asked = text(spec, "clusterIP").or_else(|| spec.get("clusterIPs")?[0].as_str().map(str::to_owned));
-        let had = old.filter(|old| kind_of(old) != "ExternalName").and_then(|old| text(old, "clusterIP"));
-        let address = match asked.or_else(|| had.clone()) {
+        let requested = text(spec, "clusterIP").or_else(|| spec.get("clusterIPs")?[0].as_str().map(str::to_owned));
+        let previous = old.filter(|old| kind_of(old) != "ExternalName").and_then(|old| text(old, "clusterIP"));
+        let address = match requested.or_else(|| previous.clone()) {
             Some(none) if none == "None" => none,
             // Keep the address even if it collides: the leader resolves collisions.
-            Some(kept) if Some(&kept) == had.as_ref() => kept,
-            Some(asked) => self.check_address(key, uid, asked)?,
+            Some(kept) if Some(&kept) == previous.as_ref() => kept,
+            Some(requested) => self.check_address(key, uid, requested)?,
             None => self.free_address(key, uid)?.to_string(),
         };
         spec.insert("clusterIPs".into(), json!([address]));
@@ -170,22 +170,22 @@ impl Allocations {
         Ok(())
     }
 
-    fn check_address(&self, key: &Key, uid: Uid, asked: String) -> Result<String, Rejected> {
-        let refuse = |why: String| {
-            let message = format!("failed to allocate IP {asked}: {why}");
-            invalid(key, "spec.clusterIPs", format!("[]string{{{asked:?}}}"), message)
+    fn check_address(&self, key: &Key, uid: Uid, requested: String) -> Result<String, Rejected> {
+        let refuse = |reason: String| {
+            let message = format!("failed to allocate IP {requested}: {reason}");
+            invalid(key, "spec.clusterIPs", format!("[]string{{{requested:?}}}"), message)
         };
-        let address = asked.parse().ok().filter(|a| self.range.contains(a) && !self.is_edge(*a));
+        let address = requested.parse().ok().filter(|a| self.range.contains(a) && !self.is_edge(*a));
         let Some(address) = address else {
             let range = self.range;
             return Err(refuse(format!(
-                "the provided IP ({asked}) is not in the valid range. The range of valid IPs is {range}"
+                "the provided IP ({requested}) is not in the valid range. The range of valid IPs is {range}"
             )));
         };
         if taken_by_other(self.addresses.get(&address), uid) {
             return Err(refuse("provided IP is already allocated".into()));
         }
-        Ok(asked)
+        Ok(requested)
     }
 
     fn is_edge(&self, address: Ipv4Addr) -> bool {
@@ -213,16 +213,16 @@ impl Allocations {
         let kind = kind_of(spec);
         let needs = kind == "NodePort"
             || kind == "LoadBalancer" && spec.get("allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
-        let had = old.map(ports_by_name).unwrap_or_default();
+        let previous = old.map(ports_by_name).unwrap_or_default();
         let had_type = old.map(kind_of);
         let Some(Value::Array(ports)) = spec.get_mut("ports") else { return Ok(()) };
         let mut given: BTreeSet<u16> = BTreeSet::new();
         for (i, port) in ports.iter_mut().enumerate() {
             let name = port["name"].as_str().unwrap_or_default();
-            let asked = port["nodePort"].as_u64().filter(|n| *n != 0);
-            let before = had.get(name).copied();
+            let requested = port["nodePort"].as_u64().filter(|n| *n != 0);
+            let before = previous.get(name).copied();
             let allows = matches!(&*kind, "NodePort" | "LoadBalancer");
-            let number = match asked {
+            let number = match requested {
                 // A type change drops the previous port, unless a different one is requested.
                 Some(n) if !allows && before.map(u64::from) == Some(n) && had_type.as_deref() != Some(&*kind) => None,
                 // Keep the port even if it collides: the leader resolves collisions.
@@ -244,8 +244,8 @@ impl Allocations {
         if kind == "LoadBalancer" && spec.get("externalTrafficPolicy").is_some_and(|policy| policy == "Local") {
             let before = old.and_then(health_port);
             let number = match (spec.get(HEALTH_PORT_FIELD).and_then(Value::as_u64).filter(|n| *n != 0), before) {
-                (Some(asked), _) if before.map(u64::from) != Some(asked) => {
-                    self.check_port(key, uid, "spec.healthCheckNodePort", asked)?
+                (Some(requested), _) if before.map(u64::from) != Some(requested) => {
+                    self.check_port(key, uid, "spec.healthCheckNodePort", requested)?
                 }
                 (_, Some(before)) => before,
                 (_, None) => self.free_port(key, uid, given.len(), &given)?,
@@ -255,9 +255,9 @@ impl Allocations {
         Ok(())
     }
 
-    fn check_port(&self, key: &Key, uid: Uid, field: &str, asked: u64) -> Result<u16, Rejected> {
-        let refuse = |why: String| invalid(key, field, asked.to_string(), why);
-        let port = u16::try_from(asked).ok().filter(|port| self.ports.contains(port));
+    fn check_port(&self, key: &Key, uid: Uid, field: &str, requested: u64) -> Result<u16, Rejected> {
+        let refuse = |reason: String| invalid(key, field, requested.to_string(), reason);
+        let port = u16::try_from(requested).ok().filter(|port| self.ports.contains(port));
         let Some(port) = port else {
             return Err(refuse(format!(
                 "provided port is not in the valid range. The range of valid ports is {}-{}",

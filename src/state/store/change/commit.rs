@@ -199,10 +199,10 @@ impl Store {
         }
     }
 
-    fn write(&mut self, uid: Uid, born: bool, after: &mut crate::store::parts::Parts, write: Write) {
+    fn write(&mut self, uid: Uid, is_new: bool, after: &mut crate::store::parts::Parts, write: Write) {
         match write {
             Write::Intent { leaves, spec } => {
-                let birth = born.then(|| Arc::clone(&after.birth));
+                let birth = is_new.then(|| Arc::clone(&after.birth));
                 self.write_intent(uid, birth.as_deref(), &leaves, spec);
             }
             Write::Decide(slot, stamp, value) => {

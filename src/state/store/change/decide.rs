@@ -111,8 +111,8 @@ impl Store {
 
     /// Plans a provisional status, which holds until an elected leader writes a new one.
     pub(super) fn decide_provisional(&self, plan: &mut Plan, round: Term, status: &Value) -> Result<(), Rejected> {
-        let said = sized_json(&plan.key, &json!({"over": plan.after.elected_stamp(), "status": status}))?;
-        self.decide(plan, Slot::CaretakerStatus, round, said)
+        let json = sized_json(&plan.key, &json!({"over": plan.after.elected_stamp(), "status": status}))?;
+        self.decide(plan, Slot::CaretakerStatus, round, json)
     }
 
     /// Returns a node's id from the annotation on its Node.
@@ -133,11 +133,11 @@ impl Store {
 
     /// Returns whether every creator of an object satisfies `accepts`. Returns `false` once the history has been
     /// compacted, because the creators are no longer known.
-    pub fn is_created_by(&self, uid: Uid, such: impl Fn(&NodeId) -> bool) -> bool {
+    pub fn is_created_by(&self, uid: Uid, accepts: impl Fn(&NodeId) -> bool) -> bool {
         let Some(object) = self.objects.get(&uid).filter(|object| object.epoch.is_none()) else { return false };
         let records = object.changes.iter().filter_map(|change| Record::read(Arc::clone(&change.record)).ok());
         let mut births = records.filter(|record| matches!(record.body, Body::Change { birth: Some(_), .. }));
-        births.all(|birth| such(&birth.author))
+        births.all(|birth| accepts(&birth.author))
     }
 
     /// Returns the highest caretaker round known to this node, or 0 if there was none.

@@ -83,9 +83,9 @@ impl Store {
 
     /// Returns the response that a planned change would get if it were committed and published now.
     pub fn preview_decided(&self, key: &Key, decision: &QuorumWrite) -> Committed {
-        let shown = decision.before.as_ref();
-        let revision = shown.map_or(self.snapshot.revision(), |entry| entry.revision);
-        match (&decision.after, shown) {
+        let published = decision.before.as_ref();
+        let revision = published.map_or(self.snapshot.revision(), |entry| entry.revision);
+        match (&decision.after, published) {
             (QuorumEffect::Object(object), _) => Committed { entry: entry_of(key, revision, object.clone()), removed: false },
             (after, Some(entry)) => Committed { entry: Arc::clone(entry), removed: *after == QuorumEffect::Gone },
             (_, None) => unreachable!("only a create has no previous object"),
@@ -105,13 +105,13 @@ impl Store {
 
     /// Returns whether the object published at `key` matches the latest committed value.
     pub fn is_decided_published(&self, key: &Key) -> bool {
-        let shown = self.snapshot.get(key);
-        let Some(decided) = self.decided.get(key) else { return shown.is_none() || self.holder(key).is_some() };
-        let Some((shown, Ok(mut value))) = shown.map(|entry| (entry, serde_json::from_slice::<Value>(decided))) else {
+        let published = self.snapshot.get(key);
+        let Some(decided) = self.decided.get(key) else { return published.is_none() || self.holder(key).is_some() };
+        let Some((published, Ok(mut value))) = published.map(|entry| (entry, serde_json::from_slice::<Value>(decided))) else {
             return false;
         };
-        value["metadata"]["resourceVersion"] = shown.revision.to_string().into();
-        json::write(&value) == *shown.json
+        value["metadata"]["resourceVersion"] = published.revision.to_string().into();
+        json::write(&value) == *published.json
     }
 
     /// Returns whether a document exists at `key`.

@@ -226,9 +226,9 @@ impl Store {
             return Ok(());
         }
         let held: BTreeSet<String> = found.working.finalizers(old).into_iter().collect();
-        let asked = new.get("metadata").and_then(|meta| meta["finalizers"].as_array());
-        let asked = asked.into_iter().flatten().filter_map(Value::as_str);
-        let added: Vec<String> = asked.filter(|name| !held.contains(*name)).map(|name| format!("{name:?}")).collect();
+        let requested = new.get("metadata").and_then(|meta| meta["finalizers"].as_array());
+        let requested = requested.into_iter().flatten().filter_map(Value::as_str);
+        let added: Vec<String> = requested.filter(|name| !held.contains(*name)).map(|name| format!("{name:?}")).collect();
         if added.is_empty() {
             return Ok(());
         }
@@ -246,9 +246,9 @@ impl Store {
     pub(in crate::store) fn leaves_of(&self, key: &Key, intent: &Value) -> Result<Leaves, Rejected> {
         let leaves = flatten(self.shape(key), intent);
         // Reserve half of the record for Automerge's columns and the envelope.
-        let (size, most) = (leaves::size(&leaves), MAX_RECORD_BYTES / 2);
-        if size > most {
-            return Err(too_large(key, size, most));
+        let (size, limit) = (leaves::size(&leaves), MAX_RECORD_BYTES / 2);
+        if size > limit {
+            return Err(too_large(key, size, limit));
         }
         if leaves.len() > MAX_LEAVES {
             let message = format!("has too many fields: {}, at most {MAX_LEAVES} can be stored", leaves.len());
@@ -322,8 +322,8 @@ pub(super) fn check_finalizers(key: &Key, intent: &Value) -> Result<(), Rejected
     Err(Rejected::Invalid { key: key.clone(), field: "metadata.finalizers".into(), value: count.to_string(), message })
 }
 
-fn too_large(key: &Key, size: usize, most: usize) -> Rejected {
-    let message = format!("is too large: {size} bytes, at most {most} can be stored");
+fn too_large(key: &Key, size: usize, limit: usize) -> Rejected {
+    let message = format!("is too large: {size} bytes, at most {limit} can be stored");
     Rejected::Invalid { key: key.clone(), field: "metadata".into(), value: key.name.clone(), message }
 }
 

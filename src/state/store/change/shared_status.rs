@@ -27,16 +27,16 @@ impl Store {
     pub(super) fn overrule(&self, plan: &mut Plan, given: &Fields) -> Result<bool, Rejected> {
         let decided = plan.after.decided_status().and_then(|json| serde_json::from_slice::<Fields>(&json).ok());
         let Some(decided) = decided else { return Ok(false) };
-        let mut said = given.clone();
-        said.retain(|field, _| decided.contains_key(field));
+        let mut value = given.clone();
+        value.retain(|field, _| decided.contains_key(field));
         let known = || decided.get("conditions").and_then(Value::as_array).into_iter().flatten();
-        retain_conditions(&mut said, |condition| known().any(|known| known["type"] == condition["type"]));
-        if said == decided {
+        retain_conditions(&mut value, |condition| known().any(|known| known["type"] == condition["type"]));
+        if value == decided {
             return Ok(false);
         }
         // A client does not start a new round, so that the next caretaker's write wins over it.
         let round = plan.after.registers.get(&Slot::CaretakerStatus).map_or(0, |register| register.stamp.major);
-        self.decide_provisional(plan, Term(round), &Value::Object(said))?;
+        self.decide_provisional(plan, Term(round), &Value::Object(value))?;
         Ok(true)
     }
 
@@ -53,8 +53,8 @@ impl Store {
 pub(super) fn without_clients_conditions(found: &Object, mut given: Fields) -> Fields {
     let is_from_client = |condition: &Value| {
         let part = part_of_condition(condition["type"].as_str().unwrap_or_default());
-        let said = found.published.iter().chain([&found.working]).filter_map(|parts| parts.client_status.get(&part)?.value.as_ref());
-        said.filter_map(|json| serde_json::from_slice::<Value>(json).ok()).any(|said| said == *condition)
+        let value = found.published.iter().chain([&found.working]).filter_map(|parts| parts.client_status.get(&part)?.value.as_ref());
+        value.filter_map(|json| serde_json::from_slice::<Value>(json).ok()).any(|value| value == *condition)
     };
     if !found.working.client_status.is_empty() {
         retain_conditions(&mut given, |condition| !is_from_client(condition));

@@ -53,13 +53,13 @@ impl Store {
         }
         let ours = self.own_actors(uid);
         let reported = before.0.conflicts();
-        let rivals = after.0.conflicts().into_iter().filter(|rival| ours.contains(&rival.loser) && !reported.contains(rival));
-        let gave_way = rivals.map(|rival| (rival.path.clone(), "MergeConflict", conflict(key, &rival)));
+        let conflicts = after.0.conflicts().into_iter().filter(|lost_edit| ours.contains(&lost_edit.loser) && !reported.contains(lost_edit));
+        let overridden = conflicts.map(|lost_edit| (lost_edit.path.clone(), "MergeConflict", conflict(key, &lost_edit)));
         let shape = self.shape(key);
-        let homeless = after.1.dropped.difference(&before.1.dropped);
-        let homeless = homeless.filter(|path| after.0.author(path).is_some_and(|author| ours.contains(&author)));
-        let homeless = homeless.map(|path| (path.clone(), "MergeRepaired", stray(shape, path, after.0)));
-        let mut losses: Vec<_> = gave_way.filter(|(path, ..)| !is_order(path)).chain(homeless).take(MAX_LOSSES).collect();
+        let dropped = after.1.dropped.difference(&before.1.dropped);
+        let dropped = dropped.filter(|path| after.0.author(path).is_some_and(|author| ours.contains(&author)));
+        let dropped = dropped.map(|path| (path.clone(), "MergeRepaired", stray(shape, path, after.0)));
+        let mut losses: Vec<_> = overridden.filter(|(path, ..)| !is_order(path)).chain(dropped).take(MAX_LOSSES).collect();
         if after.1.fallback.is_some() && before.1.fallback.is_none() && self.lost_to_fallback(uid, after.1) {
             let message = format!(
                 "concurrent changes merge into an invalid {}: the last writer's version is kept, and this node's \
@@ -95,13 +95,13 @@ impl Store {
     }
 }
 
-fn conflict(key: &Key, rival: &FieldConflict) -> String {
-    let path = format_path(&rival.path);
+fn conflict(key: &Key, lost_edit: &FieldConflict) -> String {
+    let path = format_path(&lost_edit.path);
     if *key.kind == kinds::SECRET {
         // Never quote any value from a Secret.
         return format!("concurrent changes to {path}: the other node's value is kept, this node's is dropped");
     }
-    let (kept, lost) = (format_value(&rival.kept), format_value(&rival.lost));
+    let (kept, lost) = (format_value(&lost_edit.kept), format_value(&lost_edit.lost));
     format!("concurrent changes to {path}: {kept} is kept, {lost} is dropped")
 }
 

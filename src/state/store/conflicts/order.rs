@@ -122,26 +122,26 @@ impl Store {
     pub fn resolve_conflicts(&mut self, now: Now, term: Term) -> Resolution {
         self.advance(now);
         let release = std::mem::take(&mut self.unresolved.orphans).into_iter().collect();
-        let mut orders = Resolution { notes: Vec::new(), release };
+        let mut resolution = Resolution { notes: Vec::new(), release };
         let keys: Vec<Key> = self.unresolved.unsettled.iter().take(MAX_NAMES_PER_PASS).cloned().collect();
         for key in keys {
-            if let Progress::Done = self.resolve_name(term, &key, &mut orders) {
+            if let Progress::Done = self.resolve_name(term, &key, &mut resolution) {
                 self.unresolved.unsettled.remove(&key);
             }
         }
-        self.resolve_allocations(&mut orders);
-        orders
+        self.resolve_allocations(&mut resolution);
+        resolution
     }
 
-    fn resolve_name(&mut self, term: Term, key: &Key, orders: &mut Resolution) -> Progress {
+    fn resolve_name(&mut self, term: Term, key: &Key, resolution: &mut Resolution) -> Progress {
         let uids = self.names.of(key);
         let mut alive: Vec<(Uid, &Object)> = uids.filter_map(|uid| Some((uid, self.objects.get(&uid)?))).collect();
         alive.retain(|(_, object)| !object.working.gone);
         if alive.iter().any(|(_, object)| object.published.is_none() || object.pending > 0) {
             return Progress::Wait;
         }
-        let homeless = |object: &Object| object.working.birth.namespace.is_some_and(|ns| self.tombstones.has(ns));
-        let (dead, mut live): (Vec<_>, Vec<_>) = alive.into_iter().partition(|(_, object)| homeless(object));
+        let in_deleted_namespace = |object: &Object| object.working.birth.namespace.is_some_and(|ns| self.tombstones.has(ns));
+        let (dead, mut live): (Vec<_>, Vec<_>) = alive.into_iter().partition(|(_, object)| in_deleted_namespace(object));
         live.sort_by_key(|(uid, object)| object.seniority(*uid));
         let survivor = live.first().map(|(uid, _)| *uid);
         let ended: Vec<Uid> =
@@ -154,26 +154,26 @@ impl Store {
         let losers: Vec<Uid> = live.into_iter().skip(1).map(|(uid, _)| uid).collect();
         let mut done = true;
         for (uid, by) in dead.into_iter().map(|uid| (uid, None)).chain(losers.into_iter().map(|uid| (uid, survivor))) {
-            done &= matches!(self.displace(term, key, uid, by, orders), Progress::Done);
+            done &= matches!(self.displace(term, key, uid, by, resolution), Progress::Done);
         }
         if done { Progress::Done } else { Progress::Wait }
     }
 
     /// Removes an object in favor of the survivor `by`. `by` is `None` if the object's namespace was deleted.
-    fn displace(&mut self, term: Term, key: &Key, uid: Uid, by: Option<Uid>, orders: &mut Resolution) -> Progress {
+    fn displace(&mut self, term: Term, key: &Key, uid: Uid, by: Option<Uid>, resolution: &mut Resolution) -> Progress {
         let Some(parts) = self.objects.get(&uid).map(|object| object.working.clone()) else { return Progress::Done };
-        let mut say = |about: &Key, uid: Uid, reason: &'static str, message: String| {
+        let mut warn = |about: &Key, uid: Uid, reason: &'static str, message: String| {
             let (regarding, kind) = (about.clone(), NoteType::Warning);
             let field_path = String::new();
-            orders.notes.push(Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT });
+            resolution.notes.push(Note { regarding, uid, field_path, kind, reason, message, component: COMPONENT });
         };
-        let (kind, name, made) = (key.kind.singular, &key.name, parts.birth.created);
+        let (kind, name, created) = (key.kind.singular, &key.name, parts.birth.created);
         if let (true, Some(by)) = (class::represents_data(key.kind), by) {
             let message = format!(
-                "another {kind} {name:?} was created at {made} during a partition: this one is older and keeps the \
+                "another {kind} {name:?} was created at {created} during a partition: this one is older and keeps the \
                  name; the other one and its data are kept, and become visible once this one is deleted"
             );
-            say(key, by, "NameTaken", message);
+            warn(key, by, "NameTaken", message);
             return Progress::Done;
         }
         let mut kept = None;
@@ -183,7 +183,7 @@ impl Store {
                 Ok(None) => return Progress::Wait,
                 Err(why) => {
                     let about = by.unwrap_or(uid);
-                    say(
+                    warn(
                         key,
                         about,
                         "NameTaken",
@@ -197,7 +197,7 @@ impl Store {
             let held: Vec<Key> =
                 self.snapshot.owned_by(uid).filter(|e| !e.terminating).map(|e| e.key.clone()).collect();
             if !held.is_empty() {
-                orders.release.extend(held);
+                resolution.release.extend(held);
                 return Progress::Wait;
             }
         }
@@ -209,7 +209,7 @@ impl Store {
                     key,
                     by,
                     format!(
-                        "another {kind} {name:?} was created at {made} during a partition: this one is older and \
+                        "another {kind} {name:?} was created at {created} during a partition: this one is older and \
                          stays; {kept}"
                     ),
                 ),
@@ -223,7 +223,7 @@ impl Store {
                     ),
                 ),
             };
-            say(about, about_uid, "Displaced", message);
+            warn(about, about_uid, "Displaced", message);
         }
         self.delete_displaced(uid, by.is_some());
         Progress::Done
@@ -261,11 +261,11 @@ impl Store {
     }
 
     /// Reallocates the address or port of the younger Service in each collision.
-    fn resolve_allocations(&mut self, orders: &mut Resolution) {
+    fn resolve_allocations(&mut self, resolution: &mut Resolution) {
         for uid in self.allocations.take_contested() {
             let Some(object) = self.objects.get(&uid).filter(|object| !object.working.gone) else { continue };
             let (key, seniority) = (object.working.birth.key.clone(), object.seniority(uid));
-            let elder = |other: &Uid| {
+            let is_older = |other: &Uid| {
                 let other = self.objects.get(other).filter(|o| !o.working.gone).map(|o| (o, o.seniority(*other)));
                 other.is_some_and(|(object, rank)| {
                     let key = &object.working.birth.key;
@@ -277,7 +277,7 @@ impl Store {
                 continue;
             }
             let mut intent = object.working.intent();
-            let Ok(moves) = self.allocations.resolve_collisions(&key, uid, &mut intent, elder) else { continue };
+            let Ok(moves) = self.allocations.resolve_collisions(&key, uid, &mut intent, is_older) else { continue };
             if moves.is_empty() {
                 continue;
             }
@@ -288,7 +288,7 @@ impl Store {
             self.perform_detached(plan);
             let (kind, reason, field_path) = (NoteType::Warning, "AllocationMoved", String::new());
             let message = format!("reallocated after a conflict with an older Service from the other side of a partition: {}", moves.join(", "));
-            orders.notes.push(Note { regarding: key, uid, field_path, kind, reason, message, component: COMPONENT });
+            resolution.notes.push(Note { regarding: key, uid, field_path, kind, reason, message, component: COMPONENT });
         }
     }
 }

@@ -37,8 +37,8 @@ pub struct Repaired {
 pub fn materialize(shape: Shape, key: &Key, document: &Document) -> Repaired {
     let merged = inflate(shape, document.leaves());
     // Skip encrypted Secrets: not every node can decrypt them, and all nodes must get the same result.
-    let is_sealed = || *key.kind == kinds::SECRET && merged.get(ENCRYPTED_FIELD).is_some();
-    if !document.is_forked() || class::has_decided_spec(key.kind) || is_sealed() {
+    let is_encrypted = || *key.kind == kinds::SECRET && merged.get(ENCRYPTED_FIELD).is_some();
+    if !document.is_forked() || class::has_decided_spec(key.kind) || is_encrypted() {
         return Repaired { intent: merged, dropped: BTreeSet::new(), fallback: None };
     }
     if let Some(intent) = repaired(key, merged.clone()) {
@@ -158,12 +158,12 @@ fn remove(value: &mut Value, steps: &[&str]) -> bool {
 /// below an atomic list.
 fn dropped_leaves(shape: Shape, leaves: &Leaves, intent: &Value) -> BTreeSet<String> {
     let kept = flatten(shape, intent);
-    let says = |path: &str, leaf: &Leaf| {
+    let has_content = |path: &str, leaf: &Leaf| {
         let weak = matches!(leaf, Leaf::Json(json) if **json == *b"[]" || **json == *b"{}");
         let order = matches!(parse(path).as_deref(), Some([.., Segment::Element(id)]) if id.is_empty());
         !weak && !order
     };
-    let gone = leaves.iter().filter(|(path, leaf)| !kept.contains_key(*path) && says(path, leaf));
+    let gone = leaves.iter().filter(|(path, leaf)| !kept.contains_key(*path) && has_content(path, leaf));
     gone.map(|(path, _)| path.clone()).collect()
 }
 

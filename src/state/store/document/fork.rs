@@ -60,12 +60,12 @@ impl Document {
         let paths: Vec<String> = contested.map(|item| item.key.into_owned()).collect();
         let all = |path: String| {
             let kept = self.leaves().get(&path)?.clone();
-            let said = self.doc.get_all(ROOT, path.as_str()).ok()?.into_iter();
-            let rival = move |(value, id): (Value<'_>, automerge::ObjId)| {
+            let values = self.doc.get_all(ROOT, path.as_str()).ok()?.into_iter();
+            let to_conflict = move |(value, id): (Value<'_>, automerge::ObjId)| {
                 let lost = leaf_of(value.into_scalar().ok()?).filter(|lost| *lost != kept)?;
                 Some(FieldConflict { path: path.clone(), kept: kept.clone(), lost, loser: actor_of(&id)? })
             };
-            Some(said.filter_map(rival).collect::<Vec<_>>())
+            Some(values.filter_map(to_conflict).collect::<Vec<_>>())
         };
         guarded(|| paths.into_iter().filter_map(all).flatten().collect()).unwrap_or_default()
     }
@@ -109,13 +109,13 @@ mod tests {
         assert!(!a.is_forked());
         let (a, mut b) = (a.merged(on_b).unwrap(), b.merged(on_a).unwrap());
         assert!(a.is_forked());
-        let rivals = a.conflicts();
-        assert_eq!((rivals.len(), &rivals), (1, &b.conflicts()));
-        let kept = if rivals[0].loser == actor(1) { ("b", 2) } else { ("a", 1) };
-        assert_eq!(rivals[0].kept, Leaf::Text(kept.0.into()));
+        let conflicts = a.conflicts();
+        assert_eq!((conflicts.len(), &conflicts), (1, &b.conflicts()));
+        let kept = if conflicts[0].loser == actor(1) { ("b", 2) } else { ("a", 1) };
+        assert_eq!(conflicts[0].kept, Leaf::Text(kept.0.into()));
         assert_eq!(b.author("/x"), Some(actor(kept.1)));
         let seen: Vec<_> = a.branches().into_iter().map(|side| side.leaves["/x"].clone()).collect();
-        assert_eq!((seen.len(), seen.contains(&rivals[0].lost)), (2, true));
+        assert_eq!((seen.len(), seen.contains(&conflicts[0].lost)), (2, true));
         write(&mut b, 2, "/y", "both");
         assert!(!b.is_forked(), "the next write joins the branches");
     }

@@ -99,23 +99,23 @@ fn rle<'a, T: Clone>(
 }
 
 /// Decodes a column of unsigned numbers.
-pub fn numbers(column: &[u8], most: usize) -> Result<Vec<u64>, ScanError> {
-    rle(column, most, Reader::unsigned)
+pub fn numbers(column: &[u8], max: usize) -> Result<Vec<u64>, ScanError> {
+    rle(column, max, Reader::unsigned)
 }
 
 /// Decodes a column of strings.
-pub fn texts(column: &[u8], most: usize) -> Result<Vec<&str>, ScanError> {
-    rle(column, most, Reader::text)
+pub fn texts(column: &[u8], max: usize) -> Result<Vec<&str>, ScanError> {
+    rle(column, max, Reader::text)
 }
 
 /// Decodes a delta-encoded column into absolute numbers.
-pub fn deltas(column: &[u8], most: usize) -> Result<Vec<u64>, ScanError> {
+pub fn deltas(column: &[u8], max: usize) -> Result<Vec<u64>, ScanError> {
     let mut last = 0_i64;
     let absolute = |delta| {
         last = last.checked_add(delta).ok_or(ScanError::Malformed)?;
         u64::try_from(last).map_err(|_| ScanError::Malformed)
     };
-    rle(column, most, Reader::signed)?.into_iter().map(absolute).collect()
+    rle(column, max, Reader::signed)?.into_iter().map(absolute).collect()
 }
 
 /// Counts the rows of a boolean column in which every value must be false.

@@ -42,11 +42,11 @@ impl Lineage {
         loop {
             let before = left.len();
             left.retain(|change| {
-                let stands = change.deps().iter().all(|parent| self.nodes.contains_key(&parent.0));
-                if stands {
+                let is_ready = change.deps().iter().all(|parent| self.nodes.contains_key(&parent.0));
+                if is_ready {
                     self.add_one(change);
                 }
-                !stands
+                !is_ready
             });
             if left.is_empty() || left.len() == before {
                 return;
@@ -58,8 +58,8 @@ impl Lineage {
         let (hash, actor) = (change.hash().0, change.actor_id().clone());
         self.by_number.insert((actor.clone(), change.seq()), hash);
         let parents = change.deps().iter().map(|parent| parent.0).collect();
-        let place = ChangeNode { actor, seq: change.seq(), last_op: change.max_op(), parents };
-        self.nodes.insert(hash, Arc::new(place));
+        let node = ChangeNode { actor, seq: change.seq(), last_op: change.max_op(), parents };
+        self.nodes.insert(hash, Arc::new(node));
     }
 
     /// Checks that a change whose parents are all present can be added.
@@ -78,8 +78,8 @@ impl Lineage {
         // A parent's last operation number is higher than those of all its ancestors.
         let mut last = 0;
         for parent in &parents {
-            let place = self.nodes.get(parent).ok_or(LineageError::Invalid("a parent is missing"))?;
-            last = last.max(place.last_op);
+            let node = self.nodes.get(parent).ok_or(LineageError::Invalid("a parent is missing"))?;
+            last = last.max(node.last_op);
         }
         if change.start_op().get() != last.saturating_add(1) {
             return Err(LineageError::Invalid("its operations are not numbered from one above the highest"));
@@ -100,14 +100,14 @@ impl Lineage {
         let mut seen: BTreeSet<Hash> = from.iter().copied().collect();
         let mut queue = VecDeque::from(from);
         let mut last = 0;
-        while let Some(place) = queue.pop_front().and_then(|hash| self.nodes.get(&hash)) {
-            if place.actor == *actor {
-                last = last.max(place.seq);
+        while let Some(node) = queue.pop_front().and_then(|hash| self.nodes.get(&hash)) {
+            if node.actor == *actor {
+                last = last.max(node.seq);
                 if last >= expected && expected > 0 {
                     break;
                 }
             }
-            queue.extend(place.parents.iter().filter(|parent| seen.insert(**parent)));
+            queue.extend(node.parents.iter().filter(|parent| seen.insert(**parent)));
         }
         last
     }
@@ -116,7 +116,7 @@ impl Lineage {
     pub fn descendants(&self, hash: Hash) -> BTreeSet<Hash> {
         let mut found = BTreeSet::from([hash]);
         loop {
-            let builds = |place: &ChangeNode| place.parents.iter().any(|parent| found.contains(parent));
+            let builds = |node: &ChangeNode| node.parents.iter().any(|parent| found.contains(parent));
             let more: Vec<Hash> =
                 self.nodes.iter().filter(|(h, p)| !found.contains(*h) && builds(p)).map(|(h, _)| *h).collect();
             if more.is_empty() {

@@ -71,7 +71,7 @@ impl Document {
     /// has the same actor and sequence number.
     pub fn merged(&self, chunk: Chunk) -> Result<Self, DocumentError> {
         let refused = |reason: &str| DocumentError::Refused(reason.to_owned());
-        self.lineage.check(&chunk.change).map_err(|misfit| match misfit {
+        self.lineage.check(&chunk.change).map_err(|error| match error {
             LineageError::Equivocation(other) => DocumentError::Equivocation(other),
             LineageError::Invalid(reason) => refused(reason),
         })?;
@@ -99,14 +99,14 @@ impl Document {
         let (heads, doc) = (change.deps(), &self.doc);
         let now = BTreeSet::from_iter(doc.get_heads()) == heads.iter().copied().collect();
         for op in ops.iter().filter(|op| !op.preds.is_empty()) {
-            let there = if now { doc.get_all(ROOT, op.key) } else { doc.get_all_at(ROOT, op.key, heads) };
-            let there = there.map_err(|e| DocumentError::Refused(e.to_string()))?;
-            let stood = |(number, actor): &(u64, usize)| {
-                there
+            let values = if now { doc.get_all(ROOT, op.key) } else { doc.get_all_at(ROOT, op.key, heads) };
+            let values = values.map_err(|e| DocumentError::Refused(e.to_string()))?;
+            let existed = |(number, actor): &(u64, usize)| {
+                values
                     .iter()
                     .any(|(_, id)| matches!(id, ObjId::Id(n, a, _) if n == number && a.to_bytes() == actors[*actor]))
             };
-            if !op.preds.iter().all(stood) {
+            if !op.preds.iter().all(existed) {
                 return Err(DocumentError::Refused("it overwrites a value that does not exist".into()));
             }
         }
@@ -154,7 +154,7 @@ impl Document {
     pub fn affordable(&self, delta: &Delta) -> usize {
         let mut cost = 0;
         let within = |(path, _): &&(String, Option<Leaf>)| {
-            let replaced = self.doc.get_all(ROOT, path.as_str()).map_or(0, |there| there.len());
+            let replaced = self.doc.get_all(ROOT, path.as_str()).map_or(0, |values| values.len());
             cost += 1 + 5 * replaced;
             cost <= MAX_COST
         };

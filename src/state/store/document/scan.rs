@@ -104,7 +104,7 @@ pub fn scan(bytes: &[u8]) -> Result<Scanned<'_>, ScanError> {
 }
 
 fn header<'a>(input: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, ScanError> {
-    let within = |count: u64, most: usize, what| if count > most as u64 { Err(ScanError::TooLong(what)) } else { Ok(()) };
+    let within = |count: u64, max: usize, what| if count > max as u64 { Err(ScanError::TooLong(what)) } else { Ok(()) };
     let parents = input.unsigned()?;
     within(parents, MAX_PARENTS, "parents")?;
     input.take(parents * 32)?;
@@ -138,7 +138,7 @@ fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, ScanError> {
     }
     let mut columns = Columns::default();
     for (spec, length) in heads {
-        let place = match spec {
+        let column = match spec {
             0x15 => &mut columns.key,
             0x34 => &mut columns.insert,
             0x42 => &mut columns.action,
@@ -150,7 +150,7 @@ fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, ScanError> {
             spec if spec & 0b1000 != 0 => return Err(ScanError::NotAChange),
             _ => return Err(ScanError::Unsupported("a column")),
         };
-        *place = input.take(length)?;
+        *column = input.take(length)?;
     }
     Ok(columns)
 }

@@ -36,8 +36,8 @@ pub struct Assembled {
 /// Builds the document from the changes in `found`, given in any order, in the highest of `epochs`.
 pub fn assemble(uid: Uid, epochs: Vec<Epoch>, found: &[ChangeRecord]) -> Assembled {
     let misnamed = misnamed(uid, &epochs, found);
-    let stands = |epoch: &Epoch| !misnamed.contains(&epoch.name.hash);
-    let epochs: Vec<Arc<Epoch>> = epochs.into_iter().filter(stands).map(Arc::new).collect();
+    let is_valid = |epoch: &Epoch| !misnamed.contains(&epoch.name.hash);
+    let epochs: Vec<Arc<Epoch>> = epochs.into_iter().filter(is_valid).map(Arc::new).collect();
     let epoch = epochs.iter().reduce(|one, other| if other.wins_over(one) { other } else { one }).cloned();
     let mut out = Assembled {
         spec_changes: epoch.as_ref().map_or(0, |epoch| epoch.decision.generation),
@@ -125,23 +125,23 @@ impl Assembled {
             own
         });
         let mut images = ImageBuilder::new(uid, Arc::clone(epoch), &[]);
-        let mut made = Vec::new();
+        let mut images_made = Vec::new();
         loop {
             let before = late.len();
-            late.retain_mut(|(at, why)| match images.image(&found[*at]) {
+            late.retain_mut(|(at, reason)| match images.image(&found[*at]) {
                 Ok(image) => {
                     images.add(found[*at].serial, image.clone());
-                    made.push((*at, image));
+                    images_made.push((*at, image));
                     false
                 }
                 Err(none) => {
-                    *why = none;
+                    *reason = none;
                     true
                 }
             });
             if late.len() == before {
                 self.unplaced.extend(late);
-                return made;
+                return images_made;
             }
         }
     }

@@ -37,16 +37,16 @@ pub struct CompactionCandidate {
 impl CompactionCandidate {
     /// Captures the state of an object's history. Returns `None` if the object is deleted or not yet published.
     pub(in crate::store) fn of(uid: Uid, object: &Object) -> Option<Self> {
-        let stands = !object.working.gone && object.published.is_some();
-        stands.then(|| Self { uid, epoch: number(object), changes: object.changes.len() })
+        let is_live = !object.working.gone && object.published.is_some();
+        is_live.then(|| Self { uid, epoch: number(object), changes: object.changes.len() })
     }
 }
 
 impl Store {
     /// Lists up to `max` objects whose history should be compacted.
-    pub fn compaction_candidates(&self, most: usize) -> Vec<CompactionCandidate> {
+    pub fn compaction_candidates(&self, max: usize) -> Vec<CompactionCandidate> {
         let long = self.objects.iter().filter(|(_, object)| needs_compaction(object));
-        long.filter_map(|(uid, object)| CompactionCandidate::of(*uid, object)).take(most).collect()
+        long.filter_map(|(uid, object)| CompactionCandidate::of(*uid, object)).take(max).collect()
     }
 
     /// Lists the objects for which an invalid decision was received. Any node that detected one may compact the
@@ -78,7 +78,7 @@ impl Store {
         }
         let decided: &[StoredChange] = &object.changes[..count];
         let former = object.epoch.as_deref();
-        let Some(begun) = compute_base(at.uid, next, former, decided) else { return false };
+        let Some(base) = compute_base(at.uid, next, former, decided) else { return false };
         let watermark = self.watermark();
         let mut clock = former.map_or_else(VectorClock::default, |former| former.decision.clock.clone());
         decided.iter().for_each(|kept| clock.raise(kept.serial(), watermark));
@@ -89,8 +89,8 @@ impl Store {
         let birth = object.working.birth.clone();
         let former = former.map(|former| former.name.hash);
         let decision =
-            EpochDecision { number: next, former, heads: begun.heads, clock, generation: begun.generation, chunk: 0..0 };
-        let raw = self.record_writer.write(Draft::Epoch(at.uid, &birth, &decision, &begun.chunk));
+            EpochDecision { number: next, former, heads: base.heads, clock, generation: base.generation, chunk: 0..0 };
+        let raw = self.record_writer.write(Draft::Epoch(at.uid, &birth, &decision, &base.chunk));
         let record = Record::read(raw.clone()).expect("a freshly written record parses");
         let Some((uid, Ok(epoch))) = Epoch::of(&record) else { return false };
         self.epochs.clear_refused(uid);
@@ -122,12 +122,12 @@ fn needs_compaction(object: &Object) -> bool {
     if object.changes.len() > MAX_CHANGES {
         return true;
     }
-    let most = MAX_GROWTH_FACTOR * (object.working.intent.len() + RECORD_OVERHEAD_BYTES);
+    let max = MAX_GROWTH_FACTOR * (object.working.intent.len() + RECORD_OVERHEAD_BYTES);
     let size = |kept: &StoredChange| kept.record.len() + kept.image.as_ref().map_or(0, |image| image.chunk.len());
     let bytes: usize = object.changes.iter().map(size).sum();
     // Each compaction retains the previous decision, which is far larger than the JSON if many short leaves have long
     // paths.
     let left = object.epoch.as_ref().map_or(0, |epoch| 2 * epoch.record.len());
     let former: usize = object.former.iter().map(|record| record.len()).sum();
-    bytes > MIN_COMPACTION_BYTES.max(most) || bytes + former > MIN_RETAINED_BYTES.max(most).max(left)
+    bytes > MIN_COMPACTION_BYTES.max(max) || bytes + former > MIN_RETAINED_BYTES.max(max).max(left)
 }

@@ -120,22 +120,22 @@ impl Store {
             return false;
         }
         let held: BTreeSet<Serial> = object.changes.iter().map(StoredChange::serial).collect();
-        let counts = |serial: Serial| {
+        let is_held = |serial: Serial| {
             let before = object.epoch.as_ref().is_some_and(|e| e.coverage(serial) == Coverage::Covered);
             before || held.contains(&serial)
         };
         let last = |((author, incarnation), (seq, _)): (&(NodeId, u64), &(u64, u64))| {
-            counts(Serial { author: *author, incarnation: *incarnation, seq: *seq })
+            is_held(Serial { author: *author, incarnation: *incarnation, seq: *seq })
         };
         if !epoch.decision.clock.runs.iter().all(last) {
             return false;
         }
         let decided: Vec<StoredChange> =
             object.changes.iter().filter(|k| epoch.coverage(k.serial()) == Coverage::Covered).cloned().collect();
-        let Some(begun) = compute_base(uid, epoch.name.number, object.epoch.as_deref(), &decided) else { return true };
-        begun.chunk != epoch.chunk.bytes()
-            || begun.heads != epoch.decision.heads
-            || begun.generation != epoch.decision.generation
+        let Some(base) = compute_base(uid, epoch.name.number, object.epoch.as_deref(), &decided) else { return true };
+        base.chunk != epoch.chunk.bytes()
+            || base.heads != epoch.decision.heads
+            || base.generation != epoch.decision.generation
     }
 
     /// Returns whether a decision covers records that this node has not written yet. If it were adopted, this node's
@@ -180,12 +180,12 @@ impl Store {
         epochs.extend(records.iter().filter_map(|record| Epoch::of(record)?.1.ok()));
         let found = |record: Record| Some((ChangeRecord::of(&record)?.ok()?, record));
         let (found, records): (Vec<ChangeRecord>, Vec<Record>) = records.into_iter().filter_map(found).unzip();
-        let mut made = assemble(uid, epochs, &found);
-        for (at, why) in made.unplaced {
-            match why {
+        let mut assembled = assemble(uid, epochs, &found);
+        for (at, reason) in assembled.unplaced {
+            match reason {
                 ImageError::Missing | ImageError::Unreadable => {
                     // Retain the record so that it keeps waiting after a restart.
-                    made.former.push(Arc::clone(&records[at].raw));
+                    assembled.former.push(Arc::clone(&records[at].raw));
                     self.waiting.push(uid, records[at].clone());
                     if records[at].author == self.record_writer.node {
                         // Later changes won't depend on this one, but a vector clock needs each run's changes to form a
@@ -200,18 +200,18 @@ impl Store {
         }
         self.unindex_object(uid);
         let Some(object) = self.objects.get_mut(&uid) else { return };
-        object.epoch = made.epoch;
-        object.changes = made.changes;
-        object.former = made.former;
-        if let Some(birth) = made.birth {
+        object.epoch = assembled.epoch;
+        object.changes = assembled.changes;
+        object.former = assembled.former;
+        if let Some(birth) = assembled.birth {
             object.working.birth = Arc::new(birth);
         }
-        object.working.spec_changes = made.spec_changes;
+        object.working.spec_changes = assembled.spec_changes;
         self.index_object(uid);
         self.epochs.forget_images();
         self.documents.take(uid);
-        if made.sole.is_none() {
-            self.documents.put(uid, made.document);
+        if assembled.sole.is_none() {
+            self.documents.put(uid, assembled.document);
         }
     }
 
@@ -223,10 +223,10 @@ impl Store {
         let key = after.birth.key.clone();
         let intent = to_json(&materialize(self.shape(&key), &key, &document).intent);
         self.documents.put(uid, document);
-        let asks = after.intent != intent;
+        let changes_intent = after.intent != intent;
         after.intent = intent;
         self.reallocate(uid, &key, Some(&after));
-        self.commit_merged(uid, after, asks);
+        self.commit_merged(uid, after, changes_intent);
     }
 }
 
@@ -237,20 +237,20 @@ fn place_current(object: &Object, found: &ChangeRecord) -> Placement {
     if object.changes.iter().any(|kept| kept.hash == written) {
         return Placement::Duplicate;
     }
-    let mut right: BTreeSet<Serial> = BTreeSet::new();
+    let mut expected: BTreeSet<Serial> = BTreeSet::new();
     for parent in found.chunk.parents() {
         let records: Vec<Serial> = object.changes.iter().filter(|kept| kept.hash == parent).map(StoredChange::serial).collect();
         match object.epoch.as_ref().filter(|epoch| epoch.begins_with(parent)) {
-            Some(epoch) => right.extend(&epoch.decision.heads),
+            Some(epoch) => expected.extend(&epoch.decision.heads),
             None if records.is_empty() => return Placement::Waits,
             None => {}
         }
-        let said = |serial: &Serial| found.parents.as_ref().is_none_or(|parents| parents.contains(serial));
-        if !records.is_empty() && !records.iter().any(said) {
+        let is_listed = |serial: &Serial| found.parents.as_ref().is_none_or(|parents| parents.contains(serial));
+        if !records.is_empty() && !records.iter().any(is_listed) {
             return Placement::Waits;
         }
-        right.extend(records);
+        expected.extend(records);
     }
-    let so = found.parents.iter().flatten().all(|parent| right.contains(parent));
-    if so { Placement::Current } else { Placement::Waits }
+    let is_accurate = found.parents.iter().flatten().all(|parent| expected.contains(parent));
+    if is_accurate { Placement::Current } else { Placement::Waits }
 }

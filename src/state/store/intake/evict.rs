@@ -29,11 +29,11 @@ pub(in crate::store) fn rank_of(found: &ChangeRecord) -> Rank {
     (found.chunk.actor() != Actor::new(author, incarnation), found.chunk.hash())
 }
 
-fn rank_of_stored(kept: &StoredChange) -> Option<Rank> {
-    if kept.image.is_some() {
+fn rank_of_stored(stored: &StoredChange) -> Option<Rank> {
+    if stored.image.is_some() {
         return Some(FIXED);
     }
-    Some(rank_of(&ChangeRecord::of(&Record::read(Arc::clone(&kept.record)).ok()?)?.ok()?))
+    Some(rank_of(&ChangeRecord::of(&Record::read(Arc::clone(&stored.record)).ok()?)?.ok()?))
 }
 
 /// Lists the changes that are `misnamed` or lose to another with the same sequence number, and their descendants. A
@@ -45,9 +45,9 @@ pub(in crate::store) fn evicted(changes: &[(&Chunk, Rank)], misnamed: BTreeSet<H
     for (chunk, rank) in changes.iter().filter(|(chunk, _)| !evicted.contains(&chunk.hash())) {
         numbered.entry(chunk.number()).or_default().push((*rank, chunk.hash()));
     }
-    for mut rivals in numbered.into_values().filter(|rivals| rivals.len() > 1) {
-        rivals.sort_unstable();
-        evicted.extend(rivals.iter().map(|(_, hash)| *hash).filter(|hash| *hash != rivals[0].1));
+    for mut candidates in numbered.into_values().filter(|candidates| candidates.len() > 1) {
+        candidates.sort_unstable();
+        evicted.extend(candidates.iter().map(|(_, hash)| *hash).filter(|hash| *hash != candidates[0].1));
     }
     add_descendants(changes, &mut evicted);
     evicted
@@ -105,14 +105,14 @@ impl Store {
         if object.epoch.as_ref().is_some_and(|epoch| epoch.begins_with(hash)) {
             return false;
         }
-        let known = object.changes.iter().find(|kept| kept.hash == hash);
+        let known = object.changes.iter().find(|stored| stored.hash == hash);
         known.and_then(rank_of_stored).is_none_or(|rank| to < rank)
     }
 
     fn document_without(&self, uid: Uid, gone: &BTreeSet<Hash>) -> Document {
         let Some(object) = self.objects.get(&uid) else { return Document::default() };
-        let left = object.changes.iter().filter(|kept| !gone.contains(&kept.hash));
-        let left = left.filter_map(|kept| Chunk::read(kept.in_document()).ok());
+        let left = object.changes.iter().filter(|stored| !gone.contains(&stored.hash));
+        let left = left.filter_map(|stored| Chunk::read(stored.in_document()).ok());
         Document::of(&object.epoch.iter().flat_map(|epoch| epoch.chunks()).chain(left).collect::<Vec<_>>())
     }
 
@@ -121,10 +121,10 @@ impl Store {
         self.unindex_object(uid);
         self.epochs.forget_images();
         let Some(object) = self.objects.get_mut(&uid) else { return };
-        let (evicted, kept): (Vec<StoredChange>, Vec<StoredChange>) =
-            std::mem::take(&mut object.changes).into_iter().partition(|kept| gone.contains(&kept.hash));
-        object.changes = kept;
-        let births = object.changes.iter().filter_map(|kept| match Record::read(Arc::clone(&kept.record)).ok()?.body {
+        let (evicted, stored): (Vec<StoredChange>, Vec<StoredChange>) =
+            std::mem::take(&mut object.changes).into_iter().partition(|stored| gone.contains(&stored.hash));
+        object.changes = stored;
+        let births = object.changes.iter().filter_map(|stored| match Record::read(Arc::clone(&stored.record)).ok()?.body {
             Body::Change { birth, .. } => birth,
             _ => None,
         });
@@ -136,7 +136,7 @@ impl Store {
         }
         object.working.spec_changes = decided + spec_changes(&object.changes);
         self.index_object(uid);
-        for record in evicted.into_iter().filter_map(|kept| Record::read(kept.record).ok()) {
+        for record in evicted.into_iter().filter_map(|stored| Record::read(stored.record).ok()) {
             self.refuse_change(&record, "its author, or the author of a dependency, reused a sequence number");
         }
     }

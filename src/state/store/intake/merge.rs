@@ -226,8 +226,8 @@ impl Store {
             Placement::Late(image) => Some(*image),
         };
         let (document, merged) = self.merged_document(uid, &found, image.as_ref()).map_err(refused)?;
-        let born = !self.objects.contains_key(&uid);
-        if let (Some(birth), true) = (&birth, born) {
+        let is_new = !self.objects.contains_key(&uid);
+        if let (Some(birth), true) = (&birth, is_new) {
             let parts = Parts::new(birth.clone(), &Value::Object(serde_json::Map::new()));
             self.objects.insert(uid, Object::new(parts));
             self.register_birth(uid, birth);
@@ -245,7 +245,7 @@ impl Store {
         }
         after.intent = to_json(&settled.intent);
         after.spec_changes += u64::from(found.spec);
-        if !born {
+        if !is_new {
             self.documents.put(uid, merged);
         }
         self.reallocate(uid, &after.birth.key.clone(), Some(&after));
@@ -347,9 +347,9 @@ impl Store {
             }
             _ => return false,
         }
-        let asks = matches!(record.body, Body::Mark { .. });
+        let changes_intent = matches!(record.body, Body::Mark { .. });
         self.save(Arc::clone(&record.raw));
-        self.commit_merged(uid, after, asks);
+        self.commit_merged(uid, after, changes_intent);
         true
     }
 

@@ -66,8 +66,8 @@ impl Quarantine {
             self.forget_oldest_of(author);
         } else if self.held.len() >= MAX_QUARANTINED {
             // Evict from the author with the most entries.
-            let most = self.by_author.iter().max_by_key(|(_, ids)| ids.len()).map(|(author, _)| *author);
-            most.into_iter().for_each(|author| self.forget_oldest_of(author));
+            let largest = self.by_author.iter().max_by_key(|(_, ids)| ids.len()).map(|(author, _)| *author);
+            largest.into_iter().for_each(|author| self.forget_oldest_of(author));
         }
         if let Some(change) = uid.zip(change) {
             self.changes.insert(change, id);

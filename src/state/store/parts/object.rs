@@ -142,8 +142,8 @@ impl Parts {
     /// result depends only on the stored records, and the leader always wins.
     pub fn decided_status(&self) -> Option<Cow<'_, [u8]>> {
         let by_caretaker = self.registers.get(&Slot::CaretakerStatus).and_then(|register| {
-            let mut said: Value = serde_json::from_slice(register.value()).ok()?;
-            (said["over"] == self.elected_stamp()).then(|| Cow::Owned(to_json(&said["status"].take()).to_vec()))
+            let mut value: Value = serde_json::from_slice(register.value()).ok()?;
+            (value["over"] == self.elected_stamp()).then(|| Cow::Owned(to_json(&value["status"].take()).to_vec()))
         });
         by_caretaker.or_else(|| Some(Cow::Borrowed(self.registers.get(&Slot::Status)?.value())))
     }
@@ -159,10 +159,10 @@ impl Parts {
     /// Returns the effective finalizers: those in `intent`, restricted to the deletion mark's once the object is being
     /// deleted.
     pub fn finalizers(&self, intent: &Map<String, Value>) -> Vec<String> {
-        let asked = intent.get("metadata").and_then(|meta| meta["finalizers"].as_array());
-        let asked = asked.into_iter().flatten().filter_map(Value::as_str);
+        let requested = intent.get("metadata").and_then(|meta| meta["finalizers"].as_array());
+        let requested = requested.into_iter().flatten().filter_map(Value::as_str);
         let holds = |name: &&str| self.mark.as_ref().is_none_or(|mark| mark.finalizers.contains(*name));
-        asked.filter(holds).map(str::to_owned).collect()
+        requested.filter(holds).map(str::to_owned).collect()
     }
 }
 

@@ -64,7 +64,7 @@ impl Store {
             let object = self.objects.get(uid);
             let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| address(&epoch.record));
             let changes = object.map(|object| &*object.changes).unwrap_or_default();
-            let changes = changes.iter().map(|kept| address(&kept.record));
+            let changes = changes.iter().map(|stored| address(&stored.record));
             let places: BTreeMap<_, usize> = epoch.into_iter().chain(changes).zip(0..).collect();
             records.sort_by_key(|record| places.get(&address(record)).copied().unwrap_or(usize::MAX));
         }
@@ -84,14 +84,14 @@ impl Store {
     fn visit_held_of(&self, uid: Uid, visit: &mut dyn FnMut(&Arc<[u8]>)) {
         let Some(object) = self.objects.get(&uid) else { return };
         // Skip an object whose first change is not durable.
-        let Some(shown) = &object.published else { return };
+        let Some(published) = &object.published else { return };
         let mut saved = |record: &Arc<[u8]>| {
             if self.is_saved(record) {
                 visit(record);
             }
         };
         visit_documents(object, &mut saved);
-        visit_parts(shown, &mut saved);
+        visit_parts(published, &mut saved);
         object.observed.values().filter_map(|register| register.record.as_ref()).for_each(saved);
     }
 
@@ -152,12 +152,12 @@ impl Store {
             return true;
         }
         let Some(object) = self.objects.get(&uid) else { return false };
-        let Some(shown) = &object.published else { return false };
+        let Some(published) = &object.published else { return false };
         let mut found = object.observed.values().any(|register| register.record.as_ref().is_some_and(is))
             || object.epoch.as_ref().is_some_and(|epoch| is(&epoch.record))
-            || object.changes.iter().rev().any(|kept| is(&kept.record))
-            || object.marks.iter().any(|kept| is(&kept.record));
-        visit_parts(shown, &mut |known| found |= is(known));
+            || object.changes.iter().rev().any(|stored| is(&stored.record))
+            || object.marks.iter().any(|stored| is(&stored.record));
+        visit_parts(published, &mut |known| found |= is(known));
         found
     }
 
@@ -170,9 +170,9 @@ impl Store {
 
     /// Stores a deletion mark for an object. Returns `false` if the mark is redundant.
     pub(in crate::store) fn keep_mark(&mut self, uid: Uid, mark: DeletionMark, record: &Arc<[u8]>) -> bool {
-        let kept = self.objects.get_mut(&uid).and_then(|object| object.keep_mark(mark, Arc::clone(record)));
-        self.held.remove_all(kept.iter().flatten().map(|replaced| &replaced.record));
-        kept.is_some()
+        let stored = self.objects.get_mut(&uid).and_then(|object| object.keep_mark(mark, Arc::clone(record)));
+        self.held.remove_all(stored.iter().flatten().map(|replaced| &replaced.record));
+        stored.is_some()
     }
 }
 
@@ -190,8 +190,8 @@ fn address(record: &Arc<[u8]>) -> usize {
 /// Visits an object's epoch decision, its changes (parents first) and its deletion marks.
 pub(in crate::store) fn visit_documents(object: &Object, visit: &mut dyn FnMut(&Arc<[u8]>)) {
     object.epoch.iter().for_each(|epoch| visit(&epoch.record));
-    object.changes.iter().for_each(|kept| visit(&kept.record));
-    object.marks.iter().for_each(|kept| visit(&kept.record));
+    object.changes.iter().for_each(|stored| visit(&stored.record));
+    object.marks.iter().for_each(|stored| visit(&stored.record));
 }
 
 /// Visits the records of an object's decision registers and client status.

@@ -53,10 +53,10 @@ impl Store {
     /// A node calls this and then [`Store::take_batch`] at the end of each loop iteration.
     pub fn take_news(&mut self) -> Vec<News> {
         let mut news = Vec::new();
-        let mut at_once = self.fresh_observations();
-        at_once.extend(self.fresh_events());
-        if !at_once.is_empty() {
-            news.push(News { after: None, records: at_once });
+        let mut immediate = self.fresh_observations();
+        immediate.extend(self.fresh_events());
+        if !immediate.is_empty() {
+            news.push(News { after: None, records: immediate });
         }
         let mut batches: BTreeMap<PersistId, Vec<Verified>> = BTreeMap::new();
         for (batch, record) in std::mem::take(&mut self.news.durable) {
@@ -70,15 +70,15 @@ impl Store {
     }
 
     fn fresh_observations(&mut self) -> Vec<Verified> {
-        let seen = std::mem::take(&mut self.news.observed);
-        seen.into_iter().filter_map(|uid| self.signed_observation(uid)).map(Verified::own).collect()
+        let observed = std::mem::take(&mut self.news.observed);
+        observed.into_iter().filter_map(|uid| self.signed_observation(uid)).map(Verified::own).collect()
     }
 
     fn fresh_events(&mut self) -> Vec<Verified> {
-        let passed = std::mem::take(&mut self.news.events);
+        let events = std::mem::take(&mut self.news.events);
         let (node, record_writer) = (self.record_writer.node, &mut self.record_writer);
         let ours =
-            passed.iter().filter_map(|key| Some((key, self.ephemerals.last(key).filter(|e| e.stamp.author == node)?)));
+            events.iter().filter_map(|key| Some((key, self.ephemerals.last(key).filter(|e| e.stamp.author == node)?)));
         ours.map(|(key, event)| {
             let draft = Draft::Event(event.uid, key, event.stamp.major, event.object.as_deref());
             Verified::own(record_writer.write(draft))

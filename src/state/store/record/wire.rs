@@ -314,7 +314,7 @@ pub(in crate::store) fn decode(
     epoch: u64,
 ) -> Result<Body, RecordError> {
     // Slices of `body` are also slices of `raw`, so they can be stored as ranges.
-    let place = |part: &[u8]| {
+    let range_of = |part: &[u8]| {
         let start = part.as_ptr() as usize - raw.as_ptr() as usize;
         start..start + part.len()
     };
@@ -324,12 +324,12 @@ pub(in crate::store) fn decode(
             let birth = b.birth.map(birth).transpose()?;
             let base = b.base.map(|hash| EpochName { number: epoch, hash });
             let parents = b.parents.map(|parents| parents.iter().map(|parent| parent.resolve(serial)).collect());
-            Body::Change { uid: Uid(b.uid), birth, spec: b.spec, chunk: place(b.chunk), base, parents }
+            Body::Change { uid: Uid(b.uid), birth, spec: b.spec, chunk: range_of(b.chunk), base, parents }
         }
         2 => {
             let b: RegisterBody<'_> = of_cbor(body)?;
             let slot = Slot::of(b.slot).ok_or_else(|| RecordError::Kind(format!("register {}", b.slot)))?;
-            Body::Register { uid: Uid(b.uid), slot, stamp: (b.major, b.minor), value: place(b.value) }
+            Body::Register { uid: Uid(b.uid), slot, stamp: (b.major, b.minor), value: range_of(b.value) }
         }
         3 => {
             let b: ClientStatusBody = of_cbor(body)?;
@@ -352,11 +352,11 @@ pub(in crate::store) fn decode(
             if class::of_object(&key, None) != Class::Ephemeral {
                 return Err(RecordError::Malformed(format!("{key} does not live in memory only")));
             }
-            Body::Event { uid: Uid(b.uid), key, time: b.time, object: b.object.map(place) }
+            Body::Event { uid: Uid(b.uid), key, time: b.time, object: b.object.map(range_of) }
         }
         9 => {
             let b: EpochBody<'_> = of_cbor(body)?;
-            let chunk = place(b.chunk);
+            let chunk = range_of(b.chunk);
             Body::Epoch { uid: Uid(b.uid), decision: Box::new(decision(&b, epoch, chunk)), birth: birth(b.birth)? }
         }
         16 => {
@@ -398,11 +398,11 @@ pub(super) fn with_node<'a>(kind: u8, body: &'a [u8], node: Option<&str>) -> Cow
     }
 }
 
-fn serial_body(of: Serial, beside: Serial) -> SerialBody {
+fn serial_body(of: Serial, relative_to: Serial) -> SerialBody {
     SerialBody {
         seq: of.seq,
-        incarnation: (of.incarnation != beside.incarnation).then_some(of.incarnation),
-        author: (of.author != beside.author).then_some(of.author.0),
+        incarnation: (of.incarnation != relative_to.incarnation).then_some(of.incarnation),
+        author: (of.author != relative_to.author).then_some(of.author.0),
     }
 }
 

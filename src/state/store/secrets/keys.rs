@@ -57,17 +57,17 @@ impl SecretKeys {
 
     pub(super) fn granted(&self, id: &str, secret: &Key) -> Option<EncryptionKey> {
         let name = Self::name_of(secret);
-        let whole = self.cluster.iter().find(|encryption_key| encryption_key.id() == id);
-        whole.map(|encryption_key| encryption_key.derive(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
+        let cluster_key = self.cluster.iter().find(|encryption_key| encryption_key.id() == id);
+        cluster_key.map(|encryption_key| encryption_key.derive(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
     }
 
     /// Returns a Secret's key for the cluster key `id`, either granted directly or unwrapped from the Secret.
     pub(super) fn find(&self, id: &str, parts: &Parts) -> Option<EncryptionKey> {
         let secret = &parts.birth.key;
         self.granted(id, secret).or_else(|| {
-            let carried = wrapped_key(id, parts)?;
-            let opened = text::decrypt(&self.granted(text::key_of(id, &carried)?, secret)?, id, &carried)?;
-            Some(EncryptionKey(hex::decode(opened).ok()?.try_into().ok()?))
+            let wrapped = wrapped_key(id, parts)?;
+            let plaintext = text::decrypt(&self.granted(text::key_of(id, &wrapped)?, secret)?, id, &wrapped)?;
+            Some(EncryptionKey(hex::decode(plaintext).ok()?.try_into().ok()?))
         })
     }
 
@@ -84,7 +84,7 @@ impl SecretKeys {
             return true;
         }
         let open =
-            |(label, value): (String, &mut String)| self.decrypt_value(parts, &label, value).map(|opened| *value = opened);
+            |(label, value): (String, &mut String)| self.decrypt_value(parts, &label, value).map(|plaintext| *value = plaintext);
         text::values(secret, false).into_iter().map(open).filter(Option::is_none).count() == 0
     }
 

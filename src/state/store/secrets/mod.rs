@@ -107,9 +107,9 @@ impl Store {
     /// member may have made a concurrent one.
     pub fn maintain_secret(&mut self, now: Now, term: Term, uid: Uid) {
         self.advance(now);
-        let (Some(want), Some(object)) = (self.secret_task(uid), self.objects.get(&uid)) else { return };
+        let (Some(task), Some(object)) = (self.secret_task(uid), self.objects.get(&uid)) else { return };
         let parts = object.working.clone();
-        match want {
+        match task {
             SecretTask::Encrypt => {
                 let when = Precondition { uid: Some(uid), revision: None };
                 let object = self.decrypted(&parts, render(uid, &parts, None));
@@ -137,14 +137,14 @@ impl Store {
         parts: &Parts,
         used: impl IntoIterator<Item = String>,
     ) -> BTreeMap<String, Option<std::sync::Arc<[u8]>>> {
-        let carry = |id: String| {
+        let wrap = |id: String| {
             let current = self.keys.current.as_deref().filter(|current| *current != id)?;
             let (secret_key, former) = (self.keys.granted(current, &parts.birth.key)?, self.keys.find(&id, parts)?);
             let text = text::encrypt(current, &secret_key, &id, &hex::encode(former.0), None);
             (keys::wrapped_key(&id, parts).as_ref() != Some(&text))
                 .then(|| (format!("{}{id}", keys::WRAPPED_KEY_PREFIX), Some(to_json(&text.into()))))
         };
-        used.into_iter().filter_map(carry).collect()
+        used.into_iter().filter_map(wrap).collect()
     }
 
     /// Decrypts `object` if it is a Secret. Returns `None` if decryption fails.

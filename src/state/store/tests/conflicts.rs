@@ -62,8 +62,8 @@ fn one_of_two_edits_of_a_field_stays_everywhere_and_its_loser_is_told_once() {
     let notes = sync_with_notes(&mut a, &mut b);
     let kept = a.get(&key).unwrap()["spec"]["replicas"].as_u64().unwrap();
     let message = format!("concurrent changes to spec.replicas: {kept} is kept, {} is dropped", 12 - kept);
-    let said: Vec<_> = notes.iter().map(|n| (n.reason, &*n.field_path, &*n.message)).collect();
-    assert_eq!(said, [("MergeConflict", "spec.replicas", &*message)]);
+    let reported: Vec<_> = notes.iter().map(|n| (n.reason, &*n.field_path, &*n.message)).collect();
+    assert_eq!(reported, [("MergeConflict", "spec.replicas", &*message)]);
     assert_eq!((&notes[0].regarding, notes[0].uid), (&key, a.entry(&key).uid));
 }
 
@@ -110,9 +110,9 @@ fn an_edit_of_a_container_that_another_side_took_out_is_dropped_and_told() {
     let notes = sync_with_notes(&mut a, &mut b);
     assert_eq!(a.get(&key).unwrap()["spec"]["template"]["spec"]["containers"].as_array().unwrap().len(), 1);
     assert_valid(&a, &key);
-    let said: Vec<_> = notes.iter().map(|n| (n.reason, &*n.message)).collect();
+    let reported: Vec<_> = notes.iter().map(|n| (n.reason, &*n.message)).collect();
     let message = "spec.template.spec.containers[log].image is invalid after a merge: \"log:2\" is dropped";
-    assert_eq!(said, [("MergeRepaired", message)]);
+    assert_eq!(reported, [("MergeRepaired", message)]);
 }
 
 #[test]
@@ -155,8 +155,8 @@ fn what_cannot_be_repaired_stays_as_one_side_had_it() {
     let containers = a.get(&key).unwrap()["spec"]["template"]["spec"]["containers"].clone();
     assert_eq!(containers.as_array().unwrap().len(), 1, "each side removed the container that the other kept: {containers}");
     assert_valid(&a, &key);
-    let said: Vec<_> = notes.iter().map(|n| n.reason).collect();
-    assert_eq!(said, ["MergeRefused"], "{notes:?}");
+    let reported: Vec<_> = notes.iter().map(|n| n.reason).collect();
+    assert_eq!(reported, ["MergeRefused"], "{notes:?}");
     // The next write joins the branches.
     edit(&mut b, &key, |o| o["spec"]["replicas"] = 2.into());
     a.take_all(&b);

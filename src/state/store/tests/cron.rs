@@ -84,19 +84,19 @@ impl Cluster {
 
 fn days(count: u64) {
     let mut cluster = Cluster::new();
-    let (mut most, mut first) = (0, 0);
+    let (mut peak, mut first) = (0, 0);
     for day in 0..count {
         cluster.day();
         cluster.collect();
         let bytes = Cluster::bytes(&cluster.leader).max(Cluster::bytes(&cluster.follower));
-        most = most.max(bytes);
+        peak = peak.max(bytes);
         if day == 0 {
             first = bytes;
         }
         assert!(bytes < 1 << 20, "{bytes} bytes after day {day}");
         assert!(cluster.leader.store.tombstones() <= 2 * 1_440);
     }
-    println!("{count} days: {first} bytes after the first, {most} at most");
+    println!("{count} days: {first} bytes after the first, {peak} at most");
     cluster.collect();
     cluster.exchange();
     assert_eq!(cluster.leader.visible(), cluster.follower.visible());

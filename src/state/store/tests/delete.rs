@@ -19,14 +19,14 @@ fn bound_pod(rig: &mut Rig, name: &str) -> Key {
 #[test]
 fn what_nothing_holds_goes_at_once_and_the_name_is_free() {
     let mut rig = Rig::new(1);
-    let made = rig.create(config_map("a", json!({"x": "1"})));
+    let created = rig.create(config_map("a", json!({"x": "1"})));
     let gone = rig.done(delete(&map_key("a"))).unwrap();
     assert!(gone.removed);
-    assert_eq!(gone.entry.value(), made);
+    assert_eq!(gone.entry.value(), created);
     assert_eq!(rig.get(&map_key("a")), None);
     assert_eq!(rig.try_as(Author::Client, delete(&map_key("a"))), Err(Rejected::NotFound { key: map_key("a") }));
     let again = rig.create(config_map("a", json!({})));
-    assert_ne!(again["metadata"]["uid"], made["metadata"]["uid"]);
+    assert_ne!(again["metadata"]["uid"], created["metadata"]["uid"]);
 }
 
 #[test]

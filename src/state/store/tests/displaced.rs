@@ -13,10 +13,10 @@ use super::*;
 fn resolve_all(rig: &mut Rig) -> Vec<Note> {
     let mut notes = Vec::new();
     for _ in 0..10 {
-        let orders = rig.store.resolve_conflicts(rig.now, Term(1));
+        let resolution = rig.store.resolve_conflicts(rig.now, Term(1));
         rig.flush();
-        notes.extend(orders.notes);
-        for key in orders.release {
+        notes.extend(resolution.notes);
+        for key in resolution.release {
             let mut object = rig.get(&key).unwrap();
             object["metadata"].as_object_mut().unwrap().remove("ownerReferences");
             rig.update(object);
@@ -98,11 +98,11 @@ fn dependants_of_what_gives_way_are_let_go_of_and_live_on() {
     set["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": uid(&younger), "controller": true}]);
     b.create(set);
     exchange(&mut a, &mut b);
-    let orders = a.store.resolve_conflicts(a.now, Term(1));
+    let resolution = a.store.resolve_conflicts(a.now, Term(1));
     a.flush();
-    assert_eq!(orders.release, [], "the copy is created first");
-    let orders = a.store.resolve_conflicts(a.now, Term(1));
-    assert_eq!(orders.release, [map_key("dependant")]);
+    assert_eq!(resolution.release, [], "the copy is created first");
+    let resolution = a.store.resolve_conflicts(a.now, Term(1));
+    assert_eq!(resolution.release, [map_key("dependant")]);
     assert!(a.store.objects.contains_key(&uid(&younger)), "the owner is deleted last");
     resolve_all(&mut a);
     exchange(&mut a, &mut b);
@@ -371,8 +371,8 @@ fn a_service_that_is_not_durable_yet_moves_too() {
     for record in b.disk.clone() {
         a.merge(&record).unwrap();
     }
-    let orders = a.store.resolve_conflicts(a.now, Term(1));
-    assert_eq!(reasons(&orders.notes), ["AllocationMoved"]);
+    let resolution = a.store.resolve_conflicts(a.now, Term(1));
+    assert_eq!(reasons(&resolution.notes), ["AllocationMoved"]);
     let answers = a.flush();
     let Receipt::Pending(ticket) = ticket else { panic!("{ticket:?}") };
     assert_eq!(answers.len(), 1, "only the client's write gets a response");

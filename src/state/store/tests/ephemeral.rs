@@ -16,14 +16,14 @@ fn key(name: &str) -> Key {
 fn events_are_shown_at_once_and_never_written() {
     let mut rig = Rig::new(1);
     let before = rig.disk.len();
-    let Ok(Receipt::Published(made)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
+    let Ok(Receipt::Published(created)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
     rig.wait(Duration::from_secs(5));
     let Ok(Receipt::Published(next)) = rig.try_as(Author::Leader, update(event("e", 2))) else { panic!() };
-    let (made, next) = (made.entry.value(), next.entry.value());
+    let (created, next) = (created.entry.value(), next.entry.value());
     assert_eq!(next["count"], 2);
-    assert_eq!(next["metadata"]["uid"], made["metadata"]["uid"]);
-    assert_eq!(next["metadata"]["creationTimestamp"], made["metadata"]["creationTimestamp"]);
-    assert_ne!(next["metadata"]["resourceVersion"], made["metadata"]["resourceVersion"]);
+    assert_eq!(next["metadata"]["uid"], created["metadata"]["uid"]);
+    assert_eq!(next["metadata"]["creationTimestamp"], created["metadata"]["creationTimestamp"]);
+    assert_ne!(next["metadata"]["resourceVersion"], created["metadata"]["resourceVersion"]);
     assert!(matches!(rig.try_as(Author::Leader, update(event("e", 2))), Ok(Receipt::Unchanged(_))));
     assert!(matches!(rig.try_as(Author::Client, create(event("e", 2))), Err(Rejected::AlreadyExists { .. })));
     rig.flush();
@@ -84,13 +84,13 @@ fn a_deleted_event_stays_deleted_everywhere() {
     take_immediate(&mut a);
     take_immediate(&mut b);
     a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
-    let made = take_immediate(&mut a);
-    deliver(&mut b, &made);
+    let created = take_immediate(&mut a);
+    deliver(&mut b, &created);
     b.try_as(Author::Client, delete(&key("e"))).unwrap();
     let deleted = take_immediate(&mut b);
     deliver(&mut a, &deleted);
     assert_eq!((a.get(&key("e")), b.get(&key("e"))), (None, None));
-    assert_eq!(b.store.merge(b.now, made[0].clone()).unwrap(), Merged::Known);
+    assert_eq!(b.store.merge(b.now, created[0].clone()).unwrap(), Merged::Known);
     a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
     deliver(&mut b, &take_immediate(&mut a));
     assert!(b.get(&key("e")).is_some(), "the Event was re-created");
@@ -119,8 +119,8 @@ fn what_peers_say_is_bounded_too() {
 #[test]
 fn a_peers_event_that_cannot_be_one_is_refused_or_made_readable() {
     let mut rig = Rig::new(1);
-    let mad = config(2, 1);
-    let mut record_writer = RecordWriter::new(mad.node, 1, mad.key);
+    let faulty = config(2, 1);
+    let mut record_writer = RecordWriter::new(faulty.node, 1, faulty.key);
     let time = u64::try_from(rig.now.wall.0).unwrap();
     let (uid, key) = (skein_base::ids::Uid([3; 16]), key("e"));
     let deep = format!("{{\"a\":{}{}}}", "[".repeat(120), "]".repeat(120));

@@ -125,15 +125,15 @@ fn what_writes_of_a_large_object_leave_is_let_go_of_everywhere() {
     (10..30).for_each(|n| set(&mut rigs[0], "m", "k", &n.to_string().repeat(100_000)));
     converge(&mut rigs);
     assert!(rigs.iter().all(|rig| bytes(rig) > 4_000_000));
-    let mut cuts = 0;
+    let mut compactions = 0;
     while let Some(at) = rigs[0].store.compaction_candidates(1).pop() {
         let leader = &mut rigs[0];
         assert!(leader.store.compact(leader.now, at));
         leader.flush();
         converge(&mut rigs);
-        cuts += 1;
+        compactions += 1;
     }
-    assert_eq!(cuts, 2, "once for the writes, once for their retained records");
+    assert_eq!(compactions, 2, "once for the writes, once for their retained records");
     // Only the object and the previous epoch remain.
     assert!(rigs.iter().all(|rig| bytes(rig) < 500_000), "{:?}", rigs.iter().map(bytes).collect::<Vec<_>>());
     assert_converged(&rigs);
@@ -483,7 +483,7 @@ fn what_was_refused_in_one_epoch_is_looked_at_again_in_the_next() {
 /// Crashes at every write during and after a compaction, losing whatever was not durable.
 #[test]
 fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
-    let life = |stop: usize| {
+    let scenario = |stop: usize| {
         let mut a = Rig::new(1);
         a.create(config_map("x", json!({"k": "0"})));
         let mut b = Rig::bare(2);
@@ -522,7 +522,7 @@ fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
         (a, b, acknowledged, false)
     };
     for stop in 0.. {
-        let (a, b, acknowledged, crashed) = life(stop);
+        let (a, b, acknowledged, crashed) = scenario(stop);
         let shown: u64 = data(&a, "x")["k"].as_str().unwrap().parse().unwrap();
         assert!(shown >= acknowledged.parse().unwrap(), "{shown} at {stop}");
         let mut nodes = [a, b];

@@ -151,18 +151,18 @@ impl World {
     }
 }
 
-fn run_scenario(nodes: usize, by_the_rule: bool, steps: Vec<Step>) -> usize {
-    let mut world = World::new(nodes, by_the_rule);
+fn run_scenario(nodes: usize, needs_majority: bool, steps: Vec<Step>) -> usize {
+    let mut world = World::new(nodes, needs_majority);
     for step in steps {
         world.take(step);
     }
-    let cuts = world.compactions;
+    let compactions = world.compactions;
     world.end();
-    cuts
+    compactions
 }
 
-fn scenarios(most: usize) -> impl Strategy<Value = (usize, Vec<Step>)> {
-    (3..=5_usize).prop_flat_map(move |nodes| (Just(nodes), proptest::collection::vec(step(nodes), 1..most)))
+fn scenarios(max_steps: usize) -> impl Strategy<Value = (usize, Vec<Step>)> {
+    (3..=5_usize).prop_flat_map(move |nodes| (Just(nodes), proptest::collection::vec(step(nodes), 1..max_steps)))
 }
 
 proptest! {

@@ -155,9 +155,9 @@ fn persist(rig: &mut Rig) {
 /// Uses fewer objects than the long test below.
 #[test]
 fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
-    let mut years = LongRun::new(10, 10);
-    (0..30).for_each(|_| years.day(50));
-    let (more, written) = years.end();
+    let mut run = LongRun::new(10, 10);
+    (0..30).for_each(|_| run.day(50));
+    let (more, written) = run.end();
     // 5 MB for 200 objects.
     assert!(more < 10 * 5_000_000 / 200, "{more} bytes more");
     assert!(written > 4 * more, "{written} bytes were written: compaction keeps the store small");
@@ -166,17 +166,17 @@ fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
 #[test]
 #[ignore = "long: 300,000 edits on ten nodes"]
 fn long_thirty_days_of_ten_nodes_take_little_more_than_their_objects() {
-    let mut years = LongRun::new(10, 200);
-    (0..30).for_each(|_| years.day(50));
-    let (more, _) = years.end();
+    let mut run = LongRun::new(10, 200);
+    (0..30).for_each(|_| run.day(50));
+    let (more, _) = run.end();
     assert!(more < 5_000_000, "{more} bytes more");
 }
 
 #[test]
 #[ignore = "long: 365,000 edits on ten nodes"]
 fn long_a_year_of_ten_nodes_takes_little_more_than_their_objects() {
-    let mut years = LongRun::new(10, 20);
-    (0..365).for_each(|_| years.day(50));
-    let (more, _) = years.end();
+    let mut run = LongRun::new(10, 20);
+    (0..365).for_each(|_| run.day(50));
+    let (more, _) = run.end();
     assert!(more < 5_000_000, "{more} bytes more");
 }

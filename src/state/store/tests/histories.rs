@@ -171,9 +171,9 @@ impl History {
             if rig.store.unresolved_since().is_none() {
                 break;
             }
-            let orders = rig.store.resolve_conflicts(rig.now, Term(1));
+            let resolution = rig.store.resolve_conflicts(rig.now, Term(1));
             rig.flush();
-            for note in orders.notes {
+            for note in resolution.notes {
                 self.count(note.reason);
             }
         }
@@ -224,9 +224,9 @@ impl History {
 
     fn create(&mut self, at: usize, key: &Key) {
         let object = write::create_value(key.kind, &key.namespace, fresh(key, &mut self.random)).unwrap().object;
-        let made_before =
+        let existed_before =
             self.replicas[at].rig.store.tombstones.iter().any(|(_, tombstone)| tombstone.birth.key == *key);
-        self.done(at, if made_before { "made again" } else { "made" }, Author::Client, create(object));
+        self.done(at, if existed_before { "made again" } else { "made" }, Author::Client, create(object));
     }
 
     fn delete(&mut self, at: usize, key: &Key) {

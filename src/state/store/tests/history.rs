@@ -214,7 +214,7 @@ fn a_restored_cluster_has_the_objects_and_histories_but_no_machines_of_the_old_o
     let restored = restore(config(9, 1), old.disk.clone(), &names, old.now);
     assert!(restored.refused.is_empty(), "{:?}", restored.refused);
     assert_eq!(restored.term, Term(41));
-    let left: BTreeMap<String, &str> = restored.left.iter().map(|(key, why)| (key.name.clone(), *why)).collect();
+    let left: BTreeMap<String, &str> = restored.left.iter().map(|(key, reason)| (key.name.clone(), *reason)).collect();
     assert_eq!(left.keys().collect::<Vec<_>>(), ["done", "n1", "owned"]);
     assert!(left["owned"].contains("controller") && left["done"].contains("finished"));
 

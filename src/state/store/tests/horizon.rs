@@ -166,9 +166,9 @@ impl World {
     /// Runs a full anti-entropy session, or a rejoin if one of the nodes is too old.
     fn exchange(&mut self, a: usize, b: usize) {
         let all = [self.rigs[a].store.watermark_progress(), self.rigs[b].store.watermark_progress()];
-        let blank = [a, b].map(|index| self.rigs[index].store.is_too_old());
-        if blank[0] || blank[1] {
-            return self.rejoin(a, b, blank);
+        let too_old = [a, b].map(|index| self.rigs[index].store.is_too_old());
+        if too_old[0] || too_old[1] {
+            return self.rejoin(a, b, too_old);
         }
         if !self.accepts(a, all[1]) || !self.accepts(b, all[0]) {
             return;
@@ -186,11 +186,11 @@ impl World {
         }
     }
 
-    fn rejoin(&mut self, a: usize, b: usize, blank: [bool; 2]) {
-        let (old, other) = if blank[0] { (a, b) } else { (b, a) };
+    fn rejoin(&mut self, a: usize, b: usize, too_old: [bool; 2]) {
+        let (old, other) = if too_old[0] { (a, b) } else { (b, a) };
         let (progress, own) = (self.rigs[other].store.watermark_progress(), self.rigs[old].store.watermark_progress());
         let ahead = progress.cleared > self.rigs[old].store.required_progress().cleared;
-        if blank == [true, true] || progress.acked < self.register.floor || ahead {
+        if too_old == [true, true] || progress.acked < self.register.floor || ahead {
             return;
         }
         assert!(own.acked < self.register.floor);
@@ -204,9 +204,9 @@ impl World {
         self.rigs[old].flush();
         assert_eq!(self.rigs[old].visible(), self.rigs[other].visible());
         // A deletion that only nodes beyond the watermark knew about is discarded.
-        let sealed: BTreeSet<Uid> = self.batched.values().flatten().copied().collect();
+        let batched: BTreeSet<Uid> = self.batched.values().flatten().copied().collect();
         let store = &self.rigs[old].store;
-        let forgotten = gone.iter().filter(|uid| !store.tombstones.has(**uid) && !sealed.contains(*uid));
+        let forgotten = gone.iter().filter(|uid| !store.tombstones.has(**uid) && !batched.contains(*uid));
         for uid in forgotten {
             self.deleted.remove(uid);
         }

@@ -68,17 +68,17 @@ fn odd_birth(rig: &Rig) -> (Uid, Birth) {
 #[test]
 fn signed_garbage_neither_stops_a_node_nor_keeps_it_from_starting() {
     let mut a = Rig::new(1);
-    let mut mad = FaultyMember::new(2, 1);
+    let mut faulty = FaultyMember::new(2, 1);
     let mut random = StdRng::from_seed([7; 32]);
     let (uid, birth) = odd_birth(&a);
     let mut document = Document::default();
-    let first = mad.write(&mut document, "/data/a", "first");
-    let second = mad.write(&mut document, "/data/a", "second");
-    a.merge(&mad.sign(uid, Some(&birth), &first)).unwrap();
+    let first = faulty.write(&mut document, "/data/a", "first");
+    let second = faulty.write(&mut document, "/data/a", "second");
+    a.merge(&faulty.sign(uid, Some(&birth), &first)).unwrap();
     let (mut refused, mut taken) = (0, 0);
     for n in 0..600 {
         let chunk = mutated(&second, &mut random);
-        let forged = mad.sign(uid, (n % 2 == 0).then_some(&birth), &chunk);
+        let forged = faulty.sign(uid, (n % 2 == 0).then_some(&birth), &chunk);
         match a.merge(&forged) {
             Ok(Merged::New) => taken += 1,
             Ok(_) => {}
@@ -101,10 +101,10 @@ fn signed_garbage_neither_stops_a_node_nor_keeps_it_from_starting() {
 #[test]
 fn a_refused_record_is_named_and_not_asked_for_again() {
     let mut rig = Rig::new(1);
-    let (mut mad, mut other) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
+    let (mut faulty, mut other) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
     let (uid, birth) = odd_birth(&rig);
     let mut document = Document::default();
-    let first = mad.write(&mut document, "/data/a", "first");
+    let first = faulty.write(&mut document, "/data/a", "first");
     let odd = Birth { key: Key::new(&kinds::CONFIG_MAP, "shop", "a/b"), ..birth.clone() };
     let misnamed = other.sign(uid, Some(&odd), &first);
     assert!(matches!(rig.merge(&misnamed), Err(MergeError::Bounds(_))));
@@ -116,25 +116,25 @@ fn a_refused_record_is_named_and_not_asked_for_again() {
     assert_eq!(reported.len(), 1);
     assert_eq!((reported[0].id, reported[0].author, reported[0].uid), (id, config(3, 1).node, Some(uid)));
     assert!(rig.store.take_refused().is_empty());
-    rig.merge(&mad.sign(uid, Some(&birth), &first)).unwrap();
+    rig.merge(&faulty.sign(uid, Some(&birth), &first)).unwrap();
     // A change that depends on a refused one is refused too, in either arrival order.
-    let mut bad = mad.write(&mut document, "/data/a", "second");
+    let mut bad = faulty.write(&mut document, "/data/a", "second");
     let at = body_start(&bad) + 1 + 32 + 1 + 16 + 1;
     bad[at] = 99;
     fix_checksum(&mut bad);
-    let mut child = mad.write(&mut document, "/data/a", "third");
+    let mut child = faulty.write(&mut document, "/data/a", "third");
     let at = body_start(&child) + 1;
     child[at..at + 32].copy_from_slice(&Sha256::digest(&bad[8..]));
     fix_checksum(&mut child);
-    let (bad, child) = (mad.sign(uid, None, &bad), mad.sign(uid, None, &child));
+    let (bad, child) = (faulty.sign(uid, None, &bad), faulty.sign(uid, None, &child));
     assert!(matches!(rig.merge(&child), Ok(Merged::Waiting { .. })));
     assert!(rig.merge(&bad).is_err());
     assert!(rig.store.is_refused(RecordId::of(&child)));
     assert_eq!(rig.store.waiting(), 0);
     assert!(!rig.store.record_ids().contains(&RecordId::of(&bad)));
     // A chunk is not blamed when its record was refused only for its name.
-    let other_child = mad.write(&mut Document::of(&[Chunk::read(&first).unwrap()]), "/data/b", "good");
-    rig.merge(&mad.sign(uid, None, &other_child)).unwrap();
+    let other_child = faulty.write(&mut Document::of(&[Chunk::read(&first).unwrap()]), "/data/b", "good");
+    rig.merge(&faulty.sign(uid, None, &other_child)).unwrap();
 }
 
 #[test]
@@ -169,13 +169,13 @@ fn who_writes_in_anothers_name_gives_way_to_that_one() {
 #[test]
 fn a_user_goes_on_from_the_last_good_state_and_all_agree() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(3));
-    let mut mad = FaultyMember::new(2, 1);
+    let mut faulty = FaultyMember::new(2, 1);
     let (uid, birth) = odd_birth(&a);
     let mut document = Document::default();
-    let first = mad.sign(uid, Some(&birth), &mad.write(&mut document, "/data/a", "first"));
+    let first = faulty.sign(uid, Some(&birth), &faulty.write(&mut document, "/data/a", "first"));
     let mut lost = Document::default();
-    mad.write(&mut lost, "/data/x", "elsewhere");
-    let wrong = mad.sign(uid, None, &mad.write(&mut lost, "/data/a", "of another history"));
+    faulty.write(&mut lost, "/data/x", "elsewhere");
+    let wrong = faulty.sign(uid, None, &faulty.write(&mut lost, "/data/a", "of another history"));
     for rig in [&mut a, &mut b] {
         rig.merge(&first).unwrap();
         assert_eq!(rig.merge(&wrong), Ok(Merged::Waiting { uid }), "its parent never comes");
@@ -191,16 +191,16 @@ fn a_user_goes_on_from_the_last_good_state_and_all_agree() {
 
 #[test]
 fn who_says_two_things_under_one_number_is_heard_alike_by_all() {
-    let mut mad = FaultyMember::new(2, 1);
+    let mut faulty = FaultyMember::new(2, 1);
     let rigs = || (Rig::new(1), Rig::new(3));
     let (uid, birth) = odd_birth(&rigs().0);
     let mut document = Document::default();
-    let first = mad.sign(uid, Some(&birth), &mad.write(&mut document, "/data/a", "first"));
+    let first = faulty.sign(uid, Some(&birth), &faulty.write(&mut document, "/data/a", "first"));
     let (mut one, mut other) = (document.clone(), document.clone());
-    let one_chunk = mad.write(&mut one, "/data/a", "one");
-    let child = mad.sign(uid, None, &mad.write(&mut one, "/data/b", "on one"));
-    let other_chunk = mad.write(&mut other, "/data/a", "other");
-    let (one, other) = (mad.sign(uid, None, &one_chunk), mad.sign(uid, None, &other_chunk));
+    let one_chunk = faulty.write(&mut one, "/data/a", "one");
+    let child = faulty.sign(uid, None, &faulty.write(&mut one, "/data/b", "on one"));
+    let other_chunk = faulty.write(&mut other, "/data/a", "other");
+    let (one, other) = (faulty.sign(uid, None, &one_chunk), faulty.sign(uid, None, &other_chunk));
     let (mut a, mut b) = rigs();
     for record in [&first, &one, &child, &other] {
         drop(a.merge(record));
@@ -225,14 +225,14 @@ fn who_says_two_things_under_one_number_is_heard_alike_by_all() {
 #[test]
 fn a_value_that_is_nested_too_deep_to_be_read_again_is_refused() {
     let mut rig = Rig::new(1);
-    let mut mad = FaultyMember::new(2, 1);
+    let mut faulty = FaultyMember::new(2, 1);
     let uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     for depth in [100, 101, 120, 127, 128, 100_000] {
         let value = format!("{}{}", "{\"a\":".repeat(depth - 1) + "{", "}".repeat(depth));
-        let status = mad.record_writer.write(Draft::Register(uid, Slot::Status, (depth as u64, 1), value.as_bytes()));
+        let status = faulty.record_writer.write(Draft::Register(uid, Slot::Status, (depth as u64, 1), value.as_bytes()));
         assert_eq!(rig.merge(&status).is_ok(), depth <= 100, "{depth}");
-        let said = [("condition/Ready".to_owned(), Some(Arc::from(value.as_bytes())))];
-        let reported = mad.record_writer.write(Draft::Told(uid, depth as u64, &said));
+        let client_field = [("condition/Ready".to_owned(), Some(Arc::from(value.as_bytes())))];
+        let reported = faulty.record_writer.write(Draft::Told(uid, depth as u64, &client_field));
         assert_eq!(rig.merge(&reported).is_ok(), depth <= 100, "{depth}");
         rig.flush();
         rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).value();
@@ -243,12 +243,12 @@ fn a_value_that_is_nested_too_deep_to_be_read_again_is_refused() {
 #[test]
 fn numbers_cannot_be_driven_to_where_they_overflow() {
     let mut rig = Rig::new(1);
-    let mut mad = FaultyMember::new(2, 1);
+    let mut faulty = FaultyMember::new(2, 1);
     let (uid, birth) = odd_birth(&rig);
     let mut document = Document::default();
-    let first = mad.write(&mut document, "/data/a", "first");
-    rig.merge(&mad.sign(uid, Some(&birth), &first)).unwrap();
-    let second = mad.write(&mut document, "/data/a", "second");
+    let first = faulty.write(&mut document, "/data/a", "first");
+    rig.merge(&faulty.sign(uid, Some(&birth), &first)).unwrap();
+    let second = faulty.write(&mut document, "/data/a", "second");
     // The sequence number and the first operation number follow the parents (one, 32 bytes) and the actor (16 bytes).
     let at = body_start(&second) + 1 + 32 + 1 + 16;
     assert_eq!(&second[at..at + 2], [2, 2]);
@@ -256,21 +256,21 @@ fn numbers_cannot_be_driven_to_where_they_overflow() {
         let mut chunk = second.clone();
         (chunk[at], chunk[at + 1]) = (seq, op);
         fix_checksum(&mut chunk);
-        assert!(rig.merge(&mad.sign(uid, None, &chunk)).is_err(), "{seq} {op}");
+        assert!(rig.merge(&faulty.sign(uid, None, &chunk)).is_err(), "{seq} {op}");
     }
-    rig.merge(&mad.sign(uid, None, &second)).unwrap();
+    rig.merge(&faulty.sign(uid, None, &second)).unwrap();
 }
 
 #[test]
 fn a_change_that_is_dear_to_apply_is_refused_and_none_of_ours_is() {
-    let mut mad = FaultyMember::new(2, 1);
+    let mut faulty = FaultyMember::new(2, 1);
     let (mut a, mut b) = (Rig::new(1), Rig::new(3));
     let (uid, birth) = odd_birth(&a);
     let put = |n: usize, text: &str| -> Vec<_> {
         (0..n).map(|k| (format!("/data/{k}"), Some(Leaf::Text(text.into())))).collect()
     };
-    let many = Document::default().write(&mad.actor, put(17_000, "x")).unwrap().chunk;
-    assert!(a.merge(&mad.sign(uid, Some(&birth), &many)).is_err());
+    let many = Document::default().write(&faulty.actor, put(17_000, "x")).unwrap().chunk;
+    assert!(a.merge(&faulty.sign(uid, Some(&birth), &many)).is_err());
     let object = |text: &str| {
         let map: serde_json::Map<_, _> = (0..2_000).map(|k| (format!("{k}"), json!(text))).collect();
         let data = json!({"a": map, "b": map, "c": map, "d": map});
@@ -337,9 +337,9 @@ const ODD_VALUES: [&str; 8] = [
 fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
     let mut rig = Rig::new(1);
     rig.store.set_reach(rig.now, "n1", Reach::Lost);
-    let mad = config(2, 1);
-    let actor = Actor::new(mad.node, 1);
-    let mut record_writer = RecordWriter::new(mad.node, 1, mad.key);
+    let faulty = config(2, 1);
+    let actor = Actor::new(faulty.node, 1);
+    let mut record_writer = RecordWriter::new(faulty.node, 1, faulty.key);
     let namespace_uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     let mut keys = Vec::new();
     for (k, kind) in kinds::KINDS.iter().enumerate().filter(|(_, kind)| ***kind != kinds::EVENT) {
@@ -357,8 +357,8 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
             for slot in [Slot::Binding, Slot::Status, Slot::Spec, Slot::Observation, Slot::CaretakerBinding] {
                 rig.merge(&record_writer.write(Draft::Register(uid, slot, stamp, value))).unwrap();
             }
-            let said = |part: &str| (part.to_owned(), Some(Arc::from(value)));
-            let fields = [said("field/conditions"), said("condition/Ready"), said("field/phase"), said("odd")];
+            let client_field = |part: &str| (part.to_owned(), Some(Arc::from(value)));
+            let fields = [client_field("field/conditions"), client_field("condition/Ready"), client_field("field/phase"), client_field("odd")];
             rig.merge(&record_writer.write(Draft::Told(uid, stamp.0, &fields))).unwrap();
             if i % 4 == 0 {
                 let finalizers = ["x".to_owned()].into();
@@ -397,19 +397,19 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
 fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_comes_first() {
     let namespace_uid = Rig::new(1);
     let (uid, younger) = odd_birth(&namespace_uid);
-    let elder = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
-    let (mut mad, mut other) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
+    let older = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
+    let (mut faulty, mut other) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
     let (mut one, mut two) = (Document::default(), Document::default());
     let records = [
-        (mad.write(&mut one, "/data/a", "younger"), Some(&younger)),
-        (mad.write(&mut one, "/data/a", "edited"), None),
-        (other.write(&mut two, "/data/a", "first"), Some(&elder)),
-        (other.write(&mut two, "/data/b", "second"), Some(&elder)),
+        (faulty.write(&mut one, "/data/a", "younger"), Some(&younger)),
+        (faulty.write(&mut one, "/data/a", "edited"), None),
+        (other.write(&mut two, "/data/a", "first"), Some(&older)),
+        (other.write(&mut two, "/data/b", "second"), Some(&older)),
     ];
     let mut records: Vec<Vec<u8>> = records
         .into_iter()
         .enumerate()
-        .map(|(n, (chunk, birth))| if n < 2 { mad.sign(uid, birth, &chunk) } else { other.sign(uid, birth, &chunk) })
+        .map(|(n, (chunk, birth))| if n < 2 { faulty.sign(uid, birth, &chunk) } else { other.sign(uid, birth, &chunk) })
         .collect();
     let fields = [("conditions/Seen".to_owned(), Some(Arc::from(&br#"{"type":"Seen","status":"True"}"#[..])))];
     records.push(other.record_writer.write(Draft::Told(uid, 9, &fields)).to_vec());
@@ -451,11 +451,11 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
 fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
     let mut rig = Rig::new(1);
     let (uid, younger) = odd_birth(&rig);
-    let elder = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
-    let mut mad = FaultyMember::new(2, 1);
+    let older = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
+    let mut faulty = FaultyMember::new(2, 1);
     let (mut one, mut two) = (Document::default(), Document::default());
-    let first = mad.write(&mut one, "/data/a", "younger");
-    rig.merge(&mad.sign(uid, Some(&younger), &first)).unwrap();
+    let first = faulty.write(&mut one, "/data/a", "younger");
+    rig.merge(&faulty.sign(uid, Some(&younger), &first)).unwrap();
     rig.flush();
     let Receipt::Pending(ticket) = rig.try_as(Author::Client, update(config_map("odd", json!({"a": "mine"})))).unwrap()
     else {
@@ -463,7 +463,7 @@ fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
     };
     let mut other = FaultyMember::new(3, 1);
     let chunk = other.write(&mut two, "/data/a", "elder");
-    rig.merge(&other.sign(uid, Some(&elder), &chunk)).unwrap();
+    rig.merge(&other.sign(uid, Some(&older), &chunk)).unwrap();
     assert!(rig.flush().iter().any(|(answered, _)| *answered == ticket));
     assert_eq!(
         (rig.get(&map_key("odd")), rig.get(&map_key("elder")).unwrap()["data"]["a"].as_str()),
@@ -475,11 +475,11 @@ fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
 fn a_namespace_does_not_lose_its_uid_to_an_older_birth_of_another_name() {
     let mut rig = Rig::new(1);
     let shop = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
-    let mut mad = FaultyMember::new(2, 1);
+    let mut faulty = FaultyMember::new(2, 1);
     let key = Key::cluster(&kinds::NAMESPACE, "trap");
     let birth = Birth { key, created: Wall(1), incarnation: 0, origin: None, namespace: None };
-    let chunk = mad.write(&mut Document::default(), "/metadata/labels/a", "b");
-    assert!(rig.merge(&mad.sign(shop, Some(&birth), &chunk)).is_err());
+    let chunk = faulty.write(&mut Document::default(), "/metadata/labels/a", "b");
+    assert!(rig.merge(&faulty.sign(shop, Some(&birth), &chunk)).is_err());
     rig.flush();
     assert!(rig.get(&Key::cluster(&kinds::NAMESPACE, "shop")).is_some());
 }

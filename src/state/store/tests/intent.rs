@@ -5,15 +5,15 @@ use super::*;
 #[test]
 fn a_new_object_gets_what_the_store_gives() {
     let mut rig = Rig::new(1);
-    let made = rig.create(deployment("web", 3, "nginx:1"));
-    let meta = &made["metadata"];
+    let created = rig.create(deployment("web", 3, "nginx:1"));
+    let meta = &created["metadata"];
     assert_eq!(meta["uid"].as_str().unwrap().len(), 36);
     assert_eq!(meta["creationTimestamp"], "2025-11-23T12:13:20Z");
     assert_eq!(meta["generation"], 1);
     assert_eq!(meta["resourceVersion"], rig.entry(&deployment_key("web")).revision.to_string());
-    assert_eq!(made["spec"], deployment("web", 3, "nginx:1")["spec"]);
-    let made = rig.create(pod("a"));
-    assert_eq!(made["status"], json!({"phase": "Pending", "qosClass": "BestEffort"}));
+    assert_eq!(created["spec"], deployment("web", 3, "nginx:1")["spec"]);
+    let created = rig.create(pod("a"));
+    assert_eq!(created["status"], json!({"phase": "Pending", "qosClass": "BestEffort"}));
     let shop = rig.get(&Key::cluster(&kinds::NAMESPACE, "shop")).unwrap();
     assert_eq!(shop["spec"]["finalizers"], json!(["kubernetes"]));
     assert_eq!(shop["status"]["phase"], "Active");
@@ -29,11 +29,11 @@ fn what_a_client_says_of_the_stores_own_fields_counts_for_nothing() {
     object["metadata"]["creationTimestamp"] = "1999-01-01T00:00:00Z".into();
     object["metadata"]["deletionTimestamp"] = "1999-01-01T00:00:00Z".into();
     object["status"] = json!({"replicas": 9});
-    let made = rig.create(object);
-    assert_ne!(made["metadata"]["uid"], "11111111-1111-8111-8111-111111111111");
-    assert_eq!(made["metadata"]["generation"], 1);
-    assert_eq!(made["metadata"].get("deletionTimestamp"), None);
-    assert_eq!(made["status"], json!({}));
+    let created = rig.create(object);
+    assert_ne!(created["metadata"]["uid"], "11111111-1111-8111-8111-111111111111");
+    assert_eq!(created["metadata"]["generation"], 1);
+    assert_eq!(created["metadata"].get("deletionTimestamp"), None);
+    assert_eq!(created["status"], json!({}));
 }
 
 #[test]
@@ -52,12 +52,12 @@ fn who_makes_an_object_may_draw_its_uid_if_nothing_ever_had_it() {
 #[test]
 fn an_equal_object_makes_no_change() {
     let mut rig = Rig::new(1);
-    let made = rig.create(deployment("web", 3, "nginx:1"));
+    let created = rig.create(deployment("web", 3, "nginx:1"));
     let before = rig.disk.len();
-    for again in [made.clone(), deployment("web", 3, "nginx:1")] {
+    for again in [created.clone(), deployment("web", 3, "nginx:1")] {
         let receipt = rig.try_as(Author::Client, update(again)).unwrap();
         let Receipt::Unchanged(committed) = receipt else { panic!("{receipt:?}") };
-        assert_eq!(committed.entry.value(), made);
+        assert_eq!(committed.entry.value(), created);
     }
     assert!(rig.flush().is_empty());
     assert_eq!(rig.disk.len(), before);
@@ -125,7 +125,7 @@ fn generation_counts_changes_of_the_spec() {
 fn nothing_is_shown_before_it_is_durable() {
     let mut rig = Rig::new(1);
     let key = map_key("a");
-    let Ok(Receipt::Pending(made)) = rig.try_as(Author::Client, create(config_map("a", json!({"x": "1"})))) else {
+    let Ok(Receipt::Pending(created)) = rig.try_as(Author::Client, create(config_map("a", json!({"x": "1"})))) else {
         panic!()
     };
     let first = rig.store.take_batch().unwrap();
@@ -142,7 +142,7 @@ fn nothing_is_shown_before_it_is_durable() {
 
     let answers = rig.store.persisted(first.id);
     assert_eq!(answers.len(), 1);
-    assert_eq!((answers[0].0, &answers[0].1.entry.value()["data"]), (made, &json!({"x": "1"})));
+    assert_eq!((answers[0].0, &answers[0].1.entry.value()["data"]), (created, &json!({"x": "1"})));
     assert_eq!(rig.get(&key).unwrap()["data"], json!({"x": "1"}));
     let answers = rig.store.persisted(second.id);
     assert_eq!((answers[0].0, &answers[0].1.entry.value()["data"]), (changed, &json!({"x": "2"})));
@@ -244,13 +244,13 @@ fn a_dry_run_answers_the_same_and_leaves_no_trace() {
     let would = dry(&rig, create(deployment("web", 1, "a"))).unwrap().entry.value();
     assert_eq!(rig.get(&deployment_key("web")), None);
     assert_eq!(would["metadata"].get("resourceVersion"), None);
-    let made = rig.create(deployment("web", 1, "a"));
-    assert_eq!(would["spec"], made["spec"]);
+    let created = rig.create(deployment("web", 1, "a"));
+    assert_eq!(would["spec"], created["spec"]);
     let would = dry(&rig, update(deployment("web", 2, "a"))).unwrap();
     assert_eq!(would.entry.value()["metadata"]["generation"], 2);
     let would = dry(&rig, delete(&deployment_key("web"))).unwrap();
     assert!(would.removed);
-    assert_eq!(rig.get(&deployment_key("web")), Some(made));
+    assert_eq!(rig.get(&deployment_key("web")), Some(created));
     assert!(dry(&rig, create(deployment("web", 1, "a"))).is_err());
     assert_eq!(rig.store.take_batch(), None);
 }

@@ -115,7 +115,7 @@ fn a_run_of_a_cron_job_that_two_leaders_make_is_one() {
         "ownerReferences": [{"apiVersion": "batch/v1", "kind": "CronJob", "name": "tidy", "controller": true,
             "uid": skein_base::ids::Uid([4; 16])}]},
         "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
-    let uids = [a.create(run.clone()), b.create(run)].map(|made| made["metadata"]["uid"].clone());
+    let uids = [a.create(run.clone()), b.create(run)].map(|created| created["metadata"]["uid"].clone());
     assert_eq!(uids[0], uids[1]);
     exchange(&mut a, &mut b);
     assert_eq!(a.visible(), b.visible());

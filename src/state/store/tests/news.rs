@@ -59,10 +59,10 @@ fn every_kind_of_own_record_is_told_but_ceilings() {
     rig.create(config_map("x", json!({})));
     rig.flush();
     let sent: BTreeSet<Vec<u8>> = raws(&rig.store.take_news()).into_iter().collect();
-    let unsaid: Vec<_> = rig.disk.iter().filter(|raw| !sent.contains(*raw)).collect();
+    let unsent: Vec<_> = rig.disk.iter().filter(|raw| !sent.contains(*raw)).collect();
     let body = |raw: &[u8]| Verified::read(raw.to_vec()).unwrap().record().body.clone();
     use super::super::record::Body;
-    assert!(unsaid.iter().all(|raw| matches!(
+    assert!(unsent.iter().all(|raw| matches!(
         body(raw),
         Body::Ceiling { .. } | Body::Register { slot: super::super::parts::Slot::Observation, .. }
     )));

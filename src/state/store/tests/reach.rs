@@ -86,12 +86,12 @@ fn a_lost_nodes_pods_say_so_and_what_has_ended_stays() {
     rig.done_as(Author::Kubelet, status(&pod_key("ended"), json!({"phase": "Succeeded"}))).unwrap();
     let ended = rig.get(&pod_key("ended"));
     reach(&mut rig, Reach::Unreachable);
-    let dark = rig.now.wall.to_string();
+    let unreachable_at = rig.now.wall.to_string();
     reach(&mut rig, Reach::Lost);
     let object = rig.get(&node_key()).unwrap();
     let added: Vec<&Value> = object["spec"]["taints"].as_array().unwrap().iter().map(|t| &t["timeAdded"]).collect();
-    assert_eq!(added, [&Value::Null, &json!(dark), &json!(rig.now.wall.to_string())]);
-    assert_eq!(condition(&rig, &node_key(), "Ready")["lastTransitionTime"], dark);
+    assert_eq!(added, [&Value::Null, &json!(unreachable_at), &json!(rig.now.wall.to_string())]);
+    assert_eq!(condition(&rig, &node_key(), "Ready")["lastTransitionTime"], unreachable_at);
     let status = rig.get(&pod_key("p")).unwrap()["status"].clone();
     assert_eq!((&status["reason"], &status["message"]), (&json!("NodeLost"), &json!(LOST_MESSAGE)));
     assert_eq!(rig.get(&pod_key("ended")), ended);

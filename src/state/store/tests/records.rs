@@ -92,14 +92,14 @@ fn unknown_fields_are_passed_over_and_kept() {
 #[test]
 fn records_of_a_newer_version_are_named_and_kept() {
     let mut rig = Rig::new(1);
-    let strange = [newer(2, 6), newer(1, 200)];
-    rig.disk.extend(strange.clone());
+    let unknown = [newer(2, 6), newer(1, 200)];
+    rig.disk.extend(unknown.clone());
     let report = rig.crash();
     let reasons: Vec<&str> = report.refused.iter().map(|refusal| &*refusal.reason).collect();
     assert_eq!(reasons, ["record of version 2", "record of unknown kind 200"]);
     assert_eq!(report.refused[0].index, rig.disk.len() - 2);
     let kept: Vec<_> = rig.store.records().collect();
-    assert!(strange.iter().all(|record| kept.contains(record)));
+    assert!(unknown.iter().all(|record| kept.contains(record)));
 }
 
 #[test]

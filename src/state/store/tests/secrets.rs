@@ -99,12 +99,12 @@ fn edits_on_two_sides_merge_while_the_key_turns() {
 fn what_stood_in_clear_is_sealed_with_its_history() {
     let mut rig = Rig::new(1);
     let before = rig.create(secret("old", &json!({"word": WORD})));
-    let stands =
+    let has_plaintext =
         |rig: &Rig| live(rig).iter().any(|raw| raw.windows(WORD.len()).any(|window| window == WORD.as_bytes()));
-    assert!(stands(&rig));
+    assert!(has_plaintext(&rig));
     give_keys(&mut rig, &[FIRST]);
     maintain(&mut rig);
-    assert!(!stands(&rig));
+    assert!(!has_plaintext(&rig));
     let after = rig.get(&key("old")).unwrap();
     assert_eq!((&after["data"], &after["metadata"]["uid"]), (&before["data"], &before["metadata"]["uid"]));
     assert_eq!(

@@ -19,11 +19,11 @@ fn refusal(rig: &mut Rig, object: Value) -> String {
 #[test]
 fn an_address_is_picked_kept_and_given_back() {
     let mut rig = Rig::new(1);
-    let made = rig.create(service("web", json!({"type": "ClusterIP", "ports": ports()})));
-    let address = made["spec"]["clusterIP"].as_str().unwrap().to_owned();
+    let created = rig.create(service("web", json!({"type": "ClusterIP", "ports": ports()})));
+    let address = created["spec"]["clusterIP"].as_str().unwrap().to_owned();
     assert!(address.starts_with("10.96."));
-    assert_eq!(made["spec"]["clusterIPs"], json!([address]));
-    assert_eq!(made["spec"]["ports"][0].get("nodePort"), None);
+    assert_eq!(created["spec"]["clusterIPs"], json!([address]));
+    assert_eq!(created["spec"]["ports"][0].get("nodePort"), None);
     let kept = rig.update(service("web", json!({"type": "ClusterIP", "ports": ports(), "selector": {"a": "b"}})));
     assert_eq!(kept["spec"]["clusterIP"], *address);
 
@@ -67,8 +67,8 @@ fn all_of_a_small_range_is_used_but_for_reserved_and_edge_addresses() {
     rig.create(namespace("shop"));
     let mut given = std::collections::BTreeSet::new();
     for i in 0..13 {
-        let made = rig.create(service(&format!("s{i}"), json!({"ports": ports()})));
-        given.insert(made["spec"]["clusterIP"].as_str().unwrap().to_owned());
+        let created = rig.create(service(&format!("s{i}"), json!({"ports": ports()})));
+        given.insert(created["spec"]["clusterIP"].as_str().unwrap().to_owned());
     }
     assert_eq!(given.len(), 13);
     assert!(!given.contains("10.96.0.10") && !given.contains("10.96.0.0") && !given.contains("10.96.0.15"));
@@ -78,9 +78,9 @@ fn all_of_a_small_range_is_used_but_for_reserved_and_edge_addresses() {
 #[test]
 fn node_ports_follow_the_type() {
     let mut rig = Rig::new(1);
-    let made = rig.create(service("web", json!({"type": "NodePort", "ports": ports()})));
+    let created = rig.create(service("web", json!({"type": "NodePort", "ports": ports()})));
     let number = |object: &Value, i: usize| object["spec"]["ports"][i]["nodePort"].as_u64();
-    let (http, dns) = (number(&made, 0).unwrap(), number(&made, 1).unwrap());
+    let (http, dns) = (number(&created, 0).unwrap(), number(&created, 1).unwrap());
     assert!((30_000..=32_767).contains(&http) && http != dns);
     let kept = rig.update(service("web", json!({"type": "NodePort", "ports": ports()})));
     assert_eq!((number(&kept, 0), number(&kept, 1)), (Some(http), Some(dns)));
@@ -108,10 +108,10 @@ fn node_ports_follow_the_type() {
 #[test]
 fn an_address_goes_with_the_type() {
     let mut rig = Rig::new(1);
-    let mut made = rig.create(service("web", json!({"type": "ClusterIP", "ports": ports()})));
-    made["spec"]["type"] = "ExternalName".into();
-    made["spec"]["externalName"] = "example.com".into();
-    let alias = rig.update(made);
+    let mut created = rig.create(service("web", json!({"type": "ClusterIP", "ports": ports()})));
+    created["spec"]["type"] = "ExternalName".into();
+    created["spec"]["externalName"] = "example.com".into();
+    let alias = rig.update(created);
     assert_eq!(alias["spec"].get("clusterIP"), None);
     let mut back = alias;
     back["spec"]["type"] = "ClusterIP".into();

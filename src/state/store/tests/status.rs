@@ -48,12 +48,12 @@ fn a_nodes_first_status_comes_with_it() {
     let mut rig = Rig::new(1);
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "status": {"nodeInfo": {"architecture": "amd64"}}});
-    let made = rig.done_as(Author::Kubelet, create(node.clone())).unwrap().entry.value();
-    assert_eq!(made["status"]["nodeInfo"]["architecture"], "amd64");
+    let created = rig.done_as(Author::Kubelet, create(node.clone())).unwrap().entry.value();
+    assert_eq!(created["status"]["nodeInfo"]["architecture"], "amd64");
     let mut other = node;
     other["metadata"]["name"] = "n2".into();
-    let made = rig.create(other);
-    assert_eq!(made["status"], json!({}), "a client's status is not kept");
+    let created = rig.create(other);
+    assert_eq!(created["status"], json!({}), "a client's status is not kept");
 }
 
 #[test]
@@ -166,11 +166,11 @@ fn what_a_client_says_against_a_controller_stands_until_that_counts_again() {
         let again = rig.try_as(Author::Client, status(&key, counted.clone())).unwrap();
         assert!(matches!(again, Receipt::Unchanged(_)));
         // Change one field, remove one, add one, and drop the condition.
-        let said = json!({"replicas": 3, "unavailableReplicas": 3});
-        assert_eq!(rig.done(status(&key, said.clone())).unwrap().entry.value()["status"], said);
+        let written = json!({"replicas": 3, "unavailableReplicas": 3});
+        assert_eq!(rig.done(status(&key, written.clone())).unwrap().entry.value()["status"], written);
         rig.crash();
         rig.flush();
-        assert_eq!(published_status(&rig, &key), said);
+        assert_eq!(published_status(&rig, &key), written);
         rig.done_as(counter, status(&key, counted.clone())).unwrap();
         assert_eq!(published_status(&rig, &key), counted);
         rig.crash();
@@ -227,9 +227,9 @@ fn a_kubelet_has_no_say_in_other_kinds() {
 #[test]
 fn a_status_and_what_is_asked_for_are_changed_in_one_step() {
     let mut rig = Rig::new(1);
-    let mut made = deployment("web", 1, "nginx:1");
-    made["metadata"]["finalizers"] = json!(["example.com/hold"]);
-    rig.create(made);
+    let mut created = deployment("web", 1, "nginx:1");
+    created["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    rig.create(created);
     let key = deployment_key("web");
     let whole = |rig: &Rig, replicas: u64, edit: fn(&mut Value)| {
         let mut object = rig.get(&key).unwrap();

@@ -42,12 +42,12 @@ fn a_creation_that_an_older_object_hides_is_answered() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "old"})));
     b.wait(Duration::from_secs(1));
-    let made = ticket(b.try_as(Author::Client, create(config_map("x", json!({"k": "new"})))).unwrap());
+    let created = ticket(b.try_as(Author::Client, create(config_map("x", json!({"k": "new"})))).unwrap());
     let no_op = ticket(b.try_as(Author::Client, update(config_map("x", json!({"k": "new"})))).unwrap());
     for record in a.disk.clone() {
         b.merge(&record).unwrap();
     }
-    let given = answers(&mut b, &[made, no_op]);
+    let given = answers(&mut b, &[created, no_op]);
     assert!(given.iter().all(|committed| committed.entry.value()["data"]["k"] == "new" && !committed.removed));
     assert_eq!(b.get(&map_key("x")).unwrap()["data"]["k"], "old");
 }
@@ -72,12 +72,12 @@ fn a_change_of_what_a_merge_ends_is_answered() {
 #[test]
 fn what_is_taken_away_in_between_is_answered_as_removed() {
     let mut rig = Rig::new(1);
-    let made = ticket(rig.try_as(Author::Client, create(config_map("x", json!({"k": "1"})))).unwrap());
+    let created = ticket(rig.try_as(Author::Client, create(config_map("x", json!({"k": "1"})))).unwrap());
     let no_op = ticket(rig.try_as(Author::Client, update(config_map("x", json!({"k": "1"})))).unwrap());
     // Simulate removal before the object was ever published.
     let uid = rig.store.holder(&map_key("x")).unwrap().0;
     rig.store.objects.remove(&uid);
-    let given = answers(&mut rig, &[made, no_op]);
+    let given = answers(&mut rig, &[created, no_op]);
     assert!(given.iter().all(|committed| committed.removed && committed.entry.value()["data"]["k"] == "1"));
 }
 

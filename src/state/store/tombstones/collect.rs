@@ -127,14 +127,14 @@ impl Store {
 
     /// Lists the objects whose tombstones are eligible for the next batch.
     fn collectable(&self) -> impl Iterator<Item = Uid> {
-        let sealed = self.batches.batched_uids();
+        let batched = self.batches.batched_uids();
         let lives = |uid| self.objects.contains_key(&uid);
-        let may_go = move |uid: &Uid, tombstone: &Tombstone| {
-            !sealed.contains(uid)
+        let is_eligible = move |uid: &Uid, tombstone: &Tombstone| {
+            !batched.contains(uid)
                 && !self.tombstones.pins_incarnation(&tombstone.birth, lives)
                 && self.is_durable(RecordId::of(&tombstone.record))
         };
-        self.tombstones.iter().filter(move |(uid, tombstone)| may_go(uid, tombstone)).map(|(uid, _)| uid)
+        self.tombstones.iter().filter(move |(uid, tombstone)| is_eligible(uid, tombstone)).map(|(uid, _)| uid)
     }
 
     /// Merges a tombstone batch from a peer.

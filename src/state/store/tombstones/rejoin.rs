@@ -130,8 +130,8 @@ impl Store {
     /// durable.
     fn replace(&mut self, now: Now, affected: &BTreeSet<Uid>, cluster: Vec<Verified>) {
         let me = self.record_writer.node;
-        let seen = |uid: &Uid| Some((*uid, self.objects.get(uid)?.observed.get(&me)?.value().to_vec()));
-        let seen: Vec<(Uid, Vec<u8>)> = affected.iter().filter_map(seen).collect();
+        let observed = |uid: &Uid| Some((*uid, self.objects.get(uid)?.observed.get(&me)?.value().to_vec()));
+        let observed: Vec<(Uid, Vec<u8>)> = affected.iter().filter_map(observed).collect();
         let keys: BTreeSet<Key> = affected.iter().filter_map(|uid| self.remove_object(*uid)).collect();
         self.tombstones.recount_incarnations(self.objects.values().map(|object| &*object.working.birth));
         for record in cluster {
@@ -140,7 +140,7 @@ impl Store {
                 tracing::warn!(%error, "refused a record from the cluster's state");
             }
         }
-        for (uid, value) in seen {
+        for (uid, value) in observed {
             self.observe(uid, value);
         }
         keys.iter().for_each(|key| self.queue_publish_detached(key, PublishAction::Refresh));
@@ -172,13 +172,13 @@ impl LocalOnly<'_> {
     /// Collects the records of an object that only this node holds. Returns whether there are any.
     fn scan(&mut self, store: &Store, uid: Uid, object: &Object) -> bool {
         let before = self.forgotten.len();
-        let (mut born, mut asked) = (false, false);
+        let (mut is_created, mut has_intent_change) = (false, false);
         visit_documents(object, &mut |record| {
             let Ok(read) = Record::read(Arc::clone(record)) else { return };
             let counts = |epoch: &Epoch| epoch.coverage(Serial::of(&read)) == Coverage::Covered;
             if self.forgets(record) && !self.epochs.get(&uid).is_some_and(counts) {
-                asked |= !matches!(read.body, Body::Epoch { .. });
-                born |= matches!(read.body, Body::Change { birth: Some(_), .. });
+                has_intent_change |= !matches!(read.body, Body::Epoch { .. });
+                is_created |= matches!(read.body, Body::Change { birth: Some(_), .. });
             }
         });
         visit_parts(&object.working, &mut |record| {
@@ -188,9 +188,9 @@ impl LocalOnly<'_> {
         for record in object.observed.values().filter_map(|register| register.record.as_ref()) {
             self.forgets(record);
         }
-        if asked && !object.working.gone {
+        if has_intent_change && !object.working.gone {
             let key = object.working.birth.key.clone();
-            let how = if born { DisplacedKind::Made } else { DisplacedKind::Changed };
+            let how = if is_created { DisplacedKind::Made } else { DisplacedKind::Changed };
             let object = plain(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
             self.displaced.push(Displaced { key, how, object });
         }

@@ -52,14 +52,14 @@ impl Ephemerals {
 
     /// Returns the last write to `key`, even if it is a deletion.
     pub fn last(&self, key: &Key) -> Option<&Ephemeral> {
-        self.by_key.get(key).map(|(said, _)| said)
+        self.by_key.get(key).map(|(latest, _)| latest)
     }
 
-    fn put(&mut self, written: Mono, key: Key, said: Ephemeral) {
+    fn put(&mut self, written: Mono, key: Key, latest: Ephemeral) {
         self.remove(&key);
         self.serial += 1;
         self.by_age.insert((written, self.serial, key.clone()));
-        self.by_key.insert(key, (said, (written, self.serial)));
+        self.by_key.insert(key, (latest, (written, self.serial)));
     }
 
     fn remove(&mut self, key: &Key) {
@@ -89,8 +89,8 @@ enum EphemeralAction {
 
 impl Store {
     pub(in crate::store) fn commit_ephemeral(&mut self, fresh: Uid, change: Change) -> Result<Receipt, Rejected> {
-        let (key, uid, passing) = self.plan_ephemeral(fresh, change)?;
-        match passing {
+        let (key, uid, action) = self.plan_ephemeral(fresh, change)?;
+        match action {
             EphemeralAction::Same => {
                 let entry = self.snapshot.get(&key).cloned();
                 let entry = entry.ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
@@ -137,8 +137,8 @@ impl Store {
             return Ok(Merged::Known);
         }
         let object = match object {
-            Some(place) => {
-                let object = read_object(&record.raw[place.clone()]);
+            Some(range) => {
+                let object = read_object(&record.raw[range.clone()]);
                 let object = object.map_err(|reason| MergeError::Event { key: key.clone(), reason })?;
                 let created = serde_json::from_value(object["metadata"]["creationTimestamp"].clone());
                 let created = created.map_or(at, |created| Wall::of(&created));
@@ -154,16 +154,16 @@ impl Store {
     }
 
     pub(in crate::store) fn dry_run_ephemeral(&self, fresh: Uid, change: Change) -> Result<Committed, Rejected> {
-        let (key, _, passing) = self.plan_ephemeral(fresh, change)?;
+        let (key, _, action) = self.plan_ephemeral(fresh, change)?;
         let old = self.snapshot.get(&key);
-        let entry = match passing {
+        let entry = match action {
             EphemeralAction::Put(object) => {
                 let revision = old.map_or(self.snapshot.revision(), |entry| entry.revision);
                 return Ok(Committed { entry: entry_of(&key, revision, object), removed: false });
             }
             EphemeralAction::Same | EphemeralAction::Drop => old.cloned().ok_or(Rejected::NotFound { key })?,
         };
-        Ok(Committed { entry, removed: matches!(passing, EphemeralAction::Drop) })
+        Ok(Committed { entry, removed: matches!(action, EphemeralAction::Drop) })
     }
 
     fn plan_ephemeral(&self, fresh: Uid, change: Change) -> Result<(Key, Uid, EphemeralAction), Rejected> {
@@ -184,8 +184,8 @@ impl Store {
                 crate::store::change::check_size(&key, &object)?;
                 let mut object = with_server_fields(&key, uid, self.now.wall, object);
                 object["metadata"]["creationTimestamp"] = old["metadata"]["creationTimestamp"].clone();
-                let passing = if object == old { EphemeralAction::Same } else { EphemeralAction::Put(object) };
-                Ok((key, uid, passing))
+                let action = if object == old { EphemeralAction::Same } else { EphemeralAction::Put(object) };
+                Ok((key, uid, action))
             }
             Change::Delete { key, options } => {
                 let (uid, _) = self.ephemerals.get(&key).ok_or_else(|| not_found(&key))?;

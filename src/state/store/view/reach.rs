@@ -57,8 +57,8 @@ struct ReachState {
 
 impl ReachState {
     fn next(last: Option<&Self>, reach: Reach, now: Wall) -> Self {
-        let was_dark = last.filter(|last| last.is_unreachable());
-        Self { reach, since: now, unreachable_since: was_dark.map_or(now, |last| last.unreachable_since) }
+        let was_unreachable = last.filter(|last| last.is_unreachable());
+        Self { reach, since: now, unreachable_since: was_unreachable.map_or(now, |last| last.unreachable_since) }
     }
 
     fn is_unreachable(&self) -> bool {
@@ -105,14 +105,14 @@ impl Reachability {
             return object;
         }
         if *key.kind == kinds::NODE {
-            if let Some(sight) = self.0.get(&key.name) {
-                project_node(sight, &mut object);
+            if let Some(state) = self.0.get(&key.name) {
+                project_node(state, &mut object);
             }
         } else if *key.kind == kinds::POD
             && let Some(node) = object["spec"]["nodeName"].as_str().map(str::to_owned)
-            && let Some(sight) = self.0.get(&node).filter(|sight| sight.is_unreachable())
+            && let Some(state) = self.0.get(&node).filter(|state| state.is_unreachable())
         {
-            project_pod(sight, &node, &key.name, &mut object);
+            project_pod(state, &node, &key.name, &mut object);
         }
         object
     }
@@ -134,16 +134,16 @@ impl Store {
     }
 }
 
-fn project_node(sight: &ReachState, object: &mut Value) {
+fn project_node(state: &ReachState, object: &mut Value) {
     let own = object["spec"]["taints"].as_array().cloned().unwrap_or_default();
     let place = |taint: &Value| (taint["key"].clone(), taint["effect"].clone());
-    let mut taints = sight.taints();
+    let mut taints = state.taints();
     taints.retain(|taint| own.iter().all(|known| place(known) != place(taint)));
     let all: Vec<Value> = own.into_iter().chain(taints).collect();
     if !all.is_empty() {
         map_of(object, "spec").insert("taints".into(), all.into());
     }
-    if !sight.is_unreachable() {
+    if !state.is_unreachable() {
         return;
     }
     let created = object["metadata"]["creationTimestamp"].clone();
@@ -153,7 +153,7 @@ fn project_node(sight: &ReachState, object: &mut Value) {
             conditions.push(json!({
                 "type": name, "status": "Unknown", "reason": "NodeStatusNeverUpdated",
                 "message": "Kubelet never posted node status.",
-                "lastHeartbeatTime": created, "lastTransitionTime": sight.unreachable_since.to_string(),
+                "lastHeartbeatTime": created, "lastTransitionTime": state.unreachable_since.to_string(),
             }));
             continue;
         };
@@ -161,12 +161,12 @@ fn project_node(sight: &ReachState, object: &mut Value) {
             condition["status"] = "Unknown".into();
             condition["reason"] = "NodeStatusUnknown".into();
             condition["message"] = "Kubelet stopped posting node status.".into();
-            condition["lastTransitionTime"] = sight.unreachable_since.to_string().into();
+            condition["lastTransitionTime"] = state.unreachable_since.to_string().into();
         }
     }
 }
 
-fn project_pod(sight: &ReachState, node: &str, pod: &str, object: &mut Value) {
+fn project_pod(state: &ReachState, node: &str, pod: &str, object: &mut Value) {
     // A terminated pod does not depend on its node.
     if matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
         return;
@@ -179,10 +179,10 @@ fn project_pod(sight: &ReachState, node: &str, pod: &str, object: &mut Value) {
                 ready["reason"] = NODE_UNREACHABLE.into();
             }
             ready["status"] = "False".into();
-            ready["lastTransitionTime"] = sight.unreachable_since.to_string().into();
+            ready["lastTransitionTime"] = state.unreachable_since.to_string().into();
         }
     }
-    if sight.reach == Reach::Lost {
+    if state.reach == Reach::Lost {
         let message = format!("Node {node} which was running pod {pod} is unresponsive");
         status.insert("reason".into(), "NodeLost".into());
         status.insert("message".into(), message.into());

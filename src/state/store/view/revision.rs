@@ -84,7 +84,7 @@ impl Revisions {
 
     /// Marks all batches up to `batch` as durable.
     pub fn persisted(&mut self, batch: PersistId) {
-        while let Some((_, ceiling)) = self.pending.pop_front_if(|(asked, _)| *asked <= batch) {
+        while let Some((_, ceiling)) = self.pending.pop_front_if(|(requested, _)| *requested <= batch) {
             self.reserved(ceiling);
         }
     }

@@ -26,9 +26,9 @@ impl Store {
             self.revisions.ceiling_submitted(self.outbox.next(), ceiling, Arc::clone(&record));
             record
         });
-        let seen = self.news.take_unwritten();
-        let seen = seen.into_iter().filter_map(|uid| self.signed_observation(uid)).collect();
-        self.outbox.take(ceiling, seen)
+        let observations = self.news.take_unwritten();
+        let observations = observations.into_iter().filter_map(|uid| self.signed_observation(uid)).collect();
+        self.outbox.take(ceiling, observations)
     }
 
     /// Marks all batches up to `id` as durable, publishes their changes, and returns the responses that were waiting
@@ -57,8 +57,8 @@ impl Store {
                 self.apply_durable(*uid, parts, *changes_intent);
                 self.publish(&step.key);
                 step.ticket?;
-                let shown = hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&step.key, *uid));
-                shown.or_else(|| {
+                let published = hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&step.key, *uid));
+                published.or_else(|| {
                     let value = self.reachability.project(&step.key, self.decrypted(parts, render(*uid, parts, None)));
                     let entry = last.filter(|last| last.uid == *uid);
                     Some(gone(entry.unwrap_or_else(|| entry_of(&step.key, self.snapshot.revision(), value))))
@@ -71,9 +71,9 @@ impl Store {
             }
             PublishAction::Ephemeral(before) => {
                 self.publish(&step.key);
-                let shown = self.snapshot.get(&step.key).cloned();
-                let shown = shown.map(|entry| Committed { entry, removed: false });
-                shown.or_else(|| Some(gone(last.unwrap_or_else(|| Arc::clone(before)))))
+                let published = self.snapshot.get(&step.key).cloned();
+                let published = published.map(|entry| Committed { entry, removed: false });
+                published.or_else(|| Some(gone(last.unwrap_or_else(|| Arc::clone(before)))))
             }
             PublishAction::Refresh => {
                 self.publish(&step.key);
@@ -83,12 +83,12 @@ impl Store {
     }
 
     /// Makes newly durable parts the object's published state.
-    fn apply_durable(&mut self, uid: Uid, parts: &Parts, asks: bool) {
+    fn apply_durable(&mut self, uid: Uid, parts: &Parts, changes_intent: bool) {
         if parts.gone {
             self.unindex_object(uid);
         }
         let Some(object) = self.objects.get_mut(&uid) else { return };
-        object.pending -= u32::from(asks);
+        object.pending -= u32::from(changes_intent);
         if !parts.gone {
             let before = object.published.replace(parts.clone());
             match before {
@@ -179,9 +179,9 @@ impl Store {
         // An Event may have the uid of a Secret, and must not be decrypted with that Secret's key.
         let parts = self.objects.get(&uid).and_then(|object| object.published.as_ref());
         let Some(parts) = parts.filter(|parts| parts.birth.key == *key) else { return Some(value) };
-        let opened = self.try_decrypt(parts, value);
-        self.snapshot.set_undecryptable(key, opened.is_none());
-        opened
+        let decrypted = self.try_decrypt(parts, value);
+        self.snapshot.set_undecryptable(key, decrypted.is_none());
+        decrypted
     }
 
     /// Records which objects the visible one at `key` hides.
@@ -191,8 +191,8 @@ impl Store {
         }
         self.snapshot.set_displaced(visible, false);
         for uid in self.names.of(key).filter(|uid| *uid != visible) {
-            let shown = self.objects.get(&uid).is_some_and(|object| object.published.is_some());
-            self.snapshot.set_displaced(uid, shown);
+            let published = self.objects.get(&uid).is_some_and(|object| object.published.is_some());
+            self.snapshot.set_displaced(uid, published);
         }
     }
 
@@ -206,11 +206,11 @@ impl Store {
         }
         let durable = self.names.of(key).filter_map(|uid| {
             let object = self.objects.get(&uid)?;
-            let shown = object.published.as_ref()?;
-            Some(((shown.birth.created, uid), shown, object))
+            let published = object.published.as_ref()?;
+            Some(((published.birth.created, uid), published, object))
         });
-        if let Some(((_, uid), shown, object)) = durable.min_by_key(|(seniority, ..)| *seniority) {
-            return Some((uid, self.reachability.project(key, render(uid, shown, observation(object)))));
+        if let Some(((_, uid), published, object)) = durable.min_by_key(|(seniority, ..)| *seniority) {
+            return Some((uid, self.reachability.project(key, render(uid, published, observation(object)))));
         }
         if let Some(found) = self.ephemerals.get(key) {
             return Some(found);

@@ -222,8 +222,8 @@ impl Snapshot {
         self.undecryptable.clone()
     }
 
-    pub(in crate::store) fn set_undecryptable(&mut self, key: &Key, sealed: bool) {
-        if sealed {
+    pub(in crate::store) fn set_undecryptable(&mut self, key: &Key, undecryptable: bool) {
+        if undecryptable {
             self.undecryptable.insert(key.clone());
         } else if self.undecryptable.contains(key) {
             self.undecryptable.remove(key);
@@ -412,9 +412,9 @@ impl Snapshot {
         }
         if let Some(entry) = new.as_mut().and_then(Arc::get_mut) {
             // Pods of one workload are adjacent in key order and have the same labels.
-            let like = old.as_ref().or_else(|| self.objects.get_prev(key).map(|(_, entry)| entry));
+            let neighbor = old.as_ref().or_else(|| self.objects.get_prev(key).map(|(_, entry)| entry));
             entry.labels =
-                like.map(|like| &like.labels).filter(|l| **l == entry.labels).unwrap_or(&entry.labels).clone();
+                neighbor.map(|neighbor| &neighbor.labels).filter(|l| **l == entry.labels).unwrap_or(&entry.labels).clone();
         }
         // Most events only change the status, which needs no index update.
         if old.as_ref().map(indexed) != new.as_ref().map(indexed) {

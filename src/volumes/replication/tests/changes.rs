@@ -39,8 +39,8 @@ fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
     std::thread::sleep(SETTLE_TIME);
 
     let (root, index) = (skein_io::safe_fs::open_root(&pair.from).unwrap(), Index::temporary(pair.top.path()).unwrap());
-    let calm = index.with(|rows| Scan::new(rows, &mut io::sink(), ScanMode::Live).run(&root)).unwrap().digests;
-    assert_eq!(calm.unchanged(&root).len(), 1 + 2 * (changes.len() + 2), "all but the two with a file of two names");
+    let digests = index.with(|rows| Scan::new(rows, &mut io::sink(), ScanMode::Live).run(&root)).unwrap().digests;
+    assert_eq!(digests.unchanged(&root).len(), 1 + 2 * (changes.len() + 2), "all but the two with a file of two names");
     let freeze = || {
         changes.iter().enumerate().try_for_each(|(n, change)| change(&pair.from.join(n.to_string())))?;
         no_freeze()
@@ -48,7 +48,7 @@ fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
     pair.run(&freeze).unwrap();
     assert_eq!(listing(&pair.to.data()), listing(&pair.from));
     assert_eq!(fs::read(pair.to.data().join("0/file")).unwrap(), b"two");
-    assert_eq!(calm.unchanged(&root)[&b"./quiet"[..]], [b"./quiet/below"]);
+    assert_eq!(digests.unchanged(&root)[&b"./quiet"[..]], [b"./quiet/below"]);
 }
 
 #[test]

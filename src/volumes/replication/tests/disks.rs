@@ -15,8 +15,8 @@ fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
         let steps =
             [FileOp::Write(0, b"two".to_vec().into()), odd].map(|step| Message::Op(b"./file".to_vec().into(), step));
         let frames: Vec<_> = steps.iter().chain(&[Message::EndPass, Message::Commit(1)]).flat_map(Message::frame).collect();
-        let said = receive(&pair.to, &frames).0.unwrap_err().to_string();
-        assert!(said.starts_with("\"./file\": the replica's disk cannot hold"), "{said}");
+        let message = receive(&pair.to, &frames).0.unwrap_err().to_string();
+        assert!(message.starts_with("\"./file\": the replica's disk cannot hold"), "{message}");
         pair.to.recover().unwrap();
         assert!(pair.to.state().is_some());
         assert_eq!(listing(&pair.to.data()), listing(&pair.from));

@@ -82,8 +82,8 @@ fn a_build_that_knows_no_version_passes_over_it() {
         #[n(0)]
         Has(#[n(0)] Option<u64>),
     }
-    let said = minicbor::to_vec(Message::Hello(Some(7), Some(1))).unwrap();
-    assert_eq!(minicbor::decode::<Former>(&said).unwrap(), Former::Has(Some(7)));
+    let encoded = minicbor::to_vec(Message::Hello(Some(7), Some(1))).unwrap();
+    assert_eq!(minicbor::decode::<Former>(&encoded).unwrap(), Former::Has(Some(7)));
 }
 
 #[test]

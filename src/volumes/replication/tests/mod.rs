@@ -154,8 +154,8 @@ fn a_journal_that_was_applied_in_part_is_applied_again() {
         fs::write(pair.to.0.join("committed/1"), &journal).unwrap();
         let (mut tree, mut done) =
             (Tree::open(&pair.to.data()).unwrap(), &journal[..random.random_range(0..=journal.len())]);
-        while let Ok((Message::Op(path, step), _)) = Message::read(&mut done) {
-            tree.apply(&path, &step).unwrap();
+        while let Ok((Message::Op(path, op), _)) = Message::read(&mut done) {
+            tree.apply(&path, &op).unwrap();
         }
         pair.to.recover().unwrap();
         assert_eq!(listing(&pair.to.data()), listing(&pair.from), "round {round}");
@@ -228,8 +228,8 @@ fn no_step_leaves_the_copy() {
     symlink(pair.from.join("own"), pair.to.data().join("file")).unwrap();
     let (before, mut tree) = (listing(&pair.from), Tree::open(&pair.to.data()).unwrap());
     for path in ["./../../from/own", "./folder/own", pair.from.join("own").to_str().unwrap(), "./..", "own"] {
-        for step in [FileOp::Remove, FileOp::Resize(0), FileOp::Create(EntryKind::Dir), FileOp::SetAttributes(Default::default())] {
-            tree.apply(path.as_bytes(), &step).unwrap_err();
+        for op in [FileOp::Remove, FileOp::Resize(0), FileOp::Create(EntryKind::Dir), FileOp::SetAttributes(Default::default())] {
+            tree.apply(path.as_bytes(), &op).unwrap_err();
         }
         tree.apply(b"./link", &FileOp::Create(EntryKind::Link(path.as_bytes().to_vec().into()))).unwrap_err();
     }
@@ -246,9 +246,9 @@ fn a_damaged_frame_is_refused_and_its_sender_told() {
         damaged[bit / 8] ^= 1 << (bit % 8);
         Message::read(&mut &damaged[..]).unwrap_err();
     }
-    let (taken, here) = receive(&Pair::new().to, &[0xff; 8]);
-    taken.unwrap_err();
-    let mut said = BufReader::new(here);
-    assert_eq!(Message::read(&mut said).unwrap().0, Message::Hello(None, Some(1)));
-    assert_eq!(Message::read(&mut said).unwrap_err().to_string(), "a sync message is corrupt or unexpected");
+    let (result, here) = receive(&Pair::new().to, &[0xff; 8]);
+    result.unwrap_err();
+    let mut responses = BufReader::new(here);
+    assert_eq!(Message::read(&mut responses).unwrap().0, Message::Hello(None, Some(1)));
+    assert_eq!(Message::read(&mut responses).unwrap_err().to_string(), "a sync message is corrupt or unexpected");
 }

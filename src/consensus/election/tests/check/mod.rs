@@ -24,10 +24,10 @@ const GROWING: Bounds = Bounds { voters: 2, versions: 2, ..STEADY };
 const SHRINKING: Bounds = Bounds { members: 2, elections: 2, versions: 3, ..STEADY };
 
 /// Checks a cluster exhaustively, or until `max_states` states are generated. Returns the number of unique states.
-fn count(bounds: Bounds, most: usize) -> usize {
+fn count(bounds: Bounds, max_states: usize) -> usize {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let checker = Cluster::new(bounds).checker().finish_when(HasDiscoveries::AnyFailures).threads(threads);
-    let checker = checker.target_state_count(most).spawn_bfs().join();
+    let checker = checker.target_state_count(max_states).spawn_bfs().join();
     let (states, depth) = (checker.unique_state_count(), checker.max_depth());
     println!("{states} states, {depth} steps deep; of one node, messages, steps: {:?}", checker.model().sizes());
     let found = checker.discoveries();

@@ -50,10 +50,10 @@ fn find_violation(rule: Rule, bounds: Bounds) -> Option<(&'static str, usize)> {
 
 fn assert_caught(rows: &[Row]) {
     for (rule, expected, bounds) in rows {
-        let begun = Instant::now();
-        let harm = find_violation(*rule, *bounds);
-        println!("without {rule:?}: {harm:?} after {:?}", begun.elapsed());
-        assert_eq!(harm.map(|(name, _)| name), Some(*expected), "without {rule:?}");
+        let started = Instant::now();
+        let violation = find_violation(*rule, *bounds);
+        println!("without {rule:?}: {violation:?} after {:?}", started.elapsed());
+        assert_eq!(violation.map(|(name, _)| name), Some(*expected), "without {rule:?}");
     }
 }
 

@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_beat_the_file() {
+    fn flags_override_the_file() {
         let file = settings("api-port: 1000\nnode-name: file\npod-security: baseline");
         let flags = Settings { api_port: Some(2000), ..Settings::default() };
         let config = flags.with_fallback(file).complete("host").expect("is valid");

@@ -114,7 +114,7 @@ const STORE: &[(&str, &str)] = &[
 const STORE_FOR_ALL: &str = "now objects scribe";
 
 #[test]
-fn folders_of_the_store_touch_only_their_parts() {
+fn dirs_of_the_store_touch_only_their_parts() {
     let mut named: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (_, path, code) in sources().into_iter().filter(|(room, ..)| room == "store") {
         let dir = path.parent().unwrap().file_name().unwrap().to_string_lossy();

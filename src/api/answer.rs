@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn each_warning_is_told_once_and_many_long_ones_are_cut() {
+    fn warnings_are_deduplicated_and_truncated() {
         let header_lengths = |warnings: &[String]| {
             let response = warn(Response::new(Body::empty()), warnings);
             response.headers().get_all(WARNING).iter().map(HeaderValue::len).collect::<Vec<_>>()

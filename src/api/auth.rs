@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_administrators_certificate_holds_for_thirty_days_from_its_last_use() {
+    fn admin_certificate_is_valid_for_thirty_days_after_last_use() {
         let admin = issued();
         assert_eq!([29, 31].map(|on| is_accepted(&admin, &TrustState::default(), on)), [true, false]);
         let seen = |revoked| CredentialEntry::Seen { credential: Credential::of_pem(&admin.1).unwrap(), used: day(100), revoked };
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_with_its_user_and_with_its_member() {
+    fn certificate_is_revoked_with_its_user_or_member() {
         let (admin, user) = (issued(), skein_auth::trust::authority::ADMIN);
         assert!(!is_accepted(&admin, &trust_state_with(CredentialEntry::Barred { user: user.into(), at: day(0) }), 1));
         assert!(is_accepted(&admin, &trust_state_with(CredentialEntry::Barred { user: user.into(), at: Wall(0) }), 1));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_former_authority_is_believed_during_the_overlap() {
+    fn previous_ca_is_trusted_during_overlap() {
         let (admin, mut trust_state) = (issued(), TrustState::default());
         let (next, bridge) = admin.0.successor(KeyPair::generate().unwrap(), day(1)).unwrap();
         let first = CaBundle::first(admin.0.pem().into());

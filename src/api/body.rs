@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_over_the_limit_is_refused_announced_or_not() {
+    async fn oversized_body_is_rejected_with_or_without_content_length() {
         let long = || Body::from(vec![b' '; MAX_BODY + 1]);
         let mut announced = HeaderMap::new();
         announced.insert(CONTENT_LENGTH, (MAX_BODY + 1).into());

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_run_is_the_current_the_last_or_the_one_before() {
+    fn log_comes_from_current_last_or_previous_instance() {
         let last = json!({"terminated": {"containerID": "docker://old"}});
         let running = json!({"running": {}});
         for (status, previous, expected) in [

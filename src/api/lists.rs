@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_back_and_anything_else_is_a_bad_request() {
+    fn token_round_trips_and_malformed_tokens_are_rejected() {
         let key = Key::new(&POD, "shop", "web");
         let token = Token::new(Revision(7), &key);
         let read = Token::parse(&token.text()).unwrap();
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_are_kept_for_a_while_and_in_bounds() {
+    fn kept_snapshots_are_bounded_in_age_and_number() {
         let lists = Lists::default();
         let start = Instant::now();
         for i in 1..=MAX_SNAPSHOTS as u64 + 1 {

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_send() {
+    fn accept_headers_of_real_clients() {
         use Form::{Json, Yaml};
         for (accept, answer) in [
             ("", Some((Json, View::Full))),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_that_is_not_offered_is_passed_over() {
+    fn view_that_is_not_offered_is_skipped() {
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
         assert_eq!(wanted(table, FULL_ONLY), None);
         assert_eq!(wanted(&format!("{table},application/json"), FULL_ONLY), Some((Form::Json, View::Full)));

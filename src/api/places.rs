@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_give_way_the_oldest_of_the_most_first() {
+    fn oldest_connection_of_busiest_address_is_evicted() {
         let limiter = ConnLimiter::new(200);
         let first = limiter.admit(at("192.0.2.1"));
         let many: Vec<_> = (0..1_400).map(|_| limiter.admit(at("192.0.2.2"))).collect();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_known_are_not_pushed_out() {
+    fn authenticated_connections_are_not_evicted() {
         let limiter = ConnLimiter::new(200);
         let known: Vec<_> = (0..100).map(|_| limiter.admit(at("192.0.2.1"))).inspect(|permit| permit.promote()).collect();
         let more: Vec<_> = (0..100).map(|_| limiter.admit(at("192.0.2.1"))).inspect(|permit| permit.promote()).collect();
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_behind() {
+    fn dropped_permits_leave_no_state() {
         let limiter = ConnLimiter::new(8);
         for round in 0..100 {
             let some: Vec<_> = (0..10).map(|_| limiter.admit(at("::1"))).collect();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_ipv6_is_one_address() {
+    fn ipv6_network_counts_as_one_address() {
         assert_eq!(host(at("2001:db8::1:2:3:4")), host(at("2001:db8::9")));
         assert_ne!(host(at("2001:db8::1")), host(at("2001:db9::1")));
         assert_eq!(host(at("::ffff:192.0.2.1")), at("192.0.2.1"));

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_has_upstreams_code_reason_and_words() {
+    fn rejections_use_upstream_code_reason_and_message() {
         let (a, b) = (Uid([1; 16]), Uid([2; 16]));
         let stale = "Operation cannot be fulfilled on deployments.apps \"web\": the object has been modified; \
                      please apply your changes to the latest version and try again";

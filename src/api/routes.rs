@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served_is_nothing() {
+    fn unserved_paths_have_no_route() {
         for path in [
             "/apis//v1/pods",
             "/api/v2",

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn at_least_one_stream_is_wanted() {
+    fn at_least_one_stream_is_required() {
         let read = |query: &str| streams(&Params::parse(query));
         assert!(read("tty=true").is_err());
         let tty = read("stdin=true&stdout=true&stderr=true&tty=true").unwrap();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exit_code_is_told_as_clients_read_it() {
+    fn exit_code_uses_remotecommand_format() {
         assert_eq!(status_of(&SessionEnd::Exit(0))["status"], "Success");
         let failure = status_of(&SessionEnd::Exit(3));
         assert_eq!(

@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn members_come_in_upstreams_order() {
+    fn fields_use_upstream_order() {
         assert_eq!(
             text(&Status::not_found(&web())),
             r#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure","message":"deployments.apps \"web\" not found","reason":"NotFound","details":{"name":"web","group":"apps","kind":"deployments"},"code":404}"#
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_when_to_come_back() {
+    fn response_sets_retry_after() {
         let response = Status::too_large_revision(9, 3).response();
         assert_eq!(response.status(), 504);
         assert_eq!(response.headers()["retry-after"], "1");

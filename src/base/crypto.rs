@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_seals_as_the_standard_says() {
+    fn matches_rfc_8452_test_vector() {
         // The vectors in RFC 8452 C.2 use the nonce 03 00 ...; the counter-wrap vectors in C.3 use our all-zero nonce.
         let text = hex::decode("eb3640277c7ffd1303c7a542d02d3e4c0000000000000000").unwrap();
         let ciphertext = "18ce4f0b8cb4d0cac65fea8f79257b20888e53e72299e56dffffffff000000000000000000000000";
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_key_and_label_open() {
+    fn decryption_needs_same_key_and_label() {
         let (key, ciphertext) = (EncryptionKey([1; 32]), EncryptionKey([1; 32]).encrypt("a", b"word"));
         assert_eq!(key.decrypt("a", &ciphertext).unwrap(), b"word");
         assert_eq!(
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn two_members_share_a_key_that_a_third_has_not() {
+    fn shared_key_is_symmetric_and_unique_per_pair() {
         let [a, b, c] = [1, 2, 3].map(|n| SigningKey::from_bytes(&[n; 32]));
         let id = |key: &SigningKey| NodeId(key.verifying_key().to_bytes());
         assert_eq!(EncryptionKey::between(&a, &id(&b)).unwrap(), EncryptionKey::between(&b, &id(&a)).unwrap());

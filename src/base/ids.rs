@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_uid_is_refused() {
+    fn invalid_uid_is_rejected() {
         assert!("not-a-uid".parse::<Uid>().is_err());
     }
 }

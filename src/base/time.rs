@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backoff_doubles_to_its_maximum_and_forgets() {
+    fn backoff_doubles_up_to_max_and_resets() {
         let s = Duration::from_secs;
         let mut b = Backoff::new(s(10), s(300), s(600));
         let at = |t| Mono(s(t));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_prints_as_kubernetes_does() {
+    fn wall_time_uses_kubernetes_format() {
         assert_eq!(Wall(1_763_882_730_999_999).to_string(), "2025-11-23T07:25:30Z");
     }
 }

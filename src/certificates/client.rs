@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_says_when_to_come_again_in_two_ways() {
+    fn retry_after_accepts_seconds_and_dates() {
         let read = |value| retry_after(value, Wall::from_secs(100));
         assert_eq!(read("7200"), Some(Wall::from_secs(7_300)));
         assert_eq!(read("Fri, 02 Jan 1970 00:00:00 GMT"), Some(Wall::from_secs(86_400)));

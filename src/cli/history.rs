@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_has_a_line_a_field() {
+    fn table_has_one_row_per_field() {
         let changes = vec![change(true, None, Some(1.into())), change(false, Some(1.into()), None)];
         let text = table(&History { object: "x".into(), cut: false, changes });
         let want = "CHANGE     WHEN                   WHO      NODE   FIELD           OLD      NEW\n\
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_history_says_so_and_long_values_are_cut_short() {
+    fn marks_compacted_history_and_truncates_long_values() {
         let changes = vec![change(false, Some("".into()), Some(format!("a\n{}", "b".repeat(99)).into()))];
         let text = table(&History { object: "x".into(), cut: true, changes });
         assert!(text.lines().nth(1).is_some_and(|line| line.contains("(earlier changes are not kept)")), "{text}");

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_added_to_what_was_typed_and_replace_nothing() {
+    fn flags_are_appended_without_overwriting() {
         let flags = [("api-name".to_owned(), "a,b\nacme: x".to_owned())];
         let text = append_flags("# mine\napi-port: 6444", &flags).unwrap();
         assert_eq!(text, "# mine\napi-port: 6444\napi-name: \"a,b\\nacme: x\"\n");

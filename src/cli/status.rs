@@ -243,7 +243,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_node_that_is_not_ready_says_why() {
+    fn not_ready_node_reports_reason() {
         let node = json!({"metadata": {"name": "n1"}, "status": {"conditions": [
             {"type": "Ready", "status": "False", "message": "container runtime is down"},
             {"type": "ClockSkewed", "status": "True", "message": "its clock is 2 h behind"}]}});
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_counted_by_what_they_do() {
+    fn counts_pods_by_phase_and_readiness() {
         let pod = |phase: &str, ready: &str| json!({"status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]}});
         let pods = [pod("Running", "True"), pod("Running", "False"), pod("Failed", "False")];
         let sum = count(pods.iter());

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_and_spoken() {
+    fn durations_parse_and_format() {
         for text in ["90s", "45m", "1h", "7d"] {
             assert_eq!(format_duration(ttl(text).unwrap()), text);
         }

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn workers_that_lie_or_fail_are_named_and_stop_nobody() {
+    async fn failing_workers_are_reported_and_block_no_others() {
         let data = tempfile::tempdir().unwrap();
         let run = warden::runtime_dir(data.path());
         let listener = skein_net::datapath::listen(&run.join("orders.sock")).unwrap();

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_taken_as_people_save_it() {
+    fn accepts_common_encodings_and_quoting() {
         let text = "\u{feff}api-port: \"6444\"\r\nmesh-port: 7444\r\naudit-log:\r\napi-name: a.example, b\r\nleast-memory: 0\r\n";
         for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
             let config = read(&bytes).unwrap().complete("n1").unwrap();

@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_has_left_is_written_once_more_by_the_next_process() {
+    fn next_process_rewrites_tail_of_failed_sync() {
         let files = MemoryFiles::default();
         let (mut log, _) = Wal::open(files.clone()).expect("opens");
         log.append([&record(1)]).and_then(|()| log.sync()).expect("writes");
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn one_damaged_byte_costs_at_most_one_record() {
+    fn one_damaged_byte_loses_at_most_one_record() {
         let pristine = MemoryFiles::default();
         let (mut log, _) = Wal::open(pristine.clone()).expect("opens");
         let all: Vec<_> = (0..8).map(record).collect();
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_forgets_the_dead_and_keeps_what_follows() {
+    fn compaction_drops_old_records_and_keeps_later_appends() {
         let files = MemoryFiles::default();
         let (mut log, _) = Wal::open(files.clone()).expect("opens");
         let all: Vec<_> = (0..100).map(record).collect();

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_fuzz_target_is_given_is_read() {
+    fn fuzz_target_reads_valid_frames() {
         let save = JournalEntry { edits: vec![edit("a", &[], &register(1, "abc"))], known: Some(Stamp::default()) };
         let payload = minicbor::to_vec(save).expect("encodes");
         let frame = [&u16::try_from(payload.len()).expect("short").to_le_bytes()[..], &payload].concat();
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_survives_a_crash_at_any_operation() {
+    fn saves_survive_a_crash_at_any_operation() {
         let run = |files: &mut MemoryFiles| -> Option<u64> {
             let mut ledger = RegistryWriter::new(Registry::default());
             let mut last = None;
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pending_and_what_is_known_survive_a_crash_at_any_operation() {
+    fn committed_and_uncommitted_state_survive_a_crash_at_any_operation() {
         // Save renewals as a voter does: the newest is uncommitted, and earlier ones are committed.
         let voter = |n: u64| -> Registry {
             let mut registry = registry(n.saturating_sub(1));
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_byte_of_either_journal_loses_nothing_and_neither_does_a_lost_file() {
+    fn redundant_copies_survive_a_flipped_byte_or_lost_file() {
         let mut files = MemoryFiles::default();
         let mut ledger = RegistryWriter::new(Registry::default());
         for n in 0..4 {
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_write_that_failed_all_is_written_anew() {
+    fn failed_write_forces_a_checkpoint() {
         let mut files = MemoryFiles::default();
         let mut ledger = RegistryWriter::new(Registry::default());
         ledger.save(&mut files, &registry(0)).expect("writes");

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_reported_survives_a_crash() {
+    fn reported_save_survives_a_crash() {
         let files = MemoryFiles::default();
         let (votes, seen) = start(&files);
         votes.save(SaveId(1), Some(ballot(7)), Some(registers(1)));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn registers_alone_leave_the_ballot_and_new_voters_are_kept_with_them() {
+    fn ballot_and_registers_save_independently() {
         let files = MemoryFiles::default();
         let (votes, seen) = start(&files);
         votes.save(SaveId(1), Some(ballot(1)), Some(registers(1)));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_sole_voter_has_its_registers_written_for_a_new_term() {
+    fn new_term_rewrites_registers_only_for_sole_voter() {
         for (voters, written) in [(1, true), (3, false)] {
             let (files, members) = (MemoryFiles::default(), (1..=voters).map(|n| NodeId([n; 32])));
             let of = |term: u64| {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_told_once_and_retried() {
+    fn full_disk_is_reported_once_and_retried() {
         let files = MemoryFiles::default();
         let (votes, seen) = start(&files);
         files.fail_after(0);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_that_is_owed_is_written_before_all_else() {
+    fn unsaved_vote_is_written_first() {
         let files = MemoryFiles::default();
         files.fail_after(0);
         let (reports, seen) = channel();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_the_door_writes_what_waits() {
+    fn drop_flushes_pending_save() {
         let files = MemoryFiles::default();
         let (votes, _seen) = start(&files);
         votes.save(SaveId(1), Some(ballot(5)), None);

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_reported_is_durable_and_in_order() {
+    fn reported_batches_are_durable_and_in_order() {
         let files = MemoryFiles::default();
         let (reports, seen) = channel();
         let log = Wal::open(files.clone()).expect("opens").0;
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_told_once_and_retried() {
+    fn full_disk_is_reported_once_and_retried() {
         let files = MemoryFiles::default();
         let (reports, seen) = channel();
         let log = Wal::open(files.clone()).expect("opens").0;
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_full_disk_makes_wait_is_bounded_and_durable_in_the_end() {
+    fn backlog_is_bounded_and_eventually_durable() {
         let files = MemoryFiles::default();
         let (reports, seen) = channel();
         let mut state = WriterState::new(Wal::open(files.clone()).expect("opens").0, move |r| drop(reports.send(r)));
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_the_writer_writes_what_waits() {
+    fn drop_flushes_pending_records() {
         let files = MemoryFiles::default();
         let log = Wal::open(files.clone()).expect("opens").0;
         let writer = WalWriter::spawn(log, |_| {});

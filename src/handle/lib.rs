@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waits_for_something_rare_sees_it_and_not_every_snapshot_before() {
+    async fn wait_until_skips_intermediate_snapshots() {
         let (handle, door) = channel(Snapshot::default());
         let mut checks = 0;
         let waiting = handle.wait_until(|view| {

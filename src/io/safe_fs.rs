@@ -199,7 +199,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn a_tree_of_any_depth_is_deleted_and_what_its_links_name_stays() {
+    fn deletes_deep_tree_without_following_symlinks() {
         let keep = tempfile::tempdir().unwrap();
         let (tree, trash, other) = (keep.path().join("tree"), keep.path().join("heap"), keep.path().join("other"));
         fs::create_dir_all(&other).unwrap();

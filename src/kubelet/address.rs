@@ -74,14 +74,14 @@ mod tests {
     }
 
     #[test]
-    fn a_small_range_gives_each_address_once_and_spares_the_special_ones() {
+    fn allocates_each_address_once_and_skips_reserved_ones() {
         let mut addresses = range("10.0.0.0/29");
         let given: Vec<String> = (0..6).filter_map(|n| addresses.allocate(pod(n))).map(|a| a.to_string()).collect();
         assert_eq!(given, ["10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6"]);
     }
 
     #[test]
-    fn a_freed_address_rests_until_the_others_were_given() {
+    fn freed_address_is_reused_last() {
         let mut addresses = range("10.0.0.0/29");
         let first = addresses.allocate(pod(1)).unwrap();
         addresses.release(pod(1));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn an_adopted_address_is_not_given_again() {
+    fn adopted_address_is_not_reallocated() {
         let mut addresses = range("10.0.0.0/24");
         addresses.reserve("10.0.0.3".parse().unwrap(), pod(9));
         for n in 0..252 {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_without_room_gives_nothing() {
+    fn range_without_host_addresses_allocates_nothing() {
         assert_eq!(range("10.0.0.0/31").allocate(pod(1)), None);
         assert_eq!(range("10.0.0.0/30").allocate(pod(1)), Some("10.0.0.2".parse().unwrap()));
     }

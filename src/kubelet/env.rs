@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_from_everywhere_in_order() {
+    fn resolves_all_sources_in_order() {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"},
             "data": {"word": "aHVzaA=="}});
         let container = json!({"name": "web",
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named_in_upstreams_words() {
+    fn missing_sources_give_upstream_messages() {
         let from = |source: Value| json!({"name": "web", "env": [{"name": "A", "valueFrom": source}]});
         for (container, message) in [
             (from(json!({"configMapKeyRef": {"name": "x", "key": "k"}})), "configmap \"x\" not found"),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn services_are_announced_unless_the_container_says_otherwise() {
+    fn service_variables_are_set_unless_overridden() {
         let service = |ns: &str, name: &str, ip: &str| {
             json!({"apiVersion": "v1", "kind": "Service", "metadata": {"namespace": ns, "name": name},
                 "spec": {"clusterIP": ip, "ports": [{"name": "http", "port": 80}]}})

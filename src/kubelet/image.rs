@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_without_a_policy_depends_on_the_tag() {
+    fn default_pull_policy_depends_on_tag() {
         for (image, expected) in [
             ("web", "Always"),
             ("web:latest", "Always"),
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absent_image_is_looked_for_first_and_pulled_then() {
+    fn absent_image_is_checked_locally_then_pulled() {
         let web = container("web:1", None);
         let mut puller = Puller::default();
         let pull = |never| Some(PodStep::PullImage { image: "web:1".into(), always: false, never, logins: vec![] });

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_the_node_writes_can_only_be_read() {
+    fn kubelet_written_volumes_are_read_only() {
         let volumes = json!([{"name": "a", "configMap": {"name": "c"}}, {"name": "b", "secret": {"secretName": "s"}},
             {"name": "c", "downwardAPI": {}}, {"name": "d", "projected": {"sources": []}},
             {"name": "e", "emptyDir": {}}, {"name": "f", "hostPath": {"path": "/srv"}}]);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_is_at_one_place_from_the_root() {
+    fn mount_paths_are_normalized_and_deduplicated() {
         let mounts = json!([{"name": "a", "mountPath": "data"}, {"name": "b", "mountPath": "/x/"},
             {"name": "c", "mountPath": "//x"}]);
         let spec = build(&json!({"containers": [{"name": "web", "volumeMounts": mounts}]})).unwrap();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_must_not_be_root_is_refused_unless_that_is_certain() {
+    fn run_as_non_root_requires_a_known_non_root_user() {
         let non_root = |user: Value| json!({"securityContext": {"runAsNonRoot": true, "runAsUser": user}, "containers": [{"name": "web"}]});
         let of_user = "container's runAsUser breaks non-root policy";
         let of_image = "container has runAsNonRoot and image will run as root";
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_alone_leaves_the_images_user() {
+    fn run_as_group_alone_keeps_the_image_user() {
         let pod = json!({"securityContext": {"runAsGroup": 5}, "containers": [{"name": "web"}]});
         for (image_user, expected) in [(None, "0:5"), (Some("nginx:nginx"), "nginx:5"), (Some("1000"), "1000:5")] {
             assert_eq!(build_of(image_user, &pod).unwrap().security.user.as_deref(), Some(expected));
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn only_name_and_image_make_a_container_another() {
+    fn hash_covers_only_name_and_image() {
         let hash_of = |c: Value| hash(&serde_json::from_value(c).unwrap());
         let web = hash_of(json!({"name": "web", "image": "web:1"}));
         assert_eq!(web, hash_of(json!({"name": "web", "image": "web:1", "tty": true})));

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_goes_to_its_registry_alone() {
+    fn credentials_match_only_their_registry() {
         for (scope, image, expected) in [
             ("https://index.docker.io/v1/", "nginx:1", true),
             ("docker.io", "team/app", true),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn both_formats_are_read_and_the_nearest_comes_first() {
+    fn reads_both_formats_and_sorts_longest_match_first() {
         let secret = |name: &str, format: &str, text: Value| {
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "namespace": "shop"},
                 "type": format!("kubernetes.io/{format}"), "data": {format!(".{format}"): STANDARD.encode(text.to_string())}})

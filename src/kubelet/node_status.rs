@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_shown_once_per_change_with_stable_transitions() {
+    fn status_is_published_once_per_change_with_stable_transitions() {
         let (config, view) = (world::config(), world::view(&[]));
         let mut report = NodeReport::default();
         assert_eq!(report.publish(world::at(0), &view, &config, &RuntimeState::Unknown), None);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_agent_keeps_transition_times_and_what_it_knew() {
+    fn restarted_agent_keeps_transition_times_and_capacity() {
         let config = world::config();
         let mut report = NodeReport::default();
         report.set_runtime_info(info());

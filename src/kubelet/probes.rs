@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn three_failures_of_liveness_condemn_the_container_once() {
+    fn three_liveness_failures_request_one_restart() {
         let web = container(&json!({"livenessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
         for (t, verdict) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Restart(None))] {
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_condemned_and_no_command_asked_for_while_the_runtime_is_away() {
+    fn no_restart_or_exec_probe_while_runtime_is_down() {
         let exec = json!({"exec": {"command": ["ok"]}, "periodSeconds": 1});
         let web = container(&json!({"livenessProbe": tcp(), "readinessProbe": exec}));
         let mut probes = Probes::begin(&web, at(0), false, false);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_ready_stays_so_after_an_agent_restart() {
+    fn readiness_survives_agent_restart() {
         let web = container(&json!({"startupProbe": tcp(), "readinessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(100), true, true);
         assert_eq!((probes.started, probes.ready), (true, true));
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_nobody_waits_for_changes_nothing() {
+    fn unexpected_result_is_ignored() {
         let web = container(&json!({"readinessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
         assert_eq!(probes.record(at(1), ProbeKind::Readiness, true, true), ProbeOutcome::Nothing);

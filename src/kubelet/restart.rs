@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_minutes_of_running_forgive_earlier_crashes() {
+    fn backoff_resets_after_ten_minutes_of_running() {
         let mut crash = CrashLoop::default();
         for t in [10, 20, 40] {
             crash.restarted(at(t));

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_follows_its_file_and_outlives_a_typing_error() {
+    fn pod_follows_its_file_and_survives_an_invalid_edit() {
         let mut view = world::view(&[json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}})]);
         let Some(Change::Create { key, object }) = planned(&view, Some(POD)) else { panic!("the pod was not created") };
         assert_eq!(key, Key::new(&kinds::POD, "default", "dns-n1"));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_come_from_windows() {
+    fn manifest_may_have_bom_and_crlf() {
         let text = format!("\u{feff}{}", POD.replace('\n', "\r\n"));
         assert_eq!(read("n1", "f", text.as_bytes()).unwrap()["spec"], read("n1", "f", POD.as_bytes()).unwrap()["spec"]);
     }

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_and_host_paths() {
+    fn dirs_and_host_paths() {
         assert_eq!(
             resolve(&json!({"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}})),
             Ok(VolumeSource::Empty { memory: true, limit: Some(1 << 20) })
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pods_group_owns_its_volumes_and_reads_its_files() {
+    fn fs_group_owns_volumes_and_can_read_files() {
         let security = json!({"fsGroup": 2000});
         let key = json!({"name": "v", "secret": {"secretName": "s", "defaultMode": 256}});
         let key = resolve_for(&security, &key).unwrap();
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_mounted_is_named() {
+    fn mount_errors_name_the_cause() {
         for (volume, message) in [
             (json!({"name": "v", "configMap": {"name": "gone"}}), "configmap \"gone\" not found"),
             (json!({"name": "v", "secret": {"secretName": "gone"}}), "secret \"gone\" not found"),

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_none_gets_none() {
+    fn automount_can_be_disabled() {
         let containers = json!([{"name": "a"}]);
         let without = json!({"containers": containers, "automountServiceAccountToken": false});
         assert!(admitted(&Value::Null, &without).unwrap().get("volumes").is_none());
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_that_is_not_there_is_named() {
+    fn missing_account_is_named_in_the_error() {
         let Err(Rejected::Forbidden { message, .. }) = admitted(&Value::Null, &json!({"serviceAccountName": "robot"}))
         else {
             panic!("a pod with a missing service account must be rejected");

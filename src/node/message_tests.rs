@@ -102,7 +102,7 @@ fn one_of_each() -> Vec<Message> {
 }
 
 #[test]
-fn messages_come_back_in_order() {
+fn messages_round_trip_in_order() {
     let messages = one_of_each();
     let read = decode(&encode(&messages)).unwrap();
     // Decoded messages encode to the same bytes.
@@ -114,7 +114,7 @@ fn messages_come_back_in_order() {
 }
 
 #[test]
-fn what_travels_on_a_lane_is_read_from_it_and_from_no_other() {
+fn messages_are_accepted_only_on_their_lane() {
     for message in one_of_each() {
         let frame = encode(std::slice::from_ref(&message));
         let other = if message.lane() == Lane::Bulk { Lane::Control } else { Lane::Bulk };
@@ -124,7 +124,7 @@ fn what_travels_on_a_lane_is_read_from_it_and_from_no_other() {
 }
 
 #[test]
-fn what_a_newer_node_says_is_passed_over() {
+fn unknown_messages_are_skipped() {
     let mut parts: Vec<_> = one_of_each().iter().map(Message::to_bytes).collect();
     parts.insert(1, (77, b"new".to_vec()));
     // A known kind with an unknown payload.
@@ -143,7 +143,7 @@ fn frames_of_another_version_or_size_are_refused() {
 }
 
 #[test]
-fn much_goes_into_several_frames_and_the_largest_record_into_one() {
+fn many_messages_are_split_and_the_largest_record_fits_one_frame() {
     let mut messages = published(100, 30_000);
     messages.extend(published(1, MAX_RECORD_BYTES - 1_000));
     messages.extend(one_of_each());

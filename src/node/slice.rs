@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_are_as_short_on_a_slow_machine_as_on_a_fast_one() {
+    fn iteration_time_is_independent_of_machine_speed() {
         for micros in [100, 300, 1_000, 3_000] {
             let longest = settled(Duration::from_micros(micros));
             assert!(longest > TARGET_ITERATION / 4 && longest <= TARGET_ITERATION * 3 / 2, "{micros} us a piece: {longest:?}");
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn something_is_done_however_slow_it_is() {
+    fn minimum_work_is_done_on_any_machine() {
         assert_eq!(settled(Duration::from_secs(1)), Duration::from_secs(MIN_BUDGET as u64));
     }
 }

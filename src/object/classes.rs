@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_priority_is_its_classs() {
+    fn priority_comes_from_the_priority_class() {
         let preempts = "PreemptLowerPriority";
         for (class, name, value, policy) in [
             (json!("high"), "high", 9, "Never"),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_class_says_what_pods_cost_and_where_they_run() {
+    fn runtime_class_sets_overhead_and_scheduling() {
         let own = json!({"key": "a", "operator": "Exists"});
         let spec =
             filled(&json!({"runtimeClassName": "sandboxed", "nodeSelector": {"disk": "ssd"}, "tolerations": [own]}));

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_is_told_once_why_it_has_to_go() {
+    fn disruption_condition_is_set_once() {
         let mut pod = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
         pod["status"] = Disruption::Taint.updated_status(&pod, Wall(0)).unwrap();
         assert_eq!(Disruption::Taint.updated_status(&pod, Wall::from_secs(9)), None);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_counts_for_two_minutes_and_until_the_status_knows_it() {
+    fn entry_counts_until_expired_or_in_status() {
         let budget =
             json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "b", "uid": "u"}});
         let at = key(&Key::new(&kinds::POD_DISRUPTION_BUDGET, "shop", "b"));

@@ -82,21 +82,21 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pod_that_holds_has_a_slot() {
+    fn only_hold_pods_have_a_slot() {
         assert_eq!(slot(&json!({"metadata": {"name": "a", "namespace": "shop"}})), None);
         assert_eq!(slot(&pod(&json!({PARTITION: RUN, SLOT: "0", SLOT_OF: "u"}), "a")), None);
         assert_eq!(slot(&pod(&json!({PARTITION: HOLD}), "a")), Some(Slot("shop/a".into())));
     }
 
     #[test]
-    fn replicas_of_one_index_share_a_slot_whatever_they_are_called() {
+    fn replicas_with_the_same_index_share_a_slot() {
         let of = |name| slot(&pod(&json!({PARTITION: HOLD, SLOT: "0", SLOT_OF: "d-1"}), name));
         assert_eq!(of("db-abcde"), of("db-fghij"));
         assert_eq!(of("db-abcde"), Some(Slot("d-1/0".into())));
     }
 
     #[test]
-    fn long_names_stay_apart_and_within_bounds() {
+    fn long_slot_names_stay_unique_and_bounded() {
         let of = |end: &str| slot(&pod(&json!({PARTITION: HOLD}), &format!("{}{end}", "x".repeat(250)))).unwrap();
         assert_ne!(of("a"), of("b"));
         assert!(of("a").0.len() <= MAX_SLOT_BYTES);

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_names_neither_kind_nor_api_version() {
+    fn list_items_omit_kind_and_api_version() {
         let pod = json!({"apiVersion": "v1", "data": {"kind": "x"}, "kind": "Pod", "metadata": {}});
         let mut out = Vec::new();
         write_item(&mut out, &head(&kinds::POD), &write(&pod));
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_of_any_version_is_written_as_one_of_another() {
+    fn write_as_replaces_the_api_version() {
         let old = json!({"apiVersion": "v1beta1", "kind": "Pod", "metadata": {"annotations": {"metadata": "x"}}});
         let mut out = Vec::new();
         write_as(&mut out, &head(&kinds::POD), &write(&old));

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_docs_list_the_kinds_on_which_nothing_acts() {
+    fn docs_list_the_inert_kinds() {
         let docs = include_str!("../../docs/kinds.md");
         let list = docs.split_once("with the table of kinds. -->").expect("the list is marked").1;
         let list = list.split_once(".\n").expect("it ends with a full stop").0;
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_that_acts_is_no_inert_one() {
+    fn only_inert_kinds_warn() {
         for kind in [&POD, &DEPLOYMENT, &REPLICA_SET, &SERVICE, &NAMESPACE, &CONFIG_MAP, &LEASE] {
             assert_eq!(kind.warning(), None);
         }

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_given_what_it_does_not_say() {
+    fn pod_gets_default_requests_and_limits() {
         let item = json!({"type": "Container", "default": {"cpu": "500m", "memory": "1Gi"},
             "defaultRequest": {"cpu": "100m", "memory": "512Mi"}});
         let range = range(&json!([item]));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn breaches_are_said_as_upstream_says_them() {
+    fn violation_messages_match_upstream() {
         let one = |part: &str, cpu: &str, kind: &str| json!([{"type": kind, part: {"cpu": cpu}}]);
         let resources = |request: &str, limit: &str| json!({"requests": {"cpu": request}, "limits": {"cpu": limit}});
         let table = [
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_held_to_what_it_newly_asks_for() {
+    fn claim_is_checked_only_if_requests_change() {
         let range =
             range(&json!([{"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "2Gi"}}]));
         let claim = |size: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}});

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_allows_what_is_safe_and_what_it_was_told_however_it_is_written() {
+    fn safe_and_allowlisted_sysctls_are_allowed_in_either_notation() {
         let more = ["net/core/somaxconn".to_owned(), "kernel.msg*".to_owned()];
         for name in ["kernel/shm_rmid_forced", "net.core.somaxconn", "kernel.msgmax"] {
             assert!(is_allowed(name, &more), "{name}");

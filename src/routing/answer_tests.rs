@@ -55,7 +55,7 @@ fn addresses_are_answered() {
 }
 
 #[test]
-fn a_name_without_such_a_record_is_there_all_the_same() {
+fn existing_name_without_record_type_is_empty() {
     let table = [
         ("web.shop.svc.cluster.local", Kind::Aaaa),
         ("web.shop.svc.cluster.local", Kind::Other),
@@ -76,7 +76,7 @@ fn a_name_without_such_a_record_is_there_all_the_same() {
 }
 
 #[test]
-fn names_that_are_not_there_are_unknown() {
+fn missing_names_are_nxdomain() {
     let table = [
         "api.shop.svc.cluster.local",
         "web.svc.cluster.local",
@@ -99,7 +99,7 @@ fn names_that_are_not_there_are_unknown() {
 }
 
 #[test]
-fn other_names_are_asked_elsewhere() {
+fn external_names_are_forwarded() {
     for name in ["example.com", "notcluster.local", "local", "web", "", "1.2.0.192.in-addr.arpa", "b.a.8.ip6.arpa"] {
         assert_eq!(ask(name, Kind::A), Answer::Forward, "{name}");
         assert_eq!(ask(name, Kind::Ptr), Answer::Forward, "{name}");
@@ -125,7 +125,7 @@ fn pod_addresses_are_read_from_the_name() {
 }
 
 #[test]
-fn aliases_are_followed_to_where_the_cluster_ends() {
+fn cnames_are_followed_within_cluster() {
     let name = |n: &str| format!("{n}.shop.svc.cluster.local");
     let (within, web, out) = (name("in"), name("web"), name("out"));
     assert_eq!(ask(&within, Kind::A), records(vec![cname(&within, &web), a(&web, [10, 96, 7, 7])]));
@@ -145,7 +145,7 @@ fn aliases_are_followed_to_where_the_cluster_ends() {
 }
 
 #[test]
-fn the_zone_speaks_of_itself() {
+fn serves_soa_and_dns_version() {
     assert_eq!(ask("cluster.local", Kind::Soa), records(vec![record("cluster.local", Data::Soa)]));
     let version = "dns-version.cluster.local";
     assert_eq!(ask(version, Kind::Txt), records(vec![record(version, Data::Txt("1.1.0"))]));

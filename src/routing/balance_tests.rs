@@ -61,7 +61,7 @@ fn the_less_busy_of_two_is_chosen() {
 }
 
 #[test]
-fn those_tried_are_not_chosen_again() {
+fn tried_endpoints_are_skipped() {
     let (mut balancer, backends) = (Balancer::new(1), backends(3));
     let mut tried = Vec::new();
     while let Some(endpoint) = balancer.pick(at(0), client(1), &backends, &tried) {
@@ -72,7 +72,7 @@ fn those_tried_are_not_chosen_again() {
 }
 
 #[test]
-fn a_failed_endpoint_is_passed_over_then_probed_by_one() {
+fn failed_endpoint_is_ejected_then_probed_once() {
     let (mut balancer, backends) = (Balancer::new(1), backends(2));
     balancer.failed(at(0), address(0));
     balancer.closed(address(0));
@@ -104,7 +104,7 @@ fn a_failed_endpoint_is_passed_over_then_probed_by_one() {
 }
 
 #[test]
-fn when_all_have_failed_one_is_tried_all_the_same() {
+fn picks_an_endpoint_when_all_are_ejected() {
     let (mut balancer, backends) = (Balancer::new(1), backends(2));
     balancer.failed(at(0), address(1));
     balancer.failed(at(100), address(0));
@@ -113,7 +113,7 @@ fn when_all_have_failed_one_is_tried_all_the_same() {
 }
 
 #[test]
-fn a_client_keeps_its_endpoint_for_as_long_as_asked() {
+fn affinity_lasts_until_timeout() {
     let mut balancer = Balancer::new(7);
     let backends = Backends { affinity_seconds: Some(10), ..backends(8) };
     let mut pick = |now, client_id| balancer.pick(now, client(client_id), &backends, &[]).expect("an endpoint").address;
@@ -128,7 +128,7 @@ fn a_client_keeps_its_endpoint_for_as_long_as_asked() {
 }
 
 #[test]
-fn affinity_comes_back_to_an_endpoint_that_failed_and_leaves_one_that_goes() {
+fn affinity_survives_failure_but_not_removal() {
     let mut balancer = Balancer::new(7);
     let all = Backends { affinity_seconds: Some(600), ..backends(3) };
     let first = balancer.pick(at(0), client(1), &all, &[]).expect("an endpoint").address;
@@ -144,7 +144,7 @@ fn affinity_comes_back_to_an_endpoint_that_failed_and_leaves_one_that_goes() {
 }
 
 #[test]
-fn endpoints_that_went_are_forgotten_when_their_last_connection_ends() {
+fn removed_endpoint_is_dropped_after_last_connection() {
     let (mut balancer, two, none) = (Balancer::new(1), backends(2), Backends::default());
     let open = picked(&mut balancer, at(0), &two).expect("an endpoint");
     balancer.retain(&none);
@@ -155,7 +155,7 @@ fn endpoints_that_went_are_forgotten_when_their_last_connection_ends() {
 }
 
 #[test]
-fn not_more_clients_are_remembered_than_the_limit() {
+fn affinity_table_is_bounded() {
     let mut balancer = Balancer::new(1);
     let backends = Backends { affinity_seconds: Some(600), ..backends(2) };
     for i in 0..u32::try_from(MAX_AFFINITY_ENTRIES).expect("it fits") + 10 {

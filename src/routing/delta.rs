@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_applies_every_delta_has_the_same_routes() {
+    fn applying_all_deltas_reproduces_routes() {
         let (mut random, mut ours, mut theirs) = (StdRng::seed_from_u64(7), Routes::default(), Routes::default());
         for round in 0..400 {
             let (before, count) = (ours.clone(), random.random_range(0..40));

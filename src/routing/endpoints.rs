@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_become_one_object_by_their_ports() {
+    fn slices_are_grouped_into_subsets_by_port() {
         let end = |ip: &str, ready: bool, terminating: bool| json!({"addresses": [ip], "conditions": {"ready": ready, "terminating": terminating}, "nodeName": "n1"});
         let slices = [
             slice(80, &json!([end("10.0.0.1", true, false), end("10.0.0.2", false, false)])),
@@ -155,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_user_has_made_stays() {
+    fn user_written_endpoints_are_kept() {
         let own = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "web", "namespace": "shop"}});
         assert_eq!(endpoints(&view(&[service(), own]), &key(), &[slice(80, &json!([]))]), None);
         assert_eq!(endpoints(&view(&[service()]), &key(), &[]), None, "a Service without a selector");
     }
 
     #[test]
-    fn more_than_a_thousand_are_cut_off_and_said() {
+    fn over_1000_addresses_are_truncated_and_annotated() {
         let many: Vec<Value> =
             (0..1100).map(|n| json!({"addresses": [format!("10.0.{}.{}", n / 256, n % 256)]})).collect();
         let built = endpoints(&view(&[service()]), &key(), &[slice(80, &json!(many))]).unwrap();

@@ -36,7 +36,7 @@ fn fenced() -> Fence {
 }
 
 #[test]
-fn only_a_newer_generation_fences_and_a_late_answer_does_not_lift_it() {
+fn only_newer_generation_fences_and_late_answer_is_ignored() {
     let mut fence = Fence::default();
     fence.on_routes(Mono::default(), &with(vec![writer("db", 2)]));
     for (generation, blocked) in [(1, 0), (2, 0), (3, 1), (2, 1)] {
@@ -47,7 +47,7 @@ fn only_a_newer_generation_fences_and_a_late_answer_does_not_lift_it() {
 }
 
 #[test]
-fn a_fence_outlives_the_pod_and_a_handover_until_the_address_is_reused() {
+fn fence_survives_pod_deletion_and_handover_until_address_reuse() {
     let mut fence: Fence = serde_json::from_slice(&serde_json::to_vec(&fenced()).unwrap()).unwrap();
     let later = Mono(DELETED_POD_RETENTION * 2);
     for now in [Mono::default(), later] {

@@ -67,7 +67,7 @@ impl Segment {
 }
 
 #[test]
-fn an_address_moves_within_two_seconds_and_stays_whoever_comes_back() {
+fn address_fails_over_within_two_seconds_and_does_not_fail_back() {
     for phase in (0..300).step_by(20) {
         for (isolated, next) in [(0, 1), (2, 0)] {
             let mut segment = Segment::new(3);
@@ -104,7 +104,7 @@ fn one_broken_link_does_not_take_the_address_from_the_node_with_the_pod() {
 }
 
 #[test]
-fn a_holder_that_loses_its_link_to_the_pod_is_relieved() {
+fn holder_that_loses_link_to_pod_is_preempted() {
     let mut segment = Segment::new(3);
     (segment.broken, segment.fitness) = (vec![[0, 1]], vec![(2, 2), (2, 0), (3, 0)]);
     segment.run(3_000);
@@ -114,7 +114,7 @@ fn a_holder_that_loses_its_link_to_the_pod_is_relieved() {
 }
 
 #[test]
-fn without_a_third_node_clients_are_called_back_to_the_node_with_the_pod() {
+fn two_nodes_reannounce_from_node_with_pod() {
     let mut segment = Segment::new(2);
     segment.broken = vec![[0, 1]];
     segment.run(2_000);
@@ -125,7 +125,7 @@ fn without_a_third_node_clients_are_called_back_to_the_node_with_the_pod() {
 }
 
 #[test]
-fn two_holders_that_do_not_hear_each_other_are_reduced_to_one_by_a_third_node() {
+fn third_node_relay_resolves_two_holders() {
     let mut segment = Segment::new(3);
     segment.isolate(0);
     segment.run(3_000);
@@ -135,7 +135,7 @@ fn two_holders_that_do_not_hear_each_other_are_reduced_to_one_by_a_third_node() 
 }
 
 #[test]
-fn a_pod_that_nobody_reaches_moves_no_address() {
+fn unreachable_pod_causes_no_failover() {
     let mut segment = Segment::new(3);
     // The holder notices first.
     segment.fitness[0] = (2, 2);
@@ -146,7 +146,7 @@ fn a_pod_that_nobody_reaches_moves_no_address() {
 }
 
 #[test]
-fn outdated_routes_lose_the_address_at_the_next_beat_but_not_to_frozen_ones() {
+fn outdated_holder_yields_at_next_heartbeat_but_not_to_frozen_node() {
     let mut segment = Segment::new(3);
     segment.freshness = vec![Freshness::Outdated, Freshness::Frozen, Freshness::Current];
     segment.fitness[2] = (2, 2);
@@ -155,7 +155,7 @@ fn outdated_routes_lose_the_address_at_the_next_beat_but_not_to_frozen_ones() {
 }
 
 #[test]
-fn a_seat_of_an_older_build_is_taken_over() {
+fn state_of_older_build_is_parsed() {
     let old = r#"{"claim": {"company": 3, "term": 4, "lot": 9}, "company": 3,
         "stage": {"Holding": {"announcements": 0}}, "due": {"secs": 1, "nanos": 0}}"#;
     let election: AddressElection = serde_json::from_str(old).unwrap();

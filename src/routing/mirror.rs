@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_by_hand_is_mirrored_unless_it_says_otherwise() {
+    fn written_endpoints_are_mirrored_unless_skipped() {
         let (mut view, key) = (view([service("nas", json!({"ports": [{"port": 80}]}))]), service_key("nas"));
         let mut written = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "nas", "namespace": key.namespace},
             "subsets": [{"addresses": [{"ip": "192.0.2.7"}, {"ip": "127.0.0.1"}], "notReadyAddresses": [{"ip": "192.0.2.8"}],

@@ -58,7 +58,7 @@ fn a_service_listens_at_its_address_and_its_node_port() {
 }
 
 #[test]
-fn an_unnamed_port_is_called_by_its_number() {
+fn unnamed_port_is_labelled_by_number() {
     let spec = json!({"clusterIP": "10.96.7.7", "selector": {"app": "web"}, "ports": [{"port": 80}]});
     let routes = routed([service("web", spec), pod("a", "10.240.0.5")]);
     assert_eq!(routes.listeners.values().next().map(|b| b.service.as_str()), Some("shop/web:80"));
@@ -84,7 +84,7 @@ fn only_ready_endpoints_get_traffic_unless_none_is() {
 }
 
 #[test]
-fn pods_of_a_node_that_does_not_answer_get_no_traffic_even_if_nobody_else_is_there() {
+fn pods_on_unreachable_node_get_no_traffic() {
     let gone = |pod: Value| unready(on("n2", pod));
     let (a, b) = (pod("a", "10.240.2.5"), pod("b", "10.240.2.6"));
     let lone = routed([web(), gone(a.clone()), gone(terminating(b.clone()))]);
@@ -150,7 +150,7 @@ fn affinity_is_read_with_its_default() {
 }
 
 #[test]
-fn slices_that_a_user_made_count() {
+fn user_written_slices_are_used() {
     let spec = json!({"clusterIP": "10.96.7.7", "ports": [{"name": "http", "port": 80}]});
     let endpoints = json!([
         {"addresses": ["192.0.2.7", "192.0.2.8"]},
@@ -212,7 +212,7 @@ fn names_of_a_headless_service() {
 }
 
 #[test]
-fn names_of_an_external_name_and_of_half_made_services() {
+fn names_of_external_name_and_incomplete_services() {
     let routes = routed([
         service("out", json!({"type": "ExternalName", "externalName": "Example.COM."})),
         service("blank", json!({"type": "ExternalName"})),

@@ -48,7 +48,7 @@ fn api() -> Value {
 }
 
 #[test]
-fn what_did_not_change_is_shared() {
+fn unchanged_parts_are_shared() {
     let mut view = view([]);
     show_all(&mut view, web());
     show_all(&mut view, api());
@@ -68,7 +68,7 @@ fn what_did_not_change_is_shared() {
 }
 
 #[test]
-fn nothing_new_is_no_update() {
+fn unchanged_routes_yield_no_update() {
     let mut view = view([]);
     show_all(&mut view, web());
     show_all(&mut view, pod("web-1", "10.240.0.5"));
@@ -85,7 +85,7 @@ fn nothing_new_is_no_update() {
 }
 
 #[test]
-fn the_first_service_has_a_place_that_two_claim() {
+fn first_service_wins_conflicting_listener() {
     let mut second = api();
     second["spec"]["clusterIP"] = json!("10.96.7.7");
     second["spec"]["ports"][0]["port"] = json!(80);

@@ -16,7 +16,7 @@ fn addresses(slices: &[Value]) -> Vec<&str> {
 }
 
 #[test]
-fn a_slice_has_all_that_kubernetes_puts_there() {
+fn slice_has_all_upstream_fields() {
     let slices = slices_of([web(), pod("web-1", "10.240.0.5")]);
     assert_eq!(slices.len(), 1);
     let owner = uid(&service_key("web")).to_string();
@@ -72,7 +72,7 @@ fn conditions_follow_readiness_and_deletion() {
 }
 
 #[test]
-fn only_living_pods_of_the_selector_and_namespace_are_endpoints() {
+fn only_running_selected_pods_are_endpoints() {
     let with = |path: &str, value: Value| {
         let mut pod = pod("other", "10.240.0.9");
         *pod.pointer_mut(path).expect("the path is there") = value;
@@ -154,7 +154,7 @@ fn a_service_without_pods_has_one_empty_slice_that_keeps_its_name() {
 }
 
 #[test]
-fn services_without_selector_have_no_slices_of_ours() {
+fn services_without_selector_get_no_slices() {
     let table = [
         json!({"clusterIP": "10.96.7.7", "ports": [{"port": 80}]}),
         json!({"clusterIP": "10.96.7.7", "selector": {}, "ports": [{"port": 80}]}),
@@ -182,7 +182,7 @@ fn headless_services_mark_their_slices_and_name_their_hosts() {
 }
 
 #[test]
-fn names_differ_between_services_and_turns() {
+fn slice_names_differ_between_service_incarnations() {
     let first = slices_of([web()]);
     let mut again = web();
     again["metadata"]["uid"] = json!("00000000-0000-4000-8000-000000000001");
@@ -193,7 +193,7 @@ fn names_differ_between_services_and_turns() {
 }
 
 #[test]
-fn only_what_a_slice_shows_makes_it_be_computed_again() {
+fn only_relevant_pod_changes_affect_slices() {
     let base = || pod("web-1", "10.240.0.5");
     let other = || {
         let spec = json!({"clusterIP": "10.96.7.8", "selector": {"app": "shop"}, "ports": [{"port": 80}]});
@@ -228,7 +228,7 @@ fn only_what_a_slice_shows_makes_it_be_computed_again() {
 }
 
 #[test]
-fn pods_that_come_and_go_and_services_themselves_affect() {
+fn pod_and_service_lifecycle_affects_slices() {
     let mut view = view([web()]);
     let come = show(&mut view, pod("web-1", "10.240.0.5"));
     assert_eq!(affected(&view, &come), [service_key("web")]);

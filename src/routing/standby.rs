@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ready_pod_goes_first() {
+    fn ready_pod_takes_precedence() {
         let pods = vec![silenced(pod("a", "10.240.1.2")), pod("b", "10.240.1.3")];
         assert_eq!(endpoints(pods, &["n1"]), (vec!["10.240.1.3".into()], false));
     }

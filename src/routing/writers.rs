@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binding_that_is_shown_after_the_start_is_noticed() {
+    fn binding_that_arrives_after_startup_is_noticed() {
         let mut view = cluster();
         let (_, mut read) = Reader::track(&view, |reader| Writers::of(reader, "n1"));
         apply_change(&mut view, binding("n1", 0).write());

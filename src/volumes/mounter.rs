@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_folder_that_was_deleted_by_hand_is_not_made_again() {
+    async fn manually_deleted_dir_is_not_recreated() {
         let top = tempfile::tempdir().unwrap();
         let volume_dir = VolumeDir::of(top.path(), "pvc-1").unwrap();
         volume_dir.promote(&volume_dir.prepare_new().unwrap(), 0).unwrap();

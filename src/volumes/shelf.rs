@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_that_is_kept_aside_never_meets_an_older_name_and_outlives_the_volume() {
+    fn set_aside_data_gets_unique_names_and_outlives_the_volume() {
         let top = tempfile::tempdir().unwrap();
         let volume_dir = VolumeDir::of(top.path(), "pvc-1").unwrap();
         for note in ["first", "second"] {

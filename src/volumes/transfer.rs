@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_end_that_takes_nothing_is_given_up() {
+    async fn stalled_peer_times_out() {
         let ((mut near, _far), limit) = (tokio::io::duplex(8), Duration::from_millis(50));
         write_with_timeout(&[0; 8], &mut near, limit).await.unwrap();
         assert_eq!(write_with_timeout(&[0], &mut near, limit).await.unwrap_err().kind(), ErrorKind::TimedOut);

@@ -8,7 +8,7 @@ const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SCALERS: &str = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
 
 #[tokio::test]
-async fn a_deployment_grows_with_its_load_and_shrinks_when_that_is_over() {
+async fn deployment_scales_up_with_load_and_back_down() {
     let cluster = Cluster::new().await;
     let mut web = deployment("web", 1);
     web["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "500m"}});
@@ -37,7 +37,7 @@ async fn a_deployment_grows_with_its_load_and_shrinks_when_that_is_over() {
 }
 
 #[tokio::test]
-async fn an_autoscaler_says_what_it_lacks() {
+async fn autoscaler_reports_missing_requests_and_targets() {
     let cluster = Cluster::new().await;
     cluster.create(DEPLOYMENTS, &deployment("web", 2)).await;
     for name in ["web", "none"] {

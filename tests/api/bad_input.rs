@@ -114,7 +114,7 @@ async fn refuse_all(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn what_nobody_should_send_is_refused_and_nothing_is_stored() {
+async fn bad_bodies_are_rejected_and_nothing_is_stored() {
     let cluster = Cluster::new().await;
     cluster
         .create(

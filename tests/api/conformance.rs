@@ -28,7 +28,7 @@ async fn until_running(cluster: &Cluster, pod: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_revision_is_byte_for_byte_what_go_writes_and_lives_as_any_object() {
+async fn controller_revision_matches_upstream_bytes_and_supports_crud() {
     const SETS: &str = "/apis/apps/v1/namespaces/default/daemonsets";
     const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
     const DATA: &str = concat!(
@@ -76,7 +76,7 @@ async fn workloads_whose_selectors_match_each_others_pods_keep_their_own() {
 }
 
 #[tokio::test]
-async fn a_quota_follows_the_life_of_all_that_it_counts() {
+async fn quota_usage_follows_every_counted_kind() {
     let cluster = started().await;
     let (quotas, sets) = (format!("{HERE}/resourcequotas"), "/apis/apps/v1/namespaces/default/replicasets");
     let hard = json!({"configmaps": "9", "secrets": "9", "replicationcontrollers": "9", "count/replicasets.apps": "9",
@@ -110,7 +110,7 @@ async fn a_quota_follows_the_life_of_all_that_it_counts() {
 }
 
 #[tokio::test]
-async fn a_limit_range_fills_in_what_a_pod_leaves_open_of_each_resource() {
+async fn limit_range_fills_in_missing_resources() {
     let cluster = started().await;
     let amounts = |cpu: &str, size: u32| json!({"cpu": cpu, "memory": format!("{size}Mi"), "ephemeral-storage": format!("{size}Gi")});
     let item = json!({"type": "Container", "min": amounts("50m", 100), "max": amounts("500m", 500),
@@ -129,7 +129,7 @@ async fn a_limit_range_fills_in_what_a_pod_leaves_open_of_each_resource() {
 }
 
 #[tokio::test]
-async fn a_pod_makes_room_on_a_resource_that_a_client_gave_the_node_and_says_so() {
+async fn preemption_works_on_extended_resources() {
     let cluster = started().await;
     let three = json!({"example.com/dongle": "3"});
     let more = json!({"status": {"capacity": three, "allocatable": three}});
@@ -155,7 +155,7 @@ async fn a_pod_makes_room_on_a_resource_that_a_client_gave_the_node_and_says_so(
 }
 
 #[tokio::test]
-async fn who_finds_a_port_of_the_host_taken_says_so_and_runs_when_it_is_free() {
+async fn host_port_conflict_is_reported_and_pod_runs_when_port_is_free() {
     const SETS: &str = "/apis/apps/v1/namespaces/default/statefulsets";
     let cluster = started().await;
     let port = |ip: &str, protocol: &str| json!({"ports": [{"containerPort": 80, "hostPort": 21_017, "hostIP": ip, "protocol": protocol}]});

@@ -122,7 +122,7 @@ async fn openapi_follows_the_definition() {
 }
 
 #[tokio::test]
-async fn what_the_schema_forbids_is_refused_in_upstreams_words() {
+async fn schema_violations_are_rejected_with_upstream_messages() {
     let cluster = defined().await;
     let (_, first) = fixture();
     let refused = async |edit: fn(&mut Value)| {
@@ -180,7 +180,7 @@ async fn unknown_fields_are_refused_warned_of_or_dropped() {
 }
 
 #[tokio::test]
-async fn spec_and_status_are_written_apart_and_changes_are_counted() {
+async fn status_subresource_is_separate_and_generation_counts_spec_changes() {
     let cluster = with_first().await;
     let status = json!({"status": {"replicas": 2, "selector": "app=w", "conditions": [{"type": "Ready", "status": "True"}, {"type": "Able", "status": "False"}]}});
     let (_, ignored) = cluster.patch("merge", FIRST, &status).await;
@@ -212,7 +212,7 @@ async fn spec_and_status_are_written_apart_and_changes_are_counted() {
 }
 
 #[tokio::test]
-async fn without_a_status_apart_it_is_a_field_like_any_other() {
+async fn status_without_a_subresource_is_an_ordinary_field() {
     let cluster = started().await;
     let (mut definition, mut first) = fixture();
     let version = &mut definition["spec"]["versions"][0];
@@ -282,7 +282,7 @@ async fn an_object_is_changed_through_a_version_that_is_not_its_own() {
 }
 
 #[tokio::test]
-async fn an_object_lives_and_dies_and_its_watch_tells() {
+async fn object_lifecycle_appears_in_its_watch() {
     let cluster = defined().await;
     let mut watch = Watch::of(&cluster, WIDGETS).await;
     let created = cluster.create(WIDGETS, &fixture().1).await;
@@ -344,7 +344,7 @@ async fn lists_are_selected_paged_and_printed() {
 }
 
 #[tokio::test]
-async fn who_applies_owns_fields_by_the_schema() {
+async fn server_side_apply_tracks_ownership_by_schema() {
     let cluster = defined().await;
     let apply = async |manager: &str, force: bool, object: &Value| {
         let path = format!("{FIRST}?fieldManager={manager}&force={force}");
@@ -393,7 +393,7 @@ async fn old_objects_get_the_defaults_of_a_new_schema() {
 }
 
 #[tokio::test]
-async fn a_definition_goes_with_its_objects() {
+async fn deleting_a_crd_deletes_its_objects() {
     let cluster = with_first().await;
     let held = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "held", "finalizers": ["test.dev/hold"]}, "spec": {"color": "red"}});
     cluster.create(WIDGETS, &held).await;
@@ -514,7 +514,7 @@ async fn rules_are_enforced_where_an_object_is_written() {
 }
 
 #[tokio::test]
-async fn rules_that_make_no_sense_are_refused_and_those_that_are_not_enforced_are_told() {
+async fn invalid_rules_are_rejected_and_unsupported_ones_warn() {
     let cluster = started().await;
     let (code, status) = cluster.post(DEFINITIONS, &with_rules(&json!([{"rule": "self.colour == 'red'"}]))).await;
     let why =

@@ -32,7 +32,7 @@ fn items(list: &Value) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_job_runs_to_its_end_and_goes_with_its_pods() {
+async fn job_completes_and_is_deleted_with_its_pods() {
     let cluster = Cluster::new().await;
     set_exit_code(&cluster, "pi:1", 0);
     let created = cluster.create(JOBS, &job("pi", "pi:1", &json!({"completions": 3, "parallelism": 2}))).await;
@@ -84,7 +84,7 @@ async fn until_allowed(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_budget_lets_no_more_go_than_it_allows() {
+async fn disruption_budget_limits_evictions() {
     let cluster = Cluster::new().await;
     let pods = guarded(&cluster).await;
     assert_eq!(evict(&cluster, &pods[0], &json!({"dryRun": ["All"]})).await.0, 201);
@@ -115,7 +115,7 @@ async fn two_evictions_at_once_do_not_both_spend_the_last_disruption() {
 }
 
 #[tokio::test]
-async fn a_pod_of_two_budgets_is_an_error_and_one_of_none_goes() {
+async fn eviction_fails_with_two_budgets_and_succeeds_with_none() {
     let cluster = Cluster::new().await;
     let pods = guarded(&cluster).await;
     let all = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "all"},

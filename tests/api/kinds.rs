@@ -246,7 +246,7 @@ async fn check_lifecycle(cluster: &Cluster, kind: &'static Kind) {
 }
 
 #[tokio::test]
-async fn every_kind_lives_and_dies() {
+async fn every_kind_supports_its_full_lifecycle() {
     let cluster = Cluster::new().await;
     for kind in SERVED {
         check_lifecycle(&cluster, kind).await;
@@ -278,7 +278,7 @@ async fn a_dry_run_of_every_kind_leaves_no_trace() {
 }
 
 #[tokio::test]
-async fn what_is_computed_is_there_again_after_its_deletion() {
+async fn projected_objects_are_recreated_after_deletion() {
     let cluster = Cluster::new().await;
     let maps = "/api/v1/namespaces/default/configmaps";
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -312,7 +312,7 @@ async fn what_is_computed_is_there_again_after_its_deletion() {
 }
 
 #[tokio::test]
-async fn a_namespace_that_is_finalized_does_not_wait_for_what_is_in_it() {
+async fn finalized_namespace_does_not_wait_for_its_contents() {
     let cluster = Cluster::new().await;
     let namespace = "/api/v1/namespaces/stuck";
     cluster
@@ -340,7 +340,7 @@ async fn a_namespace_that_is_finalized_does_not_wait_for_what_is_in_it() {
 }
 
 #[tokio::test]
-async fn what_every_node_computes_cannot_be_written() {
+async fn projected_objects_cannot_be_written() {
     let cluster = Cluster::new().await;
     for path in [
         "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n1",
@@ -370,7 +370,7 @@ async fn what_every_node_computes_cannot_be_written() {
 }
 
 #[tokio::test]
-async fn a_status_brings_labels_and_the_like_with_it() {
+async fn status_write_also_applies_labels_and_annotations() {
     let cluster = Cluster::new().await;
     let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
     let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";

@@ -43,7 +43,7 @@ async fn warned(cluster: &Cluster, path: &str, object: &Value) -> (u16, Vec<Stri
 }
 
 #[tokio::test]
-async fn a_pod_that_breaks_what_is_enforced_is_refused() {
+async fn pod_violating_the_enforced_level_is_rejected() {
     let cluster = Cluster::new().await;
     shop(&cluster, &[("enforce", "restricted"), ("enforce-version", "v1.30")]).await;
     let pods = path("/api/v1", "pods");
@@ -73,7 +73,7 @@ async fn a_pod_that_breaks_what_is_enforced_is_refused() {
 }
 
 #[tokio::test]
-async fn who_only_warns_lets_in() {
+async fn warn_level_admits_with_a_warning() {
     let cluster = Cluster::new().await;
     shop(&cluster, &[("warn", "baseline")]).await;
     let warning = "299 - \"would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)\"";
@@ -82,7 +82,7 @@ async fn who_only_warns_lets_in() {
 }
 
 #[tokio::test]
-async fn what_controllers_make_is_refused_too_and_their_templates_are_let_in() {
+async fn controller_pods_are_rejected_but_their_templates_are_admitted() {
     let cluster = Cluster::new().await;
     shop(&cluster, &[("enforce", "baseline")]).await;
     let mut web = deployment("web", 1);
@@ -103,7 +103,7 @@ async fn what_controllers_make_is_refused_too_and_their_templates_are_let_in() {
 }
 
 #[tokio::test]
-async fn labels_must_say_something_and_pods_that_are_there_are_told_of() {
+async fn labels_are_validated_and_existing_pods_cause_warnings() {
     let cluster = Cluster::new().await;
     shop(&cluster, &[]).await;
     cluster.create(&path("/api/v1", "pods"), &on_host("a")).await;
@@ -133,7 +133,7 @@ async fn labels_must_say_something_and_pods_that_are_there_are_told_of() {
 }
 
 #[tokio::test]
-async fn the_clusters_default_counts_at_once_and_for_all_but_its_own_pods() {
+async fn cluster_default_applies_at_once_except_to_system_pods() {
     let cluster = Cluster::new().await;
     let set = |level: &str| json!({"metadata": {"labels": {"skein.dev/default-pod-security": level}}});
     assert_eq!(cluster.patch("merge", "/api/v1/namespaces/kube-system", &set("none")).await.0, 422);

@@ -56,7 +56,7 @@ async fn a_policy_acts_once_it_is_bound_and_takes_parameters() {
 }
 
 #[tokio::test]
-async fn a_policy_may_only_warn_and_pass_by_what_its_conditions_leave_out() {
+async fn policy_can_warn_and_skips_unmatched_conditions() {
     let cluster = started().await;
     let spec = json!({"matchConditions": [{"name": "named", "expression": "object.metadata.name.startsWith('x-')"}],
         "validations": [{"expression": "has(object.data)", "message": "it is empty"}]});
@@ -78,7 +78,7 @@ async fn a_policy_may_only_warn_and_pass_by_what_its_conditions_leave_out() {
 }
 
 #[tokio::test]
-async fn what_controllers_make_is_judged_too() {
+async fn policy_applies_to_objects_created_by_controllers() {
     let cluster = started().await;
     let elsewhere = json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}});
     let mut none = binding("elsewhere", "none", &["Deny"]);

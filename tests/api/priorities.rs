@@ -28,7 +28,7 @@ async fn refused(cluster: &Cluster, path: &str, object: &Value) -> (u16, String)
 }
 
 #[tokio::test]
-async fn pods_get_what_their_classes_say() {
+async fn pods_get_values_from_their_classes() {
     let cluster = Cluster::new().await;
     let critical = format!("{CLASSES}/system-node-critical");
     cluster.until(&critical, |class| class["value"] == 2_000_001_000).await;
@@ -81,7 +81,7 @@ async fn controllers_pods_get_their_class_too() {
 }
 
 #[tokio::test]
-async fn a_less_important_pod_makes_room_and_is_told_why() {
+async fn lower_priority_pod_is_preempted_with_an_event() {
     let cluster = Cluster::new().await;
     cluster.create(CLASSES, &class("high", 100)).await;
     for name in ["a", "b"] {
@@ -104,7 +104,7 @@ async fn a_less_important_pod_makes_room_and_is_told_why() {
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_run_a_pod_refuses_it_and_few_more_are_made() {
+async fn kubelet_rejects_an_oversized_pod_and_recreation_backs_off() {
     let cluster = Cluster::new().await;
     let mut web = deployment("web", 1);
     web["spec"]["template"]["spec"]["nodeName"] = "n1".into();

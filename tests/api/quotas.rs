@@ -33,7 +33,7 @@ async fn used(cluster: &Cluster, used: &Value) {
 }
 
 #[tokio::test]
-async fn a_quota_is_never_exceeded_and_what_goes_makes_room_at_once() {
+async fn quota_is_never_exceeded_and_deletion_frees_it_at_once() {
     let cluster = started().await;
     cluster.create(QUOTAS, &quota(&json!({"pods": "3", "requests.cpu": "1"}))).await;
     used(&cluster, &json!({"pods": "0", "requests.cpu": "0"})).await;
@@ -67,7 +67,7 @@ async fn a_quota_is_never_exceeded_and_what_goes_makes_room_at_once() {
 }
 
 #[tokio::test]
-async fn what_a_client_says_of_the_status_is_shown_until_it_is_counted_anew() {
+async fn client_written_status_is_shown_until_recomputed() {
     let cluster = started().await;
     cluster.create(QUOTAS, &quota(&json!({"pods": "3"}))).await;
     used(&cluster, &json!({"pods": "0"})).await;
@@ -78,7 +78,7 @@ async fn what_a_client_says_of_the_status_is_shown_until_it_is_counted_anew() {
 }
 
 #[tokio::test]
-async fn what_controllers_make_is_counted_and_the_owner_tells_what_is_not_made() {
+async fn controller_pods_are_counted_and_the_owner_reports_rejections() {
     let cluster = started().await;
     cluster.create(QUOTAS, &quota(&json!({"pods": "2", "count/replicasets.apps": "5"}))).await;
     cluster.create(DEPLOYMENTS, &deployment("web", 4)).await;
@@ -95,7 +95,7 @@ async fn what_controllers_make_is_counted_and_the_owner_tells_what_is_not_made()
 }
 
 #[tokio::test]
-async fn of_runs_that_are_due_at_once_no_more_are_made_than_there_is_room_for() {
+async fn concurrent_cron_jobs_do_not_exceed_the_quota() {
     const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
     const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
     let cluster = started().await;
@@ -120,7 +120,7 @@ async fn of_runs_that_are_due_at_once_no_more_are_made_than_there_is_room_for() 
 }
 
 #[tokio::test]
-async fn a_stateful_set_goes_on_when_there_is_room_again() {
+async fn stateful_set_continues_when_the_quota_is_raised() {
     const SETS: &str = "/apis/apps/v1/namespaces/default/statefulsets";
     let cluster = started().await;
     cluster.create(QUOTAS, &quota(&json!({"pods": "1"}))).await;
@@ -136,7 +136,7 @@ async fn a_stateful_set_goes_on_when_there_is_room_again() {
 }
 
 #[tokio::test]
-async fn a_service_that_comes_to_take_more_is_counted_too() {
+async fn service_update_that_uses_more_quota_is_charged() {
     let cluster = started().await;
     cluster.create(QUOTAS, &quota(&json!({"services": "3", "services.nodeports": "1"}))).await;
     let service = |name: &str| json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});
@@ -156,7 +156,7 @@ async fn a_service_that_comes_to_take_more_is_counted_too() {
 }
 
 #[tokio::test]
-async fn a_limit_range_completes_pods_before_anybody_judges_them() {
+async fn limit_range_defaults_are_applied_before_validation() {
     let cluster = started().await;
     let item = json!({"type": "Container", "default": {"cpu": "500m"}, "defaultRequest": {"cpu": "250m"},
         "max": {"cpu": "1"}, "min": {"cpu": "100m"}});

@@ -66,7 +66,7 @@ async fn a_port_that_is_named_twice_in_a_service_is_refused() {
 }
 
 #[tokio::test]
-async fn what_is_immutable_stays() {
+async fn immutable_fields_cannot_be_changed() {
     let cluster = Cluster::new().await;
     cluster.create(DEPLOYMENTS, &deployment("web", 0)).await;
     cluster
@@ -124,7 +124,7 @@ fn resident() -> u64 {
 }
 
 #[tokio::test]
-async fn bodies_that_would_cost_much_are_refused_and_cost_little() {
+async fn expensive_bodies_are_rejected_cheaply() {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     let (json, yaml) = ("application/json", "application/yaml");
     let map = |data: Value| {

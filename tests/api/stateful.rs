@@ -29,7 +29,7 @@ fn is_ready(set: &Value, replicas: i64) -> bool {
 }
 
 #[tokio::test]
-async fn pods_have_names_that_stay_and_a_headless_service_tells_them() {
+async fn pods_have_stable_names_published_by_a_headless_service() {
     let cluster = Cluster::new().await;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "peers"},
         "spec": {"clusterIP": "None", "selector": {"app": "db"}, "ports": [{"port": 5432}]}});
@@ -53,7 +53,7 @@ async fn pods_have_names_that_stay_and_a_headless_service_tells_them() {
 }
 
 #[tokio::test]
-async fn it_is_scaled_and_goes_with_all_that_is_its_own() {
+async fn stateful_set_scales_and_is_deleted_with_its_dependents() {
     let cluster = Cluster::new().await;
     cluster.create(SETS, &stateful_set(1)).await;
     for replicas in [3, 0, 1] {
@@ -92,7 +92,7 @@ async fn a_revision_undoes_a_rollout() {
 }
 
 #[tokio::test]
-async fn a_pod_whose_claim_finds_no_disk_says_so() {
+async fn pod_reports_insufficient_storage_for_its_claim() {
     let cluster = Cluster::new().await;
     let mut set = stateful_set(1);
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"},

@@ -29,7 +29,7 @@ async fn patch_status(cluster: &Cluster, path: &str, status: Value) -> Value {
 }
 
 #[tokio::test]
-async fn counts_are_shown_until_the_controller_puts_them_right_and_conditions_stay() {
+async fn client_counts_show_until_corrected_and_conditions_persist() {
     let cluster = started().await;
     for (collection, ready) in WORKLOADS {
         let path = format!("{collection}/web");
@@ -60,7 +60,7 @@ async fn counts_are_shown_until_the_controller_puts_them_right_and_conditions_st
 }
 
 #[tokio::test]
-async fn a_job_keeps_its_counts_and_takes_conditions_and_a_cron_job_its_time() {
+async fn job_accepts_only_conditions_and_cron_job_its_schedule_time() {
     const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
     const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
     let cluster = started().await;

@@ -19,7 +19,7 @@ fn config_map(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_survives_a_crash_right_after() {
+async fn acknowledged_writes_survive_an_immediate_crash() {
     let mut cluster = Cluster::new().await;
     let mut acknowledged: BTreeMap<String, Value> = BTreeMap::new();
     let mut newest = 0;

@@ -68,7 +68,7 @@ pub fn assert_lifecycle(events: &[Value]) {
 }
 
 #[tokio::test]
-async fn a_pods_life_is_seen_step_by_step() {
+async fn pod_lifecycle_is_seen_step_by_step() {
     let cluster = Cluster::new().await;
     let pods = "/api/v1/namespaces/default/pods";
     let mut watch = Watch::of(&cluster, pods).await;
@@ -99,7 +99,7 @@ async fn a_pods_life_is_seen_step_by_step() {
 }
 
 #[tokio::test]
-async fn a_watch_from_an_old_list_sees_what_one_from_then_on_saw() {
+async fn watch_from_an_old_version_replays_the_same_events() {
     let cluster = Cluster::new().await;
     let pods = "/api/v1/namespaces/default/pods";
     let before = version(&cluster.get(pods).await.1);

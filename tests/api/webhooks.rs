@@ -118,7 +118,7 @@ async fn started() -> Cluster {
 }
 
 #[tokio::test]
-async fn a_webhook_that_judges_refuses_in_upstreams_words() {
+async fn validating_webhook_denies_with_upstream_messages() {
     let server = Server::start(|request| match request["object"]["data"]["k"].as_str() {
         Some("bad") => {
             json!({"allowed": false, "status": {"message": "no bad values", "code": 403, "reason": "Forbidden"}})
@@ -174,7 +174,7 @@ async fn a_webhook_that_judges_refuses_in_upstreams_words() {
 }
 
 #[tokio::test]
-async fn what_a_webhook_says_of_a_collections_deletion_is_told_once() {
+async fn collection_deletion_returns_each_warning_once() {
     let server = Server::start(|request| {
         let of_this = format!("{} was dear to somebody", request["name"].as_str().unwrap_or_default());
         json!({"allowed": true, "warnings": ["mind the gap", of_this]})
@@ -196,7 +196,7 @@ async fn what_a_webhook_says_of_a_collections_deletion_is_told_once() {
 }
 
 #[tokio::test]
-async fn what_a_webhook_says_of_an_eviction_is_told() {
+async fn eviction_returns_webhook_warnings() {
     let server = Server::start(|_| json!({"allowed": true, "warnings": ["it was dear to somebody"]})).await;
     let cluster = started().await;
     cluster.create(PODS, &json!({"metadata": {"name": "dear"}, "spec": pod_spec()})).await;
@@ -211,7 +211,7 @@ async fn what_a_webhook_says_of_an_eviction_is_told() {
 }
 
 #[tokio::test]
-async fn webhooks_change_objects_one_after_another_and_again_if_they_want() {
+async fn mutating_webhooks_run_in_order_and_are_reinvoked() {
     let first = Server::start(|request| {
         let seen = request["object"]["data"]["b"].is_string();
         if seen { patch("/data/again", &json!("yes")) } else { patch("/data/a", &json!("1")) }
@@ -235,7 +235,7 @@ async fn webhooks_change_objects_one_after_another_and_again_if_they_want() {
 }
 
 #[tokio::test]
-async fn what_a_webhook_makes_is_judged_and_what_it_mends_is_taken() {
+async fn validation_runs_after_mutation() {
     let server = Server::start(|_| patch("/spec/replicas", &json!(2))).await;
     let cluster = started().await;
     let mut hook = server.hook("mends.test.dev");
@@ -256,7 +256,7 @@ async fn what_a_webhook_makes_is_judged_and_what_it_mends_is_taken() {
 }
 
 #[tokio::test]
-async fn a_webhook_that_fails_is_an_error_or_is_passed_over() {
+async fn failing_webhook_follows_its_failure_policy() {
     let slow = Server::start(|_| json!({"allowed": true, "sleep": true})).await;
     let liar = Server::start(|_| json!({"allowed": true, "uid": "another"})).await;
     let cluster = started().await;
@@ -295,7 +295,7 @@ async fn a_webhook_that_fails_is_an_error_or_is_passed_over() {
 }
 
 #[tokio::test]
-async fn a_dry_run_asks_only_those_without_side_effects_and_configurations_are_never_asked_about() {
+async fn dry_run_reaches_webhooks_and_their_configurations_are_exempt() {
     let server = Server::start(|_| json!({"allowed": false})).await;
     let cluster = started().await;
     let mut hook = server.hook("all.test.dev");
@@ -351,7 +351,7 @@ async fn a_sidecar_is_injected_into_a_deployments_pods() {
 }
 
 #[tokio::test]
-async fn pods_that_a_webhook_refuses_are_not_made_and_their_owner_says_why() {
+async fn denied_pods_are_not_created_and_their_owner_reports_why() {
     let judge = Server::start(|request| {
         let good = request["object"]["metadata"]["labels"]["team"].is_string();
         json!({"allowed": good, "status": {"message": "whose is it?"}})
@@ -371,7 +371,7 @@ async fn pods_that_a_webhook_refuses_are_not_made_and_their_owner_says_why() {
 }
 
 #[tokio::test]
-async fn a_webhook_that_is_not_there_holds_pods_up_unless_it_may_be_passed_over() {
+async fn unreachable_webhook_blocks_pods_unless_ignored() {
     let gone = Server::start(|_| json!({"allowed": true})).await;
     let cluster = started().await;
     let mut hook = for_pods(&gone, "gone.test.dev");

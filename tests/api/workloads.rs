@@ -146,7 +146,7 @@ async fn a_service_has_the_ready_pods_as_endpoints() {
 }
 
 #[tokio::test]
-async fn a_deleted_deployment_takes_all_that_was_its_own_along() {
+async fn deleting_a_deployment_deletes_its_dependents() {
     let cluster = Cluster::new().await;
     cluster.create(DEPLOYMENTS, &deployment("web", 2)).await;
     cluster.until(WEB, |d| d["status"]["readyReplicas"] == 2).await;
@@ -158,7 +158,7 @@ async fn a_deleted_deployment_takes_all_that_was_its_own_along() {
 }
 
 #[tokio::test]
-async fn a_pod_that_fits_nowhere_is_told_why_beside_what_others_say_of_it() {
+async fn unschedulable_condition_coexists_with_other_conditions() {
     let cluster = Cluster::new().await;
     let cordon = async |yes: bool| {
         let patch = json!({"spec": {"unschedulable": yes}});

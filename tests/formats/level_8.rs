@@ -57,7 +57,7 @@ fn a_removal_names_its_manifest() {
 }
 
 #[test]
-fn a_grant_opens_from_its_file_and_from_its_frame() {
+fn grant_decrypts_from_file_and_frame() {
     let stored = grant_file::load(&DirFiles::open(corpus(8)).unwrap()).unwrap();
     let (ring, secrets) = ring_and_secrets();
     assert_eq!(grant::decrypt(&stored, &key(3)), Some(ring.grant(&secrets)));

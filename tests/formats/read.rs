@@ -110,7 +110,7 @@ fn is_superset(new: &Value, old: &Value) -> bool {
 }
 
 #[test]
-fn a_data_folder_of_each_level_resumes_with_all_its_objects() {
+fn a_data_dir_of_each_level_resumes_with_all_its_objects() {
     for level in LEVELS {
         let dir = corpus(level);
         let mut files = copy(&dir.join("data"));
@@ -147,7 +147,7 @@ fn a_data_folder_of_each_level_resumes_with_all_its_objects() {
 }
 
 #[test]
-fn a_record_of_each_kind_and_level_is_read_as_what_it_was() {
+fn records_of_every_kind_and_level_decode() {
     let all = [
         "Birth",
         "Ceiling",
@@ -186,7 +186,7 @@ fn a_record_of_each_kind_and_level_is_read_as_what_it_was() {
 }
 
 #[test]
-fn a_message_of_each_kind_and_level_is_read_as_what_it_was() {
+fn messages_of_every_kind_and_level_decode() {
     let all = [
         "Ack",
         "Answer",
@@ -248,7 +248,7 @@ fn a_token_of_each_level_is_read() {
 }
 
 #[test]
-fn a_change_tells_whose_it_is_since_the_third_level() {
+fn changes_carry_attribution_since_level_3() {
     for level in LEVELS {
         let raw = fs::read(corpus(level).join("records/Change")).unwrap();
         let credit = Record::read(raw).unwrap().attribution();
@@ -259,7 +259,7 @@ fn a_change_tells_whose_it_is_since_the_third_level() {
 }
 
 #[test]
-fn what_members_tell_since_the_third_level_is_read() {
+fn level_3_messages_decode() {
     for level in LEVELS.into_iter().filter(|level| *level > 1) {
         let read = |name: &str| decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
         assert!(matches!(read("Level")[..], [Message::Level(7)]));
@@ -273,7 +273,7 @@ fn what_members_tell_since_the_third_level_is_read() {
 }
 
 #[test]
-fn what_members_tell_since_the_fourth_level_is_read() {
+fn level_4_messages_decode() {
     for level in LEVELS.into_iter().filter(|level| *level > 3) {
         let read = |name: &str| decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
         let (slot, pod) = (hold::Slot("d/0".into()), Uid([4; 16]));
@@ -298,7 +298,7 @@ fn what_members_tell_since_the_fourth_level_is_read() {
 }
 
 #[test]
-fn a_backup_of_each_level_since_the_third_is_restored() {
+fn backups_since_level_3_restore() {
     for level in LEVELS.into_iter().filter(|level| *level > 1) {
         let target = tempfile::tempdir().unwrap();
         let settings = Settings { data: Some(target.path().join("data")), ..Settings::default() };
@@ -311,7 +311,7 @@ fn a_backup_of_each_level_since_the_third_is_restored() {
 }
 
 #[test]
-fn roles_removals_and_orders_of_the_seventh_level_are_read() {
+fn level_7_roles_removals_and_orders_decode() {
     let read = |name: &str| fs::read(corpus(7).join(name)).unwrap();
     let token = Token::parse(&String::from_utf8(read("token-of-a-worker")).unwrap()).unwrap();
     assert_eq!((token.role, token.from), (Role::Worker, "192.0.2.0/24".parse().ok()));

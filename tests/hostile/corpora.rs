@@ -20,7 +20,7 @@ use crate::victim::MAX_FRAME_CPU_TIME;
 use crate::{corpus, mutants};
 
 #[test]
-fn every_target_takes_its_corpus() {
+fn every_target_accepts_its_corpus() {
     let mut counted = BTreeMap::new();
     for (target, _) in TARGETS {
         for entry in fs::read_dir(corpus(target)).unwrap() {
@@ -90,7 +90,7 @@ fn every_target_is_built_by_cargo_fuzz() {
 }
 
 #[test]
-fn seeds_are_as_committed_or_are_written() {
+fn update_regenerates_seeds() {
     if std::env::var_os("UPDATE").is_none() {
         return;
     }

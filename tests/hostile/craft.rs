@@ -131,7 +131,7 @@ pub fn body(actor: &[u8], head: [u64; 2], columns: &[(u8, Vec<u8>)]) -> Vec<u8> 
 }
 
 #[test]
-fn a_record_with_its_own_chunk_put_in_again_is_the_same() {
+fn replacing_chunk_with_itself_is_identity() {
     let records = crate::member::records(1);
     let changes = records.iter().filter(|record| chunk(record).is_some());
     assert!(changes.clone().count() > 100);
@@ -141,7 +141,7 @@ fn a_record_with_its_own_chunk_put_in_again_is_the_same() {
 }
 
 #[test]
-fn a_batch_is_read() {
+fn crafted_batch_decodes() {
     use skein_base::transport::Lane;
     use skein_node::message::{Message, decode_on, encode};
     let frame = batch(1, &crate::member::records(1)[..3]);

@@ -68,6 +68,6 @@ fn long_millions_of_mutants_of_every_corpus_do_no_harm() {
 }
 
 #[test]
-fn what_once_did_harm_does_none() {
+fn known_harmful_inputs_do_no_harm() {
     in_a_bounded_process("named::child", 0);
 }

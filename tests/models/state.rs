@@ -104,7 +104,7 @@ fn all_orders(count: usize) -> Vec<Vec<usize>> {
 }
 
 #[test]
-fn the_order_of_the_servers_is_of_no_account() {
+fn state_is_independent_of_server_order() {
     let server = |term, config| Server { term, config, version: 1, ..Server::default() };
     let (a, b, c) = (server(1, 0b011), server(2, 0b111), server(3, 0b010));
     // b, c, a: server 1 is now 0, 2 is 1, 0 is 2.

@@ -11,7 +11,7 @@ use skein_object::{Key, kinds};
 use crate::writes::{Bench, deployment};
 
 #[test]
-fn a_thousand_pods_that_crash_or_find_no_room_harm_no_neighbour() {
+fn thousand_crashing_or_unschedulable_pods_do_not_affect_others() {
     let mut bench = Bench::new();
     let life = Life::Exit { after: Duration::from_secs(1), code: 1, message: String::new() };
     bench.machine.docker.set_image("crash:1", Image { life, ..Image::default() });

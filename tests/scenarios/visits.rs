@@ -153,7 +153,7 @@ fn assert_same_cost(few: usize, many: usize) {
 }
 
 #[test]
-fn one_change_costs_the_same_whatever_else_there_is() {
+fn change_cost_is_independent_of_object_count() {
     assert_same_cost(10, 100);
 }
 
@@ -168,7 +168,7 @@ fn long_one_change_costs_the_same_with_ten_thousand_objects() {
 /// A leader's death changes why pods are unschedulable. Without a rate limit, its successor would write to all of them
 /// at once.
 #[test]
-fn a_new_leader_tells_pods_another_reason_bit_by_bit() {
+fn new_leader_updates_unschedulable_reasons_gradually() {
     const PODS: usize = 300;
     let mut crowd = Crowd::new(0);
     for n in 0..PODS {

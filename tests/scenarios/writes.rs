@@ -93,7 +93,7 @@ pub fn deployment(replicas: u64) -> Value {
 }
 
 #[test]
-fn while_the_disk_refuses_writes_are_refused_and_the_node_says_so() {
+fn failing_disk_rejects_writes_and_sets_disk_pressure() {
     let mut bench = Bench::new();
     let answers = |bench: &mut Bench| -> Vec<Result<(), Rejected>> {
         let effects = bench.machine.take_effects().into_iter();

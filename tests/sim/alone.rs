@@ -23,7 +23,7 @@ const SEEDS: u64 = 60;
 const ALONE: SimConfig = SimConfig { nodes: Some(1), bug: None, watermark: None, tombstones: None, print: false };
 
 #[test]
-fn every_seed_keeps_every_promise() {
+fn invariants_hold_for_every_seed() {
     seeds::check_all_seeds("SKEIN_NODES=1 ", SEEDS, COUNTED, |seed| {
         let mut world = World::new(seed, ALONE);
         let result = world.run();
@@ -32,7 +32,7 @@ fn every_seed_keeps_every_promise() {
 }
 
 #[test]
-fn a_seed_fixes_everything() {
+fn runs_are_deterministic() {
     seeds::check_deterministic(5, |seed| {
         let mut world = World::new(seed, ALONE);
         world.run().expect("invariants hold");

@@ -81,7 +81,7 @@ impl Absence {
 }
 
 #[test]
-fn many_tombstones_go_at_once_while_all_are_there_and_wait_for_who_is_away() {
+fn tombstone_pressure_advances_watermark_only_with_all_nodes_present() {
     let mut scenario = Absence::of(0, SimConfig { tombstones: Some(20), ..SimConfig::default() });
     scenario.run(15);
     let create_and_delete = |scenario: &mut Absence, round: &str| {
@@ -106,7 +106,7 @@ fn many_tombstones_go_at_once_while_all_are_there_and_wait_for_who_is_away() {
 }
 
 #[test]
-fn a_node_that_slept_past_the_horizon_brings_nothing_back() {
+fn node_offline_past_watermark_resurrects_nothing() {
     for seed in 0..3 {
         sleep_past_the_watermark(seed);
     }

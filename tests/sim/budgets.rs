@@ -131,7 +131,7 @@ fn namespaces_full_of_leases_block_no_other_lease_and_no_claim() {
 }
 
 #[test]
-fn writes_under_way_count_toward_the_share() {
+fn in_flight_writes_count_toward_share() {
     let mut world = world(3);
     let host = leader(&world);
     let refused = submit(&mut world, host, (0..80).map(|n| lease("default", &format!("l{n}"), 15_000)));
@@ -196,7 +196,7 @@ fn a_pod_cannot_take_the_slot_of_another_namespace() {
 }
 
 #[test]
-fn a_flood_of_certificates_delays_no_order_and_leaves_room_for_other_users() {
+fn certificate_flood_delays_no_command_and_spares_other_users() {
     let mut world = world(3);
     let host = leader(&world);
     let now = world.hosts[host].clock(world.now).wall;
@@ -224,7 +224,7 @@ fn a_flood_of_certificates_delays_no_order_and_leaves_room_for_other_users() {
 }
 
 #[test]
-fn below_level_8_the_registers_stay_within_what_an_old_build_takes() {
+fn below_level_8_registers_fit_old_builds() {
     let mut world = World::of(1, SimConfig::default(), 1);
     (world.faults_enabled, world.hosts[0].level) = (false, 7);
     pass(&mut world, 20);

@@ -34,7 +34,7 @@ fn slow(seed: u64, seconds: u64) -> u64 {
 }
 
 #[test]
-fn who_is_busy_keeps_its_office() {
+fn busy_leader_stays_leader() {
     for seed in 1..=3 {
         let changes = slow(seed, 150);
         println!("3 nodes with stalls of up to 2 s for 150 s: {changes} changes of leader");
@@ -44,7 +44,7 @@ fn who_is_busy_keeps_its_office() {
 
 #[test]
 #[ignore = "long: an hour, ten times"]
-fn long_who_is_busy_keeps_its_office_for_an_hour() {
+fn long_busy_leader_stays_leader_for_an_hour() {
     for seed in 1..=10 {
         let changes = slow(seed, 3_600);
         assert!(changes <= 1, "seed {seed}: {changes} changes");

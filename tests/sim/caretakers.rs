@@ -67,7 +67,7 @@ fn counted(world: &World, host: usize, app: &str) -> serde_json::Value {
 }
 
 #[test]
-fn of_two_nodes_either_goes_on_alone() {
+fn either_of_two_nodes_continues_alone() {
     for survivor in [0, 1] {
         let mut world = world(2);
         apply(&mut world, 0, "web", 2);
@@ -94,7 +94,7 @@ fn of_two_nodes_either_goes_on_alone() {
 }
 
 #[test]
-fn a_dead_agent_on_a_living_host_has_thirty_seconds() {
+fn dead_agent_on_live_host_gets_thirty_seconds() {
     for hosts in [2, 3] {
         let mut world = world(hosts);
         let all = u32::try_from(hosts).expect("few");
@@ -120,7 +120,7 @@ fn a_dead_agent_on_a_living_host_has_thirty_seconds() {
 }
 
 #[test]
-fn a_small_side_takes_what_is_new_at_once_and_over_what_is_lost_late() {
+fn minority_schedules_new_pods_at_once_and_replaces_lost_ones_late() {
     let mut world = world(3);
     apply(&mut world, 0, "web", 3);
     pass(&mut world, 10);
@@ -142,7 +142,7 @@ fn a_small_side_takes_what_is_new_at_once_and_over_what_is_lost_late() {
 }
 
 #[test]
-fn a_caretaker_decides_nothing_more_once_it_follows_a_leader() {
+fn caretaker_stops_deciding_once_it_follows_a_leader() {
     let mut world = world(3);
     let left = leader(&world);
     let gone = [(left + 1) % 3, (left + 2) % 3];
@@ -169,7 +169,7 @@ fn a_caretaker_decides_nothing_more_once_it_follows_a_leader() {
 }
 
 #[test]
-fn a_rollout_waits_for_a_leader_unless_told_otherwise() {
+fn rollout_waits_for_leader_unless_annotated() {
     for (annotated, moves) in [(false, false), (true, true)] {
         let mut world = world(2);
         apply(&mut world, 0, "web", 2);
@@ -191,7 +191,7 @@ fn a_rollout_waits_for_a_leader_unless_told_otherwise() {
 }
 
 #[test]
-fn who_stood_still_does_not_conclude_that_nobody_leads() {
+fn stalled_node_does_not_become_caretaker() {
     let mut world = world(3);
     let caretaker = Key::new(&kinds::LEASE, "kube-node-lease", "skein-caretaker");
     for stalled in (0..3).filter(|host| *host != leader(&world)).collect::<Vec<_>>() {
@@ -213,7 +213,7 @@ fn who_stood_still_does_not_conclude_that_nobody_leads() {
 }
 
 #[test]
-fn nothing_is_bound_that_a_leader_may_have_bound() {
+fn caretaker_does_not_bind_pods_that_leader_may_have_bound() {
     let mut world = world(3);
     let alone = (leader(&world) + 1) % 3;
     let pod = |name: &str| {

@@ -43,7 +43,7 @@ fn pass_minute(world: &mut World, millis: u64) {
 }
 
 #[test]
-fn a_run_is_made_once_whoever_leads() {
+fn each_run_is_created_once_across_leader_changes() {
     let mut world = world(3);
     for name in ["a", "b", "c", "d"] {
         apply(&mut world, name);

@@ -48,7 +48,7 @@ fn delete(world: &mut World, host: usize, name: &str) {
 }
 
 #[test]
-fn a_node_that_is_cut_off_keeps_its_daemon_and_has_one_when_it_is_back() {
+fn partitioned_node_keeps_its_daemon_and_has_one_after_healing() {
     let mut world = world(3);
     apply(&mut world);
     pass(&mut world, 10);

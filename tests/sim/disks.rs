@@ -38,7 +38,7 @@ fn an_idle_cluster_writes_nothing() {
 }
 
 #[test]
-fn what_waits_for_a_full_disk_is_bounded_and_all_is_there_in_the_end() {
+fn backlog_for_full_disk_is_bounded_and_eventually_saved() {
     let mut world = World::new(0, SimConfig::default());
     world.faults_enabled = false;
     pass(&mut world, Duration::from_secs(30));

@@ -48,7 +48,7 @@ fn data(world: &World, host: usize) -> Value {
 }
 
 #[test]
-fn a_long_history_is_cut_and_a_quiet_cluster_cuts_nothing() {
+fn long_history_is_compacted_and_idle_cluster_is_not() {
     let mut world = World::new(0, SimConfig::default());
     world.faults_enabled = false;
     world.hosts.iter_mut().for_each(|host| host.level = LEVEL);

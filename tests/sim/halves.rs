@@ -171,7 +171,7 @@ fn heal(seed: u64) -> Cost {
 }
 
 #[test]
-fn a_heal_makes_no_pod_that_is_not_needed_and_ends_none_that_is() {
+fn heal_creates_no_extra_pod_and_stops_no_wanted_pod() {
     let seeds = number("SKEIN_SEEDS").unwrap_or(SEEDS);
     let mut total = Cost::default();
     for seed in number("SKEIN_SEED").map_or(0..seeds, |seed| seed..seed + 1) {
@@ -189,7 +189,7 @@ fn a_heal_makes_no_pod_that_is_not_needed_and_ends_none_that_is() {
 }
 
 #[test]
-fn what_is_new_does_not_wait_for_who_comes_back() {
+fn new_workloads_do_not_wait_for_returning_nodes() {
     for seed in 0..6 {
         let mut world = calm(seed, 5);
         apply(&mut world, 0, "old", 5);

@@ -46,7 +46,7 @@ fn heal_reporters(world: &World, host: usize) -> Vec<String> {
 }
 
 #[test]
-fn each_side_tells_what_both_have_done() {
+fn each_side_reports_changes_of_both() {
     let mut world = world(4);
     create(&mut world, 0, map("shared"), json!({"data": {"k": "0"}}));
     create(&mut world, 0, map("old"), json!({}));
@@ -110,7 +110,7 @@ fn each_side_tells_what_both_have_done() {
 }
 
 #[test]
-fn a_short_silence_is_not_told_and_a_long_one_is_by_whoever_saw_it() {
+fn only_long_partitions_are_recorded() {
     let mut world = world(3);
     let leads = |host: &crate::host::Host| host.node.as_ref().and_then(Node::leads).is_some();
     let alone = (world.hosts.iter().position(leads).expect("a leader exists") + 1) % 3;

@@ -76,7 +76,7 @@ fn edit(world: &mut World, host: usize, edit: impl FnOnce(&mut serde_json::Value
 }
 
 #[test]
-fn a_side_that_is_cut_off_stops_before_the_other_one_starts() {
+fn partitioned_side_stops_before_other_side_starts() {
     let mut world = world(3, 3);
     let alone = follower_with_a_pod(&world);
     let there = running(&world).iter().filter(|(_, host)| *host == alone).count();
@@ -98,7 +98,7 @@ fn a_side_that_is_cut_off_stops_before_the_other_one_starts() {
 /// restarted on a leaderless side, assumed the first feature level, at which nothing needs a lease, and started a pod
 /// that ran elsewhere.
 #[test]
-fn a_node_that_has_heard_no_leader_yet_starts_nothing_that_must_never_run_twice() {
+fn node_that_never_heard_a_leader_starts_no_leased_pod() {
     let mut world = world(5, 1);
     let [(pod, there)] = running(&world)[..] else { panic!("one replica") };
     let beside = (there + 1) % 5;
@@ -125,7 +125,7 @@ fn a_node_that_has_heard_no_leader_yet_starts_nothing_that_must_never_run_twice(
 }
 
 #[test]
-fn a_cut_shorter_than_a_lease_moves_nothing() {
+fn partition_shorter_than_lease_moves_nothing() {
     let mut world = world(3, 3);
     let (before, started) = (running(&world), starts(&world));
     world.isolate(follower_with_a_pod(&world));
@@ -149,7 +149,7 @@ fn a_stalled_agent_does_not_keep_its_pods_running() {
 }
 
 #[test]
-fn a_leader_that_was_stalled_gives_nothing_that_its_successor_may_give() {
+fn stalled_leader_grants_no_conflicting_lease() {
     let mut world = world(3, 3);
     let former = leader(&world);
     world.stall(former, Duration::from_secs(40));
@@ -159,7 +159,7 @@ fn a_leader_that_was_stalled_gives_nothing_that_its_successor_may_give() {
 }
 
 #[test]
-fn a_change_of_leader_and_a_quick_restart_disturb_nobody() {
+fn leader_change_and_quick_restart_disturb_no_pod() {
     let mut world = world(3, 3);
     let (before, started) = (running(&world), starts(&world));
     for _ in 0..3 {
@@ -191,7 +191,7 @@ fn a_dead_agents_pods_are_stopped_and_replaced() {
 }
 
 #[test]
-fn without_a_majority_nothing_that_holds_runs_anywhere() {
+fn no_leased_pod_runs_without_majority() {
     let mut world = world(3, 3);
     for host in 0..3 {
         world.isolate(host);
@@ -216,7 +216,7 @@ fn a_rollout_goes_from_slot_to_slot() {
 }
 
 #[test]
-fn a_pod_of_its_own_waits_for_the_end_of_the_one_before() {
+fn recreated_bare_pod_waits_for_predecessor() {
     let mut world = world(3, 1);
     let key = Key::new(&kinds::POD, "default", "only");
     let create = || {

@@ -290,12 +290,12 @@ fn there_are_never_two_holders_of_a_lease() {
 
 #[test]
 #[ignore = "long: a thousand seeds"]
-fn long_there_are_never_two_holders_of_a_lease_in_a_thousand_storms() {
+fn long_there_are_never_two_holders_of_a_lease_in_a_thousand_seeds() {
     contests(0..1_000);
 }
 
 #[test]
-fn a_leader_that_compares_nothing_is_caught() {
+fn leader_without_version_check_is_caught() {
     let caught = (0..40).find_map(|seed| contest(seed, true).err().filter(|broken| broken.starts_with("two holders")));
     println!("{}", caught.expect("some seed shows it"));
 }
@@ -373,7 +373,7 @@ fn meta(object: &Value, field: &str) -> Value {
 }
 
 #[test]
-fn a_lease_is_written_and_read_at_any_node_and_stays_itself() {
+fn lease_is_readable_and_writable_on_any_node() {
     let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     let created = calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
     assert!(calm.shown(1, "a").is_some(), "an acknowledged write is visible");
@@ -431,7 +431,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
 }
 
 #[test]
-fn a_side_without_a_majority_says_so_and_the_other_goes_on_through_the_leaders_death() {
+fn minority_rejects_writes_and_majority_survives_leader_crash() {
     let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     calm.create(0, "a", &json!({})).expect("create succeeds");
     calm.pass(1);
@@ -493,7 +493,7 @@ fn finalizers_owners_and_namespaces_hold_for_leases_too() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
+fn oversized_leases_are_rejected_and_namespace_budget_is_enforced() {
     let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     let large = json!({"annotations": {"x": "y".repeat(17_000)}});
     assert!(matches!(calm.create(0, "large", &large), Err(Rejected::Invalid { .. })));
@@ -509,7 +509,7 @@ fn what_is_too_large_is_refused_and_there_is_always_room_for_members() {
 }
 
 #[test]
-fn documents_become_registers_and_stay_what_they_were() {
+fn documents_migrate_to_registers_unchanged() {
     let mut calm = QuietCluster::new(3);
     calm.create(0, "old", &json!({"labels": {"app": "x"}})).expect("create succeeds");
     calm.create(1, "gone", &json!({})).expect("create succeeds");

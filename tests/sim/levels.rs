@@ -52,7 +52,7 @@ fn the_level_rises_when_the_last_member_has_it_and_never_falls() {
 }
 
 #[test]
-fn a_machine_that_is_too_old_is_refused_in_a_sentence() {
+fn too_old_node_is_refused_with_explanation() {
     let mut world = world([LEVEL, FIRST, LEVEL]);
     pass(&mut world, 20);
     assert_eq!(levels(&world), [Some(LEVEL), None, Some(LEVEL)]);

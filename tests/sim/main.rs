@@ -68,7 +68,7 @@ use world::{SimConfig, World};
 const SEEDS: u64 = 200;
 
 #[test]
-fn every_seed_keeps_every_promise() {
+fn invariants_hold_for_every_seed() {
     let mut slowest = 0.0_f64;
     seeds::check_all_seeds("", SEEDS, rare::NAMES, |seed| {
         let mut world = World::new(seed, SimConfig::default());
@@ -86,13 +86,13 @@ fn history(seed: u64) -> String {
 }
 
 #[test]
-fn a_seed_fixes_everything() {
+fn runs_are_deterministic() {
     seeds::check_deterministic(2, history);
 }
 
 #[test]
 #[ignore = "long: a hundred seeds twice"]
-fn long_a_hundred_seeds_fix_everything() {
+fn long_a_hundred_runs_are_deterministic() {
     seeds::check_deterministic(100, history);
 }
 

@@ -56,7 +56,7 @@ fn make_pod(world: &mut World, host: usize) -> Key {
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_leaves_its_office_to_one_that_works() {
+fn leader_with_hung_disk_steps_down() {
     let mut world = world(3, LEVEL);
     let before = leader(&world).expect("a leader exists");
     world.hosts[before].disk.full = true;
@@ -71,7 +71,7 @@ fn a_leader_whose_disk_hangs_leaves_its_office_to_one_that_works() {
 }
 
 #[test]
-fn a_leader_that_is_about_to_stop_is_followed_at_once() {
+fn stopping_leader_hands_over_at_once() {
     let mut world = world(3, LEVEL);
     let before = leader(&world).expect("a leader exists");
     assert!(world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership));
@@ -82,7 +82,7 @@ fn a_leader_that_is_about_to_stop_is_followed_at_once() {
 }
 
 #[test]
-fn a_leader_on_a_full_disk_leaves_its_office_and_takes_none_over() {
+fn leader_with_full_disk_steps_down_and_is_not_reelected() {
     let mut world = world(3, LEVEL);
     let before = leader(&world).expect("a leader exists");
     world.fill_disk(before, true).expect("invariants hold");
@@ -96,7 +96,7 @@ fn a_leader_on_a_full_disk_leaves_its_office_and_takes_none_over() {
 }
 
 #[test]
-fn where_every_disk_is_full_one_leads_all_the_same() {
+fn leader_stays_when_all_disks_are_full() {
     let mut world = world(3, LEVEL);
     for host in 0..3 {
         world.fill_disk(host, true).expect("invariants hold");
@@ -108,7 +108,7 @@ fn where_every_disk_is_full_one_leads_all_the_same() {
 }
 
 #[test]
-fn five_vote_once_all_builds_know_that() {
+fn five_voters_once_all_builds_support_it() {
     let mut world = world(5, 3);
     assert_eq!(voters(&world).len(), 3);
     for host in 0..5 {
@@ -123,7 +123,7 @@ fn five_vote_once_all_builds_know_that() {
 }
 
 #[test]
-fn a_voter_that_is_gone_for_good_is_replaced_and_raises_no_term_when_it_comes_back() {
+fn lost_voter_is_replaced_and_raises_no_term_on_return() {
     let mut world = world(5, 3);
     let lead = leader(&world).expect("a leader exists");
     let before = (term(&world), voters(&world));

@@ -41,14 +41,14 @@ fn power_cycles(count: usize, seeds: u64) {
 }
 
 #[test]
-fn all_that_are_powered_up_at_once_are_in_full_service_soon() {
+fn cluster_recovers_quickly_after_full_power_loss() {
     power_cycles(3, 3);
     power_cycles(5, 3);
 }
 
 #[test]
 #[ignore = "long: fifty orders"]
-fn long_all_that_are_powered_up_at_once_are_in_full_service_soon() {
+fn long_cluster_recovers_quickly_after_full_power_loss() {
     power_cycles(3, 50);
     power_cycles(5, 50);
 }
@@ -82,12 +82,12 @@ fn power_cuts(seeds: u64) {
 }
 
 #[test]
-fn what_a_dead_host_ran_runs_elsewhere_soon() {
+fn pods_of_dead_host_are_replaced_quickly() {
     power_cuts(2);
 }
 
 #[test]
 #[ignore = "long: two hundred seeds a size"]
-fn long_what_a_dead_host_ran_runs_elsewhere_soon() {
+fn long_pods_of_dead_host_are_replaced_quickly() {
     power_cuts(200);
 }

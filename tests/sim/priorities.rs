@@ -39,7 +39,7 @@ fn full() -> (World, BTreeSet<Uid>) {
 }
 
 #[test]
-fn a_leader_that_dies_while_room_is_made_has_nobody_else_go() {
+fn leader_crash_during_preemption_evicts_no_extra_pod() {
     let (mut world, low) = full();
     let lead = leader(&world).expect("a leader exists");
     let other = (lead + 1) % 3;
@@ -58,7 +58,7 @@ fn a_leader_that_dies_while_room_is_made_has_nobody_else_go() {
 }
 
 #[test]
-fn a_side_without_a_leader_has_nobody_make_room() {
+fn side_without_leader_preempts_nothing() {
     let (mut world, low) = full();
     let lead = leader(&world).expect("a leader exists");
     let alone = (lead + 1) % 3;

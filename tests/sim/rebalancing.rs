@@ -17,7 +17,7 @@ fn shares(world: &World, app: &str) -> [usize; 3] {
 }
 
 #[test]
-fn pods_move_one_by_one_after_a_while_unless_they_are_to_stay() {
+fn pods_move_one_by_one_after_delay_unless_pinned() {
     let mut world = world(3);
     let away = if leader(&world) == Some(2) { 1 } else { 2 };
     world.isolate(away);

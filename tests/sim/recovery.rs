@@ -77,7 +77,7 @@ fn voters(world: &World) -> Vec<usize> {
 }
 
 #[test]
-fn one_that_is_left_goes_on_and_who_comes_back_follows() {
+fn survivor_recovers_and_returning_nodes_follow() {
     let mut world = World::of(2, SimConfig::default(), 4);
     world.faults_enabled = false;
     pass(&mut world, 20);
@@ -115,7 +115,7 @@ fn one_that_is_left_goes_on_and_who_comes_back_follows() {
 }
 
 #[test]
-fn of_five_voters_two_go_on_without_the_others() {
+fn two_of_five_voters_recover() {
     let mut world = World::of(3, SimConfig::default(), 5);
     world.faults_enabled = false;
     pass(&mut world, 20);
@@ -138,7 +138,7 @@ fn of_five_voters_two_go_on_without_the_others() {
 }
 
 #[test]
-fn by_force_a_cluster_with_a_majority_is_recovered_too() {
+fn forced_recovery_works_despite_majority() {
     let mut world = World::of(4, SimConfig::default(), 3);
     world.faults_enabled = false;
     pass(&mut world, 20);
@@ -149,7 +149,7 @@ fn by_force_a_cluster_with_a_majority_is_recovered_too() {
 }
 
 #[test]
-fn an_older_build_would_not_understand_it() {
+fn recovery_requires_feature_level_4() {
     let mut world = World::of(5, SimConfig::default(), 3);
     world.faults_enabled = false;
     world.hosts.iter_mut().for_each(|host| host.level = 3);

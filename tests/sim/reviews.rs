@@ -46,7 +46,7 @@ fn refusals(world: &World, host: usize) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn what_webhooks_make_of_a_pod_is_made_and_no_pod_too_many() {
+fn webhook_mutation_is_applied_without_extra_pods() {
     let mut world = world(3);
     world.webhook = |change| {
         let Change::Create { key, mut object } = change else { return Some(Ok(change)) };
@@ -65,7 +65,7 @@ fn what_webhooks_make_of_a_pod_is_made_and_no_pod_too_many() {
 }
 
 #[test]
-fn a_refused_pod_is_told_of_and_tried_again_ever_more_rarely() {
+fn denied_pod_is_reported_and_retried_with_backoff() {
     let mut world = world(1);
     world.webhook = |_| Some(Err("admission webhook \"looks.test.dev\" denied the request: no".into()));
     ask_for_pods(&mut world);
@@ -82,7 +82,7 @@ fn a_refused_pod_is_told_of_and_tried_again_ever_more_rarely() {
 }
 
 #[test]
-fn webhooks_that_never_answer_are_given_up() {
+fn unresponsive_webhook_times_out() {
     let mut world = world(1);
     world.webhook = |_| None;
     ask_for_pods(&mut world);
@@ -95,7 +95,7 @@ fn webhooks_that_never_answer_are_given_up() {
 }
 
 #[test]
-fn an_answer_to_a_leader_that_is_none_any_more_counts_for_nothing() {
+fn review_result_for_former_leader_is_ignored() {
     let mut world = world(3);
     ask_for_pods(&mut world);
     pass(&mut world, 1);

@@ -9,7 +9,7 @@ use crate::stories::{create_object, pass, world};
 use crate::world::World;
 
 #[test]
-fn workers_follow_their_queue_whoever_leads() {
+fn autoscaler_follows_metric_across_leader_changes() {
     let (mut world, key) = (world(3), Key::new(&kinds::DEPLOYMENT, "default", "w"));
     let template =
         json!({"metadata": {"labels": {"app": "w"}}, "spec": {"containers": [{"name": "main", "image": "app:1"}]}});

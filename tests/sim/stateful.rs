@@ -62,7 +62,7 @@ fn resize(world: &mut World, host: usize, replicas: usize) {
 }
 
 #[test]
-fn a_pod_that_may_still_run_is_not_made_again() {
+fn pod_that_may_still_run_is_not_recreated() {
     let mut world = running_set(&json!({}));
     let before = pods(&world, 0);
     let (alone, other) = one_with_a_pod(&world);
@@ -79,7 +79,7 @@ fn a_pod_that_may_still_run_is_not_made_again() {
 }
 
 #[test]
-fn one_that_holds_is_replaced_when_it_can_run_no_more() {
+fn leased_pod_is_replaced_after_lease_expires() {
     let mut world = running_set(&json!({hold::PARTITION: hold::HOLD}));
     let (alone, other) = one_with_a_pod(&world);
     let before = pods(&world, other);
@@ -109,7 +109,7 @@ fn running(world: &World) -> BTreeMap<String, Vec<usize>> {
 /// Even without run-leases, the next leader does not duplicate a running pod that a partitioned leader was just
 /// creating.
 #[test]
-fn who_is_cut_off_while_it_makes_pods_makes_none_that_others_make_too() {
+fn leader_partitioned_while_creating_pods_causes_no_duplicates() {
     let mut world = running_set(&json!({}));
     let mut bad = Vec::new();
     for millis in (0..800).step_by(40) {
@@ -135,7 +135,7 @@ fn who_is_cut_off_while_it_makes_pods_makes_none_that_others_make_too() {
 }
 
 #[test]
-fn two_sides_that_ask_for_different_sizes_come_to_one() {
+fn conflicting_replica_counts_converge() {
     let mut world = running_set(&json!({}));
     let (alone, other) = one_with_a_pod(&world);
     world.isolate(alone);

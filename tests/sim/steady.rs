@@ -70,14 +70,14 @@ fn stalling(seed: u64, longest: u64, seconds: u64) {
 }
 
 #[test]
-fn a_node_that_stands_still_for_a_moment_moves_no_pod() {
+fn briefly_stalled_node_moves_no_pod() {
     stalling(1, 1_500, 100);
     stalling(2, 5_000, 100);
 }
 
 #[test]
 #[ignore = "long: an hour, twenty times"]
-fn long_a_node_that_stands_still_for_a_moment_moves_no_pod() {
+fn long_briefly_stalled_node_moves_no_pod() {
     for seed in 0..10 {
         stalling(seed, 1_500, 3_600);
         stalling(seed, 5_000, 3_600);

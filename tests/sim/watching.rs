@@ -361,13 +361,13 @@ async fn runs(seeds: u64) {
 }
 
 #[tokio::test]
-async fn a_watch_misses_nothing_while_leaders_change_and_turns_are_slow() {
+async fn watch_misses_nothing_under_leader_changes_and_stalls() {
     runs(SEEDS).await;
 }
 
 #[tokio::test]
 #[ignore = "long: 500 seeds"]
-async fn long_a_watch_misses_nothing_while_leaders_change_and_turns_are_slow() {
+async fn long_watch_misses_nothing_under_leader_changes_and_stalls() {
     runs(500).await;
 }
 

@@ -107,7 +107,7 @@ fn dig_is_answered_over_udp_and_tcp_by_host_and_pods() {
 }
 
 #[test]
-fn long_answers_are_cut_over_udp_and_whole_over_tcp() {
+fn long_answers_are_truncated_over_udp_and_complete_over_tcp() {
     machine(|| async {
         let traffic = Traffic::start().await;
         traffic.set_routes(Routes { names: cluster().into(), ..Routes::default() });
@@ -170,7 +170,7 @@ fn names_change_with_the_routes() {
 }
 
 #[test]
-fn names_outside_fail_in_time_when_nobody_knows_them() {
+fn external_names_fail_promptly_without_working_upstream() {
     machine(|| async {
         let traffic = Traffic::start().await;
         // Three cases: no upstream, a closed port, and an upstream that loops back to the server.
@@ -198,7 +198,7 @@ fn names_outside_fail_in_time_when_nobody_knows_them() {
 }
 
 #[test]
-fn one_pod_cannot_take_all_room() {
+fn one_pod_cannot_exhaust_capacity() {
     machine(|| async {
         let (traffic, flooder, at) = (Traffic::start().await, Pod::new(5), SocketAddrV4::new(DNS, 53));
         let upstream = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");

@@ -18,7 +18,7 @@ fn firewall() -> Firewall {
 }
 
 #[test]
-fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
+fn kernel_and_proxy_agree_on_policy_even_after_flush() {
     machine(|| async {
         let (mut firewall, client, server) = (firewall(), Pod::new(5), Pod::new(6));
         let (_server, to) = (server.serve(80, greet), SocketAddrV4::new(server.address, 80));
@@ -60,7 +60,7 @@ fn kernel_and_proxy_read_a_policy_alike_also_after_a_flush() {
 }
 
 #[test]
-fn the_rules_of_an_older_agent_are_taken_away() {
+fn legacy_iptables_rules_are_removed() {
     machine(|| async {
         run("iptables -w 5 -t nat -I POSTROUTING -s 10.240.0.0/16 ! -d 10.240.0.0/12 ! -o br0 -j MASQUERADE");
         run("iptables -w 5 -t nat -I POSTROUTING -s 10.240.0.0/16 -d 10.96.0.0/16 -j RETURN");
@@ -70,7 +70,7 @@ fn the_rules_of_an_older_agent_are_taken_away() {
 }
 
 #[test]
-fn the_table_does_not_grow_with_the_services_but_keeps_what_only_it_can_do() {
+fn kernel_vips_are_capped_but_node_ports_are_kept() {
     machine(|| async {
         let target = DnatTarget { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
         let listeners =
@@ -83,7 +83,7 @@ fn the_table_does_not_grow_with_the_services_but_keeps_what_only_it_can_do() {
 }
 
 #[test]
-fn no_service_makes_a_table_that_is_refused() {
+fn edge_case_services_yield_valid_table() {
     machine(|| async {
         for ranges in ["", "0.0.0.0/0", "192.0.2.7/24 192.0.2.0/25 192.0.2.0/24 255.255.255.255/32"] {
             let sources = Some(ranges.split_whitespace().map(|range| range.parse().expect("a range")).collect());

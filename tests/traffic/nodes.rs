@@ -63,7 +63,7 @@ fn pods_of_this_node_and_addresses_outside_of_the_pod_range_are_dialled_directly
 }
 
 #[test]
-fn a_node_that_is_silent_gets_a_rival_and_one_that_is_gone_is_passed_over_at_once() {
+fn slow_node_is_hedged_and_disconnected_node_is_skipped() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet);
@@ -89,7 +89,7 @@ fn a_node_that_is_silent_gets_a_rival_and_one_that_is_gone_is_passed_over_at_onc
 }
 
 #[test]
-fn what_the_client_says_is_held_until_a_pod_has_answered() {
+fn client_data_is_held_until_pod_accepts() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet_and_echo);
@@ -108,7 +108,7 @@ fn what_the_client_says_is_held_until_a_pod_has_answered() {
 }
 
 #[test]
-fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
+fn half_close_and_reset_propagate_both_ways() {
     machine(|| async {
         let a = Pod::new(5);
         let _counting = a.serve(8080, |mut stream, _| {
@@ -169,7 +169,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through_both_ways() {
 static LAST: std::sync::Mutex<Option<String>> = std::sync::Mutex::new(None);
 
 #[test]
-fn a_stream_that_is_cut_is_no_end() {
+fn aborted_stream_resets_connection() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet_and_echo);
@@ -187,7 +187,7 @@ fn a_stream_that_is_cut_is_no_end() {
 }
 
 #[test]
-fn much_data_arrives_whole_while_both_sides_send() {
+fn large_bidirectional_transfer_is_intact() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, mirror);
@@ -199,7 +199,7 @@ fn much_data_arrives_whole_while_both_sides_send() {
 }
 
 #[test]
-fn datagrams_cross_too_and_find_another_node_when_one_is_gone() {
+fn udp_crosses_nodes_and_fails_over() {
     machine(|| async {
         let a = Pod::new(5);
         a.echo(5353);

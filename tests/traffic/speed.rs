@@ -136,7 +136,7 @@ fn compare(what: &str, pids: [&[String]; 2], measure: impl Fn(usize) -> f64) {
 
 #[test]
 #[ignore = "takes a minute and needs iperf3, wrk, nginx and haproxy"]
-fn beside_haproxy() {
+fn compare_with_haproxy() {
     machine(|| async {
         let (client, pod) = (Pod::new(5), Pod::new(6));
         let dir = tempfile::tempdir().expect("a folder");

@@ -28,7 +28,7 @@ fn open(address: SocketAddrV4) {
 }
 
 #[test]
-fn a_virtual_address_answers_host_and_pods_beside_what_the_host_listens_on() {
+fn virtual_address_serves_host_and_pods_despite_host_listener() {
     machine(|| async {
         let on_80 = Server::here("0.0.0.0:80", greet);
         let on_22 = Server::here("0.0.0.0:22", greet);
@@ -70,7 +70,7 @@ fn a_node_port_answers_on_every_address_of_the_host() {
 }
 
 #[test]
-fn a_port_that_is_taken_is_opened_when_it_is_free_and_holds_up_no_other() {
+fn busy_port_is_retried_without_blocking_others() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet);
@@ -89,7 +89,7 @@ fn a_port_that_is_taken_is_opened_when_it_is_free_and_holds_up_no_other() {
 }
 
 #[test]
-fn the_agents_ports_are_not_taken_though_they_are_free() {
+fn reserved_agent_ports_are_not_opened() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet);
@@ -210,7 +210,7 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
 }
 
 #[test]
-fn a_failed_dial_is_repeated_elsewhere_before_the_client_notices() {
+fn failed_dial_is_retried_transparently() {
     machine(|| async {
         let pods = [Pod::new(5), Pod::new(6), Pod::new(7)];
         let [_first, second, _third] = pods.each_ref().map(|pod| pod.serve(8080, greet));
@@ -252,7 +252,7 @@ fn when_no_endpoint_answers_the_connection_is_reset() {
 }
 
 #[test]
-fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
+fn half_close_and_reset_propagate() {
     machine(|| async {
         let a = Pod::new(5);
         // Reads to end of stream, then replies with the length.
@@ -291,7 +291,7 @@ fn each_side_finishes_on_its_own_and_a_reset_passes_through() {
 }
 
 #[test]
-fn much_data_arrives_whole_while_both_sides_send() {
+fn large_bidirectional_transfer_is_intact() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, mirror);
@@ -303,7 +303,7 @@ fn much_data_arrives_whole_while_both_sides_send() {
 }
 
 #[test]
-fn beyond_the_limit_clients_wait_for_their_turn() {
+fn clients_beyond_limit_wait() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet_and_echo);
@@ -325,7 +325,7 @@ fn beyond_the_limit_clients_wait_for_their_turn() {
 }
 
 #[test]
-fn one_client_leaves_room_for_others() {
+fn one_client_cannot_use_all_connections() {
     machine(|| async {
         let [a, b] = [Pod::new(5), Pod::new(6)];
         let _server = a.serve(8080, greet_and_echo);
@@ -343,7 +343,7 @@ fn one_client_leaves_room_for_others() {
 }
 
 #[test]
-fn a_client_keeps_its_endpoint_where_the_service_asks_for_it() {
+fn session_affinity_keeps_endpoint() {
     machine(|| async {
         let pods = [Pod::new(5), Pod::new(6), Pod::new(7)];
         let _servers = pods.each_ref().map(|pod| pod.serve(8080, greet));
@@ -362,7 +362,7 @@ fn a_client_keeps_its_endpoint_where_the_service_asks_for_it() {
 }
 
 #[test]
-fn open_connections_may_finish_when_the_proxy_stops_but_not_for_ever() {
+fn shutdown_drains_then_aborts_connections() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet_and_echo);
@@ -386,7 +386,7 @@ fn open_connections_may_finish_when_the_proxy_stops_but_not_for_ever() {
 }
 
 #[test]
-fn what_a_killed_agent_left_is_taken_over_and_what_is_closed_leaves_nothing() {
+fn leftovers_are_replaced_and_close_cleans_up() {
     machine(|| async {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet);

@@ -53,7 +53,7 @@ async fn call(tunnel_conns: &TunnelConns) -> Option<Stream> {
 }
 
 #[test]
-fn both_ends_have_to_be_who_the_other_expects() {
+fn both_ends_are_authenticated() {
     machine(|| async {
         let _streams = serve().await;
         for (own, other, expected) in [(3, 1, false), (2, 3, false), (2, 1, true)] {
@@ -63,7 +63,7 @@ fn both_ends_have_to_be_who_the_other_expects() {
 }
 
 #[test]
-fn what_was_finished_arrives_though_its_sender_is_gone_and_what_was_not_is_an_error() {
+fn finished_stream_is_delivered_and_unfinished_one_fails() {
     machine(|| async {
         let (mut streams, tunnel_conns) = (serve().await, tunnel_conns(2, 1));
         for finishes in [true, false] {
@@ -79,7 +79,7 @@ fn what_was_finished_arrives_though_its_sender_is_gone_and_what_was_not_is_an_er
 }
 
 #[test]
-fn a_node_sends_packets_for_its_own_pods_and_to_ours_only() {
+fn packets_must_be_from_peer_pods_to_local_pods() {
     machine(|| async {
         let range = |text: &str| text.parse().expect("a range");
         let tunnel = Tunnel::open("skt0", range("10.241.1.0/24"), None).await.expect("a tunnel");

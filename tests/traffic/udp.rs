@@ -20,7 +20,7 @@ fn open(address: SocketAddrV4) {
 }
 
 #[test]
-fn a_virtual_address_answers_host_and_pods_beside_what_the_host_listens_on() {
+fn virtual_address_serves_host_and_pods_despite_host_listener() {
     machine(|| async {
         let host = UdpSocket::bind("0.0.0.0:53").expect("the port is free");
         let (a, b) = (Pod::new(5), Pod::new(6));
@@ -44,7 +44,7 @@ fn a_virtual_address_answers_host_and_pods_beside_what_the_host_listens_on() {
 }
 
 #[test]
-fn a_client_stays_with_its_endpoint_until_that_goes() {
+fn client_keeps_endpoint_until_it_is_removed() {
     machine(|| async {
         let pods = [Pod::new(5), Pod::new(6), Pod::new(7)];
         pods.iter().for_each(|pod| pod.echo(5353));
@@ -78,7 +78,7 @@ fn a_client_stays_with_its_endpoint_until_that_goes() {
 }
 
 #[test]
-fn an_endpoint_that_is_not_there_is_passed_over() {
+fn unreachable_endpoint_is_skipped() {
     machine(|| async {
         let (a, b) = (Pod::new(5), Pod::new(6));
         a.echo(5353);
@@ -102,7 +102,7 @@ fn an_endpoint_that_is_not_there_is_passed_over() {
 }
 
 #[test]
-fn flows_are_bounded_and_the_oldest_gives_way() {
+fn flows_are_bounded_and_oldest_is_evicted() {
     machine(|| async {
         let a = Pod::new(5);
         a.echo(5353);
@@ -125,7 +125,7 @@ fn flows_are_bounded_and_the_oldest_gives_way() {
 }
 
 #[test]
-fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
+fn flood_evicts_no_other_client_and_spares_other_services() {
     machine(|| async {
         let (server, flooder) = (Pod::new(5), Pod::new(6));
         let to = at(&server);
@@ -154,7 +154,7 @@ fn a_flood_ends_no_flow_of_another_client_and_leaves_room_for_other_services() {
 }
 
 #[test]
-fn silent_flows_end_and_large_datagrams_arrive_whole() {
+fn idle_flows_expire_and_large_datagrams_are_intact() {
     machine(|| async {
         let a = Pod::new(5);
         a.echo(5353);

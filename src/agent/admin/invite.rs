@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_without_an_agent_says_so() {
+    fn fails_for_dir_without_agent() {
         let dir = tempfile::tempdir().unwrap();
         let missing = dir.path().join("x");
         assert!(
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_made_of_identity_and_addresses() {
+    fn token_contains_identity_and_addresses() {
         let dir = tempfile::tempdir().unwrap();
         let mut files = DirFiles::open(dir.path().to_owned()).unwrap();
         let config = Settings::default().complete("n1").unwrap();

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_is_not_mounted_yet_is_missed_by_what_is_on_it() {
+    fn detects_unmounted_disk_above_dir() {
         let fstab = "# <file system> <mount point> <type> <options>\n\
             UUID=1 / ext4 defaults 0 1\nUUID=2 none swap sw 0 0\n\
             UUID=3 /mnt/my\\040disk ext4 defaults,nofail 0 2\nUUID=4 /mnt/stick ext4 noauto 0 0\n";
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_cgroup_is_seen() {
+    fn detects_memory_cgroup() {
         assert!(memory_enabled("#subsys_name\thierarchy\tnum_cgroups\tenabled\nmemory\t4\t5\t1\n"));
         assert!(!memory_enabled("memory\t4\t5\t0\n"));
     }

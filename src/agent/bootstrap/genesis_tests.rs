@@ -52,7 +52,7 @@ fn join(first: &BootState, name: &str) -> MemoryFiles {
 }
 
 #[test]
-fn a_founder_is_a_member_and_the_only_voter() {
+fn first_node_is_member_and_sole_voter() {
     let mut files = MemoryFiles::default();
     let first = start(&mut files, "n1");
     let ballot = first.vote.ballot.clone().unwrap();
@@ -61,7 +61,7 @@ fn a_founder_is_a_member_and_the_only_voter() {
 }
 
 #[test]
-fn a_start_on_a_full_disk_runs_on_what_is_there_and_owes_its_vote() {
+fn start_on_full_disk_leaves_vote_unsaved() {
     let mut files = MemoryFiles::default();
     let first = start(&mut files, "n1");
     assert!(!first.vote_unsaved);
@@ -78,7 +78,7 @@ fn a_start_on_a_full_disk_runs_on_what_is_there_and_owes_its_vote() {
 }
 
 #[test]
-fn runs_have_numbers_of_their_own_on_a_disk_that_was_given_an_older_copy_and_a_clock_that_begins_anew() {
+fn incarnations_differ_after_disk_rollback_and_clock_reset() {
     let mut files = MemoryFiles::default();
     start(&mut files, "n1");
     let mut copy = files.copy();
@@ -100,7 +100,7 @@ fn a_restart_keeps_the_identity_and_raises_the_incarnation() {
 }
 
 #[test]
-fn a_crash_at_any_point_of_the_founding_leaves_a_folder_that_starts() {
+fn crash_during_cluster_creation_is_recoverable() {
     for point in 0..60 {
         let mut files = MemoryFiles::default();
         files.fail_after(point);
@@ -118,7 +118,7 @@ fn a_crash_at_any_point_of_the_founding_leaves_a_folder_that_starts() {
 }
 
 #[test]
-fn a_folder_of_the_release_before_becomes_a_cluster_of_one_member() {
+fn single_node_release_dir_becomes_one_member_cluster() {
     let mut files = MemoryFiles::default();
     let authority = Ca::new(KeyPair::generate().unwrap(), "skein", WALL).unwrap();
     let key = SigningKey::from_bytes(&[7; 32]);
@@ -142,7 +142,7 @@ fn a_folder_of_the_release_before_becomes_a_cluster_of_one_member() {
 }
 
 #[test]
-fn what_is_given_and_differs_is_refused_naming_both() {
+fn conflicting_setting_is_rejected_naming_both_values() {
     let mut files = MemoryFiles::default();
     start(&mut files, "n1");
     let why = adopt(&files, &mut config("n2")).unwrap_err().to_string();
@@ -153,7 +153,7 @@ fn what_is_given_and_differs_is_refused_naming_both() {
 }
 
 #[test]
-fn what_is_not_given_comes_from_the_folder() {
+fn unset_settings_come_from_data_dir() {
     let mut files = MemoryFiles::default();
     let wide = Settings { pods: Some("10.128.0.0/10".parse().unwrap()), ..Settings::default() };
     load(&mut files, &wide.complete("n1").unwrap(), WALL).unwrap();
@@ -163,13 +163,13 @@ fn what_is_not_given_comes_from_the_folder() {
 }
 
 #[test]
-fn a_name_that_got_a_suffix_is_still_asked_for_by_the_old_one() {
+fn suffixed_name_matches_requested_name() {
     assert!(is_name_for("n1-2", "n1") && is_name_for("n1", "n1"));
     assert!(!is_name_for("n1-b", "n1") && !is_name_for("n12", "n1") && !is_name_for("n1", "n1-2"));
 }
 
 #[test]
-fn a_sole_voter_that_has_lost_its_vote_goes_on_far_above_it() {
+fn sole_voter_jumps_terms_after_losing_vote() {
     for lose in [
         |files: &mut MemoryFiles| assert!(files.damage(VOTE, 40)),
         |files: &mut MemoryFiles| files.remove(VOTE).unwrap(),
@@ -185,7 +185,7 @@ fn a_sole_voter_that_has_lost_its_vote_goes_on_far_above_it() {
 }
 
 #[test]
-fn one_voter_of_several_that_has_lost_its_vote_or_registers_votes_no_more() {
+fn voter_with_peers_stops_voting_after_losing_state() {
     for lost in [VOTE, REGISTERS] {
         let mut files = MemoryFiles::default();
         let first = start(&mut files, "n1");
@@ -208,7 +208,7 @@ fn one_voter_of_several_that_has_lost_its_vote_or_registers_votes_no_more() {
 }
 
 #[test]
-fn a_joiner_is_a_member_without_a_vote_and_stays_one() {
+fn joined_node_stays_non_voter_across_restarts() {
     let first = start(&mut MemoryFiles::default(), "n1");
     let mut files = join(&first, "n1");
     assert!(files.read(JOINING).is_err());
@@ -230,7 +230,7 @@ fn a_joiner_is_a_member_without_a_vote_and_stays_one() {
 }
 
 #[test]
-fn an_attempt_that_failed_is_taken_up_with_the_same_key() {
+fn retried_join_reuses_key() {
     let (here, there) = (ClusterId([1; 32]), ClusterId([2; 32]));
     let mut files = MemoryFiles::default();
     let key = joining_key(&mut files, here, KeyPlace::File).unwrap();
@@ -240,7 +240,7 @@ fn an_attempt_that_failed_is_taken_up_with_the_same_key() {
 }
 
 #[test]
-fn an_admission_of_another_machine_is_not_kept() {
+fn rejects_admission_for_another_machine() {
     let first = start(&mut MemoryFiles::default(), "n1");
     let record = first.registers.values().next().unwrap().value.clone();
     let admission = Admission { member: record.clone(), members: vec![record], settings: first.settings.clone() };
@@ -261,7 +261,7 @@ fn an_admission_of_another_machine_is_not_kept() {
 }
 
 #[test]
-fn ranges_that_are_given_must_be_the_clusters() {
+fn explicit_ranges_must_match_cluster() {
     let settings = ClusterSettings { pods: "10.0.0.0/12".parse().unwrap(), services: "10.96.0.0/16".parse().unwrap() };
     assert_eq!(check_ranges(&config("n1"), &settings), Ok(()));
     let other = Settings { pods: Some("10.240.0.0/12".parse().unwrap()), ..Settings::default() };
@@ -270,7 +270,7 @@ fn ranges_that_are_given_must_be_the_clusters() {
 }
 
 #[test]
-fn an_older_copy_of_the_vote_does_not_bring_a_run_back() {
+fn stale_vote_file_does_not_reuse_incarnation() {
     let mut files = MemoryFiles::default();
     start(&mut files, "n1");
     let copy = files.copy();
@@ -292,7 +292,7 @@ fn registers_are_read_from_their_copy() {
 }
 
 #[test]
-fn a_founder_that_has_lost_all_but_its_log_goes_on_if_it_is_alone_there() {
+fn first_node_recovers_from_wal_if_sole_author() {
     let lose = |files: &mut MemoryFiles| [VOTE, REGISTERS].map(|name| files.remove(name).unwrap());
     let mut files = MemoryFiles::default();
     start(&mut files, "n1");

@@ -174,7 +174,7 @@ async fn join_as(dir: &Path, name: &str, token: &str) -> anyhow::Result<Member> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_joins_and_is_a_member_from_then_on() {
+async fn join_is_persistent_and_idempotent() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let token = cluster.token();
     let member = join_as(dir.path(), "n1", &token).await.unwrap();
@@ -186,7 +186,7 @@ async fn a_machine_joins_and_is_a_member_from_then_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_joins_as_a_witness_is_one_at_every_start() {
+async fn witness_role_survives_restarts() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let data = DataDir::open(dir.path()).unwrap();
     let config = config(dir.path(), "w");
@@ -199,14 +199,14 @@ async fn one_that_joins_as_a_witness_is_one_at_every_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_of_another_cluster_is_refused_naming_both() {
+async fn rejects_dir_of_another_cluster_naming_both() {
     let (one, two) = (Cluster::start().await, Cluster::start().await);
     let why = join_as(two.dir.path(), "n1", &one.token()).await.unwrap_err().to_string();
     assert!(why.contains(&one.id()[..16]) && why.contains(&two.id()[..16]), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_and_a_conflict_of_ranges_are_one_sentence() {
+async fn reports_bad_tokens_and_range_conflicts() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let expired = invite::create(cluster.dir.path(), Duration::ZERO, Role::Voter, None, None).unwrap();
     let why = join_as(dir.path(), "n2", &expired).await.unwrap_err().to_string();
@@ -220,7 +220,7 @@ async fn a_refusal_and_a_conflict_of_ranges_are_one_sentence() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_address_that_answers_for_the_cluster_will_do() {
+async fn skips_unreachable_addresses() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let nobody = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
     cluster.advertise(nobody, &[cluster.at]);
@@ -228,7 +228,7 @@ async fn the_first_address_that_answers_for_the_cluster_will_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_voter_at_a_tokens_address_gets_nothing_and_admits_nobody() {
+async fn removed_voter_never_sees_the_token() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let (removed, record) = cluster.second_voter().await;
     let founder = load(cluster.dir.path());
@@ -241,7 +241,7 @@ async fn a_removed_voter_at_a_tokens_address_gets_nothing_and_admits_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_voter_admits_but_cannot_use_the_token_for_another_key() {
+async fn admitting_voter_cannot_reuse_token_for_another_key() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let (second, _) = cluster.second_voter().await;
     cluster.advertise(second.at, &[]);

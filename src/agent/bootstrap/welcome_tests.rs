@@ -90,14 +90,14 @@ fn admit(members: &Members, request: &JoinRequest) -> JoinResult {
 }
 
 #[tokio::test]
-async fn a_stranger_with_a_token_is_admitted_and_told_what_it_needs() {
+async fn valid_token_is_admitted_with_ca() {
     let Ok(admitted) = apply(1, admit, |_| Ok(())).await.0 else { panic!("is not admitted") };
     assert_eq!(Member::read(&admitted.admission.member).unwrap().name, "n2");
     assert_eq!((admitted.authority.as_str(), admitted.authority_key.as_deref()), ("CERT", Some("KEY")));
 }
 
 #[tokio::test]
-async fn a_large_cluster_keeps_its_key() {
+async fn large_cluster_withholds_ca_key() {
     let many = |members: &Members, request: &JoinRequest| {
         let mut admission = admit(members, request)?;
         admission.members.resize(4, Vec::new());
@@ -116,14 +116,14 @@ async fn another_cluster_never_sees_the_token() {
 }
 
 #[tokio::test]
-async fn ranges_that_do_not_fit_end_it_before_the_token_is_shown() {
+async fn range_conflict_aborts_before_token_is_sent() {
     let (result, asked) = apply(1, |_, _| panic!("the node must not be asked"), |_| Err("overlaps".into())).await;
     assert_eq!(result.err(), Some(JoinError::Permanent("overlaps".into())));
     assert!(!asked);
 }
 
 #[tokio::test]
-async fn refusals_are_told_and_those_that_pass_are_told_apart() {
+async fn distinguishes_transient_from_permanent_refusals() {
     let refused = apply(1, |_, _| Err(Declined::permanent("the token is used")), |_| Ok(())).await.0;
     assert_eq!(refused.err(), Some(JoinError::Permanent("the token is used".into())));
     let passing = apply(1, |_, _| Err(Declined::transient("no leader: try again")), |_| Ok(())).await.0;
@@ -131,7 +131,7 @@ async fn refusals_are_told_and_those_that_pass_are_told_apart() {
 }
 
 #[test]
-fn another_version_is_named_whatever_else_it_says() {
+fn version_mismatch_is_reported_despite_unknown_fields() {
     let hello = serde_json::json!({"protocol": 7, "novelty": true});
     let why = read_hello(hello, ClusterId([0; 32]), id(1)).unwrap_err();
     assert!(matches!(why, JoinError::Permanent(text) if text.contains("version 7") && text.contains("version 1")));

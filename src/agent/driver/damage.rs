@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_remembered_until_it_is_back() {
+    fn damage_is_remembered_until_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let note = |recovered: &Recovered| DamageReport::note(dir.path(), recovered, &OpenReport::default(), Wall(0));
         assert!(note(&Recovered::default()).lines().is_empty());
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn who_removes_the_file_gives_up_what_is_lost() {
+    fn deleting_the_file_accepts_the_loss() {
         let dir = tempfile::tempdir().unwrap();
         let mut damage = DamageReport::note(dir.path(), &lost("a"), &OpenReport::default(), Wall(0));
         assert!(!damage.is_loss_accepted(Mono(POLL_INTERVAL)));

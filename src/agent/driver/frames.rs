@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_costs_another_member_no_frame_and_one_turn() {
+    fn flooding_peer_does_not_starve_others() {
         let (mut turns, flooder, other) = (FairQueue::default(), NodeId([1; 32]), NodeId([2; 32]));
         for number in 0..1_000 {
             turns.push(if number % 400 == 399 { other } else { flooder }, Bytes::new());

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_disk_does_not_take_is_tried_again() {
+    fn retries_failed_writes() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut displaced_files = DisplacedFiles::new(dir.path().join("later"));
         displaced_files.save("displaced-1.json".into(), b"{}".to_vec());

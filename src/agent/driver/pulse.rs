@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_of_ten_seconds_is_no_reason_and_one_of_a_minute_is() {
+    fn tolerates_ten_second_stall_but_not_a_minute() {
         let mut count = StallDetector { ping_every: 15, ..StallDetector::default() };
         let pings = |count: &mut StallDetector, iterations: u64| (0..60).filter(|n| count.check(iterations + n) == CheckOutcome::Ping).count();
         assert_eq!(pings(&mut count, 1), 4);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_ends_is_not_watched() {
+    fn stops_at_shutdown() {
         let shutdown = CancellationToken::new();
         shutdown.cancel();
         run(&AtomicU64::new(0), &shutdown);

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_given_address_counts_and_a_lost_one_does_not() {
+    fn prefers_given_address_and_drops_lost_one() {
         let [given, lost] = ["192.0.2.7", "192.0.2.8"].map(|text| text.parse::<Ipv4Addr>().unwrap());
         assert_eq!(find(Some(given), &[], Some(lost)), Some(given));
         assert!(!is_local(lost) && !is_local(NO_ADDRESS), "loopback does not count as a host address");
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_a_network_is_at_its_bridge() {
+    fn offline_node_reports_bridge_address() {
         let pods = "10.240.3.0/24".parse().unwrap();
         assert_eq!(of_node(NO_ADDRESS, pods), Ipv4Addr::new(10, 240, 3, 1));
         assert_eq!(of_node(Ipv4Addr::new(192, 0, 2, 7), pods), Ipv4Addr::new(192, 0, 2, 7));

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_is_not_set_goes_on_from_the_last_write_and_counts_once_it_is_set() {
+    fn unset_clock_resumes_from_last_write_until_set() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("log")).unwrap();
         std::fs::write(dir.path().join("log/1"), "x").unwrap();

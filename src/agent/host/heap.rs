@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_rounds_while_it_grows_and_for_a_while_and_seldom_at_rest() {
+    fn trims_during_and_after_growth_and_rarely_when_idle() {
         let mut rounds = TrimSchedule { baseline: 5_000, ..TrimSchedule::default() };
         assert!(!rounds.is_due(5_100));
         assert!(rounds.is_due(9_000));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_system_says_how_much_there_is() {
+    fn reads_resident_pages() {
         assert!(resident() > 256);
     }
 }

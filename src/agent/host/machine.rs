@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn systemd_resolved_is_reached_by_way_of_the_clusters_server() {
+    fn loopback_resolver_is_replaced_by_cluster_dns() {
         let dns = parse("nameserver 127.0.0.53\nnameserver ::1\nsearch .\n", Ipv4Addr::new(10, 96, 0, 10));
         assert_eq!((dns.servers, dns.searches), (vec!["10.96.0.10".to_owned()], Vec::new()));
     }

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_are_left_for_the_agent() {
+    fn budgets_leave_files_for_the_agent() {
         for limit in [256, 1_024, 20_000, 65_536, u64::MAX] {
             let FileBudgets { api, connections, flows, exits } = FileBudgets::of(limit);
             let shared = u64::try_from(api.min(1 << 20).max(connections) + connections + flows + exits).unwrap();

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_a_default_route_is_in_nobodys_way() {
+    fn ignores_split_default_routes() {
         let route = |first, length| {
             read(&RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix([first, 0, 0, 0].into(), length).build())
         };

@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_calls_for_traffic_and_for_nothing_that_reaches_into_a_node() {
+    fn worker_may_call_for_traffic_but_not_node_access() {
         let view = skein_state::store::Snapshot::default();
         let volume = |volume_op| Call::Volume { volume: "pvc-1".into(), primary: "w".into(), generation: 0, volume_op };
         let log = Call::Log { container: "c".into(), options: Default::default() };

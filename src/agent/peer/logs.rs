@@ -180,21 +180,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn logs_are_read_here_or_there() {
+    async fn reads_local_and_remote_logs() {
         assert_eq!(all("n1", "app").await, (9, "app of n1".into(), None));
         assert_eq!(all("n2", "app").await, (7, "app of ".into(), None));
         assert_eq!(all("n2", "long").await.0, 3 * MAX_CHUNK_BYTES + 1);
     }
 
     #[tokio::test]
-    async fn what_goes_wrong_is_told() {
+    async fn reports_errors() {
         assert_eq!(open("n2", "missing").await.err().as_deref(), Some("No such container: missing"));
         assert_eq!(all("n2", "breaks").await, (5, "begin".into(), Some("it broke".into())));
         assert!(open("n3", "app").await.err().unwrap().contains("n3"));
     }
 
     #[tokio::test]
-    async fn a_log_that_says_nothing_yet_is_open_at_once() {
+    async fn silent_log_opens_immediately() {
         let opened = timeout(Duration::from_secs(5), open("n2", "silent")).await;
         assert!(opened.expect("in time").is_ok());
     }

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_node_uses_reaches_another() {
+    async fn usage_round_trips() {
         let (here, there) = tokio::io::duplex(64);
         let serving = tokio::spawn(async move { serve(&Half, Box::new(there)).await });
         assert_eq!(receive(Box::new(here)).await.unwrap(), Half.usage("").await);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nonsense_is_an_error() {
+    async fn malformed_response_is_an_error() {
         let (here, mut there) = tokio::io::duplex(64);
         there.write_all(b"{\"Ok\":7}").await.unwrap();
         drop(there);

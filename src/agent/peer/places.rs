@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_address_comes_first_and_none_twice() {
+    fn own_address_is_first_and_duplicates_are_dropped() {
         let at = |text: &str| text.parse::<SocketAddrV4>().unwrap();
         let peer = |list: &[&str]| Peer { name: "n".into(), addresses: list.iter().map(|a| at(a)).collect() };
         let directory = Directory::from([

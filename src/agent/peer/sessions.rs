@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn sessions_are_carried_whole_and_in_order() {
+    async fn forwards_frames_intact_and_in_order() {
         for node in ["n1", "n2"] {
             let mut talk = begin_on(node, 80).await.unwrap();
             let big = Bytes::from(vec![7; 3 * MAX_CHUNK_BYTES + 1]);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_begin_says_why() {
+    async fn start_failure_reports_reason() {
         for node in ["n1", "n2"] {
             assert_eq!(begin_on(node, 81).await.err().as_deref(), Some("connection refused"));
         }
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_side_that_has_gone_ends_the_session() {
+    async fn disconnect_ends_the_session() {
         let mut talk = begin_on("n2", 80).await.unwrap();
         talk.tx.send(Frame::Input("vanish".into())).await.unwrap();
         let end = timeout(Duration::from_secs(5), talk.rx.recv()).await;
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_an_error() {
+    fn malformed_frame_is_an_error() {
         for bytes in [&b""[..], &[9], &[RESIZE, 0, 80], &[ENDED], &[ENDED, 0, 1]] {
             assert!(decode(BytesMut::from(bytes)).is_err(), "{bytes:?}");
         }

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_document_is_read_back_and_rubbish_is_refused() {
+    async fn round_trips_and_rejects_garbage() {
         let (mut one, mut other) = tokio::io::duplex(1 << 20);
         write(&mut one, &("x", 1)).await.unwrap();
         assert_eq!(read::<(String, u8)>(&mut other).await.unwrap(), ("x".to_owned(), 1));

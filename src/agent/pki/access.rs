@@ -141,7 +141,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_nodes_api_is_where_its_status_says() {
+    fn api_address_comes_from_node_status() {
         let node = json!({"status": {
             "addresses": [{"type": "Hostname", "address": "n2"}, {"type": "InternalIP", "address": "192.0.2.2"}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 6443}},

@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_without_the_key_has_another_sign_and_keeps_what_it_got() {
+    async fn member_without_ca_key_gets_remote_signature_and_stores_it() {
         let files = MemoryFiles::default();
         let mut first = certificates(None, Some(authority()), &files);
         first.refresh(here()).await.unwrap();
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_address_or_old_age_calls_for_new_ones() {
+    async fn renews_on_address_change_or_age() {
         let files = MemoryFiles::default();
         let mut own = certificates(Some(&authority()), None, &files);
         own.refresh(here()).await.unwrap();
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stored_keys_follow_the_place_of_the_machines_key() {
+    async fn stored_keys_are_encrypted_unless_machine_key_is_in_file() {
         let files = MemoryFiles::default();
         let mut first = certificates(Some(&authority()), None, &files);
         first.refresh(here()).await.unwrap();
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_requests_are_refused_in_a_sentence() {
+    fn rejects_invalid_sign_requests() {
         let ca = authority();
         let key = KeyPair::generate().unwrap().public_key_pem();
         let names = vec!["n1".to_owned()];

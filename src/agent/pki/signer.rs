@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_approved_and_undecided_is_signed() {
+    fn signs_only_approved_pending_requests() {
         let is = |name: &str| json!({"type": name, "status": "True"});
         assert!(is_pending(&request(&json!([is("Approved")]))));
         for conditions in [json!([]), json!([is("Approved"), is("Denied")]), json!([is("Approved"), is("Failed")])] {
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_signed_fails_with_the_reason() {
+    fn invalid_request_fails_with_reason() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let authority = Ca::new(key, "test", Wall::from_secs(1_763_882_730)).expect("an authority");
         let mut request = request(&json!([{"type": "Approved", "status": "True"}]));

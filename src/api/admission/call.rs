@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_named_as_its_certificate_is() {
+    fn target_host_matches_certificate_name() {
         let hook = |config: Value| {
             let object = json!({"name": "a", "timeoutSeconds": 5, "clientConfig": config});
             Hook::of(&object).unwrap()

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_says_who_asked_for_what_and_what_came_of_it() {
+    fn event_records_user_request_and_outcome() {
         let mut headers = HeaderMap::new();
         headers.insert(header::USER_AGENT, "kubectl/v1.33".parse().unwrap());
         let uri = "/api/v1/namespaces/shop/pods/web/log?follow=true".parse().unwrap();

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn two_files_are_kept_and_nothing_is_lost_at_the_end() {
+    fn log_rotates_and_flushes_on_drop() {
         let dir = tempfile::tempdir().unwrap();
         for run in 0..2 {
             let audit = Audit::open(dir.path(), 200_000).unwrap();
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_gone_stops_the_log_only() {
+    fn missing_directory_stops_only_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(&dir.path().join("none"), 1_000).unwrap();
         audit.write(Value::Null);
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_do_not_push_out_what_the_known_did() {
+    fn unauthenticated_flood_does_not_evict_other_events() {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(dir.path(), 100_000).unwrap();
         let name = "n".repeat(60_000);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_clients_stays_text() {
+    fn control_characters_from_clients_are_escaped() {
         let name = "a\n\"b\" \u{1b}[31m \u{7f}\u{9b}2J\u{2028}\u{202e}\u{e9}";
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(dir.path(), 100_000).unwrap();

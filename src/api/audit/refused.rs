@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_is_told_and_the_others_are_counted() {
+    fn first_request_is_logged_and_rest_are_counted() {
         let (mut refused, now) = (Refused::default(), Wall::from_secs(1_000));
         assert!(request(&mut refused, "192.0.2.1", now).is_some());
         assert_eq!((0..399).find_map(|_| request(&mut refused, "192.0.2.1", now)), None);

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_read_wherever_the_messages_end() {
+    fn frames_decode_at_any_message_boundary() {
         let mut packer = packer();
         let bytes = [
             open(&mut packer, 1, &[("Streamtype", "error"), ("port", "80"), ("requestid", "0")]),
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_and_never_panics() {
+    fn malformed_input_is_rejected_without_panic() {
         let mut long = Reader::new();
         long.push(&[0, 0, 0, 1, 0, 0xff, 0xff, 0xff]);
         assert_eq!(long.next(), Err(ProtocolError("a frame is too long")));

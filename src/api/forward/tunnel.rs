@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_breaks_is_no_error_of_the_session() {
+    async fn broken_connection_does_not_fail_session() {
         let target = Target {
             containers: Arc::new(FakeLogs),
             pod: Key::new(&POD, "default", "web"),

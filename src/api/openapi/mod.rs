@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_document_of_the_index_is_there_under_its_hash() {
+    async fn indexed_documents_are_served_under_their_hash() {
         let api = OpenApi::default();
         let index: Value =
             serde_json::from_slice(&body(api.index(&HeaderMap::new(), &Catalog::default()).await.unwrap()).await)
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_can_gets_it_compressed_and_one_that_has_it_gets_nothing() {
+    async fn documents_support_gzip_and_etags() {
         let api = OpenApi::default();
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT_ENCODING, "deflate, gzip;q=1.0".parse().unwrap());

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_go_both_ways_and_the_end_is_told() {
+    async fn bytes_flow_both_ways_until_eof() {
         let (here, mut there) = session_pair();
         let mut stream = from_session(here);
         stream.write_all(b"question").await.unwrap();
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_stops_talking_still_hears() {
+    async fn half_closed_stream_still_receives() {
         let (here, mut there) = session_pair();
         let mut stream = from_session(here);
         stream.shutdown().await.unwrap();

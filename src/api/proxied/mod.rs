@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_after_proxy_stays_as_it_is() {
+    fn path_after_proxy_is_preserved() {
         for (path, namespaced, expected) in [
             ("/api/v1/namespaces/a/pods/web:80/proxy", true, ""),
             ("/api/v1/namespaces/a/pods/web:80/proxy/", true, "/"),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_stay_here() {
+    fn credentials_are_not_forwarded() {
         let mut headers = HeaderMap::new();
         for name in ["authorization", "impersonate-user", "connection", "accept"] {
             headers.insert(HeaderName::from_static(name), HeaderValue::from_static("x"));

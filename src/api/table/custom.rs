@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_are_as_their_type_asks() {
+    fn cells_follow_column_type() {
         let column = |kind: &str, path: &str| json!({"name": path, "type": kind, "jsonPath": path});
         let version = version(&json!([
             column("integer", ".spec.n"),

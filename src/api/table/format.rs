@@ -133,7 +133,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn durations_are_kubectls() {
+    fn durations_match_kubectl() {
         const M: i64 = 60;
         const H: i64 = 60 * M;
         const D: i64 = 24 * H;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_are_cut() {
+    fn long_lists_are_truncated() {
         let list = |n: usize| (0..n).map(|i| i.to_string()).collect::<Vec<_>>();
         assert_eq!(some_of(&list(0), 3), "<unset>");
         assert_eq!(some_of(&list(3), 3), "0,1,2");

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn readiness_has_three_words() {
+    fn status_is_ready_not_ready_or_unknown() {
         let of = |conditions: Value| status(&json!({"status": {"conditions": conditions}}));
         assert_eq!(of(json!([{"type": "Ready", "status": "Unknown"}])), "NotReady");
         assert_eq!(of(json!([{"type": "MemoryPressure", "status": "False"}])), "Unknown");

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn one_word_sums_up_the_containers() {
+    fn status_summarizes_containers() {
         let waiting = |reason: &str| json!({"name": "b", "restartCount": 0, "state": {"waiting": {"reason": reason}}});
         let ended = |how: Value| json!({"name": "b", "restartCount": 0, "state": {"terminated": how}});
         for (phase, second, ready, word) in [
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn restarts_tell_when() {
+    fn restarts_include_time_of_last_restart() {
         let last = json!({"terminated": {"exitCode": 1, "finishedAt": "2025-11-23T07:23:30Z"}});
         let mut again = running("b");
         again["restartCount"] = json!(3);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_cells_say_where() {
+    fn wide_cells_show_ip_node_and_gates() {
         let mut p = pod(&json!({"phase": "Running", "podIPs": [{"ip": "10.240.0.5"}]}));
         p["spec"]["nodeName"] = json!("n1");
         assert_eq!(cells(&p, NOW)[5..], [json!("10.240.0.5"), json!("n1"), json!("<none>"), json!("<none>")]);

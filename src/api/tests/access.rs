@@ -149,7 +149,7 @@ fn with_token(endpoint: &Endpoint, token: &str) -> Request<Body> {
 }
 
 #[tokio::test]
-async fn every_door_opens_to_its_own_right_and_to_no_other() {
+async fn every_endpoint_requires_exactly_its_own_permission() {
     let cluster = Cluster::new().await;
     cluster.role("key", &json!([])).await;
     cluster.bind("jane", "key").await;
@@ -201,7 +201,7 @@ async fn every_door_opens_to_its_own_right_and_to_no_other() {
 }
 
 #[tokio::test]
-async fn every_path_that_is_served_is_walked() {
+async fn every_served_path_is_covered() {
     let root = builtin::root();
     let versions = builtin::group_versions();
     let of_groups = |path: &str| {
@@ -218,7 +218,7 @@ async fn every_path_that_is_served_is_walked() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_in_upstreams_words() {
+async fn denial_uses_upstream_message() {
     let cluster = Cluster::new().await;
     let ask = async |method: &str, path: &str| {
         let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
@@ -243,7 +243,7 @@ async fn a_refusal_is_in_upstreams_words() {
 }
 
 #[tokio::test]
-async fn sessions_take_the_right_to_create_them() {
+async fn sessions_require_create_permission() {
     let cluster = Cluster::new().await;
     cluster.role("key", &json!([])).await;
     cluster.bind("jane", "key").await;
@@ -260,7 +260,7 @@ async fn sessions_take_the_right_to_create_them() {
 }
 
 #[tokio::test]
-async fn a_token_is_made_and_proves_its_account_until_that_is_gone() {
+async fn token_authenticates_until_account_is_deleted() {
     let cluster = Cluster::new().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
@@ -315,7 +315,7 @@ async fn a_token_is_made_and_proves_its_account_until_that_is_gone() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_bound_to_a_pod_dies_with_it() {
+async fn pod_bound_token_is_invalid_after_pod_deletion() {
     let cluster = Cluster::new().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
@@ -344,7 +344,7 @@ async fn a_token_that_is_bound_to_a_pod_dies_with_it() {
 }
 
 #[tokio::test]
-async fn acting_for_others_is_a_right_of_its_own() {
+async fn impersonation_requires_permission() {
     let cluster = Cluster::new().await;
     let ask = async |user: &User, headers: &[(&str, &str)]| {
         let mut request = Request::get(PODS);
@@ -380,7 +380,7 @@ async fn acting_for_others_is_a_right_of_its_own() {
 }
 
 #[tokio::test]
-async fn nobody_grants_what_they_do_not_have() {
+async fn privilege_escalation_is_denied() {
     let cluster = Cluster::new().await;
     let rules = json!([
         {"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["*"], "verbs": ["create", "patch", "update"]},
@@ -424,7 +424,7 @@ async fn nobody_grants_what_they_do_not_have() {
 }
 
 #[tokio::test]
-async fn to_decide_for_a_signer_is_a_right_of_its_own() {
+async fn approving_and_signing_require_signer_permission() {
     let cluster = Cluster::new().await;
     let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
     let csr = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
@@ -455,7 +455,7 @@ async fn to_decide_for_a_signer_is_a_right_of_its_own() {
 }
 
 #[tokio::test]
-async fn what_is_applied_into_being_takes_the_right_to_create() {
+async fn apply_that_creates_requires_create_permission() {
     let cluster = Cluster::new().await;
     cluster.role("key", &json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["patch"]}])).await;
     cluster.bind("jane", "key").await;
@@ -471,7 +471,7 @@ async fn what_is_applied_into_being_takes_the_right_to_create() {
 }
 
 #[tokio::test]
-async fn the_keys_of_tokens_are_published() {
+async fn token_signing_keys_are_published() {
     let cluster = Cluster::new().await;
     let found = cluster.get("/.well-known/openid-configuration").await.1;
     assert_eq!(found["jwks_uri"], format!("{ISSUER}/openid/v1/jwks"));
@@ -480,7 +480,7 @@ async fn the_keys_of_tokens_are_published() {
 }
 
 #[tokio::test]
-async fn a_selector_names_what_is_listed_and_not_what_is_created() {
+async fn field_selector_name_authorizes_list_but_not_create() {
     let cluster = Cluster::new().await;
     let one =
         json!([{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["a"], "verbs": ["create", "list"]}]);

@@ -31,7 +31,7 @@ fn managers(object: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn an_apply_makes_then_changes_then_does_nothing() {
+async fn apply_creates_then_updates_and_is_idempotent() {
     let cluster = Cluster::new().await;
     let (code, created) = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1", "y": "1"}))).await;
     assert_eq!(
@@ -68,7 +68,7 @@ async fn a_conflict_names_manager_and_field_and_yields_to_force() {
 }
 
 #[tokio::test]
-async fn every_write_is_noted_under_its_manager() {
+async fn every_write_records_its_manager() {
     let cluster = Cluster::new().await;
     let agent = [("content-type", "application/json"), ("user-agent", "curl/8.1 (linux)")];
     let (_, created) = cluster.json(Method::POST, DEPLOYMENTS, &agent, &deployment("web").to_string()).await;
@@ -94,7 +94,7 @@ async fn every_write_is_noted_under_its_manager() {
 }
 
 #[tokio::test]
-async fn a_status_is_applied_apart_and_its_owner_noted() {
+async fn status_is_applied_separately_with_own_manager() {
     let cluster = Cluster::new().await;
     assert_eq!(cluster.apply(WEB, "fieldManager=me", &deployment("web")).await.0, 201);
     let mut status = deployment("web");
@@ -119,7 +119,7 @@ async fn a_dry_run_leaves_no_trace() {
 }
 
 #[tokio::test]
-async fn what_is_missing_or_stale_is_refused() {
+async fn invalid_or_stale_apply_is_rejected() {
     let cluster = Cluster::new().await;
     let (code, status) = cluster.apply(MAP, "", &map(&json!({}))).await;
     let message = "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for apply patch";
@@ -147,7 +147,7 @@ async fn what_is_missing_or_stale_is_refused() {
 
 /// Replays kubectl's migration of an object from client-side to server-side apply.
 #[tokio::test]
-async fn kubectl_goes_over_from_the_clients_side() {
+async fn kubectl_migrates_from_client_side_apply() {
     let cluster = Cluster::new().await;
     let mut body = map(&json!({"x": "1", "y": "1"}));
     body["metadata"]["annotations"] =

@@ -18,7 +18,7 @@ const CONFIG_MAP: &str = "k8s\0\n\x0f\n\x02v1\x12\tConfigMap\x12\x1e\n\x14\n\x04
 const DELETE_OPTIONS: &str = "k8s\0\n\x18\n\x07apps/v1\x12\rDeleteOptions\x12\x11\"\nBackground*\x03All";
 
 #[tokio::test]
-async fn an_object_is_made_and_replaced_from_protobuf_and_answered_in_json() {
+async fn protobuf_create_and_update_respond_in_json() {
     let cluster = Cluster::new().await;
     let (code, created) = cluster.json(Method::POST, MAPS, PROTOBUF, CONFIG_MAP).await;
     assert_eq!((code, &created["data"], &created["kind"]), (201, &json!({"a": "b"}), &json!("ConfigMap")), "{created}");
@@ -31,7 +31,7 @@ async fn an_object_is_made_and_replaced_from_protobuf_and_answered_in_json() {
 }
 
 #[tokio::test]
-async fn options_of_a_deletion_come_as_protobuf() {
+async fn delete_options_are_read_from_protobuf() {
     let cluster = Cluster::new().await;
     cluster.config_map("a", "x").await;
     let path = format!("{MAPS}/a");

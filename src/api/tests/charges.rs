@@ -110,7 +110,7 @@ async fn create_pod(nodes: &[Node; 2], at: usize, number: u8) -> bool {
 }
 
 #[tokio::test]
-async fn two_nodes_never_spend_the_same() {
+async fn two_nodes_never_exceed_quota() {
     let nodes = nodes(10, true);
     let created = join_all((0..60).map(|n| create_pod(&nodes, usize::from(n % 2), n))).await;
     assert_eq!(created.iter().filter(|created| **created).count(), 10);
@@ -124,7 +124,7 @@ async fn two_nodes_never_spend_the_same() {
 }
 
 #[tokio::test]
-async fn without_a_leader_each_node_goes_by_what_it_sees() {
+async fn without_leader_each_node_enforces_its_own_view() {
     let nodes = nodes(10, false);
     let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein_node::CARETAKER);
     let caretaker = json!({"metadata": {"name": lease.name, "uid": Uid([2; 16])}});

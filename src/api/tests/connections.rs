@@ -127,7 +127,7 @@ const TLS12: &[&SupportedProtocolVersion] = &[&rustls::version::TLS12];
 const ANONYMOUS: Client<'static> = Client { versions: BOTH, alpn: &["h2", "http/1.1"], signed_by: None };
 
 #[tokio::test]
-async fn every_way_to_connect_is_served() {
+async fn all_tls_and_http_versions_are_served() {
     let served = served().await;
     for (versions, alpn, version) in [
         (BOTH, &["h2", "http/1.1"][..], axum::http::Version::HTTP_2),
@@ -143,7 +143,7 @@ async fn every_way_to_connect_is_served() {
 }
 
 #[tokio::test]
-async fn only_a_certificate_of_ours_proves_anything() {
+async fn only_valid_cluster_certificates_authenticate() {
     let served = served().await;
     let foreign = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
     let expired = Ca::new(KeyPair::generate().unwrap(), "skein", skein_base::time::Wall(0)).unwrap();
@@ -163,7 +163,7 @@ async fn only_a_certificate_of_ours_proves_anything() {
 }
 
 #[tokio::test]
-async fn what_is_no_tls_harms_nobody() {
+async fn non_tls_input_does_not_break_server() {
     let served = served().await;
     for rubbish in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"\x16\x03\x01\xff\xff", b""] {
         let mut stream = TcpStream::connect(served.address).await.unwrap();
@@ -174,7 +174,7 @@ async fn what_is_no_tls_harms_nobody() {
 }
 
 #[tokio::test]
-async fn the_server_ends_watches_cleanly_and_then_itself() {
+async fn shutdown_ends_watches_cleanly() {
     let served = served().await;
     served.cluster.config_map("a", "x").await;
     for alpn in [&["h2"][..], &[]] {
@@ -194,7 +194,7 @@ async fn the_server_ends_watches_cleanly_and_then_itself() {
 }
 
 #[tokio::test]
-async fn strangers_that_stay_keep_nobody_out() {
+async fn idle_unauthenticated_connections_do_not_block_clients() {
     let served = serving_many(Cluster::new().await, 40).await;
     let ours = Client { signed_by: Some(&served.authority), ..ANONYMOUS };
     let mut watch = served.get(ours, &format!("{MAPS}?watch=true")).await;
@@ -217,7 +217,7 @@ async fn strangers_that_stay_keep_nobody_out() {
 }
 
 #[tokio::test]
-async fn who_still_speaks_reads_the_answer_to_its_end() {
+async fn client_that_is_still_sending_gets_full_response() {
     let served = served().await;
     let ours = Client { alpn: &[], signed_by: Some(&served.authority), ..ANONYMOUS };
     let mut stream = served.connect(ours).await.unwrap();
@@ -233,7 +233,7 @@ async fn who_still_speaks_reads_the_answer_to_its_end() {
 }
 
 #[tokio::test]
-async fn a_session_ends_without_a_reset_whatever_the_client_still_says() {
+async fn session_closes_without_reset_while_client_is_sending() {
     let served = serving(with_pod().await).await;
     let ours = Client { alpn: &[], signed_by: Some(&served.authority), ..ANONYMOUS };
     for _ in 0..20 {
@@ -256,7 +256,7 @@ async fn a_session_ends_without_a_reset_whatever_the_client_still_says() {
 }
 
 #[tokio::test]
-async fn broken_certificates_are_one_sentence() {
+async fn invalid_certificates_give_clear_error() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let tls = Tls { chain: "rubbish".into(), key: "rubbish".into(), client_ca: "rubbish".into() };
     let cluster = Cluster::new().await;

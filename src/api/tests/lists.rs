@@ -104,7 +104,7 @@ async fn a_chunk_with_a_selector_does_not_count_the_rest() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_forgotten_or_forged_is_refused() {
+async fn expired_or_forged_continue_token_is_rejected() {
     let cluster = with_maps(1).await;
     let key = skein_object::Key::new(&skein_object::kinds::CONFIG_MAP, "default", "m0");
     let old = super::super::lists::Token::new(skein_base::ids::Revision(3), &key).text();
@@ -114,7 +114,7 @@ async fn a_token_that_is_forgotten_or_forged_is_refused() {
 }
 
 #[tokio::test]
-async fn a_revision_may_be_asked_for() {
+async fn resource_version_parameters_are_honored() {
     let cluster = with_maps(1).await;
     let now = cluster.handle.snapshot().revision().0;
     for (query, code) in [
@@ -154,7 +154,7 @@ async fn tables_have_columns_and_rows() {
 }
 
 #[tokio::test]
-async fn metadata_alone_may_be_asked_for() {
+async fn metadata_only_view_is_served() {
     let cluster = with_maps(2).await;
     let accept = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
     let list = cluster.json(Method::GET, MAPS, &[("accept", accept)], "").await.1;

@@ -52,7 +52,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn nodes_that_measure_themselves_are_listed() {
+async fn nodes_with_metrics_are_listed() {
     let cluster = cluster().await;
     let list = cluster.get(&format!("{METRICS}/nodes")).await.1;
     assert_eq!((&list["kind"], names(&list)), (&json!("NodeMetricsList"), vec!["n1"]));
@@ -81,7 +81,7 @@ async fn pods_are_measured_where_they_run() {
 }
 
 #[tokio::test]
-async fn measures_are_read_only_and_told_of() {
+async fn metrics_are_read_only_and_discoverable() {
     let cluster = cluster().await;
     for method in [Method::POST, Method::DELETE] {
         assert_eq!(cluster.json(method, &format!("{METRICS}/nodes"), &[], "{}").await.0, 405);

@@ -12,7 +12,7 @@ fn at(collection: &str, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_object_is_made_read_changed_and_deleted() {
+async fn object_is_created_read_updated_and_deleted() {
     let cluster = Cluster::new().await;
     let media = [("content-type", "application/json")];
     let (code, text) = cluster.send(Method::POST, MAPS, &media, &config_map("a", "x").to_string()).await;
@@ -53,7 +53,7 @@ async fn an_object_is_made_read_changed_and_deleted() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_made_is_refused_in_upstreams_words() {
+async fn invalid_creates_get_upstream_errors() {
     let cluster = Cluster::new().await;
     cluster.config_map("a", "x").await;
     let mut unplaced = config_map("b", "x");
@@ -98,7 +98,7 @@ async fn what_cannot_be_made_is_refused_in_upstreams_words() {
 }
 
 #[tokio::test]
-async fn yaml_is_taken_and_given() {
+async fn yaml_is_accepted_and_returned() {
     let cluster = Cluster::new().await;
     let yaml = "kind: ConfigMap\napiVersion: v1\nmetadata: {name: a}\ndata: {k: v}\n";
     let headers = [("content-type", "application/yaml"), ("accept", "application/yaml")];
@@ -137,7 +137,7 @@ async fn a_dry_run_leaves_no_trace() {
 }
 
 #[tokio::test]
-async fn a_client_that_names_an_old_revision_is_told() {
+async fn stale_revision_gets_conflict() {
     let cluster = Cluster::new().await;
     let first = cluster.config_map("a", "x").await;
     cluster.patch("merge", &at(MAPS, "a"), &json!({"data": {"k": "w"}})).await;
@@ -158,7 +158,7 @@ async fn a_client_that_names_an_old_revision_is_told() {
 }
 
 #[tokio::test]
-async fn patches_that_race_all_arrive() {
+async fn concurrent_patches_are_all_applied() {
     let cluster = Cluster::new().await;
     cluster.config_map("a", "x").await;
     let path = at(MAPS, "a");
@@ -171,7 +171,7 @@ async fn patches_that_race_all_arrive() {
 }
 
 #[tokio::test]
-async fn status_and_spec_are_written_apart() {
+async fn status_and_spec_are_written_separately() {
     let cluster = Cluster::new().await;
     let (code, created) = cluster.post(DEPLOYMENTS, &deployment("web")).await;
     assert_eq!(code, 201, "{created}");
@@ -230,7 +230,7 @@ async fn a_deletion_is_answered_as_upstream_does() {
 }
 
 #[tokio::test]
-async fn the_clusters_own_namespaces_stay() {
+async fn system_namespaces_cannot_be_deleted() {
     let cluster = Cluster::new().await;
     let path = "/api/v1/namespaces/default";
     let (code, status) = cluster.delete(path, &Value::Null).await;
@@ -240,7 +240,7 @@ async fn the_clusters_own_namespaces_stay() {
 }
 
 #[tokio::test]
-async fn a_deletion_keeps_to_its_preconditions() {
+async fn deletion_checks_preconditions() {
     let cluster = Cluster::new().await;
     let created = cluster.config_map("a", "x").await;
     let path = at(MAPS, "a");
@@ -325,7 +325,7 @@ async fn wrong_methods_paths_and_bodies_have_their_codes() {
 }
 
 #[tokio::test]
-async fn anybody_may_see_version_and_health_and_nothing_else() {
+async fn anonymous_users_see_only_version_and_health() {
     let cluster = Cluster::new().await;
     for (path, code) in [
         ("/version", 200),
@@ -347,7 +347,7 @@ async fn anybody_may_see_version_and_health_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn aggregated_discovery_says_what_it_is() {
+async fn aggregated_discovery_sets_its_media_type() {
     let cluster = Cluster::new().await;
     let accept = "application/json;as=APIGroupDiscoveryList;v=v2;g=apidiscovery.k8s.io,application/json";
     let request = Request::get("/apis").header("accept", accept).body(Body::empty()).unwrap();
@@ -361,7 +361,7 @@ async fn aggregated_discovery_says_what_it_is() {
 }
 
 #[tokio::test]
-async fn a_log_is_that_of_the_container_in_the_status() {
+async fn log_uses_container_id_from_status() {
     let cluster = Cluster::new().await;
     cluster.post(PODS, &pod("web")).await;
     let log = format!("{PODS}/web/log");

@@ -5,7 +5,7 @@ use crate::Audit;
 use super::*;
 
 #[tokio::test]
-async fn pods_that_break_what_is_audited_are_let_in_and_noted() {
+async fn audit_level_violations_are_admitted_and_annotated() {
     let dir = tempfile::tempdir().unwrap();
     let (handle, door) = channel(fake::empty());
     tokio::spawn(fake::run(door));

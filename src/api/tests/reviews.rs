@@ -12,7 +12,7 @@ fn review(kind: &str, spec: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn one_is_told_who_one_is() {
+async fn self_subject_review_returns_identity() {
     let cluster = Cluster::new().await;
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let (code, answer) = cluster.post(&format!("{AUTHENTICATION}/selfsubjectreviews"), &body).await;
@@ -22,7 +22,7 @@ async fn one_is_told_who_one_is() {
 }
 
 #[tokio::test]
-async fn what_one_may_is_what_requests_would_find() {
+async fn access_reviews_match_real_authorization() {
     let cluster = Cluster::new().await;
     let ask = async |kind: &str, spec: Value| {
         let path = format!("{AUTHORIZATION}/{}s", kind.to_lowercase());
@@ -62,7 +62,7 @@ async fn what_one_may_is_what_requests_would_find() {
 }
 
 #[tokio::test]
-async fn one_is_told_what_one_may() {
+async fn rules_review_lists_permissions() {
     let cluster = Cluster::new().await;
     let path = format!("{AUTHORIZATION}/selfsubjectrulesreviews");
     let (code, answer) = cluster.post(&path, &review("SelfSubjectRulesReview", &json!({"namespace": "x"}))).await;
@@ -70,7 +70,7 @@ async fn one_is_told_what_one_may() {
 }
 
 #[tokio::test]
-async fn a_question_that_makes_no_sense_is_invalid() {
+async fn invalid_review_is_rejected() {
     let cluster = Cluster::new().await;
     let pods = json!({"verb": "get", "resource": "pods", "namespace": "other"});
     for (path, body) in [
@@ -89,7 +89,7 @@ async fn a_question_that_makes_no_sense_is_invalid() {
 }
 
 #[tokio::test]
-async fn nobody_is_told_nothing() {
+async fn anonymous_review_is_forbidden() {
     let cluster = Cluster::new().await;
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
     let request = Request::post(format!("{AUTHENTICATION}/selfsubjectreviews")).body(Body::from(body)).unwrap();

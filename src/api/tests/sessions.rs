@@ -131,7 +131,7 @@ fn binary(bytes: &[u8]) -> Message {
 }
 
 #[tokio::test]
-async fn a_command_is_talked_to_until_it_ends() {
+async fn exec_relays_streams_and_exit_code() {
     let cluster = with_pod().await;
     let path = "web/exec?command=hello&command=3&stdin=true&stdout=true&stderr=true";
     let mut socket = open(&cluster, path, V5).await.unwrap();
@@ -150,7 +150,7 @@ async fn a_command_is_talked_to_until_it_ends() {
 }
 
 #[tokio::test]
-async fn input_that_nobody_reads_any_more_costs_no_output() {
+async fn input_after_exit_does_not_lose_output() {
     let cluster = with_pod().await;
     let mut socket = open(&cluster, "web/exec?command=hello&command=0&stdin=1&stdout=1", V5).await.unwrap();
     // More than the connection can buffer, so the output waits until it is read.
@@ -166,7 +166,7 @@ async fn input_that_nobody_reads_any_more_costs_no_output() {
 }
 
 #[tokio::test]
-async fn a_session_that_is_cut_off_says_so() {
+async fn interrupted_session_reports_error() {
     let cluster = with_pod().await;
     let mut socket = open(&cluster, "web/exec?command=hello&stdin=1&stdout=1", V5).await.unwrap();
     socket.send(binary(b"\xff\0")).await.unwrap();
@@ -182,7 +182,7 @@ async fn a_session_that_is_cut_off_says_so() {
 }
 
 #[tokio::test]
-async fn what_is_no_session_is_refused_in_a_sentence() {
+async fn invalid_session_request_is_rejected_with_message() {
     let cluster = with_pod().await;
     for (path, protocol, code, words) in [
         ("web/exec?stdout=1", V5, 400, "at least one command"),
@@ -214,7 +214,7 @@ async fn a_container_that_does_not_run_has_no_sessions() {
 }
 
 #[tokio::test]
-async fn ports_have_channels_each() {
+async fn each_port_gets_its_own_channels() {
     let cluster = with_pod().await;
     let mut socket =
         open(&cluster, "web/portforward?ports=80,81", "v5.channel.k8s.io, v4.channel.k8s.io").await.unwrap();

@@ -40,7 +40,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn bookmarks_tell_a_quiet_watch_how_far_it_is_and_can_be_gone_on_from() {
+async fn idle_watch_gets_resumable_bookmarks() {
     let cluster = Cluster::new().await;
     cluster.config_map("a", "x").await;
     let mut quiet = cluster.watch_with_bookmarks("labelSelector=app%3Dnone");
@@ -59,7 +59,7 @@ async fn bookmarks_tell_a_quiet_watch_how_far_it_is_and_can_be_gone_on_from() {
 }
 
 #[tokio::test]
-async fn a_socket_that_does_not_read_is_cut_off_and_holds_nothing() {
+async fn stalled_watch_is_closed_and_buffers_nothing() {
     let served = serving(Cluster::with_stall_timeout(Duration::from_millis(300)).await).await;
     let cluster = &served.cluster;
     cluster.config_map("a", "x").await;

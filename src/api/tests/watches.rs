@@ -68,7 +68,7 @@ async fn relabel(cluster: &Cluster, name: &str, label: &str) {
 }
 
 #[tokio::test]
-async fn a_watch_from_nothing_begins_with_what_is_there() {
+async fn watch_without_revision_starts_with_existing_objects() {
     let cluster = Cluster::new().await;
     cluster.config_map("a", "x").await;
     for query in ["", "resourceVersion=0"] {
@@ -102,7 +102,7 @@ async fn a_watch_from_a_list_misses_and_repeats_nothing() {
 }
 
 #[tokio::test]
-async fn what_comes_to_match_is_added_and_what_ceases_to_is_deleted() {
+async fn entering_selector_is_added_and_leaving_is_deleted() {
     let cluster = Cluster::new().await;
     let mut labels = Lines::of(&cluster, "labelSelector=app%3Dx").await;
     let mut name = Lines::of(&cluster, "fieldSelector=metadata.name%3Db").await;
@@ -144,7 +144,7 @@ async fn a_watch_ends_cleanly_at_its_timeout_with_a_bookmark() {
 }
 
 #[tokio::test]
-async fn initial_events_end_with_a_mark() {
+async fn initial_events_end_with_bookmark() {
     let cluster = Cluster::new().await;
     cluster.config_map("a", "x").await;
     let all = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
@@ -162,7 +162,7 @@ async fn initial_events_end_with_a_mark() {
 }
 
 #[tokio::test]
-async fn a_watch_from_what_is_forgotten_is_told_to_list_again() {
+async fn watch_from_compacted_revision_gets_410() {
     let cluster = Cluster::new().await;
     let foreign = cluster.handle.snapshot().revision().0 - 1;
     let future = cluster.handle.snapshot().revision().0 + (1 << 16);
@@ -176,7 +176,7 @@ async fn a_watch_from_what_is_forgotten_is_told_to_list_again() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_is_told_to_list_again() {
+async fn slow_client_gets_410() {
     let cluster = Cluster::new().await;
     cluster.config_map("a", "x").await;
     let revision = cluster.handle.snapshot().revision();
@@ -208,7 +208,7 @@ async fn a_table_describes_its_columns_once() {
 }
 
 #[tokio::test]
-async fn the_end_of_the_server_ends_watches_between_two_lines() {
+async fn shutdown_ends_watches_between_lines() {
     let cluster = Cluster::new().await;
     cluster.config_map("a", "x").await;
     let mut lines = Lines::of(&cluster, "").await;

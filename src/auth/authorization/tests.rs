@@ -90,7 +90,7 @@ fn rules_allow_what_they_list_and_nothing_else() {
 }
 
 #[test]
-fn a_cluster_role_counts_where_it_is_bound() {
+fn cluster_role_applies_where_it_is_bound() {
     let all = json!([{"apiGroups": [""], "resources": ["*"], "verbs": ["*"]}, {"nonResourceURLs": ["/api/*"], "verbs": ["get"]}]);
     let within = [role("ClusterRole", "", "all", &all), bind("RoleBinding", "shop", ("ClusterRole", "all"), &jane())];
     let everywhere =
@@ -127,7 +127,7 @@ fn subjects_are_users_groups_and_service_accounts() {
 }
 
 #[test]
-fn masters_need_no_rules_and_a_role_that_is_gone_is_named() {
+fn masters_need_no_rules_and_missing_role_is_reported() {
     let rules = rules(&[bind("ClusterRoleBinding", "", ("ClusterRole", "gone"), &jane())]);
     let get = attributes("get", "pods", "shop", "web");
     assert!(rules.decide(&user("root", &["system:masters"]), &get).allowed);
@@ -137,7 +137,7 @@ fn masters_need_no_rules_and_a_role_that_is_gone_is_named() {
 }
 
 #[test]
-fn refusals_are_upstreams() {
+fn denial_messages_match_upstream() {
     let list = attributes("list", "pods", "default", "");
     let words = r#"User "jane" cannot list resource "pods" in API group "" in the namespace "default""#;
     assert_eq!(list.refusal("jane"), words);
@@ -149,7 +149,7 @@ fn refusals_are_upstreams() {
 }
 
 #[test]
-fn rules_are_read_again_when_a_role_changes_and_not_before() {
+fn versions_change_only_with_rbac_objects() {
     let mut view = view(&[role("Role", "shop", "r", &json!([]))]);
     let before = Versions::of(&view);
     let put = |view: &mut Snapshot, object: &Value, at: u64| {
@@ -183,7 +183,7 @@ fn defaults_let_anybody_see_the_version_and_users_discover() {
 }
 
 #[test]
-fn a_default_is_completed_and_what_was_added_stays() {
+fn default_is_restored_and_additions_are_kept() {
     let wanted = &defaults::all()[&Key::cluster(&CLUSTER_ROLE, "system:discovery")];
     assert_eq!(defaults::completed(wanted, wanted), None);
     let mut found = wanted.clone();
@@ -200,7 +200,7 @@ fn a_default_is_completed_and_what_was_added_stays() {
 }
 
 #[test]
-fn nobody_gives_away_more_than_they_have() {
+fn prevents_privilege_escalation() {
     let own = json!([
         {"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list"]},
         {"apiGroups": [RBAC], "resources": ["roles", "rolebindings"], "verbs": ["create", "update"]},

@@ -87,7 +87,7 @@ fn a_taken_name_gets_a_suffix() {
 }
 
 #[test]
-fn a_name_that_is_none_is_refused() {
+fn invalid_name_is_refused() {
     for name in ["", "UPPER", "a_b", "-a", &"a".repeat(64), &"ü".repeat(40)] {
         assert!(matches!(admit(&[founder()], &request(2, name)), Err(JoinRefusal::Name { .. })), "{name}");
     }
@@ -118,7 +118,7 @@ fn expired_used_forged_and_foreign_tokens_are_refused() {
 }
 
 #[test]
-fn a_full_cluster_says_so() {
+fn full_cluster_refuses() {
     let mut members = vec![founder()];
     for n in 2..=4 {
         members.push(admit(&members, &request(n, "n")).unwrap());
@@ -133,7 +133,7 @@ fn only_a_member_admits() {
 }
 
 #[test]
-fn requests_and_admissions_travel_as_json_and_print_no_secret() {
+fn json_round_trips_and_debug_hides_token() {
     let original = request(2, "n2");
     let read: JoinRequest = serde_json::from_str(&serde_json::to_string(&original).unwrap()).unwrap();
     assert_eq!(read, original);

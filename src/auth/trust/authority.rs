@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_is_valid_for_ten_years_and_may_sign() {
+    fn ca_is_valid_for_ten_years_and_may_sign() {
         let ca = der(authority().pem());
         let (_, ca) = parse_x509_certificate(&ca).unwrap();
         assert!(ca.is_ca());
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_taken_up_from_disk_issues_under_the_same_name_and_key() {
+    fn reloaded_ca_issues_under_the_same_name_and_key() {
         let first = authority();
         let again = Ca::of_pem(first.pem(), &first.key_pem()).unwrap();
         assert_eq!(again.pem(), first.pem());

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grant_opens_for_its_worker_only_and_stays_within_its_cost() {
+    fn grant_decrypts_only_for_its_worker_and_stays_within_cost() {
         let ring = KeyRing { seals: vec![EncryptionKey([1; 32]), EncryptionKey([2; 32])], ..KeyRing::default() };
         let secrets: BTreeSet<String> = (0..300).map(|n| format!("shop/secret-{n}")).collect();
         let envelope = encrypt(&ring, &secrets, &key(1), &id(2)).unwrap();

@@ -32,7 +32,7 @@ fn a_chain_is_followed_to_the_founder_in_any_order() {
 }
 
 #[test]
-fn cycles_and_self_made_members_are_left_out() {
+fn cycles_and_self_signed_members_are_ignored() {
     let founder = signed_member(1, 1);
     assert_eq!(names(&[founder.clone(), signed_member(2, 3), signed_member(3, 2)]), ["n1"]);
     assert_eq!(names(&[founder, signed_member(2, 2)]), ["n1"]);
@@ -46,14 +46,14 @@ fn another_clusters_members_are_left_out() {
 }
 
 #[test]
-fn a_record_signed_by_another_than_it_says_is_refused() {
+fn record_with_wrong_signer_is_refused() {
     let forged = member(2, 1).sign(&key(2));
     assert_eq!(Member::read(&forged), Err(BadMember::Signature(id(2), id(1))));
     assert_eq!(names(&[signed_member(1, 1), forged]), ["n1"]);
 }
 
 #[test]
-fn of_two_records_of_one_member_the_older_counts_in_any_order() {
+fn oldest_record_of_a_member_wins_in_any_order() {
     let newer = Member { name: "other".into(), joined: Wall::from_secs(50), ..member(2, 1) }.sign(&key(1));
     let deeper = Member { name: "deep".into(), joined: Wall::from_secs(1), ..member(2, 3) }.sign(&key(3));
     let mut records = vec![signed_member(1, 1), newer, signed_member(2, 1), signed_member(3, 1)];
@@ -69,7 +69,7 @@ fn of_two_records_of_one_member_the_older_counts_in_any_order() {
 }
 
 #[test]
-fn no_mutated_record_is_believed() {
+fn mutated_records_are_rejected() {
     let raw = signed_member(2, 1);
     let mut rng = StdRng::seed_from_u64(2);
     for round in 0..5_000 {
@@ -105,14 +105,14 @@ fn removal(n: u8, by: u8, signer: u8) -> SignedMember {
 }
 
 #[test]
-fn whom_a_removed_member_has_admitted_stays_and_its_old_record_does_not_bring_it_back() {
+fn removal_keeps_admitted_members_and_overrides_old_record() {
     let records = [signed_member(1, 1), signed_member(2, 1), removal(2, 1, 1), signed_member(3, 2)];
     assert_eq!(names(&records), ["n1", "n3"]);
     assert_eq!(names(records.iter().rev()), ["n1", "n3"]);
 }
 
 #[test]
-fn a_worker_or_a_stranger_neither_admits_nor_removes() {
+fn workers_and_non_members_cannot_admit_or_remove() {
     let worker = Member { role: Role::Worker, ..member(2, 1) }.sign(&key(1));
     let forged = [signed_member(4, 2), removal(3, 2, 2), removal(3, 1, 2), removal(3, 9, 9)];
     let records = [signed_member(1, 1), worker, signed_member(3, 1)];

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_its_signer_wrote_is_read() {
+    fn rejects_tampered_or_forged_recoveries() {
         let key = SigningKey::from_bytes(&[1; 32]);
         let by = NodeId(key.verifying_key().to_bytes());
         let cluster = ClusterId::created_by(by);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn generations_count_and_no_two_are_alike() {
+    fn generations_increase_and_are_distinct() {
         let first = next_generation(0, u64::MAX);
         assert_eq!((count(0), count(first), count(next_generation(first, 0))), (0, 1, 2));
         assert!(next_generation(first, 0) > first && next_generation(0, 3) != next_generation(0, 4));

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_names_who_asked() {
+    fn certificate_carries_requested_identity() {
         let read = SigningRequest::of_pem(request("jane", "cooks").as_bytes()).unwrap();
         let pem = read.sign(&authority(), Some(Duration::from_secs(3600)), Wall::from_secs(1_763_882_730)).unwrap();
         let der = rustls_pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
@@ -101,7 +101,7 @@ X2HruLYO5Irv/JVGvl/HMRp3gNz+ULsyvXg=
 ";
 
     #[test]
-    fn a_request_as_other_programs_make_it_is_signed_for_its_key() {
+    fn signs_requests_from_other_tools() {
         let read = SigningRequest::of_pem(UNUSUAL.as_bytes()).unwrap();
         let pem = read.sign(&authority(), None, Wall::from_secs(1_763_882_730)).unwrap();
         let der = rustls_pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
@@ -123,14 +123,14 @@ X2HruLYO5Irv/JVGvl/HMRp3gNz+ULsyvXg=
     }
 
     #[test]
-    fn nobody_becomes_an_administrator_by_asking() {
+    fn refuses_system_masters() {
         let read = SigningRequest::of_pem(request("jane", ADMINS).as_bytes()).unwrap();
         let refused = read.sign(&authority(), None, Wall::from_secs(1_763_882_730));
         assert!(matches!(refused, Err(TrustError::Administrators)), "{refused:?}");
     }
 
     #[test]
-    fn what_is_no_request_is_refused() {
+    fn refuses_malformed_requests() {
         let broken = request("jane", "cooks").replacen('M', "N", 3);
         for text in ["", "potato", &*broken] {
             assert!(SigningRequest::of_pem(text.as_bytes()).is_err(), "{text}");

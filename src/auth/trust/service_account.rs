@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_read_back_by_whoever_knows_the_member() {
+    fn token_verifies_with_the_members_id() {
         let token = issuer(7).sign(&claims(Some(DEFAULT_LIFETIME)));
         let read = read(&token, |id| *id == issuer(7).id(), NOW).unwrap();
         assert_eq!(read, claims(Some(DEFAULT_LIFETIME)));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_upstreams() {
+    fn claims_match_upstream() {
         let claims = serde_json::to_value(claims(Some(DEFAULT_LIFETIME))).unwrap();
         let seconds = NOW.0 / 1_000_000;
         assert_eq!(
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_forgers_and_late_comers_are_refused() {
+    fn refuses_unknown_forged_and_expired_tokens() {
         let token = issuer(7).sign(&claims(Some(DEFAULT_LIFETIME)));
         assert_eq!(read(&token, |_| false, NOW), Err(BadJwt::UnknownSigner));
         assert_eq!(read(&token, |_| true, later(3661)), Err(BadJwt::Expired));

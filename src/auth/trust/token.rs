@@ -230,14 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn line_breaks_and_spaces_are_passed_over() {
+    fn whitespace_is_ignored() {
         let text = token().text(&key());
         let broken: String = text.chars().enumerate().flat_map(|(i, c)| [c, [' ', '\n', '\t', '\r'][i % 4]]).collect();
         assert_eq!(Token::parse(&format!("\n {broken}")), Ok(token()));
     }
 
     #[test]
-    fn what_is_no_token_is_told_apart_from_a_damaged_one() {
+    fn distinguishes_non_tokens_from_damaged_tokens() {
         let text = token().text(&key());
         assert_eq!(Token::parse(""), Err(BadToken::Foreign));
         assert_eq!(Token::parse("hello"), Err(BadToken::Foreign));

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_and_rubbish_are_errors() {
+    fn empty_name_and_garbage_are_errors() {
         assert!(matches!(issued("", &["system:masters"]), Err(TrustError::Nameless)));
         assert!(matches!(User::of_der(b"rubbish"), Err(TrustError::Unreadable(_))));
         assert!(matches!(User::of_der(b""), Err(TrustError::Unreadable(_))));

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_turns_in_time_is_as_impatient_as_told() {
+    fn punctual_node_keeps_the_configured_timeout() {
         let mut pace = AdaptiveTimeout::default();
         for tick in 0..1_000 {
             assert_eq!(pace.on_input(at(tick * 110)), Duration::ZERO);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_turn_is_excused_and_remembered_for_an_hour() {
+    fn stall_is_discounted_and_remembered_for_an_hour() {
         let mut pace = AdaptiveTimeout::default();
         pace.on_input(at(0));
         assert_eq!(pace.on_input(at(2_000)), Duration::from_millis(1_900));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_cut_off_or_suspended_was_not_busy() {
+    fn partition_or_suspension_does_not_raise_the_timeout() {
         let mut pace = AdaptiveTimeout::default();
         pace.on_input(at(0));
         assert_eq!(pace.on_input(at(60_000)), Duration::from_millis(59_900));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_given_up_and_lives_was_only_slow() {
+    fn false_failover_raises_the_timeout() {
         let (slow, other) = (NodeId([1; 32]), NodeId([2; 32]));
         let mut pace = AdaptiveTimeout::default();
         pace.on_leader_timeout(at(330), slow, at(0));
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_died_or_was_away_or_resigned_teaches_nothing() {
+    fn dead_absent_or_resigning_leader_does_not_raise_the_timeout() {
         let leader = NodeId([1; 32]);
         let mut pace = AdaptiveTimeout::default();
         pace.on_leader_timeout(at(330), leader, at(0));

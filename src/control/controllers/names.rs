@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_are_of_the_alphabet_and_depend_on_the_digest() {
+    fn letters_use_alphabet_and_depend_on_digest() {
         let (one, other) = (letters(&[7; 32], 10), letters(&[8; 32], 10));
         assert_eq!(one.len(), 10);
         assert!(one.bytes().all(|b| LETTERS.contains(&b)));

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_stays_beside_a_taint_as_long_as_it_tolerates_it() {
+    fn toleration_determines_time_left() {
         let table = [
             (json!([]), Some(0)),
             (json!([{"key": "other", "operator": "Exists"}]), Some(0)),

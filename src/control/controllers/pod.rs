@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_available_once_it_was_ready_long_enough() {
+    fn pod_is_available_after_min_ready() {
         let s = Duration::from_secs;
         let pod = pod("True", "1970-01-01T00:01:40Z");
         let at = |secs| until_available(&pod, s(10), Wall::from_secs(secs));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_is_not_ready_is_not_available() {
+    fn unready_pod_is_not_available() {
         assert_eq!(until_available(&pod("False", "1970-01-01T00:01:40Z"), Duration::ZERO, Wall::from_secs(200)), None);
         assert_eq!(until_available(&Pod::default(), Duration::ZERO, Wall::from_secs(200)), None);
     }

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_secrets_that_wait_for_a_token_are_filled() {
+    fn only_token_secrets_without_token_are_filled() {
         assert!(needs_token(&entry(&json!({"type": TYPE}))));
         assert!(needs_token(&entry(&json!({"type": TYPE, "data": {"extra": "eA=="}, "immutable": false}))));
         assert!(!needs_token(&entry(&json!({"type": TYPE, "data": {"token": "eA=="}}))));

@@ -100,7 +100,7 @@ fn labelled(app: &str) -> Value {
 }
 
 #[test]
-fn a_cluster_without_nodes_says_so() {
+fn empty_cluster_reports_no_nodes() {
     assert_eq!(Cluster::default().place(json!({})), Err("no nodes available to schedule pods".into()));
 }
 
@@ -121,7 +121,7 @@ fn reasons_are_counted_as_upstream_counts_them() {
 }
 
 #[test]
-fn bound_pods_take_room_until_they_are_gone_or_finished() {
+fn bound_pods_use_resources_until_deleted_or_finished() {
     let mut cluster = Cluster::of(1);
     cluster.bound("a", "n1", requesting("3"));
     assert!(cluster.place(requesting("2")).is_err());
@@ -191,7 +191,7 @@ fn by_node<const N: usize>(counts: [(&str, usize); N]) -> BTreeMap<String, usize
 }
 
 #[test]
-fn replicas_lie_one_on_each_of_three_equal_nodes() {
+fn three_replicas_spread_over_three_equal_nodes() {
     let each = by_node([("n1", 1), ("n2", 1), ("n3", 1)]);
     for seed in 0..40 {
         let pods = |set: &str| (0..3).map(|i| typed(&format!("{set}-{seed}-{i}"), owned_by(set))).collect::<Vec<_>>();
@@ -218,7 +218,7 @@ fn away(cluster: &mut Cluster, taints: Value) {
 }
 
 #[test]
-fn substitutes_are_spread_over_the_nodes_that_are_left() {
+fn replacements_spread_over_remaining_nodes() {
     let lost = || {
         json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"},
             {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": "2025-01-01T00:00:00Z"}])
@@ -241,7 +241,7 @@ fn substitutes_are_spread_over_the_nodes_that_are_left() {
 }
 
 #[test]
-fn nodes_that_do_not_answer_or_return_get_no_pods() {
+fn unreachable_or_rejoining_nodes_get_no_pods() {
     for key in ["node.kubernetes.io/unreachable", "skein.dev/returning"] {
         let mut cluster = Cluster::default();
         away(&mut cluster, json!([{"key": key, "effect": "NoSchedule"}]));
@@ -285,7 +285,7 @@ fn preferences_and_soft_taints_count() {
 }
 
 #[test]
-fn ties_are_broken_by_pod_and_always_alike() {
+fn ties_break_deterministically_per_pod() {
     let cluster = Cluster::of(3);
     let view = View::of(&cluster.snapshot);
     let place = |i: usize| schedule(&view, &typed(&format!("p{i}"), json!({}))).unwrap();
@@ -375,7 +375,7 @@ fn preferred_affinity_between_pods_counts() {
 }
 
 #[test]
-fn only_pods_that_want_this_scheduler_now_are_waiting() {
+fn only_schedulable_pods_of_this_scheduler_are_queued() {
     let table = [
         (json!({}), true),
         (json!({"spec": {"nodeName": "n1"}}), false),
@@ -391,7 +391,7 @@ fn only_pods_that_want_this_scheduler_now_are_waiting() {
 }
 
 #[test]
-fn the_most_important_pod_has_the_first_turn_then_the_oldest() {
+fn queue_orders_by_priority_then_age() {
     let mut cluster = Cluster::default();
     for (name, created, priority) in [("young", "02", 0), ("old", "01", 0), ("urgent", "03", 9), ("idle", "01", -1)] {
         cluster.show(manifest(

@@ -127,12 +127,12 @@ fn after_every_operation(failing: &[Option<u64>], step: usize, thorough: bool) -
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_crash_after_every_operation() {
+fn acknowledged_writes_survive_a_crash_after_every_operation() {
     println!("{} crashes", after_every_operation(&[None], 1, false));
 }
 
 #[test]
-fn it_does_when_a_write_or_a_sync_has_failed_before() {
+fn acknowledged_writes_survive_a_crash_after_an_io_error() {
     let failing: Vec<_> = (0..operations()).step_by(3).map(Some).collect();
     println!("{} crashes", after_every_operation(&failing, 7, false));
 }

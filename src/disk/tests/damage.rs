@@ -46,7 +46,7 @@ fn is_sound(found: &Recovered, all: usize, what: &str) -> usize {
 }
 
 #[test]
-fn every_flipped_byte_costs_at_most_its_record_and_is_told() {
+fn flipped_byte_loses_at_most_one_record_and_is_reported() {
     let (pristine, all) = log();
     assert_eq!(open(&pristine).damage, []);
     for (name, length) in segments(&pristine) {
@@ -60,7 +60,7 @@ fn every_flipped_byte_costs_at_most_its_record_and_is_told() {
 }
 
 #[test]
-fn every_truncation_is_told_but_one_that_looks_like_a_power_cut() {
+fn truncation_is_reported_unless_it_looks_torn() {
     let (pristine, all) = log();
     let last = segments(&pristine).pop().expect("there is one").0;
     for (name, length) in segments(&pristine) {
@@ -80,7 +80,7 @@ fn every_truncation_is_told_but_one_that_looks_like_a_power_cut() {
 }
 
 #[test]
-fn a_segment_that_is_gone_is_told() {
+fn missing_segment_is_reported() {
     let (pristine, all) = log();
     let mut names = segments(&pristine);
     names.pop();
@@ -99,7 +99,7 @@ fn a_segment_that_is_gone_is_told() {
 }
 
 #[test]
-fn what_a_rewrite_has_left_behind_is_not_read_again() {
+fn superseded_segment_is_ignored_and_removed() {
     let mut files = MemoryFiles::default();
     let (mut log, _) = Wal::open(files.clone()).expect("opens");
     log.append([&record(1)]).and_then(|()| log.sync()).expect("writes");
@@ -111,7 +111,7 @@ fn what_a_rewrite_has_left_behind_is_not_read_again() {
 }
 
 #[test]
-fn a_log_of_the_release_before_is_read() {
+fn reads_previous_release_format() {
     let mut files = MemoryFiles::default();
     let mut bytes = b"SKEINLG1".to_vec();
     for n in 0..3 {
@@ -132,7 +132,7 @@ fn a_log_of_the_release_before_is_read() {
 }
 
 #[test]
-fn every_damage_of_a_small_file_is_noticed() {
+fn any_damage_to_a_checksummed_file_is_detected() {
     let mut files = MemoryFiles::default();
     sealed::write(&mut files, "vote", &"hello").expect("writes");
     let length = files.read("vote").expect("is there").len();

@@ -98,7 +98,7 @@ fn the_fake_keeps_the_contract() {
 }
 
 #[test]
-fn the_same_seed_tells_the_same_story() {
+fn same_seed_is_deterministic() {
     let scenario = |seed| {
         let mut driver = FakeDriver::new(seed, Knobs { echo: 300, ..Knobs::faulty() });
         driver.fake.set_image("web:1", Image::default());

@@ -122,7 +122,7 @@ fn assert_converged(drive: &mut Harness, alive: &[String], seed: u64) {
 }
 
 #[test]
-fn whatever_happens_all_is_well_in_the_end() {
+fn converges_after_random_faults() {
     let mut faults = BTreeMap::new();
     for seed in 0..60 {
         for (fault, times) in run_scenario(seed) {
@@ -144,7 +144,7 @@ fn whatever_happens_all_is_well_in_the_end() {
 }
 
 #[test]
-fn the_same_seed_takes_the_same_course() {
+fn same_seed_is_deterministic() {
     let course = |seed| {
         let mut drive = Harness::with_faults(seed, Knobs::faulty());
         for n in 0..5 {

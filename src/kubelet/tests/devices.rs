@@ -23,7 +23,7 @@ fn assigned(drive: &mut Harness, name: &str, lists: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn no_two_pods_have_one_device_also_after_a_restart_of_the_agent() {
+fn devices_are_not_shared_even_after_agent_restart() {
     let (one, two) = ("a.example/d=/dev/one", "a.example/d=/dev/two+gpu:0");
     let mut drive = Harness::new();
     drive.kubelet.config.options.devices = vec![one.parse().unwrap(), two.parse().unwrap()];

@@ -9,7 +9,7 @@ use crate::fake::{Image, Knobs, Latency, Life};
 use super::drive::{Harness, web};
 
 #[test]
-fn a_deleted_pod_is_not_ready_at_once_and_gone_after_its_grace() {
+fn deleted_pod_is_unready_immediately_and_removed_after_grace() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
@@ -29,7 +29,7 @@ fn a_deleted_pod_is_not_ready_at_once_and_gone_after_its_grace() {
 }
 
 #[test]
-fn a_pod_deleted_before_it_began_is_finished_at_once() {
+fn pod_deleted_before_start_finishes_immediately() {
     let mut drive = Harness::new();
     drive.secs(1);
     drive.pod("web", json!({"containers": [], "volumes": [{"name": "v", "configMap": {"name": "gone"}}]}));
@@ -40,7 +40,7 @@ fn a_pod_deleted_before_it_began_is_finished_at_once() {
 }
 
 #[test]
-fn a_pod_deleted_by_force_is_removed_at_once() {
+fn force_deleted_pod_is_removed_immediately() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
@@ -55,7 +55,7 @@ fn a_pod_deleted_by_force_is_removed_at_once() {
 }
 
 #[test]
-fn a_pod_that_is_bound_elsewhere_now_is_ended_here_and_its_object_left_alone() {
+fn rebound_pod_is_stopped_and_its_object_left_alone() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
@@ -76,7 +76,7 @@ fn a_pod_that_is_bound_elsewhere_now_is_ended_here_and_its_object_left_alone() {
 }
 
 #[test]
-fn a_pod_bound_elsewhere_while_the_agent_was_away_is_ended() {
+fn pod_rebound_while_agent_was_down_is_stopped() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
@@ -104,7 +104,7 @@ fn a_pod_that_is_bound_here_again_runs_again() {
 }
 
 #[test]
-fn force_overtakes_a_graceful_end() {
+fn force_deletion_overrides_graceful_deletion() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
@@ -117,7 +117,7 @@ fn force_overtakes_a_graceful_end() {
 }
 
 #[test]
-fn a_shorter_grace_overtakes_a_longer_one() {
+fn shorter_grace_overrides_longer_one() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
@@ -141,7 +141,7 @@ fn a_finalizer_keeps_the_object_but_not_the_containers() {
 }
 
 #[test]
-fn the_agent_that_comes_back_goes_on_ending_a_pod() {
+fn restarted_agent_resumes_termination() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
@@ -175,7 +175,7 @@ fn a_pod_past_its_deadline_fails() {
 }
 
 #[test]
-fn a_start_under_way_at_the_deadline_is_awaited_and_its_end_shown() {
+fn start_in_flight_at_deadline_is_awaited_and_reported() {
     let mut drive = Harness::new();
     let slow = Latency::fixed(Duration::from_secs(3));
     drive.fake.tune(Knobs { start: slow, ..Knobs::default() });

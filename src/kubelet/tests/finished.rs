@@ -32,7 +32,7 @@ fn assert_only_containers_remain(drive: &Harness, name: &str) {
 }
 
 #[test]
-fn more_pods_end_on_a_node_than_it_has_addresses() {
+fn finished_pods_release_their_addresses() {
     let mut drive = drive();
     for n in 0..300 {
         drive.pod(&format!("work-{n}"), work("Never"));
@@ -53,7 +53,7 @@ fn more_pods_end_on_a_node_than_it_has_addresses() {
 }
 
 #[test]
-fn what_an_earlier_agent_left_of_finished_pods_goes() {
+fn sandboxes_left_by_earlier_agent_are_removed() {
     for rebooted in [false, true] {
         let mut drive = drive();
         drive.pod("done", work("Never"));
@@ -77,7 +77,7 @@ fn what_an_earlier_agent_left_of_finished_pods_goes() {
 }
 
 #[test]
-fn a_status_that_was_lost_tells_the_address_again() {
+fn pod_ip_is_restored_after_lost_status() {
     let mut drive = drive();
     drive.pod("done", work("OnFailure"));
     drive.secs(1);
@@ -131,7 +131,7 @@ fn a_pod_between_two_runs_keeps_its_sandbox() {
 }
 
 #[test]
-fn a_node_without_a_free_address_says_so_while_it_has_none() {
+fn node_reports_address_exhaustion_while_it_lasts() {
     let mut drive = drive();
     let unavailable = |drive: &Harness| {
         let conditions = drive.node.last().expect("a status")["conditions"].as_array().expect("conditions").clone();

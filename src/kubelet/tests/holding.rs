@@ -48,7 +48,7 @@ fn without_a_lease_nothing_starts_and_the_status_says_why() {
 }
 
 #[test]
-fn what_runs_is_stopped_when_its_lease_is_over_and_starts_again_with_the_next() {
+fn pod_stops_on_lease_expiry_and_restarts_with_next_lease() {
     let mut drive = Harness::new();
     pod(&mut drive, "db");
     lease(&mut drive, "db", 10);
@@ -77,7 +77,7 @@ fn a_lease_that_is_renewed_in_time_disturbs_nothing() {
 }
 
 #[test]
-fn nothing_is_concluded_while_a_pod_is_ended_that_nobody_knows() {
+fn claims_are_incomplete_while_an_orphan_terminates() {
     let mut drive = Harness::new();
     pod(&mut drive, "db");
     lease(&mut drive, "db", 600);
@@ -97,7 +97,7 @@ fn nothing_is_concluded_while_a_pod_is_ended_that_nobody_knows() {
 }
 
 #[test]
-fn deadlines_are_told_of_every_pod_that_holds() {
+fn deadlines_cover_every_at_most_once_pod() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     pod(&mut drive, "db");

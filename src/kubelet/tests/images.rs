@@ -14,7 +14,7 @@ fn absent(error: Option<&str>) -> Image {
 }
 
 #[test]
-fn an_absent_image_is_pulled_and_that_is_told_in_time() {
+fn absent_image_is_pulled_and_pulling_event_comes_first() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", absent(None));
     drive.pod("web", web());
@@ -28,7 +28,7 @@ fn an_absent_image_is_pulled_and_that_is_told_in_time() {
 }
 
 #[test]
-fn a_pull_that_fails_is_retried_with_growing_pauses() {
+fn failed_pull_is_retried_with_backoff() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", absent(Some("manifest unknown")));
     drive.pod("web", web());
@@ -66,7 +66,7 @@ fn a_pull_that_fails_is_retried_with_growing_pauses() {
 }
 
 #[test]
-fn a_better_image_in_the_manifest_is_tried_at_once() {
+fn changed_image_is_tried_immediately() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", absent(Some("manifest unknown")));
     drive.pod("web", web());
@@ -78,7 +78,7 @@ fn a_better_image_in_the_manifest_is_tried_at_once() {
 }
 
 #[test]
-fn policies_and_names_that_cannot_work_say_so() {
+fn never_policy_and_invalid_name_are_reported() {
     for (image, policy, reason, message) in [
         ("gone:1", "Never", "ErrImageNeverPull", "Container image \"gone:1\" is not present with pull policy of Never"),
         (
@@ -98,7 +98,7 @@ fn policies_and_names_that_cannot_work_say_so() {
 }
 
 #[test]
-fn always_asks_the_registry_even_for_a_local_image() {
+fn always_policy_pulls_a_local_image() {
     let mut drive = Harness::new();
     drive.pod("web", json!({"containers": [{"name": "web", "image": "web:1", "imagePullPolicy": "Always"}]}));
     drive.secs(3);
@@ -106,7 +106,7 @@ fn always_asks_the_registry_even_for_a_local_image() {
 }
 
 #[test]
-fn a_container_that_cannot_start_is_told_from_one_that_cannot_be_made() {
+fn start_failure_is_reported_as_start_error() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Missing, ..Image::default() });
     drive.pod("web", web());
@@ -122,7 +122,7 @@ fn a_container_that_cannot_start_is_told_from_one_that_cannot_be_made() {
 }
 
 #[test]
-fn a_pod_that_goes_does_not_wait_for_its_pull() {
+fn deleted_pod_does_not_wait_for_its_pull() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", absent(None));
     drive.pod("web", web());
@@ -133,7 +133,7 @@ fn a_pod_that_goes_does_not_wait_for_its_pull() {
 }
 
 #[test]
-fn an_image_that_would_run_as_root_waits_for_a_better_one() {
+fn run_as_non_root_waits_for_a_non_root_image() {
     let mut drive = Harness::new();
     drive.pod(
         "web",

@@ -18,7 +18,7 @@ fn exits(after_secs: u64, code: i32) -> Image {
 }
 
 #[test]
-fn a_pod_runs_and_says_so_as_kubernetes_does() {
+fn running_pod_has_upstream_status_and_events() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
@@ -73,7 +73,7 @@ fn an_idle_node_writes_and_does_nothing() {
 }
 
 #[test]
-fn a_crashing_container_is_restarted_with_growing_pauses() {
+fn crashing_container_is_restarted_with_backoff() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", exits(1, 3));
     drive.pod("web", web());
@@ -242,7 +242,7 @@ fn a_pod_gets_the_name_servers_that_the_host_has_when_it_starts() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn admission_rejects_pods_that_do_not_fit() {
     let mut drive = Harness::new();
     drive.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "spec": {"unschedulable": true},
@@ -274,7 +274,7 @@ fn what_does_not_fit_is_refused() {
 }
 
 #[test]
-fn the_room_of_a_pod_that_says_it_has_ended_is_free() {
+fn terminal_pod_frees_its_capacity() {
     let mut drive = Harness::new();
     drive.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "status": {"allocatable": {"cpu": "2", "memory": "1Gi", "pods": "3"}}}));

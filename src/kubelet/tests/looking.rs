@@ -19,7 +19,7 @@ fn debug_status(drive: &Harness) -> Value {
 }
 
 #[test]
-fn one_that_is_added_runs_beside_and_counts_for_nothing() {
+fn runs_alongside_without_affecting_readiness() {
     let mut drive = Harness::new();
     drive.pod("web", super::drive::web());
     drive.secs(2);
@@ -39,7 +39,7 @@ fn one_that_is_added_runs_beside_and_counts_for_nothing() {
 }
 
 #[test]
-fn one_that_has_ended_stays_ended_whatever_happens_to_the_pod() {
+fn is_never_restarted() {
     let mut drive = Harness::new();
     let life = Life::Exit { after: Duration::from_secs(1), code: 0, message: String::new() };
     drive.fake.set_image("web:2", Image { life, ..Image::default() });
@@ -55,7 +55,7 @@ fn one_that_has_ended_stays_ended_whatever_happens_to_the_pod() {
 }
 
 #[test]
-fn a_pod_that_does_not_start_can_be_looked_at() {
+fn starts_in_a_pod_that_is_still_initializing() {
     let mut drive = Harness::new();
     let mut pod = debugged_pod(None);
     pod["initContainers"] = json!([{"name": "first", "image": "web:1"}]);
@@ -66,7 +66,7 @@ fn a_pod_that_does_not_start_can_be_looked_at() {
 }
 
 #[test]
-fn one_whose_target_does_not_run_waits_and_says_so() {
+fn waits_for_its_target_container() {
     let mut drive = Harness::new();
     let mut pod = debugged_pod(Some("web"));
     pod["initContainers"] = json!([{"name": "first", "image": "web:1"}]);
@@ -76,7 +76,7 @@ fn one_whose_target_does_not_run_waits_and_says_so() {
 }
 
 #[test]
-fn it_ends_with_its_pod() {
+fn is_removed_with_its_pod() {
     let mut drive = Harness::new();
     drive.pod("web", debugged_pod(None));
     drive.secs(2);

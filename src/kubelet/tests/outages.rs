@@ -51,7 +51,7 @@ fn a_new_agent_adopts_what_runs_and_does_nothing() {
 }
 
 #[test]
-fn what_was_not_adopted_by_anybody_is_removed() {
+fn orphaned_pods_are_removed() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.pod("stays", web());
@@ -65,7 +65,7 @@ fn what_was_not_adopted_by_anybody_is_removed() {
 }
 
 #[test]
-fn what_died_while_the_agent_was_away_is_restarted_and_counted() {
+fn container_that_died_while_agent_was_down_is_restarted() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
@@ -102,7 +102,7 @@ fn restart_counts_survive_containers_that_are_gone() {
 }
 
 #[test]
-fn restart_counts_survive_runs_that_never_came_to_life() {
+fn restart_counts_survive_failed_starts() {
     let mut drive = Harness::new();
     drive.fake.set_image("web:1", Image { life: Life::Missing, ..Image::default() });
     drive.pod("web", web());
@@ -134,7 +134,7 @@ fn the_attempt_of_a_container_that_vanished_is_not_used_again() {
 }
 
 #[test]
-fn an_end_that_is_told_before_the_start_counts() {
+fn exit_reported_before_start_is_applied() {
     let hour = Latency::fixed(Duration::from_secs(3600));
     let mut drive = Harness::new();
     drive.pod("web", json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]}));
@@ -155,7 +155,7 @@ fn an_end_that_is_told_before_the_start_counts() {
 }
 
 #[test]
-fn a_start_that_is_told_again_after_the_end_wakes_nobody() {
+fn duplicate_start_after_exit_is_ignored() {
     let mut drive = Harness::new();
     drive.pod("web", json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]}));
     drive.secs(2);
@@ -169,7 +169,7 @@ fn a_start_that_is_told_again_after_the_end_wakes_nobody() {
 }
 
 #[test]
-fn a_daemon_that_is_away_changes_nothing_if_containers_live() {
+fn daemon_outage_with_live_restore_changes_nothing() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
@@ -196,7 +196,7 @@ fn probed(handler: serde_json::Value) -> serde_json::Value {
 }
 
 #[test]
-fn readiness_is_followed_while_the_daemon_is_away_and_nothing_is_restarted() {
+fn readiness_is_tracked_during_daemon_outage_without_restarts() {
     let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image::default());
     drive.pod("web", probed(json!({"httpGet": {"port": 80, "path": "/ok"}})));
@@ -225,7 +225,7 @@ fn readiness_is_followed_while_the_daemon_is_away_and_nothing_is_restarted() {
 }
 
 #[test]
-fn what_liveness_found_while_the_daemon_was_away_counts_when_it_is_back() {
+fn liveness_failures_during_outage_restart_afterwards() {
     let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image::default());
     drive.pod("web", probed(json!({"tcpSocket": {"port": 80}})));
@@ -240,7 +240,7 @@ fn what_liveness_found_while_the_daemon_was_away_counts_when_it_is_back() {
 }
 
 #[test]
-fn commands_wait_for_the_daemon() {
+fn exec_probes_wait_for_the_daemon() {
     let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image::default());
     drive.pod("web", probed(json!({"exec": {"command": ["ok"]}})));
@@ -258,7 +258,7 @@ fn commands_wait_for_the_daemon() {
 }
 
 #[test]
-fn a_daemon_that_comes_back_with_everything_dead_gets_it_all_again() {
+fn pods_restart_after_outage_without_live_restore() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.pod("once", json!({"restartPolicy": "Never", "containers": [{"name": "once", "image": "web:1"}]}));
@@ -278,7 +278,7 @@ fn a_daemon_that_comes_back_with_everything_dead_gets_it_all_again() {
 }
 
 #[test]
-fn a_pod_made_while_the_daemon_is_away_starts_when_it_is_back() {
+fn pod_created_during_outage_starts_afterwards() {
     let mut drive = Harness::new();
     drive.secs(1);
     drive.fake.stop_daemon(drive.now(), true);
@@ -292,7 +292,7 @@ fn a_pod_made_while_the_daemon_is_away_starts_when_it_is_back() {
 }
 
 #[test]
-fn a_dead_sandbox_is_replaced_with_all_that_was_in_it() {
+fn dead_sandbox_is_replaced_with_its_containers() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
@@ -319,7 +319,7 @@ fn a_sandbox_that_fails_is_tried_again() {
 }
 
 #[test]
-fn reports_about_nobody_are_nothing() {
+fn events_for_unknown_pods_are_ignored() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);

@@ -25,7 +25,7 @@ fn written(name: &str, container: u64, volume: u64) -> Observation {
 }
 
 #[test]
-fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
+fn evicts_pods_over_request_one_at_a_time_by_priority() {
     let mut drive = Harness::new();
     drive.kubelet.config.options.min_free_memory = 100 * MI;
     // Name, priority, request and use.
@@ -66,7 +66,7 @@ fn who_is_over_its_request_goes_one_at_a_time_the_least_important_first() {
 }
 
 #[test]
-fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
+fn pulled_images_are_collected_before_pods_are_evicted() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(200);
@@ -95,7 +95,7 @@ fn images_go_before_pods_and_only_those_that_were_pulled_for_pods() {
 }
 
 #[test]
-fn a_pod_is_held_to_what_it_said_it_would_write() {
+fn pod_over_its_storage_limit_is_evicted() {
     for (container, volume, why) in [
         (10, 10, Value::Null),
         (0, 11, json!("Usage of EmptyDir volume \"v\" exceeds the limit \"10Mi\".")),

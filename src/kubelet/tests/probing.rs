@@ -21,7 +21,7 @@ fn drive(healthy: bool) -> Harness {
 }
 
 #[test]
-fn readiness_follows_its_probe_there_and_back() {
+fn readiness_follows_probe_results() {
     let mut drive = drive(false);
     drive.pod("web", probed("readinessProbe", &http()));
     drive.secs(5);
@@ -39,7 +39,7 @@ fn readiness_follows_its_probe_there_and_back() {
 }
 
 #[test]
-fn liveness_restarts_and_says_why() {
+fn liveness_failure_restarts_and_emits_event() {
     let mut drive = drive(true);
     let mut probe = http();
     probe["initialDelaySeconds"] = json!(3);
@@ -77,7 +77,7 @@ fn a_startup_probe_gives_time_and_then_kills() {
 }
 
 #[test]
-fn a_grpc_server_is_ready_when_it_says_so() {
+fn grpc_probe_passes_when_serving() {
     let mut drive = drive(false);
     let probe = json!({"grpc": {"port": 5000, "service": "db"}, "periodSeconds": 2, "failureThreshold": 1});
     drive.pod("web", probed("readinessProbe", &probe));
@@ -91,7 +91,7 @@ fn a_grpc_server_is_ready_when_it_says_so() {
 }
 
 #[test]
-fn exec_probes_and_unknown_ports_are_told_apart() {
+fn failed_and_errored_probes_give_different_events() {
     let mut drive = drive(false);
     drive.pod("web", probed("readinessProbe", &json!({"exec": {"command": ["ok"]}, "periodSeconds": 2})));
     drive.pod("odd", probed("readinessProbe", &json!({"tcpSocket": {"port": "nope"}, "periodSeconds": 60})));

@@ -28,7 +28,7 @@ fn has(drive: &Harness) -> Value {
 }
 
 #[test]
-fn a_container_is_restarted_only_if_it_wants_to_be() {
+fn resize_restarts_only_if_policy_requires() {
     for (policy, restarts) in [("NotRequired", 0), ("RestartContainer", 1)] {
         let mut drive = running(policy);
         request_cpu(&mut drive, &json!("500m"));
@@ -40,7 +40,7 @@ fn a_container_is_restarted_only_if_it_wants_to_be() {
 }
 
 #[test]
-fn what_finds_no_room_waits_for_it_through_a_restart_of_the_agent() {
+fn deferred_resize_survives_agent_restart() {
     let mut drive = running("NotRequired");
     let all = drive.node[0]["capacity"]["cpu"].clone();
     request_cpu(&mut drive, &json!("1000"));

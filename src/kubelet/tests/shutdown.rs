@@ -10,7 +10,7 @@ use crate::action::PodStep;
 use super::drive::{Harness, web};
 
 #[test]
-fn critical_pods_stop_last_and_only_what_can_be_replaced_fails() {
+fn critical_pods_stop_last_and_only_replaceable_pods_fail() {
     let mut drive = Harness::new();
     for (name, owner) in [("static", Some("Node")), ("bare", None), ("replica", Some("ReplicaSet"))] {
         drive.pod(name, web());

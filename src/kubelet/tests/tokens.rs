@@ -66,7 +66,7 @@ fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
 }
 
 #[test]
-fn a_token_is_made_anew_at_four_fifths_of_its_life_and_not_before() {
+fn token_is_renewed_at_four_fifths_of_its_lifetime() {
     let mut drive = Harness::new();
     drive.apply(account(1));
     drive.pod("web", pod_with_token());
@@ -86,7 +86,7 @@ fn a_token_is_made_anew_at_four_fifths_of_its_life_and_not_before() {
 }
 
 #[test]
-fn another_account_of_the_name_gets_another_token_and_other_changes_do_not() {
+fn token_is_reissued_only_when_account_is_recreated() {
     let mut drive = Harness::new();
     drive.apply(account(1));
     drive.pod("web", pod_with_token());

@@ -53,7 +53,7 @@ fn a_changed_config_map_is_written_once() {
 }
 
 #[test]
-fn a_new_agent_writes_what_may_have_changed_meanwhile() {
+fn restarted_agent_rewrites_volume_files() {
     let mut drive = Harness::new();
     drive.apply(config("hello"));
     drive.pod("web", mounted());

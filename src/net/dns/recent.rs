@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_gets_the_askers_id_and_goes_with_its_routes() {
+    fn cached_answer_gets_query_id_and_expires_with_routes() {
         let (mut recent, routes) = (ResponseCache::default(), Arc::default());
         assert_eq!(recent.find(&routes, b"01web?"), None);
         recent.insert(b"01web?", b"01here");

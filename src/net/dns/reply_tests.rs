@@ -50,7 +50,7 @@ fn sent(outcome: Outcome) -> (Message, usize) {
 }
 
 #[test]
-fn an_address_is_answered_in_the_spelling_of_the_question() {
+fn answer_echoes_question_case() {
     let (answer, _) = sent(ask(&query("wEb.sHop.svc.Cluster.local.", RecordType::A)));
     assert_eq!((answer.metadata.id, answer.metadata.response_code), (7, ResponseCode::NoError));
     assert!(answer.metadata.authoritative && answer.metadata.recursion_available && answer.metadata.recursion_desired);
@@ -60,7 +60,7 @@ fn an_address_is_answered_in_the_spelling_of_the_question() {
 }
 
 #[test]
-fn what_is_not_there_comes_with_the_head_of_the_zone() {
+fn negative_answers_include_soa() {
     for (name, record_type, code) in
         [(WEB, RecordType::AAAA, ResponseCode::NoError), ("no.cluster.local.", RecordType::A, ResponseCode::NXDomain)]
     {
@@ -73,14 +73,14 @@ fn what_is_not_there_comes_with_the_head_of_the_zone() {
 }
 
 #[test]
-fn a_named_port_brings_its_address_along() {
+fn srv_answer_includes_additional_address() {
     let (answer, _) = sent(ask(&query("_http._tcp.web.shop.svc.cluster.local.", RecordType::SRV)));
     assert_eq!(answer.answers[0].to_string(), format!("_http._tcp.{WEB} 5 IN SRV 0 100 80 {WEB}"));
     assert_eq!(answer.additionals[0].to_string(), format!("{WEB} 5 IN A 10.96.7.7"));
 }
 
 #[test]
-fn an_answer_is_cut_to_what_the_client_takes() {
+fn answer_is_truncated_to_client_limit() {
     let plain = query(CROWD, RecordType::A);
     let table = [
         (plain.clone(), false, 512, true),
@@ -129,7 +129,7 @@ fn other_names_are_forwarded_and_aliases_completed() {
 }
 
 #[test]
-fn what_is_no_plain_question_is_refused_by_name() {
+fn unsupported_queries_get_specific_error_codes() {
     let good = query(WEB, RecordType::A);
     let with = |change: fn(&mut Message)| {
         let mut message = good.clone();
@@ -165,7 +165,7 @@ fn what_is_no_plain_question_is_refused_by_name() {
 }
 
 #[test]
-fn what_is_no_query_is_ignored_and_what_is_garbled_is_said_to_be() {
+fn non_queries_are_ignored_and_garbage_gets_formerr() {
     let mut response = query(WEB, RecordType::A);
     response.metadata.message_type = MessageType::Response;
     assert!(matches!(ask(&response), Outcome::Ignore));
@@ -182,7 +182,7 @@ fn what_is_no_query_is_ignored_and_what_is_garbled_is_said_to_be() {
 
 proptest::proptest! {
     #[test]
-    fn no_packet_is_too_much(packet in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64), at in 0..40usize) {
+    fn arbitrary_packets_do_not_panic(packet in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64), at in 0..40usize) {
         decide(&routes(), DOMAIN, &packet, false);
         let mut query = query(WEB, RecordType::A).to_vec().expect("encoding succeeds");
         for (byte, noise) in query.iter_mut().skip(at).zip(&packet) {

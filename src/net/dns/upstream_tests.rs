@@ -67,14 +67,14 @@ async fn forwarded(servers: Vec<SocketAddr>) -> Result<Message, ForwardError> {
 }
 
 #[tokio::test]
-async fn an_answer_comes_back_under_the_clients_id() {
+async fn answer_has_client_id() {
     let answer = forwarded(vec![server(honest).await]).await.expect("an answer");
     assert_eq!(answer.metadata.id, 4_711);
     assert_eq!(answer.answers[0].to_string(), "Example.com. 60 IN A 192.0.2.1");
 }
 
 #[tokio::test]
-async fn the_next_server_is_asked_where_one_is_silent_absent_or_fails() {
+async fn next_server_is_tried_on_timeout_or_failure() {
     let closed = {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         socket.local_addr().expect("an address")
@@ -86,7 +86,7 @@ async fn the_next_server_is_asked_where_one_is_silent_absent_or_fails() {
 }
 
 #[tokio::test]
-async fn a_server_that_answered_is_asked_first_next_time() {
+async fn last_successful_server_is_tried_first() {
     let forwarder = forwarder(vec![server(silent).await, server(honest).await]);
     forwarder.forward(&packet(), &question(), false).await.expect("an answer");
     let start = Instant::now();
@@ -105,7 +105,7 @@ async fn without_an_answer_there_is_an_error() {
 }
 
 #[tokio::test]
-async fn forged_answers_are_passed_over() {
+async fn forged_answers_are_ignored() {
     let forging = server(|query| {
         let real = answer(query, 1).to_vec().expect("encoding succeeds");
         let mut other_id = answer(query, 66).to_vec().expect("encoding succeeds");
@@ -120,7 +120,7 @@ async fn forged_answers_are_passed_over() {
 }
 
 #[tokio::test]
-async fn a_cut_answer_is_asked_for_again_over_tcp() {
+async fn truncated_answer_is_retried_over_tcp() {
     // UDP and TCP on the same port.
     let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
     let address = tcp.local_addr().expect("an address");
@@ -146,7 +146,7 @@ async fn a_cut_answer_is_asked_for_again_over_tcp() {
 }
 
 #[tokio::test]
-async fn equal_questions_are_bounded_and_the_bound_is_given_back() {
+async fn identical_queries_are_limited_and_released() {
     let forwarder = forwarder(vec![server(silent).await]);
     let (query, question) = (packet(), question());
     let (first, second) = (&forwarder, &question);
@@ -159,7 +159,7 @@ async fn equal_questions_are_bounded_and_the_bound_is_given_back() {
 }
 
 #[tokio::test]
-async fn the_file_is_read_and_ourselves_left_out() {
+async fn resolv_conf_is_parsed_without_own_address() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("resolv.conf");
     let text = "# by hand\nsearch lan\nnameserver 10.96.0.10\nnameserver 192.0.2.53\n nameserver\t2001:db8::53 \n\

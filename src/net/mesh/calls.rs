@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn heads_read_back_and_nonsense_is_refused() {
+    async fn headers_round_trip_and_malformed_ones_are_refused() {
         let call = Call::Tcp("10.240.1.2:80".parse().unwrap());
         assert_eq!(read_head(&mut head_of(&call).unwrap().as_slice()).await.unwrap(), call);
         for bytes in [&[0xff, 0xff, 1][..], &[0, 2, b'{', b'}'], &[0, 9, b'"'], &[]] {

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_dialled_every_second_one_dial_at_a_time_and_not_while_connected() {
+    fn redials_every_second_one_at_a_time_unless_connected() {
         let (id, start) = (NodeId([2; 32]), Instant::now());
         let mut dialer = Dialer::default();
         dialer.set_directory(directory(1));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_address_is_dialled_at_once_and_what_is_found_comes_first() {
+    fn dials_new_address_immediately_and_discovered_first() {
         let (id, start) = (NodeId([2; 32]), Instant::now());
         let mut dialer = Dialer::default();
         dialer.set_directory(directory(1));

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_peer_ids_name_each_other() {
+    fn node_ids_and_peer_ids_round_trip() {
         let key = ed25519_dalek::SigningKey::from_bytes(&[7; 32]);
         let node = NodeId(key.verifying_key().to_bytes());
         let peer = keypair(&key).public().to_peer_id();

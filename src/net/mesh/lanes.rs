@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_are_read_one_by_one_and_a_cut_one_is_an_error() {
+    async fn reads_frames_in_order_and_rejects_a_truncated_one() {
         let mut bytes: &[u8] = &[0, 0, 0, 2, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 9];
         assert_eq!(read_frame(&mut bytes, 9, || ()).await.unwrap().as_ref(), [1, 2]);
         assert!(read_frame(&mut bytes, 9, || ()).await.unwrap().is_empty());

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_by_the_peer_is_told_from_a_loss_by_the_network() {
+    fn distinguishes_peer_close_from_network_loss() {
         let wrapped = |kind: io::ErrorKind| io::Error::other(io::Error::other(io::Error::from(kind)));
         assert!(ended_by_peer(&io::Error::from(io::ErrorKind::ConnectionReset)));
         assert!(ended_by_peer(&wrapped(io::ErrorKind::UnexpectedEof)));

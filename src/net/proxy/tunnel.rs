@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_put_together_however_they_are_cut() {
+    fn chunks_decode_at_any_read_size() {
         let packed = [&[0, 3][..], b"abc", &[0, 1], b"d", &[1, 0], &[b'x'; 256], &[0, 0], b"late"].concat();
         let expected = [b"abcd".as_slice(), &[b'x'; 256]].concat();
         for step in 1..packed.len() {

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_wrong_gives_way_to_the_median_and_counts_again_when_it_is_set() {
+    fn wrong_clock_is_replaced_by_the_median_until_corrected() {
         let mut clock = with_peers(&[0, 2_000_000]);
         assert_eq!(clock.agreed(at(11, 0)), at(11, 0));
         assert_eq!(clock.take_warning(), None);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn two_clocks_agree_to_differ_and_so_does_an_even_split() {
+    fn two_clocks_or_an_even_split_cause_no_correction() {
         assert_eq!(with_peers(&[HOUR]).agreed(at(11, 0)), at(11, 0));
         assert_eq!(with_peers(&[0, HOUR, HOUR]).agreed(at(11, 0)), at(11, 0));
         assert_eq!(with_peers(&[HOUR, HOUR, HOUR]).agreed(at(11, 0)), at(11, HOUR));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_held_up_blames_no_clock() {
+    fn stalled_node_detects_no_skew() {
         let mut clock = with_peers(&[0, 0]);
         assert_eq!(clock.agreed(at(11, 0)), at(11, 0));
         // Samples sent once a second are all read half a minute late.
@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_alone_goes_by_its_own_clock_after_an_hour() {
+    fn isolated_node_uses_its_own_clock_after_an_hour() {
         let mut clock = with_peers(&[0, 0]);
         assert_eq!(clock.agreed(at(3_600, HOUR)), at(3_600, 0));
         assert_eq!(clock.agreed(at(3_680, HOUR)), at(3_680, HOUR));
     }
 
     #[test]
-    fn absurd_clocks_do_no_harm() {
+    fn extreme_clock_values_do_not_panic() {
         let mut clock = Clock::default();
         for (number, wall) in [(2, i64::MAX), (3, i64::MIN), (4, i64::MIN)] {
             clock.record_sample(NodeId([number; 32]), Wall(wall), at(10, 0));

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_an_inheritance_needs_a_token_that_assigns_it() {
+    fn referenced_name_needs_a_token_that_assigns_it() {
         let template = json!({"spec": {"template": {"spec": {"nodeSelector": {HOSTNAME_LABEL: "n2"}}}}});
         let replicas_on = json!({"skein.dev/copies-on": "kubernetes.io/hostname in (n1,n2)"});
         for (kind, object) in [
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_without_one_is_free() {
+    fn unreferenced_name_is_free() {
         for (kind, object, name) in [
             (&kinds::POD, json!({"spec": {"nodeName": "n2"}, "status": {"phase": "Succeeded"}}), "n2"),
             (&kinds::POD, json!({"spec": {"nodeName": "n22"}}), "n2"),

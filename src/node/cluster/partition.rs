@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn while_it_lasts_it_says_who_is_missing_and_what_is_done_here() {
+    fn ongoing_partition_lists_absent_members_and_local_changes() {
         let mut partition = Partition {
             since: "2026-11-23T15:30:02Z".into(),
             here: names(&["n1"]),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn after_the_heal_it_says_what_came_and_what_was_too_much() {
+    fn healed_partition_lists_remote_changes_and_surplus_pods() {
         let mut partition = Partition {
             healed: Some("2026-11-23T15:31:10Z".into()),
             seconds: 68,

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_back_is_heard_out_and_who_was_away_with_it_is_hoped_for() {
+    fn pauses_until_synced_and_waits_for_stragglers() {
         let mut returns = RejoinBarrier::new(at(0));
         assert_eq!(waited(&mut returns, 0..10_000, false, true), 0, "no member has returned");
         returns.note_return(at(10_000));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_is_heard_out_holds_up_nothing_for_long() {
+    fn member_that_never_syncs_causes_bounded_pauses() {
         let mut returns = RejoinBarrier::new(at(0));
         assert_eq!(waited(&mut returns, 0..20_000, true, false), 6_000);
         let hour = waited(&mut returns, 20_000..3_620_000, true, false);

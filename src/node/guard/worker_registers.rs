@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_envelopes_make_room_for_a_removal_and_none_goes_without_need() {
+    fn largest_envelopes_are_evicted_only_when_needed() {
         let register = |bytes| Register { stamp: Stamp::default(), value: vec![0; bytes] };
         let mut registers: Registers = (0..20).map(|n| (format!("keys/{n}"), register(20_000 + n))).collect();
         let envelopes: Vec<String> = registers.keys().cloned().collect();

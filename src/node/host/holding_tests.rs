@@ -17,7 +17,7 @@ fn all(claims: &[SlotClaim]) -> SlotClaims {
 }
 
 #[test]
-fn a_lease_counts_from_when_it_was_asked_for_and_two_thirds_are_used() {
+fn lease_starts_at_the_request_and_two_thirds_are_used() {
     let mut holding = LeaseHolder::default();
     let held = holding.request(at(0), &all(&[claim("d/0", 1, true)]));
     assert!(held.complete && held.names(&Slot("d/0".into()), Uid([1; 16])));
@@ -31,7 +31,7 @@ fn a_lease_counts_from_when_it_was_asked_for_and_two_thirds_are_used() {
 }
 
 #[test]
-fn what_was_not_asked_for_or_was_let_go_meanwhile_is_not_taken() {
+fn unrequested_or_released_leases_are_ignored() {
     let mut holding = LeaseHolder::default();
     let early = holding.request(at(0), &all(&[claim("d/0", 1, true)]));
     holding.accept(99, &[leased("d/0", 1, 15_000)]);
@@ -47,7 +47,7 @@ fn what_was_not_asked_for_or_was_let_go_meanwhile_is_not_taken() {
 }
 
 #[test]
-fn of_two_pods_of_a_slot_the_one_that_may_be_running_is_asked_for() {
+fn request_prefers_the_pod_that_may_be_running() {
     let mut holding = LeaseHolder::default();
     let slot = Slot("d/0".into());
     for claims in [[claim("d/0", 1, false), claim("d/0", 2, true)], [claim("d/0", 2, true), claim("d/0", 1, false)]] {
@@ -60,7 +60,7 @@ fn of_two_pods_of_a_slot_the_one_that_may_be_running_is_asked_for() {
 }
 
 #[test]
-fn leases_of_an_earlier_run_are_kept_for_what_is_still_there() {
+fn leases_from_an_earlier_run_are_kept_for_existing_pods() {
     let (one, other) = (Uid([1; 16]), Uid([2; 16]));
     let mut holding = LeaseHolder::new(1, BTreeMap::from([(one, at(9)), (other, at(9))]));
     holding.request(at(0), &all(&[claim("d/0", 1, true)]));

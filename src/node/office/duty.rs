@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn five_idle_seconds_are_too_many() {
+    fn five_seconds_without_progress_trigger_a_transfer() {
         let mut check = SelfCheck::default();
         assert_eq!(check.find_overdue(at(10), &[]), None);
         for second in 11..16 {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_may_take_its_time_but_not_stand_still() {
+    fn slow_disk_is_tolerated_but_stalled_disk_is_not() {
         let mut check = SelfCheck::default();
         for second in 0..20 {
             assert!(!check.watch_disk(at(second), Some(PersistId(second / 4))), "the disk makes progress");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_places_pods_works() {
+    fn scheduling_other_pods_counts_as_progress() {
         let mut check = SelfCheck::default();
         for second in 10..30 {
             assert_eq!(check.find_overdue(at(second), &[pod("a")]), None);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_is_placed_at_last_is_no_reproach() {
+    fn pod_scheduled_in_time_triggers_nothing() {
         let mut check = SelfCheck::default();
         for second in 10..30 {
             assert_eq!(check.find_overdue(at(second), &[pod(&format!("pod-{}", second / 4))]), None);

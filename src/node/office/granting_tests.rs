@@ -17,7 +17,7 @@ fn at(millis: u64) -> Mono {
 }
 
 #[test]
-fn a_holder_survives_being_written() {
+fn holder_round_trips() {
     let written = minicbor::to_vec(Holder::new(Uid([4; 16]), node(7))).unwrap();
     let read = holder("slot/d/0", &written).unwrap();
     assert_eq!((read.pod(), read.node()), (Uid([4; 16]), node(7)));
@@ -26,7 +26,7 @@ fn a_holder_survives_being_written() {
 }
 
 #[test]
-fn a_pod_has_ended_when_its_node_names_it_no_more_and_knows_all_that_runs() {
+fn pod_has_ended_when_a_complete_report_omits_it() {
     let mut granting = Granting::default();
     let holder = Holder::new(Uid([1; 16]), node(7));
     assert!(!granting.has_ended(&slot(), holder), "no report has arrived");
@@ -37,7 +37,7 @@ fn a_pod_has_ended_when_its_node_names_it_no_more_and_knows_all_that_runs() {
 }
 
 #[test]
-fn what_comes_late_is_not_heard() {
+fn outdated_reports_are_ignored() {
     let mut granting = Granting::default();
     assert!(granting.hear(node(7), 2, held(5, true, &[1])));
     assert!(!granting.hear(node(7), 2, held(4, true, &[])));
@@ -46,7 +46,7 @@ fn what_comes_late_is_not_heard() {
 }
 
 #[test]
-fn a_slot_is_free_a_lease_after_the_last_and_after_the_office_began() {
+fn slot_expires_one_lease_after_the_last_grant_and_the_election() {
     let mut granting = Granting::default();
     let leader_since = at(0);
     assert!(!granting.has_expired(&slot(), leader_since, at(15_749)));

@@ -455,7 +455,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_reason_is_no_transition() {
+    fn changed_reason_keeps_the_transition_time() {
         let at = |seconds| Now { mono: Mono::default(), wall: Wall::from_secs(seconds) };
         let status = |condition: &Value| json!({"conditions": [{"type": "example.com/gate", "status": "False", "message": "no room"}, condition]});
         let (first, known) = unschedulable(&status(&Value::Null), "no room", at(1));

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_take_turns_whatever_one_of_them_has_to_do() {
+    fn namespaces_are_served_round_robin() {
         let mut queue = Queue::default();
         for n in 0..1_000 {
             queue.add(work("crowd", &format!("{n:03}")), at(1));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_one_turn_at_the_earliest_time_that_it_was_given() {
+    fn key_is_queued_once_at_its_earliest_time() {
         let mut queue = Queue::default();
         for millis in [30, 10, 20] {
             queue.add(work("a", "x"), at(millis));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ready_can_be_had_earlier_still() {
+    fn ready_key_can_be_moved_earlier() {
         let mut queue = Queue::default();
         queue.add(work("a", "y"), at(5));
         queue.add(work("a", "z"), at(6));

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_object_has_its_turn_in_stretches() {
+    fn every_object_is_visited_in_batches() {
         let mut view = Snapshot::default();
         for n in 1..=200_u64 {
             let key = Key::new(&kinds::JOB, "default", format!("job-{n}"));

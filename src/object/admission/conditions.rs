@@ -55,7 +55,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn one_that_does_not_hold_counts_more_than_one_that_cannot_be_computed() {
+    fn false_condition_takes_precedence_over_error() {
         let conditions = |texts: &[&str]| {
             let all: Vec<_> = texts.iter().map(|text| json!({"name": "x", "expression": text})).collect();
             Conditions::of(&json!(all)).evaluate(&json!({"operation": "CREATE", "object": {"a": 1}, "oldObject": null}))

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hook_is_read_with_upstreams_defaults() {
+    fn webhook_gets_upstream_defaults() {
         let hook = json!({"name": "a", "clientConfig": {"service": {"namespace": "n", "name": "s"}}});
         let hook = Hook::of(&hook).unwrap();
         let at = WebhookTarget::Service { namespace: "n".into(), name: "s".into(), port: 443, path: "/".into() };

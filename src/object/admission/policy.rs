@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_policy_says_must_hold() {
+    fn validations_are_enforced() {
         let limits = json!({"most": 5});
         let variables = json!([{"name": "n", "expression": "object.spec.replicas"}, {"name": "twice", "expression": "variables.n * 2"}]);
         for (validation, expected) in [
@@ -264,13 +264,13 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_computed_may_be_passed_over() {
+    fn failure_policy_ignore_skips_evaluation_errors() {
         let spec = json!({"failurePolicy": "Ignore", "validations": [{"expression": "object.none == 1"}, {"expression": "false"}]});
         assert_eq!(denied(spec, &Value::Null), ["failed expression: false"]);
     }
 
     #[test]
-    fn expressions_that_make_no_sense_are_found() {
+    fn invalid_expressions_are_reported() {
         let spec = json!({"variables": [{"name": "a", "expression": "1 +"}], "validations": [
             {"expression": "self.a"}, {"expression": "true", "messageExpression": "true"}]});
         let found: Vec<_> = compile_errors(&spec).into_iter().map(|(list, at, field, _)| (list, at, field)).collect();

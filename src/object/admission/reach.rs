@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_name_what_is_asked_about() {
+    fn rules_match_operation_resource_and_scope() {
         let pods = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
         assert!(rule_matches(&pods, Operation::Create, &POD, ""));
         assert!(!rule_matches(&pods, Operation::Update, &POD, ""));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn another_form_of_a_kind_counts_unless_it_must_be_exact() {
+    fn equivalent_version_matches_unless_policy_is_exact() {
         let rule =
             json!({"operations": ["*"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"], "resources": ["*"]});
         for (policy, version) in [("Equivalent", Some("v1")), ("Exact", None)] {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_and_names_say_which_objects_count() {
+    fn selectors_and_resource_names_filter_objects() {
         let rule = |names: &Value| json!({"operations": ["*"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["pods"], "resourceNames": names});
         let any = rule(&json!([]));
         let pod = json!({"metadata": {"name": "a", "labels": {"app": "web"}}});
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_namespace_is_not_taken_for_an_unselected_one() {
+    fn unknown_namespace_is_an_error() {
         let reach = RequestMatcher::of(&json!({"namespaceSelector": {"matchLabels": {"env": "live"}}}));
         let found = reach.selects(Operation::Create, &POD, "", "a", [&json!({}), &Value::Null], || None);
         assert_eq!(found, Err(MatchError::NoNamespace));

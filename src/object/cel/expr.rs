@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_cannot_stand_in_an_expression_are_escaped() {
+    fn escaped_field_names_are_unescaped() {
         let table = [
             ("__namespace__", Some("namespace")),
             ("a__dash__b__dot__c", Some("a-b.c")),

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_binds_more_goes_first() {
+    fn operators_follow_precedence() {
         for (text, expected) in [
             ("a + b * c - d", "((a Add (b Multiply c)) Subtract d)"),
             ("a || b && !c == d", "(a || (b && (!c Equal d)))"),
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_their_place() {
+    fn syntax_errors_report_their_offset() {
         for (text, at, why) in [
             ("self.", 5, "Syntax error: mismatched input '<EOF>' expecting IDENTIFIER"),
             ("a b", 2, "Syntax error: mismatched input 'b' expecting <EOF>"),
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_nested_without_end_is_refused_and_harmless() {
+    fn excessive_nesting_is_rejected_without_stack_overflow() {
         for (open, close) in [("(", ")"), ("[", "]"), ("a.all(x, ", ")"), ("-(", ")"), ("a[", "]"), ("a ? b : ", "")] {
             let text = format!("{}a{}", open.repeat(50_000), close.repeat(50_000));
             assert!(parse(&text).is_err(), "{open}");

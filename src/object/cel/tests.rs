@@ -29,7 +29,7 @@ fn assert_results(table: &[(&str, &str)], object: &Value) {
 }
 
 #[test]
-fn operators_are_upstreams() {
+fn operators_match_upstream() {
     let object = json!({"n": 3, "f": 1.5, "t": "text", "l": [1, 2, 3], "m": {"a": 1, "b": 2}, "x": null});
     assert_results(
         &[
@@ -64,7 +64,7 @@ fn operators_are_upstreams() {
 }
 
 #[test]
-fn one_decisive_side_is_enough() {
+fn logical_operators_absorb_errors() {
     let object = json!({"l": [{"a": 1}, {}, {"a": 3}]});
     assert_results(
         &[
@@ -81,7 +81,7 @@ fn one_decisive_side_is_enough() {
 }
 
 #[test]
-fn lists_and_maps_are_looked_through() {
+fn comprehensions_and_list_functions_work() {
     let object = json!({"l": [3, 1, 2], "m": {"a": 1, "b": 2}});
     assert_results(
         &[
@@ -107,7 +107,7 @@ fn lists_and_maps_are_looked_through() {
 }
 
 #[test]
-fn texts_are_upstreams() {
+fn string_functions_match_upstream() {
     assert_results(
         &[
             ("'hello'.startsWith('he') && 'hello'.endsWith('lo') && 'hello'.contains('ell')", "true"),
@@ -134,7 +134,7 @@ fn texts_are_upstreams() {
 }
 
 #[test]
-fn what_kubernetes_adds_is_there() {
+fn kubernetes_libraries_are_supported() {
     assert_results(
         &[
             ("quantity('1Gi').isGreaterThan(quantity('500Mi')) && quantity('1') == quantity('1000m')", "true"),
@@ -156,7 +156,7 @@ fn what_kubernetes_adds_is_there() {
 }
 
 #[test]
-fn what_may_be_nothing_can_be_asked() {
+fn optional_values_are_supported() {
     let object = json!({"a": {"b": 1}, "l": [1]});
     assert_results(
         &[
@@ -173,7 +173,7 @@ fn what_may_be_nothing_can_be_asked() {
 }
 
 #[test]
-fn a_schema_says_what_texts_and_numbers_are() {
+fn schema_determines_value_types() {
     let property = |kind: &str, format: &str| json!({"type": kind, "format": format});
     let schema = Schema::of(&json!({"type": "object", "properties": {
         "at": property("string", "date-time"), "for": property("string", "duration"), "raw": property("string", "byte"),
@@ -195,7 +195,7 @@ fn a_schema_says_what_texts_and_numbers_are() {
 }
 
 #[test]
-fn an_expression_ends_when_its_budget_is_spent() {
+fn evaluation_stops_when_budget_is_exhausted() {
     let object = json!({"l": vec![7; 300], "t": "a".repeat(10_000)});
     for text in [
         "self.l.all(a, self.l.all(b, self.l.all(c, a + b + c > 0)))",
@@ -213,7 +213,7 @@ fn an_expression_ends_when_its_budget_is_spent() {
 /// Covers rule patterns from the CRDs of popular operators: branching on a type, co-required fields, uniqueness over
 /// several optional fields, and regular expressions.
 #[test]
-fn rules_as_operators_write_them_are_understood() {
+fn typical_operator_rules_evaluate() {
     let pipe = json!({"stages": [{"from": {"sort": "Bucket", "name": "/raw"}}], "sinks": [{"sort": "Copy", "copy": {
         "to": {"sort": "Folder", "folder": "/done"}}}], "retries": []});
     let joints = json!([{"name": "a", "port": "x"}, {"name": "a", "port": "y"}]);

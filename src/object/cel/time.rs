@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_go_writes_them() {
+    fn durations_parse_like_go() {
         let table = [
             ("1h30m", Some(5_400_000_000_000)),
             ("-1.5s", Some(-1_500_000_000)),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_has_parts() {
+    fn timestamp_components_respect_the_zone() {
         let time: Timestamp = "2024-03-01T23:30:05Z".parse().unwrap();
         let all = |zone| {
             ["getFullYear", "getMonth", "getDate", "getDayOfWeek", "getHours"]

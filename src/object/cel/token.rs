@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_told_apart() {
+    fn input_is_split_into_tokens() {
         let name = |text: &str| TokenKind::Name(text.into());
         assert_eq!(words("a.b<=1 // c"), [name("a"), TokenKind::Punct("."), name("b"), TokenKind::Punct("<="), TokenKind::Int(1)]);
         assert_eq!(
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_tokens_are_rejected() {
         for text in ["'a", "'a\n'", "'\\q'", "#", "99999999999999999999", "'\\ud800'", "'\\x4'", "1e"] {
             assert!(tokens(text).is_err(), "{text}");
         }

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_taken_apart() {
+    fn urls_are_parsed_into_components() {
         let url = Url::of("https://me@example.com:80/a/b?c=d").unwrap();
         assert_eq!(
             (&*url.scheme, &*url.host, url.hostname(), url.port()),

@@ -13,7 +13,7 @@ fn next_times(schedule: &str, zone: &str, after: &str, count: usize) -> Vec<Stri
 }
 
 #[test]
-fn schedules_mean_what_they_mean_upstream() {
+fn schedules_match_upstream() {
     for (schedule, after, next) in [
         ("*/15 * * * *", "2012-07-09T14:45:00Z", "2012-07-09T15:00:00Z"),
         ("0/15 * * * *", "2012-07-09T14:59:59Z", "2012-07-09T15:00:00Z"),
@@ -48,7 +48,7 @@ fn schedules_mean_what_they_mean_upstream() {
 }
 
 #[test]
-fn clocks_that_are_put_forward_and_back_skip_and_repeat() {
+fn daylight_saving_skips_and_repeats_runs() {
     let new_york = |schedule, after| next_times(schedule, "America/New_York", after, 3);
     let times = |hours: [&str; 3]| hours.map(str::to_owned);
     assert_eq!(
@@ -75,7 +75,7 @@ fn clocks_that_are_put_forward_and_back_skip_and_repeat() {
 }
 
 #[test]
-fn the_latest_of_many_years_is_found_at_once() {
+fn latest_is_found_quickly_across_years() {
     let utc = Zone::UTC;
     for (schedule, known, now, latest) in [
         ("* * * * *", "1970-01-01T00:01:00Z", "2026-07-09T10:20:30Z", "2026-07-09T10:20:00Z"),
@@ -91,7 +91,7 @@ fn the_latest_of_many_years_is_found_at_once() {
 }
 
 #[test]
-fn what_is_wrong_is_said_in_upstreams_words() {
+fn parse_errors_match_upstream() {
     for (text, why) in [
         ("", "empty spec string"),
         (" ", "expected exactly 5 fields, found 0: []"),
@@ -124,7 +124,7 @@ fn what_is_wrong_is_said_in_upstreams_words() {
 }
 
 #[test]
-fn zones_are_known_by_their_names_alone() {
+fn zones_require_exact_iana_names() {
     for name in ["UTC", "Etc/UTC", "Europe/Berlin", "US/Pacific", "GMT", "Etc/GMT+5"] {
         assert!(Zone::find(name).is_some(), "{name}");
     }

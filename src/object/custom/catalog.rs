@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_that_want_a_name_the_older_has_it() {
+    fn older_crd_wins_a_name_conflict() {
         let old = definition("widgets.catalog.example.com", "Widget", &["w"], "2025-01-01T00:00:00Z");
         let new = definition("wodgets.catalog.example.com", "Wodget", &["w"], "2025-01-02T00:00:00Z");
         let other = definition("widgets.other.example.com", "Widget", &["w"], "2025-01-03T00:00:00Z");
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_says_whether_the_names_are_taken() {
+    fn status_reports_name_conflicts() {
         let spec = json!({"names": {"plural": "a", "kind": "A"}, "versions": [{"name": "v1", "storage": true}, {"name": "v2"}]});
         let good = status(&spec, &[], "t");
         assert_eq!((&good["acceptedNames"]["kind"], &good["storedVersions"]), (&json!("A"), &json!(["v1"])));

@@ -141,7 +141,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_the_schema_does_not_know_goes_and_is_told() {
+    fn unknown_fields_are_pruned_and_reported() {
         let schema = Schema::of(&json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
             "known": {"type": "string"},
             "any": {"type": "object", "x-kubernetes-preserve-unknown-fields": true,
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_fill_what_is_absent_and_nulls_go_where_they_are_no_value() {
+    fn defaults_fill_absent_fields_and_non_nullable_nulls() {
         let schema = Schema::of(
             &json!({"type": "object", "properties": {"spec": {"type": "object", "default": {}, "properties": {
                 "replicas": {"type": "integer", "default": 1},
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_bytes_do_not_become_gigabytes() {
+    fn defaulting_output_is_bounded() {
         let schema =
             Schema::of(&json!({"type": "object", "properties": {"list": {"type": "array", "items": {"type": "object",
             "properties": {"p": {"type": "string", "default": "x".repeat(100_000)}}}}}}));

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms_are_told_apart() {
+    fn formats_accept_valid_and_reject_invalid_values() {
         for (format, good, bad) in [
             ("date-time", "2025-11-23T07:25:30Z", "2025-11-23"),
             ("date-time", "2025-11-23T07:25:30.5+02:00", "yesterday"),

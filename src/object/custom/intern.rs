@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_is_made_once_and_versions_are_one_kind() {
+    fn kinds_are_interned_and_versions_compare_equal() {
         let v1 = KindNames {
             group: "intern.example.com",
             version: "v1",
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_makes_no_kind() {
+    fn invalid_names_are_not_interned() {
         let names = KindNames { group: "a.b", version: "v1", plural: "x", kind: "X", namespaced: false, subresources: &[] };
         let long = "x".repeat(64);
         for bad in [

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_in_upstreams_words() {
+    fn errors_match_upstream() {
         let bad = json!({"min": 3, "max": 2});
         for (rule, error) in [
             (
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_stand_at_any_depth() {
+    fn rules_apply_at_any_depth() {
         let port = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 0"}]});
         let schema = json!({"type": "object", "properties": {"ports": {"type": "array", "items": port}},
             "additionalProperties": {"type": "object", "additionalProperties": port}});
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_about_a_change_is_asked_of_changes_only() {
+    fn transition_rules_run_only_on_updates() {
         let schema = schema_with_rule(&json!({"rule": "self.min >= oldSelf.min", "message": "may only grow"}));
         let (one, two) = (json!({"min": 1}), json!({"min": 2}));
         assert!(messages(&schema, None, &one).is_empty() && messages(&schema, Some(&one), &two).is_empty());
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_with_keys_are_found_again() {
+    fn map_list_elements_are_correlated_by_key() {
         let item = json!({"type": "object", "properties": {"name": {"type": "string"}, "size": {"type": "integer"}},
             "x-kubernetes-validations": [{"rule": "self.size == oldSelf.size", "message": "size stays"}]});
         let schema = json!({"type": "array", "items": item, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]});
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_wrong_before_may_stay_until_it_is_touched() {
+    fn unchanged_invalid_values_are_ratcheted() {
         let schema = json!({"type": "object", "properties": {"a": schema_with_rule(&json!({"rule": "self.min > 5"})), "b": {"type": "string"}}});
         let old = json!({"a": {"min": 1}, "b": "x"});
         assert!(messages(&schema, Some(&old), &json!({"a": {"min": 1}, "b": "y"})).is_empty());
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_without_end_are_stopped() {
+    fn expensive_rules_hit_the_cost_limit() {
         let list = json!({"type": "array", "items": {"type": "integer"}});
         let schema = json!({"type": "object", "properties": {"l": list}, "x-kubernetes-validations": [
             {"rule": "self.l.all(a, self.l.all(b, self.l.all(c, a + b + c >= 0)))", "message": "m"}, {"rule": "false"}]});
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_is_no_such_object_is_not_asked_about() {
+    fn blocking_schema_errors_skip_rules() {
         let schema = Schema::of(&schema_with_rule(&json!({"rule": "false"})));
         let cause = |reason| Cause { reason, field: "a".into(), message: String::new() };
         let found = validate_rules(&json!({}), None, &schema, &[cause(CauseReason::FieldValueRequired)]);

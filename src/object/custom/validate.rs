@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_in_upstreams_words() {
+    fn errors_match_upstream() {
         for (schema, value, expected) in [
             (
                 json!({"type": "integer"}),
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_schemas_the_right_number_must_fit() {
+    fn one_of_any_of_and_all_of_are_enforced() {
         let one = json!({"type": "object", "oneOf": [{"required": ["a"]}, {"required": ["b"]}]});
         assert_eq!(messages(&one, &json!({"a": 1})), Vec::<String>::new());
         let none = messages(&one, &json!({}));
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_null_may_be_null() {
+    fn nullable_and_compatible_types_are_accepted() {
         assert!(messages(&json!({"type": "string", "nullable": true}), &json!(null)).is_empty());
         assert!(messages(&json!({"x-kubernetes-int-or-string": true}), &json!("80%")).is_empty());
         assert!(messages(&json!({"type": "number"}), &json!(3)).is_empty());

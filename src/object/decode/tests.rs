@@ -16,7 +16,7 @@ fn strict(kind: &'static Kind, body: &str) -> Result<Value, String> {
 }
 
 #[test]
-fn faults_are_worded_as_upstream_words_them() {
+fn errors_match_upstream() {
     let deployment = |spec: &str| format!(r#"{{"metadata":{{"name":"web"}},"spec":{spec}}}"#);
     let pod = |spec: &str| deployment(&format!(r#"{{"template":{{"spec":{spec}}}}}"#));
     let table = [
@@ -102,7 +102,7 @@ fn faults_are_worded_as_upstream_words_them() {
 }
 
 #[test]
-fn a_secrets_data_is_base64() {
+fn secret_data_must_be_base64() {
     let secret = |data: &str| strict(&kinds::SECRET, &format!(r#"{{"data":{{"k":"{data}"}}}}"#));
     assert_eq!(secret("aGk=").unwrap()["data"]["k"], "aGk=");
     assert_eq!(secret("aG\\nk=\\r\\n").unwrap()["data"]["k"], "aGk=", "line breaks are skipped");
@@ -117,7 +117,7 @@ fn a_secrets_data_is_base64() {
 }
 
 #[test]
-fn warn_tells_and_ignore_is_silent_and_both_drop() {
+fn warn_and_ignore_drop_fields_but_only_warn_reports() {
     let body = r#"{"metadata":{"name":"a"},"dta":{},"data":{"a":"1","a":"2"}}"#;
     let warned = json_as(&kinds::CONFIG_MAP, body, FieldValidation::Warn).unwrap();
     assert_eq!(warned.warnings, [r#"unknown field "dta""#, r#"duplicate field "data.a""#]);
@@ -128,7 +128,7 @@ fn warn_tells_and_ignore_is_silent_and_both_drop() {
 }
 
 #[test]
-fn a_body_of_another_kind_is_refused() {
+fn body_of_another_kind_is_rejected() {
     let table = [
         (
             r#"{"apiVersion":"apps/v1beta1","kind":"Deployment"}"#,
@@ -151,7 +151,7 @@ fn a_body_of_another_kind_is_refused() {
 }
 
 #[test]
-fn what_is_no_object_is_shown_in_part() {
+fn unparsable_body_is_summarized_in_the_error() {
     let start =
         "the object provided is unrecognized (must be of type Pod): couldn't get version/kind; json parse error: ";
     let table = [
@@ -171,7 +171,7 @@ fn what_is_no_object_is_shown_in_part() {
 }
 
 #[test]
-fn nulls_and_empty_optional_lists_and_maps_are_as_good_as_absent() {
+fn nulls_and_empty_optional_collections_are_dropped() {
     let body = r#"{"metadata":{"name":"p","creationTimestamp":null,"labels":{},"annotations":{"a":null},
         "managedFields":[]},"spec":{"volumes":[],"containers":[{"name":"c","command":[],"securityContext":{},
         "args":[null]}],"nodeSelector":null,"hostNetwork":null},"status":null}"#;
@@ -214,7 +214,7 @@ fn times_and_quantities_take_their_canonical_form() {
 }
 
 #[test]
-fn yaml_is_read_as_json_is() {
+fn yaml_decodes_like_json() {
     let yaml = |body: &str| {
         decode(
             &Target::of(&kinds::CONFIG_MAP),
@@ -237,7 +237,7 @@ fn yaml_is_read_as_json_is() {
 }
 
 #[test]
-fn deep_nesting_is_an_error_and_no_crash() {
+fn deep_nesting_fails_without_crashing() {
     for depth in [MAX_DEPTH + 1, 128, 10_000, 1_000_000] {
         for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
             let body = format!(r#"{{"metadata":{}1{}}}"#, open.repeat(depth), close.repeat(depth));
@@ -252,7 +252,7 @@ fn deep_nesting_is_an_error_and_no_crash() {
 }
 
 #[test]
-fn yaml_aliases_cannot_make_much_of_little() {
+fn yaml_alias_expansion_is_bounded() {
     let mut bomb = String::from("a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n");
     for i in 1..12 {
         let alias = format!("*a{},", i - 1).repeat(10);
@@ -268,7 +268,7 @@ fn yaml_aliases_cannot_make_much_of_little() {
 }
 
 #[test]
-fn many_faults_and_many_members_cost_little() {
+fn large_bodies_decode_with_bounded_warnings() {
     let members: Vec<_> = (0..50_000).map(|i| format!(r#""k{i}":1"#)).collect();
     let body = format!(r#"{{{},"spec":{{}}}}"#, members.join(","));
     let warned = json_as(&kinds::POD, &body, FieldValidation::Warn).unwrap();
@@ -283,7 +283,7 @@ fn many_faults_and_many_members_cost_little() {
 proptest::proptest! {
     /// Any input yields an object or an error.
     #[test]
-    fn nothing_that_is_sent_panics(
+    fn decoding_never_panics(
         bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64),
         text in r#"(\{|\}|\[|\]|,|:|"(metadata|spec|name|data|x)"|null|1|-1\.5e9|"aGk="|\n| |- |&a|\*a|!t|\|){0,40}"#,
     ) {
@@ -299,7 +299,7 @@ proptest::proptest! {
 
 /// Typed readers rely on every decoded object deserializing into the generated `k8s_openapi` types.
 #[test]
-fn what_is_decoded_fits_the_typed_form() {
+fn decoded_objects_fit_generated_types() {
     let body = r#"{"metadata":{"name":"web","labels":{"a":null}},"spec":{"replicas":2,"selector":{"matchLabels":{"a":"b"}},
         "strategy":{"rollingUpdate":{"maxSurge":"25%","maxUnavailable":1}},"template":{"metadata":{"creationTimestamp":null},
         "spec":{"containers":[{"name":"c","image":"i","resources":{"limits":{"cpu":1.5,"memory":null}},

@@ -34,7 +34,7 @@ fn a_pod_gets_all_its_defaults() {
 }
 
 #[test]
-fn what_is_said_stays() {
+fn explicit_values_are_kept() {
     let spec = json!({
         "containers": [{"name": "web", "image": "nginx", "imagePullPolicy": "Never", "terminationMessagePath": "/x",
             "terminationMessagePolicy": "FallbackToLogsOnError", "resources": {"limits": {"cpu": "1"},
@@ -150,7 +150,7 @@ fn host_network_ports_are_host_ports() {
 }
 
 #[test]
-fn the_old_word_for_a_service_account_counts() {
+fn deprecated_service_account_field_is_honored() {
     let pod = defaulted(&kinds::POD, json!({"spec": {"serviceAccount": "robot"}}));
     assert_eq!(pod["spec"]["serviceAccountName"], "robot");
     let template = json!({"spec": {"serviceAccountName": "robot"}});
@@ -197,7 +197,7 @@ fn services_get_the_defaults_of_their_type() {
 }
 
 #[test]
-fn a_secrets_plain_text_is_folded_in() {
+fn string_data_is_merged_into_data() {
     let secret = json!({"data": {"a": "eA==", "b": "eQ=="}, "stringData": {"b": "new", "c": ""}});
     assert_eq!(
         defaulted(&kinds::SECRET, secret),
@@ -220,7 +220,7 @@ fn small_kinds_get_their_defaults() {
 }
 
 #[test]
-fn odd_shapes_are_left_alone() {
+fn wrongly_typed_values_are_left_alone() {
     for kind in kinds::KINDS {
         for odd in [
             json!(null),
@@ -235,7 +235,7 @@ fn odd_shapes_are_left_alone() {
 }
 
 #[test]
-fn the_status_of_a_new_pod_names_its_quality_of_service() {
+fn initial_pod_status_has_qos_class() {
     let class = |containers: Value| {
         let pod = defaulted(&kinds::POD, json!({"spec": {"containers": containers}}));
         initial_status(&kinds::POD, &pod).unwrap()["qosClass"].clone()
@@ -250,7 +250,7 @@ fn the_status_of_a_new_pod_names_its_quality_of_service() {
 }
 
 #[test]
-fn an_update_need_not_repeat_what_was_allocated() {
+fn update_keeps_allocated_values() {
     let old = json!({"spec": {"type": "NodePort", "clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7"],
         "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30001}, {"port": 81, "protocol": "TCP", "nodePort": 30002}]}});
     let mut new = json!({"spec": {"type": "NodePort", "ports": [{"port": 81}, {"port": 82}]}});
@@ -316,7 +316,7 @@ fn a_job_gets_all_its_defaults_and_its_own_labels() {
 }
 
 #[test]
-fn kinds_on_which_nothing_acts_have_their_defaults_too() {
+fn other_kinds_get_their_defaults() {
     let table = [
         (&kinds::CRON_JOB, json!({"spec": {}}), "/spec/concurrencyPolicy", json!("Allow")),
         (&kinds::CRON_JOB, json!({"spec": {}}), "/spec/jobTemplate/spec/template/spec/restartPolicy", json!("Always")),

@@ -73,7 +73,7 @@ fn requests_are_summed_as_upstream_does() {
 }
 
 #[test]
-fn containers_without_requests_count_a_little_in_scoring() {
+fn containers_without_requests_are_scored_with_defaults() {
     let scored = |spec| scored_requests(pod(spec).spec.as_ref().unwrap());
     assert_eq!(scored(json!({})), (100, 200 << 20));
     assert_eq!(scored(requesting("500m", "1Mi")), (500, 1 << 20));
@@ -81,7 +81,7 @@ fn containers_without_requests_count_a_little_in_scoring() {
 }
 
 #[test]
-fn what_is_taken_is_not_left() {
+fn used_resources_are_unavailable() {
     let node = node(json!({}));
     let mut usage = Usage::default();
     assert_eq!(reasons(&pod(requesting("2", "1Gi")), &node, &usage), [""; 0]);
@@ -101,7 +101,7 @@ fn what_is_taken_is_not_left() {
 }
 
 #[test]
-fn taints_keep_out_who_does_not_tolerate_them() {
+fn taints_repel_pods_without_tolerations() {
     let tainted = node(json!({"taints": [{"key": "a", "value": "b", "effect": "NoSchedule"}]}));
     let table = [
         (json!([]), false),
@@ -140,7 +140,7 @@ fn nodes_that_are_not_ready_or_cordoned_get_no_pods() {
 }
 
 #[test]
-fn a_node_without_addresses_gets_only_pods_that_need_none() {
+fn network_unavailable_admits_only_host_network_pods() {
     let mut node = node(json!({}));
     let conditions = node.status.as_mut().unwrap().conditions.as_mut().unwrap();
     conditions.push(serde_json::from_value(json!({"type": "NetworkUnavailable", "status": "True"})).unwrap());
@@ -182,7 +182,7 @@ fn selectors_and_affinity_choose_nodes() {
 }
 
 #[test]
-fn a_port_of_the_host_is_held_once() {
+fn host_ports_are_exclusive() {
     let on = |port: Value| pod(json!({"containers": [{"name": "a", "ports": [port]}]}));
     let web = on(json!({"containerPort": 80, "hostPort": 80, "hostIP": "10.0.0.1"}));
     let mut usage = Usage::default();

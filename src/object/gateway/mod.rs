@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_act_as_it_is_written_is_refused() {
+    fn invalid_specs_are_rejected() {
         let listener =
             |more: &str| ("Gateway", format!("gatewayClassName: a, listeners: [{{name: l, port: 1, {more}}}]"));
         let rule = |rule: &str| ("HTTPRoute", format!("rules: [{{{rule}}}]"));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_of_no_controller_is_pending() {
+    fn gateway_class_without_controller_is_pending() {
         let (errors, class) = validate_spec("GatewayClass", "controllerName: a.test/b");
         assert_eq!((&*errors, &class["status"]["conditions"][0]["reason"]), ("", &json!("Pending")));
     }

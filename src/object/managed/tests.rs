@@ -73,7 +73,7 @@ fn deployment() -> Value {
 }
 
 #[test]
-fn field_sets_have_upstreams_form() {
+fn field_sets_round_trip_through_fields_v1() {
     let text = json!({
         "f:metadata": {"f:finalizers": {".": {}, "v:\"a/b\"": {}}},
         "f:spec": {"f:ports": {"k:{\"containerPort\":80,\"protocol\":\"TCP\"}": {".": {}, "f:containerPort": {}}},
@@ -102,7 +102,7 @@ fn field_sets_have_upstreams_form() {
 }
 
 #[test]
-fn who_creates_owns_what_it_said_and_the_defaults() {
+fn creator_owns_specified_fields_and_defaults() {
     let created = post(&DEPLOYMENT, &deployment(), &writer("kubectl-create", 0));
     let entry = &created["metadata"]["managedFields"][0];
     assert_eq!(
@@ -124,7 +124,7 @@ fn who_creates_owns_what_it_said_and_the_defaults() {
 }
 
 #[test]
-fn who_changes_a_field_owns_it_and_who_removes_it_leaves_it_to_nobody() {
+fn update_takes_changed_fields_and_releases_removed_ones() {
     let created = post(&DEPLOYMENT, &deployment(), &writer("a", 0));
     let mut body = created.clone();
     body["spec"]["replicas"] = 5.into();
@@ -139,14 +139,14 @@ fn who_changes_a_field_owns_it_and_who_removes_it_leaves_it_to_nobody() {
 }
 
 #[test]
-fn a_write_that_changes_nothing_leaves_the_entries_alone() {
+fn no_op_write_keeps_entries() {
     let created = post(&DEPLOYMENT, &deployment(), &writer("a", 0));
     assert_eq!(put(&DEPLOYMENT, &created, &created, &writer("b", 1_000)), created);
     assert_eq!(put(&DEPLOYMENT, &created, &created, &writer("a", 1_000)), created);
 }
 
 #[test]
-fn an_entrys_time_is_renewed_by_other_fields_at_once_and_by_other_values_after_a_minute() {
+fn timestamp_updates_on_new_fields_or_after_a_minute() {
     let created = post(&CONFIG_MAP, &map(&json!({"a": "1"})), &writer("a", 0));
     let time = |o: &Value| o["metadata"]["managedFields"][0]["time"].clone();
     let soon = put(&CONFIG_MAP, &created, &map(&json!({"a": "2"})), &writer("a", 59));
@@ -158,7 +158,7 @@ fn an_entrys_time_is_renewed_by_other_fields_at_once_and_by_other_values_after_a
 }
 
 #[test]
-fn an_apply_makes_what_is_not_there_and_owns_what_it_names() {
+fn apply_creates_the_object_and_owns_listed_fields() {
     let created = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     assert_eq!(created["metadata"]["namespace"], "shop");
     assert_eq!(created["spec"]["revisionHistoryLimit"], 10, "defaults are applied");
@@ -181,13 +181,13 @@ fn an_apply_makes_what_is_not_there_and_owns_what_it_names() {
 }
 
 #[test]
-fn to_apply_again_changes_nothing() {
+fn repeated_apply_changes_nothing() {
     let created = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     assert_eq!(applied(&DEPLOYMENT, Some(&created), &deployment(), options("me", false, 500)).unwrap(), created);
 }
 
 #[test]
-fn what_is_no_longer_applied_goes_with_the_defaults_it_brought() {
+fn omitted_fields_are_removed_with_their_defaults() {
     let created = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     let mut less = deployment();
     let container = &mut less["spec"]["template"]["spec"]["containers"][0];
@@ -204,7 +204,7 @@ fn what_is_no_longer_applied_goes_with_the_defaults_it_brought() {
 }
 
 #[test]
-fn what_another_owns_too_stays() {
+fn co_owned_fields_are_kept() {
     let created = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
     let shared = apply_as("b", Some(&created), &map(&json!({"x": "1"}))).unwrap();
     assert_eq!(owned(&shared, "b"), json!({"f:data": {"f:x": {}}}), "the same value is no conflict");
@@ -217,7 +217,7 @@ fn what_another_owns_too_stays() {
 }
 
 #[test]
-fn to_change_what_others_own_is_a_conflict_in_upstreams_words() {
+fn conflict_messages_match_upstream() {
     let created = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
     let other = map(&json!({"x": "2"}));
     let WriteError::FieldConflicts { message, conflicts } = apply_as("b", Some(&created), &other).unwrap_err() else {
@@ -239,7 +239,7 @@ fn to_change_what_others_own_is_a_conflict_in_upstreams_words() {
 }
 
 #[test]
-fn force_takes_what_others_own() {
+fn force_takes_ownership() {
     let created = apply_as("a", None, &map(&json!({"x": "1", "y": "1"}))).unwrap();
     let forced = applied(&CONFIG_MAP, Some(&created), &map(&json!({"x": "2"})), options("b", true, 9)).unwrap();
     assert_eq!(forced["data"], json!({"x": "2", "y": "1"}));
@@ -248,7 +248,7 @@ fn force_takes_what_others_own() {
 }
 
 #[test]
-fn elements_of_lists_and_sets_have_owners_of_their_own() {
+fn list_and_set_items_are_owned_separately() {
     let with = |env: &Value, finalizers: &Value| {
         let mut config = deployment();
         config["metadata"]["finalizers"] = finalizers.clone();
@@ -271,7 +271,7 @@ fn elements_of_lists_and_sets_have_owners_of_their_own() {
 }
 
 #[test]
-fn what_was_there_before_anybody_applied_belongs_to_a_manager_of_its_own() {
+fn existing_fields_belong_to_before_first_apply() {
     let mut old = post(&CONFIG_MAP, &map(&json!({"x": "1", "y": "1"})), &writer("a", 0));
     old["metadata"].as_object_mut().unwrap().remove("managedFields");
     let put = put(&CONFIG_MAP, &old, &map(&json!({"x": "9", "y": "1"})), &writer("a", 0));
@@ -287,7 +287,7 @@ fn what_was_there_before_anybody_applied_belongs_to_a_manager_of_its_own() {
 }
 
 #[test]
-fn a_pod_is_noted_from_its_first_apply_on() {
+fn pod_is_tracked_from_its_first_apply() {
     let pod = |image: &str| {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"},
             "spec": {"containers": [{"name": "web", "image": image}]}})
@@ -304,7 +304,7 @@ fn a_pod_is_noted_from_its_first_apply_on() {
 }
 
 #[test]
-fn kubectl_may_take_over_what_it_applied_on_the_clients_side() {
+fn kubectl_takes_over_client_side_applied_fields() {
     let annotated = |data: &Value| {
         let mut body = map(data);
         let last = map(&json!({"x": "1", "y": "1"})).to_string();
@@ -333,7 +333,7 @@ fn a_status_that_is_applied_with_the_object_is_dropped() {
 }
 
 #[test]
-fn a_status_and_a_scale_are_applied_apart() {
+fn status_and_scale_are_applied_separately() {
     let created = applied(&DEPLOYMENT, None, &deployment(), options("me", false, 0)).unwrap();
     let part = |part: Part, force| ApplyOptions {
         part,
@@ -357,7 +357,7 @@ fn a_status_and_a_scale_are_applied_apart() {
 }
 
 #[test]
-fn what_cannot_be_applied_is_refused() {
+fn invalid_apply_is_rejected() {
     let created = apply_as("a", None, &map(&json!({"x": "1"}))).unwrap();
     let with = |path: &str, name: &str, value: Value| {
         let mut config = map(&json!({"x": "1"}));
@@ -402,7 +402,7 @@ fn what_cannot_be_applied_is_refused() {
 }
 
 #[test]
-fn a_client_may_rewrite_the_entries_and_nonsense_is_passed_over() {
+fn client_may_rewrite_entries_and_invalid_ones_are_ignored() {
     let created = post(&CONFIG_MAP, &map(&json!({"x": "1"})), &writer("a", 0));
     let with = |entries: Value| {
         let mut body = created.clone();
@@ -418,7 +418,7 @@ fn a_client_may_rewrite_the_entries_and_nonsense_is_passed_over() {
 }
 
 #[test]
-fn of_many_updaters_the_oldest_become_one() {
+fn oldest_updaters_are_merged() {
     let mut object = post(&CONFIG_MAP, &map(&json!({"k0": "v"})), &writer("m0", 0));
     for n in 1..15 {
         let mut body = object.clone();
@@ -476,7 +476,7 @@ proptest! {
 
     /// A field is removed if the applier listed it before, omits it now, and no other manager lists it.
     #[test]
-    fn a_subset_removes_what_was_this_managers_alone(all in applied_values(), keep in proptest::collection::btree_set("[a-e]", 0..5), other in applied_values()) {
+    fn applying_a_subset_removes_solely_owned_fields(all in applied_values(), keep in proptest::collection::btree_set("[a-e]", 0..5), other in applied_values()) {
         let live = applied(&DEPLOYMENT, None, &config(&all), options("a", false, 0)).unwrap();
         let live = applied(&DEPLOYMENT, Some(&live), &config(&other), options("b", true, 0)).unwrap();
         let subset: BTreeMap<_, _> = all.iter().filter(|(n, _)| keep.contains(*n)).map(|(n, v)| (n.clone(), *v)).collect();
@@ -498,7 +498,7 @@ proptest! {
     }
 
     #[test]
-    fn sets_are_sets(a in proptest::collection::vec("[a-c]{1,3}", 0..8), b in proptest::collection::vec("[a-c]{1,3}", 0..8)) {
+    fn field_sets_obey_set_laws(a in proptest::collection::vec("[a-c]{1,3}", 0..8), b in proptest::collection::vec("[a-c]{1,3}", 0..8)) {
         let set = |texts: &[String]| {
             let mut set = FieldSet::default();
             texts.iter().for_each(|t| set.insert(&t.chars().map(|c| Element::Field(c.into())).collect::<Vec<_>>()));

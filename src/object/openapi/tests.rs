@@ -44,7 +44,7 @@ fn every_document_parses_and_every_reference_resolves() {
 
 /// Invalid constructs break the templates of `kubectl explain` and strict OpenAPI parsers.
 #[test]
-fn schemas_hold_nothing_that_openapi_v3_does_not_know() {
+fn schemas_use_only_valid_openapi_v3() {
     fn check(schema: &Value, at: &str) {
         assert!(schema["type"].is_string() || schema["type"].is_null(), "{at}: {}", schema["type"]);
         assert!(schema["$ref"].is_null() || schema.as_object().unwrap().len() == 1, "{at}: a $ref must have no siblings");

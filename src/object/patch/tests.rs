@@ -18,7 +18,7 @@ fn strategic(current: &Value, patch: &Value) -> Value {
 }
 
 #[test]
-fn a_patch_is_told_by_its_content_type() {
+fn patch_type_follows_content_type() {
     assert_eq!(PatchType::of("application/json-patch+json"), Some(PatchType::Json));
     assert_eq!(PatchType::of("application/Merge-Patch+json; charset=utf-8"), Some(PatchType::Merge));
     assert_eq!(PatchType::of("application/strategic-merge-patch+json"), Some(PatchType::Strategic));
@@ -45,7 +45,7 @@ fn merge_patch_follows_the_rfc() {
 }
 
 #[test]
-fn json_patch_applies_its_operations_in_order_or_says_which_does_not_fit() {
+fn json_patch_applies_in_order_or_reports_the_failing_operation() {
     let current = json!({"metadata": {"labels": {"a": "1"}}, "spec": {"list": [1, 2]}});
     let ok = json!([
         {"op": "test", "path": "/metadata/labels/a", "value": "1"},
@@ -85,7 +85,7 @@ fn json_patch_applies_its_operations_in_order_or_says_which_does_not_fit() {
 }
 
 #[test]
-fn a_json_patch_cannot_fill_the_memory() {
+fn json_patch_size_and_depth_are_bounded() {
     let current = json!({"a": {"x": "x".repeat(1_000)}});
     let double = json!([{"op": "copy", "from": "/a", "path": "/a/y"}, {"op": "copy", "from": "/a", "path": "/a/z"}]);
     let doubles: Vec<_> = (0..40).flat_map(|_| double.as_array().unwrap().clone()).collect();
@@ -110,7 +110,7 @@ fn a_json_patch_cannot_fill_the_memory() {
 }
 
 #[test]
-fn the_version_a_patch_names_is_reported() {
+fn patch_resource_version_is_reported() {
     let version = |form, patch: Value| {
         let current = json!({"metadata": {"resourceVersion": "7"}});
         apply(&current, patch.to_string().as_bytes(), form, schema::of(&kinds::POD)).unwrap().resource_version
@@ -125,7 +125,7 @@ fn the_version_a_patch_names_is_reported() {
 }
 
 #[test]
-fn faults_of_the_patch_are_reported() {
+fn patch_field_errors_are_reported() {
     let faults = |form, patch: &str| apply(&json!({}), patch.as_bytes(), form, schema::of(&kinds::POD)).unwrap().field_errors;
     let twice = r#"{"spec":{"nodeName":"a","nodeName":"b"}}"#;
     assert_eq!(faults(PatchType::Merge, twice), [r#"duplicate field "spec.nodeName""#]);
@@ -287,7 +287,7 @@ fn strategic_merge_follows_the_schema() {
 }
 
 #[test]
-fn bad_strategic_patches_are_told_from_unfit_ones() {
+fn malformed_and_inapplicable_strategic_patches_are_distinguished() {
     let current = json!({"metadata": {"finalizers": ["x/y"]},
         "spec": {"containers": [{"name": "a"}], "volumes": [{"name": "v"}]}});
     let malformed = [
@@ -333,7 +333,7 @@ fn ports_that_differ_in_protocol_only_are_kept() {
 }
 
 #[test]
-fn long_lists_are_merged_in_no_time() {
+fn long_lists_merge_quickly() {
     let list: Vec<_> = (0..20_000).map(|i| json!({"name": format!("e{i}"), "value": "x"})).collect();
     let spec = |env: &[Value]| pod(json!({"containers": [{"name": "a", "env": env}]}));
     let after = strategic(&spec(&list), &spec(&list));
@@ -443,7 +443,7 @@ fn some_pod() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn applying_the_difference_gives_the_other(a in some_pod(), b in some_pod()) {
+    fn applying_a_diff_yields_the_target(a in some_pod(), b in some_pod()) {
         let patch = diff(a.as_object().unwrap(), b.as_object().unwrap(), Some(schema::of(&kinds::POD)));
         prop_assert_eq!(strategic(&a, &Value::Object(patch)), b);
     }
@@ -457,7 +457,7 @@ proptest! {
 
     /// Any patch yields an object or an error.
     #[test]
-    fn nothing_panics(a in some_pod(), text in r#"\{("(\$patch|\$retainKeys|\$setElementOrder/containers|spec|metadata|containers)":(1|null|"delete"|"replace"|\[\{"name":"c1"\}\]|\[1\]|\{"\$patch":"delete"\}),?){0,4}\}"#) {
+    fn patching_never_panics(a in some_pod(), text in r#"\{("(\$patch|\$retainKeys|\$setElementOrder/containers|spec|metadata|containers)":(1|null|"delete"|"replace"|\[\{"name":"c1"\}\]|\[1\]|\{"\$patch":"delete"\}),?){0,4}\}"#) {
         for form in [PatchType::Json, PatchType::Merge, PatchType::Strategic] {
             let wrapped = format!(r#"{{"spec":{text}}}"#);
             let _ = apply(&a, text.as_bytes(), form, schema::of(&kinds::POD));

@@ -58,7 +58,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn neither_the_folder_nor_what_is_in_it_nor_what_it_is_in() {
+    fn data_dir_and_its_parents_and_children_are_protected() {
         let exposes = |path: &str| {
             let spec = json!({"volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "hostPath": {"path": path}}]});
             check_volumes(&spec, Path::new("/var/lib/skein/")).is_some()

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_say_what_counts() {
+    fn labels_select_the_policy() {
         let [none, all] = [Level::Privileged, Level::Baseline];
         for (labels, default, expected) in [
             (&[][..], none, "privileged:latest privileged:latest privileged:latest"),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_strict_where_it_is_enforced() {
+    fn invalid_enforce_level_fails_closed() {
         let labels = [("enforce", "Restricted"), ("enforce-version", "1"), ("audit", ""), ("warn", "no")];
         let (policy, bad) = read(&labels, Level::Privileged);
         assert_eq!(policy, "restricted:latest privileged:latest privileged:latest");

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_read_as_upstream_reads_them() {
+    fn versions_parse_like_upstream() {
         assert_eq!("latest".parse(), Ok(Version::Latest));
         assert_eq!("v1.0".parse(), Ok(Version::Minor(0)));
         assert_eq!("v1.30".parse(), Ok(Version::Minor(30)));

@@ -28,7 +28,7 @@ fn with_host_network() -> Value {
 }
 
 #[test]
-fn a_pod_is_refused_noted_and_warned_of() {
+fn pod_is_rejected_audited_and_warned_about() {
     let why = "PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
     let refused = rules(&[("enforce", "baseline")], None).on_pod(&with_host_network(), &Value::Null, data_dir());
     assert_eq!(refused.refused, Some(format!("violates {why}")));
@@ -49,7 +49,7 @@ fn a_pod_is_refused_noted_and_warned_of() {
 }
 
 #[test]
-fn templates_are_told_of_and_let_in() {
+fn templates_are_admitted_with_warnings() {
     let enforced = rules(&[("enforce", "baseline")], None);
     let verdict = enforced.on_template(&with_host_network(), data_dir());
     let why = "would violate PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
@@ -60,7 +60,7 @@ fn templates_are_told_of_and_let_in() {
 }
 
 #[test]
-fn only_other_containers_or_images_are_looked_at_again() {
+fn only_container_or_image_changes_are_reevaluated() {
     let rules = rules(&[("enforce", "baseline")], None);
     let old = with_host_network();
     let refuses = |pointer: &str, value: Value| {
@@ -76,7 +76,7 @@ fn only_other_containers_or_images_are_looked_at_again() {
 }
 
 #[test]
-fn the_clusters_default_counts_where_nothing_is_enforced() {
+fn cluster_default_applies_without_an_enforce_label() {
     let of = |labels: &[(&str, &str)], default| rules(labels, default).policy;
     let baseline = Policy::of_level(Level::Baseline);
     assert_eq!(of(&[], Some("baseline")), baseline);
@@ -94,7 +94,7 @@ fn the_clusters_default_counts_where_nothing_is_enforced() {
 }
 
 #[test]
-fn pods_that_are_there_are_told_of_by_their_faults() {
+fn existing_pods_are_grouped_by_violation() {
     let (none, baseline) = (rules(&[], None), rules(&[("enforce", "baseline")], None));
     assert!(ExistingPodsCheck::of(&baseline, &none).is_none() && ExistingPodsCheck::of(&baseline, &baseline).is_none());
     assert!(ExistingPodsCheck::of(&rules(&[("enforce", "restricted")], None), &baseline).is_none());

@@ -52,7 +52,7 @@ fn read(definition: &str, message: &[u8]) -> Result<Value, String> {
 }
 
 #[test]
-fn an_envelope_says_what_is_in_it() {
+fn envelope_carries_type_meta() {
     let body = body("apps/v1", "Deployment", b"");
     let envelope = Envelope::open(&body).unwrap();
     assert_eq!((envelope.api_version, envelope.kind), ("apps/v1", "Deployment"));
@@ -64,7 +64,7 @@ fn an_envelope_says_what_is_in_it() {
 }
 
 #[test]
-fn zeros_of_fields_without_pointers_are_left_out_and_others_kept() {
+fn zero_values_are_kept_only_for_pointer_fields() {
     let spec = message(&[
         bytes(3, ""),
         int(4, 0),
@@ -90,7 +90,7 @@ fn zeros_of_fields_without_pointers_are_left_out_and_others_kept() {
 }
 
 #[test]
-fn inlined_members_belong_to_what_they_are_in() {
+fn inlined_fields_are_flattened() {
     let reference = bytes(1, bytes(1, "settings"));
     let volume = message(&[bytes(1, "v"), bytes(2, bytes(19, message(&[reference, int(3, 420)])))]);
     let handler =
@@ -113,7 +113,7 @@ fn inlined_members_belong_to_what_they_are_in() {
 }
 
 #[test]
-fn maps_times_amounts_and_wrappers_have_their_form_in_json() {
+fn maps_times_quantities_and_wrappers_convert_to_json() {
     let entry = |key: &str, value: Vec<u8>| message(&[bytes(1, key), value]);
     let meta = message(&[
         bytes(8, message(&[int(1, 1_700_000_000), int(2, 5)])),
@@ -142,7 +142,7 @@ fn maps_times_amounts_and_wrappers_have_their_form_in_json() {
 }
 
 #[test]
-fn the_last_of_a_field_that_comes_twice_counts_and_what_is_not_known_is_passed_over() {
+fn last_duplicate_wins_and_unknown_fields_are_skipped() {
     let meta = message(&[bytes(1, "a"), bytes(1, "b"), bytes(4_000, "new"), int(4_001, 7)]);
     assert_eq!(read(META, &meta).unwrap(), json!({"name": "b"}));
     assert!(read(META, &int(1, 7)).is_err(), "a name cannot be a number");
@@ -165,7 +165,7 @@ fn depth_is_bounded() {
 }
 
 #[test]
-fn little_bytes_do_not_become_much() {
+fn decoded_size_is_bounded() {
     let many = bytes(2, "").repeat(1 << 20);
     let error = read(&format!("{CORE}.PodSpec"), &many).unwrap_err();
     assert_eq!(error, "the message decodes to an object that is too large");
@@ -173,7 +173,7 @@ fn little_bytes_do_not_become_much() {
 
 /// The field numbers and the schema come from different packages, whose versions may differ.
 #[test]
-fn every_number_leads_to_a_field_of_the_schema_that_holds_the_same() {
+fn field_numbers_agree_with_the_schema() {
     let mut checked = 0;
     for (name, fields) in numbers::all() {
         let Some(shape) = schema::definition(name) else { continue };
@@ -244,7 +244,7 @@ proptest! {
     }
 
     #[test]
-    fn texts_and_numbers_are_read_as_written(name in "[a-z]{1,9}", grace in any::<i64>(), labels in proptest::collection::btree_map("[a-z]{1,4}", "[a-z]{0,4}", 0..5)) {
+    fn strings_and_numbers_round_trip(name in "[a-z]{1,9}", grace in any::<i64>(), labels in proptest::collection::btree_map("[a-z]{1,4}", "[a-z]{0,4}", 0..5)) {
         let mut fields = vec![bytes(1, &name), int(10, grace)];
         fields.extend(labels.iter().map(|(k, v)| bytes(11, [bytes(1, k), bytes(2, v)].concat())));
         let mut expected = json!({"name": name, "deletionGracePeriodSeconds": grace});

@@ -56,7 +56,7 @@ fn quantities_are_written_in_canonical_form() {
 }
 
 #[test]
-fn what_is_no_quantity_is_refused_in_upstreams_words() {
+fn parse_errors_match_upstream() {
     for text in ["", "aoeu", " 1", "1 ", "1.1.M", "1+1.0M", "1e3e", "0.1am", "1_000", "1e3.5", "ä"] {
         assert_eq!(text.parse::<Quantity>(), Err(BadQuantity::Format), "{text:?}");
     }
@@ -69,7 +69,7 @@ fn what_is_no_quantity_is_refused_in_upstreams_words() {
 }
 
 #[test]
-fn amounts_compare_whatever_their_suffix() {
+fn comparison_ignores_the_suffix() {
     assert_eq!(q("1"), q("1000m"));
     assert_eq!(q("1Ki"), q("1024"));
     assert!(q("1Gi") > q("1G"));
@@ -97,7 +97,7 @@ fn values_round_away_from_zero() {
 }
 
 #[test]
-fn sums_keep_the_first_ones_suffix() {
+fn sum_keeps_the_first_suffix() {
     let mut sum = Quantity::ZERO;
     sum += q("1Gi");
     sum += q("512Mi");
@@ -115,7 +115,7 @@ fn json_numbers_are_quantities_too() {
 
 proptest! {
     #[test]
-    fn the_canonical_form_is_the_same_amount(text in "[+-]?[0-9]{1,9}(\\.[0-9]{0,6})?(n|u|m|k|M|G|Ki|Mi|Gi|e3|E-2)?") {
+    fn canonical_form_preserves_the_value(text in "[+-]?[0-9]{1,9}(\\.[0-9]{0,6})?(n|u|m|k|M|G|Ki|Mi|Gi|e3|E-2)?") {
         let amount = q(&text);
         let canonical = amount.to_string();
         prop_assert_eq!(q(&canonical), amount);
@@ -125,7 +125,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_panics(text in ".{0,40}") {
+    fn parsing_never_panics(text in ".{0,40}") {
         let _ = text.parse::<Quantity>();
     }
 }

@@ -25,7 +25,7 @@ fn usage(kind: &Kind, object: &Value) -> String {
 }
 
 #[test]
-fn objects_take_what_upstream_says() {
+fn object_usage_matches_upstream() {
     let full = json!({"requests": {"cpu": "100m", "memory": "1Gi", "example.com/gpu": "2", "hugepages-2Mi": "4Mi"},
         "limits": {"cpu": "1", "example.com/gpu": "2"}});
     let mut ended = pod(&full);
@@ -70,7 +70,7 @@ fn objects_take_what_upstream_says() {
 }
 
 #[test]
-fn scopes_tell_pods_apart() {
+fn scopes_select_pods() {
     let requests = json!({"requests": {"cpu": "1"}});
     let mut ends = pod(&json!({}));
     ends["spec"]["activeDeadlineSeconds"] = json!(5);
@@ -104,7 +104,7 @@ fn scopes_tell_pods_apart() {
 }
 
 #[test]
-fn what_is_too_much_is_said_as_upstream_says_it() {
+fn quota_errors_match_upstream() {
     let quota = quota(&json!({"hard": {"pods": "2", "requests.cpu": "1", "requests.memory": "4Gi"}}));
     let mut tally = Tally::default();
     let requests = json!({"requests": {"cpu": "600m", "memory": "1Gi"}});
@@ -122,7 +122,7 @@ fn what_is_too_much_is_said_as_upstream_says_it() {
 }
 
 #[test]
-fn what_was_too_much_before_keeps_nobody_from_what_takes_none_of_it() {
+fn exceeded_resource_does_not_block_objects_that_do_not_use_it() {
     let quota = quota(&json!({"hard": {"services": "1", "services.nodeports": "0"}}));
     let mut tally = Tally::default();
     let node_port = json!({"spec": {"type": "NodePort", "ports": [{"port": 80}]}});
@@ -134,7 +134,7 @@ fn what_was_too_much_before_keeps_nobody_from_what_takes_none_of_it() {
 }
 
 #[test]
-fn a_pod_whose_node_does_not_end_it_counts_for_twice_its_grace_period() {
+fn stuck_pod_counts_for_twice_its_grace_period() {
     let quota = quota(&json!({"hard": {"pods": "2", "count/pods": "2"}}));
     let mut lost = pod(&json!({}));
     lost["metadata"]["deletionTimestamp"] = "1970-01-01T00:01:30Z".into();
@@ -150,7 +150,7 @@ fn a_pod_whose_node_does_not_end_it_counts_for_twice_its_grace_period() {
 }
 
 #[test]
-fn charges_are_kept_in_a_lease_until_their_objects_are_shown() {
+fn charges_stay_in_the_lease_until_objects_are_visible() {
     let at = Wall::from_secs(1_000);
     let cost = Cost::of(&kinds::POD, pod(&json!({"requests": {"cpu": "1"}})));
     let charge = |n: u8, grows| Charge { uid: Uid([n; 16]), key: None, at, cost: cost.clone(), grows };

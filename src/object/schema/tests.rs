@@ -42,7 +42,7 @@ fn every_definition_is_read_and_every_reference_resolves() {
 
 /// A special value type must not become a struct without fields, which would drop all its contents.
 #[test]
-fn values_of_their_own_are_no_structs() {
+fn special_value_types_are_not_structs() {
     let value = |shape: &Shape| match shape {
         Shape::Struct(id) => id.get().fields.is_empty() && id.get().short_name() != "CustomResourceSubresourceStatus",
         _ => false,
@@ -61,7 +61,7 @@ fn values_of_their_own_are_no_structs() {
 type Row = (&'static Kind, &'static [&'static str], Option<Vec<&'static str>>);
 
 #[test]
-fn lists_are_told_apart_by_the_keys_of_the_schema() {
+fn list_map_keys_come_from_the_schema() {
     let keys =
         |kind, path: &[&str]| list_map_keys(kind, path).map(|k| k.iter().map(String::as_str).collect::<Vec<_>>());
     let table: [Row; 8] = [
@@ -87,7 +87,7 @@ fn lists_are_told_apart_by_the_keys_of_the_schema() {
 }
 
 #[test]
-fn fields_know_their_type_and_how_a_patch_merges_them() {
+fn fields_have_types_and_patch_strategies() {
     let of = |kind, path: &[&str]| field(kind, path).unwrap();
     assert_eq!(of(&kinds::DEPLOYMENT, &["spec", "replicas"]).shape, Shape::Int32);
     assert_eq!(of(&kinds::POD, &["metadata", "creationTimestamp"]).shape, Shape::Time);

@@ -13,7 +13,7 @@ fn labels(text: &str) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn selectors_match_as_upstreams_do() {
+fn matching_follows_upstream() {
     let web = labels("app=web,tier=front,n=5");
     let table = [
         ("", true),
@@ -69,7 +69,7 @@ fn the_text_form_is_sorted_and_parses_back() {
 }
 
 #[test]
-fn bad_grammar_is_refused_in_upstreams_words() {
+fn syntax_errors_match_upstream() {
     let table = [
         (",", "found ',', expected: !, identifier, or 'end of string'"),
         ("a,,b", "found ',', expected: identifier after ','"),
@@ -102,7 +102,7 @@ fn bad_grammar_is_refused_in_upstreams_words() {
 }
 
 #[test]
-fn an_objects_selector_is_read() {
+fn label_selector_objects_are_parsed() {
     let web = labels("app=web,tier=front");
     let table: [(Value, bool, &str); 6] = [
         (json!(null), false, ""),

@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_deployment_passes() {
+    fn valid_deployment_passes() {
         assert_eq!(errors(|_| {}), [""; 0]);
         assert_eq!(errors(|w| w["spec"]["strategy"] = json!({"type": "Recreate"})), [""; 0]);
         let all = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": "100%"}});
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named_in_upstreams_words() {
+    fn errors_match_upstream() {
         type Change = fn(&mut Value);
         let table: [(Change, &[&str]); 12] = [
             (

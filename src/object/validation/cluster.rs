@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named_in_upstreams_words() {
+    fn errors_match_upstream() {
         let table: [(&'static Kind, Value, &[&str]); 13] = [
             (
                 &kinds::NODE,
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nodes_range_stays_and_its_status_is_checked() {
+    fn node_pod_cidr_is_immutable_and_status_is_checked() {
         let old = json!({"metadata": {"name": "n1"}, "spec": {"podCIDRs": ["10.240.1.0/24"]}});
         let mut new = old.clone();
         assert_eq!(on_update(&kinds::NODE, &new, &old), []);

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_immutable_stays() {
+    fn immutable_data_and_type_cannot_change() {
         let old = json!({"metadata": {"name": "x", "namespace": "shop"}, "data": {"a": "1"}, "immutable": true});
         let mut new = old.clone();
         assert_eq!(on_update(&kinds::CONFIG_MAP, &new, &old), []);

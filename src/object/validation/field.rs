@@ -333,7 +333,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn causes_read_as_upstreams_do() {
+    fn cause_messages_match_upstream() {
         let object = json!({"spec": {"ports": [{"name": "http", "port": 80}]}, "kind": "A\"\n"});
         let root = Field::root(&object);
         let port = root.child("spec").child("ports").items().next().unwrap();
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_empty_equals_what_is_absent() {
+    fn empty_equals_absent() {
         let table = [
             (json!({"a": []}), json!({}), true),
             (json!({"a": {"b": null}}), json!(null), true),
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_are_shown_as_go_shows_them() {
+    fn selectors_format_like_go() {
         let web = json!({"matchLabels": {"app": "web"}});
         assert_eq!(
             go_selector(&web),

@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_have_upstreams_forms() {
+    fn name_syntax_matches_upstream() {
         type Rule = fn(&str) -> Vec<String>;
         let long = "a".repeat(64);
         let table: &[(Rule, &[&str], &[&str])] = &[
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_upstreams_words() {
+    fn errors_match_upstream() {
         assert_eq!(
             dns_subdomain("Web"),
             [

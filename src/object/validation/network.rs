@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_in_a_policy_are_refused() {
+    fn invalid_network_policy_is_rejected() {
         let except = |cidr: &str| format!("to: [{{ipBlock: {{cidr: 10.0.0.0/8, except: [{cidr}]}}}}]");
         for (rule, expected) in [
             (except("10.1.0.0/16"), ""),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_in_an_ingress_are_refused() {
+    fn invalid_ingress_is_rejected() {
         let path =
             |kind: &str, path: &str| format!("rules: [{{http: {{paths: [{{pathType: {kind}, path: '{path}'}}]}}}}]");
         for (spec, expected) in [

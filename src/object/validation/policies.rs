@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_makes_no_sense_is_refused() {
+    fn invalid_policy_is_rejected() {
         assert_eq!(errors(|_| {}), Vec::<String>::new());
         assert_eq!(
             errors(|spec| spec["matchConstraints"] = json!({})),
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binding_says_what_it_does() {
+    fn binding_requires_validation_actions() {
         let causes =
             validation::on_client_create(&kinds::VALIDATING_ADMISSION_POLICY_BINDING, &json!({"spec": {"policyName": "a"}}));
         assert_eq!(causes[0].to_string(), "spec.validationActions: Required value");

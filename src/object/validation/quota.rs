@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_limits_what_there_is_to_limit() {
+    fn quota_resources_and_scopes_are_checked() {
         let good = json!({"hard": {"pods": "1", "requests.nvidia.com/gpu": "2", "count/widgets.example.com": "3",
             "gold.storageclass.storage.k8s.io/requests.storage": "5Gi", "services.nodeports": "0"}});
         assert_eq!(faults(&kinds::RESOURCE_QUOTA, &good), Vec::<String>::new());
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stored_before_there_were_rules_can_be_changed() {
+    fn existing_invalid_quota_can_be_updated() {
         let old = json!({"metadata": {"name": "x"}, "spec": {"hard": {"podz": "1"}}});
         let mut new = old.clone();
         new["metadata"]["labels"] = json!({"a": "b"});
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn the_amounts_of_a_limit_range_fit_each_other() {
+    fn limit_range_bounds_must_be_consistent() {
         let items = |item: Value| json!({"limits": [item]});
         let good = json!({"type": "Container", "min": {"cpu": "1"}, "max": {"cpu": "4"}, "default": {"cpu": "3"},
             "defaultRequest": {"cpu": "2"}, "maxLimitRequestRatio": {"cpu": "4"}});

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stateful_set_says_what_can_be_done() {
+    fn stateful_set_options_are_checked() {
         let table: &[(Value, &[&str])] = &[
             (
                 json!({"ordinals": {"start": -1}}),
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_a_stateful_set_for_an_endless_history_is_warned() {
+    fn negative_history_limit_causes_a_warning() {
         let set =
             json!({"spec": {"revisionHistoryLimit": -1, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
         let found = warnings(&kinds::STATEFUL_SET, &set);

@@ -36,7 +36,7 @@ fn template(restart: &str) -> Value {
 }
 
 #[test]
-fn jobs_are_judged_in_upstreams_words() {
+fn job_errors_match_upstream() {
     let never = template("Never");
     assert_eq!(faults(&kinds::JOB, json!({"spec": {"template": never}})), Vec::<String>::new());
     for (spec, messages) in [
@@ -112,7 +112,7 @@ fn jobs_are_judged_in_upstreams_words() {
 }
 
 #[test]
-fn cron_jobs_are_judged_in_upstreams_words() {
+fn cron_job_errors_match_upstream() {
     let with = |schedule: &str| json!({"spec": {"schedule": schedule, "jobTemplate": {"spec": {"template": template("Never")}}}});
     assert_eq!(faults(&kinds::CRON_JOB, with("*/5 * * * *")), Vec::<String>::new());
     let messages = ["spec.schedule: Invalid value: \"* * *\": expected exactly 5 fields, found 3: [* * *]"];
@@ -142,7 +142,7 @@ fn cron_jobs_are_judged_in_upstreams_words() {
 }
 
 #[test]
-fn workloads_are_judged_in_upstreams_words() {
+fn workload_errors_match_upstream() {
     let labels = json!({"matchLabels": {"a": "b"}});
     let spec = json!({"spec": {"selector": labels, "serviceName": "s", "template": template("Always")}});
     for kind in [&kinds::DAEMON_SET, &kinds::STATEFUL_SET] {
@@ -169,7 +169,7 @@ fn workloads_are_judged_in_upstreams_words() {
 }
 
 #[test]
-fn a_daemon_set_has_one_way_to_replace_pods() {
+fn daemon_set_uses_either_surge_or_unavailable() {
     let rolling = |unavailable: Value, surge: Value| {
         let strategy =
             json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": unavailable, "maxSurge": surge}});
@@ -193,7 +193,7 @@ fn a_daemon_set_has_one_way_to_replace_pods() {
 }
 
 #[test]
-fn policies_are_judged_in_upstreams_words() {
+fn policy_errors_match_upstream() {
     let rbac = "rbac.authorization.k8s.io";
     let binding = json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": [{"kind": "User", "name": "ada"}]});
     let hpa = |spec: Value| {
@@ -284,7 +284,7 @@ fn policies_are_judged_in_upstreams_words() {
 }
 
 #[test]
-fn storage_and_networks_are_judged_in_upstreams_words() {
+fn storage_and_network_errors_match_upstream() {
     let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     let volume =
         json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"}}});

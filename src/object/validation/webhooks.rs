@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_asked_is_refused() {
+    fn invalid_webhook_is_rejected() {
         assert_eq!(errors(|_| {}), Vec::<String>::new());
         let table: &[(Edit, &str)] = &[
             (
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_read_when_a_client_writes_them() {
+    fn conditions_are_compiled_on_client_writes() {
         let validate = |conditions: Value| {
             let object = json!({"webhooks": [{"name": "a.test.dev", "matchConditions": conditions}]});
             let causes = validation::on_client_create(&kinds::VALIDATING_WEBHOOK_CONFIGURATION, &object);

@@ -12,7 +12,7 @@ fn hpa(metrics: &Value) -> Value {
 }
 
 #[test]
-fn an_autoscaler_of_two_versions_is_one_object() {
+fn autoscaler_round_trips_between_versions() {
     let cpu = json!({"type": "Resource", "resource": {"name": "cpu",
         "target": {"type": "Utilization", "averageUtilization": 70}}});
     let old = from_stored(&V1, hpa(&json!([cpu])));
@@ -35,7 +35,7 @@ fn an_autoscaler_of_two_versions_is_one_object() {
 }
 
 #[test]
-fn metrics_that_the_old_version_has_no_field_for_go_along() {
+fn v2_only_metrics_are_carried_in_annotations() {
     let metrics = json!([
         {"type": "Object", "object": {"describedObject": {"kind": "Service", "name": "web"},
             "metric": {"name": "hits"}, "target": {"type": "Value", "value": "10"}}},
@@ -60,7 +60,7 @@ fn metrics_that_the_old_version_has_no_field_for_go_along() {
 }
 
 #[test]
-fn an_event_has_other_names_in_its_own_group() {
+fn event_fields_are_renamed_between_groups() {
     let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "eventTime": null, "reason": "Pulled",
         "involvedObject": {"kind": "Pod", "name": "web"}, "message": "it is here", "source": {"component": "kubelet"},
         "firstTimestamp": "2025-01-01T00:00:00Z", "lastTimestamp": "2025-01-01T00:00:01Z", "count": 2,

@@ -53,7 +53,7 @@ fn without(object: &Value, path: &str, name: &str) -> Value {
 }
 
 #[test]
-fn a_created_object_is_placed_stripped_and_defaulted() {
+fn create_sets_namespace_strips_system_fields_and_defaults() {
     let mut body = web();
     body["metadata"]["uid"] = "mine".into();
     body["metadata"]["generation"] = 9.into();
@@ -167,7 +167,7 @@ fn suffixes_have_five_letters_that_spell_no_words() {
 }
 
 #[test]
-fn requests_that_contradict_themselves_are_refused() {
+fn inconsistent_requests_are_rejected() {
     let other_namespace = {
         let mut body = web();
         body["metadata"]["namespace"] = "bakery".into();
@@ -206,7 +206,7 @@ fn requests_that_contradict_themselves_are_refused() {
 }
 
 #[test]
-fn a_put_replaces_what_is_asked_and_keeps_what_was_given() {
+fn put_replaces_spec_and_keeps_server_fields() {
     let mut body = web();
     body["metadata"].as_object_mut().unwrap().remove("labels");
     body["spec"]["replicas"] = 5.into();
@@ -220,7 +220,7 @@ fn a_put_replaces_what_is_asked_and_keeps_what_was_given() {
 }
 
 #[test]
-fn a_status_is_written_alone() {
+fn status_is_written_separately() {
     let mut body = stored();
     body["spec"]["replicas"] = 5.into();
     body["metadata"]["labels"] = json!({"x": "y"});
@@ -235,7 +235,7 @@ fn a_status_is_written_alone() {
 }
 
 #[test]
-fn what_else_a_status_may_change_is_said_by_kind() {
+fn status_update_metadata_depends_on_the_kind() {
     let metadata = json!({"labels": {"a": "b"}, "annotations": {"c": "d"}, "finalizers": ["x.dev/y"]});
     for (kind, taken) in [
         (&kinds::DEPLOYMENT, &["annotations", "finalizers"][..]),
@@ -279,7 +279,7 @@ fn only_cause(result: Result<Written, WriteError>) -> (&'static str, Cause) {
 }
 
 #[test]
-fn a_patch_that_makes_no_object_names_the_patch() {
+fn patch_that_yields_an_invalid_object_is_quoted() {
     let change = json!({"spec": {"replicaz": 4}});
     let (kind, cause) = only_cause(patched(&stored(), &change, PatchType::Strategic, Part::Spec));
     let expected =
@@ -302,7 +302,7 @@ fn a_patch_that_makes_no_object_names_the_patch() {
 }
 
 #[test]
-fn a_patch_that_does_not_fit_is_told_from_one_that_is_malformed() {
+fn inapplicable_and_malformed_patches_are_distinguished() {
     let test = json!([{"op": "test", "path": "/spec/replicas", "value": 4}]);
     let why = "testing value /spec/replicas failed: test failed";
     let result = patched(&stored(), &test, PatchType::Json, Part::Spec);
@@ -312,7 +312,7 @@ fn a_patch_that_does_not_fit_is_told_from_one_that_is_malformed() {
 }
 
 #[test]
-fn a_patch_keeps_what_the_cluster_gives() {
+fn patch_cannot_change_system_fields() {
     let tampering = json!([
         {"op": "remove", "path": "/metadata/creationTimestamp"},
         {"op": "replace", "path": "/metadata/generation", "value": 77},
@@ -353,7 +353,7 @@ fn a_scale_shows_and_sets_the_replicas() {
 }
 
 #[test]
-fn a_lease_is_not_overwritten_unseen() {
+fn lease_update_requires_a_resource_version() {
     let lease = create_value(&kinds::LEASE, "shop", json!({"metadata": {"name": "l"}})).unwrap().object;
     let body = json!({"metadata": {"name": "l"}, "spec": {"holderIdentity": "me"}});
     let unseen = update(&kinds::LEASE, &lease, body.to_string().as_bytes(), JSON, Part::Spec, STRICT);
@@ -361,7 +361,7 @@ fn a_lease_is_not_overwritten_unseen() {
 }
 
 #[test]
-fn a_nodes_status_comes_with_it() {
+fn node_is_created_with_its_status() {
     let node = json!({"metadata": {"name": "n1"}, "status": {"capacity": {"cpu": "2", "memory": "1Gi"}}});
     let node = create_value(&kinds::NODE, "", node).unwrap().object;
     assert_eq!(node["status"]["allocatable"]["cpu"], "2");
@@ -369,7 +369,7 @@ fn a_nodes_status_comes_with_it() {
 
 /// Uses the patch that kubectl 1.33 sends when a manifest changes the image and drops one variable.
 #[test]
-fn a_patch_of_kubectl_apply_does_what_it_means() {
+fn kubectl_apply_patch_is_applied_correctly() {
     let mut manifest = web();
     manifest["spec"]["template"]["spec"]["containers"][0]["env"] =
         json!([{"name": "A", "value": "1"}, {"name": "B", "value": "2"}]);
@@ -386,7 +386,7 @@ fn a_patch_of_kubectl_apply_does_what_it_means() {
 
 /// The second of two identical `kubectl apply` runs finds nothing to change.
 #[test]
-fn what_kubectl_apply_sends_the_second_time_changes_nothing() {
+fn second_kubectl_apply_changes_nothing() {
     let applied = stored();
     let second = json!({"spec": {
         "$setElementOrder/containers": [{"name": "web"}],
@@ -399,7 +399,7 @@ fn what_kubectl_apply_sends_the_second_time_changes_nothing() {
 }
 
 #[test]
-fn what_was_stored_before_there_was_a_rule_may_stay_and_not_grow() {
+fn existing_errors_are_tolerated_but_new_ones_rejected() {
     let pod = |sysctl: &str| {
         json!({"securityContext": {"sysctls": [{"name": sysctl, "value": "1"}], "seccompProfile": {"type": "Any"}},
             "containers": [{"name": "web", "image": "nginx:1.27", "resources": {"requests": {"cpu": "1"}}}]})

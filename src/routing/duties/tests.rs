@@ -17,7 +17,7 @@ fn ingress_ip(view: &Snapshot, name: &str) -> String {
 }
 
 #[test]
-fn addresses_are_kept_shared_and_given_again() {
+fn addresses_are_kept_shared_and_reassigned() {
     let requested = "loadBalancerIP: 192.0.2.2";
     let mut view =
         view([node(1, json!({LAN_ADDRESSES: "192.0.2.1-192.0.2.3"})), balancer("m", 80, ""), balancer("o", 80, requested)]);
@@ -43,7 +43,7 @@ fn addresses_are_kept_shared_and_given_again() {
 }
 
 #[test]
-fn what_is_another_load_balancers_is_left_alone() {
+fn foreign_load_balancers_are_ignored() {
     for (annotations, plain) in [(json!({}), "192.0.2.1"), (json!({CLOUD_PROVIDER: "external"}), "")] {
         let mut has = balancer("has", 1, "");
         has["status"] = json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}});
@@ -61,7 +61,7 @@ fn what_is_another_load_balancers_is_left_alone() {
 }
 
 #[test]
-fn ranges_are_read_or_refused() {
+fn parses_and_rejects_ranges() {
     let size = |text: &str| text.parse::<Pool>().map(|pool| pool.iter().count()).ok();
     assert_eq!(
         ["192.0.2.5", "192.0.2.0/29, 192.0.2.10 - 192.0.2.11", "10.0.0.0/22"].map(size),
@@ -74,7 +74,7 @@ fn ranges_are_read_or_refused() {
 }
 
 #[test]
-fn nothing_is_computed_again_for_what_was_not_read() {
+fn unread_objects_do_not_trigger_recompute() {
     let mut view = view([node(1, json!({}))]);
     let (_, mut read) = Reader::track(&view, |reader| plan(reader, Wall(0)));
     show(&mut view, pod("a", "10.240.1.2"));
@@ -85,7 +85,7 @@ fn nothing_is_computed_again_for_what_was_not_read() {
 }
 
 #[test]
-fn a_workload_sleeps_when_idle_and_wakes_as_many_as_it_was() {
+fn idle_workload_scales_to_zero_and_restores_replicas() {
     let mut service = yaml_object("Service", "door", "selector: {app: a}");
     service["metadata"]["labels"] = json!({sleep::LABEL: "100s"});
     let workload =
@@ -122,7 +122,7 @@ fn order(view: &Snapshot) -> Option<certificates::Order> {
 }
 
 #[test]
-fn who_signs_for_which_name() {
+fn issuer_depends_on_host_name() {
     let by_acme = |host, annotations| order(&secured(host, annotations)).map(|order| order.acme.is_some());
     assert_eq!(
         ["a.example.org", "a.lan", "*.example.org"].map(|host| by_acme(host, json!({}))),
@@ -137,7 +137,7 @@ fn who_signs_for_which_name() {
 }
 
 #[test]
-fn a_certificate_is_renewed_after_two_thirds_unless_it_is_the_users() {
+fn renews_after_two_thirds_unless_user_owned() {
     let mut view = secured("a.example.org", json!({}));
     let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
     (params.not_before, params.not_after) = (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 1, 31));
@@ -165,7 +165,7 @@ fn issue(view: &mut Snapshot, gateway_ca: Option<&str>) {
 }
 
 #[test]
-fn a_certificate_of_the_cluster_ca_is_replaced_when_it_covers_a_name_of_the_api() {
+fn cluster_ca_certificate_covering_api_name_is_replaced() {
     for (host, annotations, exposed) in [
         ("photos.lan", json!({certificates::SERVED_API_NAMES: "k8s.lan"}), None),
         ("photos.local", json!({}), None),
@@ -198,7 +198,7 @@ fn certificates_of_a_former_gateway_ca_are_replaced() {
 }
 
 #[test]
-fn a_server_that_refuses_is_asked_ever_more_rarely_and_not_before_it_says() {
+fn failed_orders_back_off_and_honor_retry_after() {
     let (mut view, mut state) = (secured("a.example.org", json!({})), OrderState::default());
     let mut map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": certificates::NAME}});
     for (reached, not_before, due) in [(false, 0, 60), (true, 0, 900), (true, 5, 2_700), (true, 600_000, 600_000)] {

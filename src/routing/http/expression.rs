@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lookahead_at_a_fixed_place_is_split() {
+    fn only_lookahead_at_fixed_offset_is_split() {
         for exact in ["/a(?!b)", "/a/((?!b|c).*)", "/a\\.b(?!x)(?!y)(c|d)*", "/(?:a(?![)|])[|]x)y"] {
             assert!(split_lookaheads(exact).is_some(), "{exact}");
         }

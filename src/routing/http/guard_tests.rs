@@ -187,7 +187,7 @@ fn a_canary_keeps_its_own_guard() {
 }
 
 #[test]
-fn guards_that_are_not_understood_answer_503() {
+fn unsupported_guards_return_503() {
     for guard in [
         ("traefik.ingress.kubernetes.io/router.middlewares", "shop-login@kubernetescrd"),
         ("traefik.ingress.kubernetes.io/router.entrypoints", "internal"),
@@ -248,7 +248,7 @@ fn a_guard_of_a_whole_host_closes_the_other_paths_of_its_namespace() {
 }
 
 #[test]
-fn a_guard_on_the_service_counts() {
+fn guard_on_service_fails_closed() {
     let mut service = web();
     service["metadata"]["annotations"] = json!({"konghq.com/plugins": "key-auth"});
     let site = beside_site(service);
@@ -256,7 +256,7 @@ fn a_guard_on_the_service_counts() {
 }
 
 #[test]
-fn routes_with_guards_that_are_not_understood_answer_503() {
+fn routes_with_unsupported_guards_return_503() {
     let route =
         |name, rules: &str| yaml_object("HTTPRoute", name, &format!("parentRefs: [{{name: door}}], rules: [{rules}]"));
     let (to, login) =
@@ -282,7 +282,7 @@ fn routes_with_guards_that_are_not_understood_answer_503() {
 }
 
 #[test]
-fn a_negative_lookahead_after_a_literal_is_matched() {
+fn negative_lookahead_after_literal_is_matched() {
     let site = beside_site(ingress("b", "/admin(?!/public)", &[REGEX, RANGE]));
     assert_eq!(["/admin/users", "/ADMIN", "/admin/public"].map(|path| site.get(path)), ["403", "403", "/admin/public"]);
     assert_eq!(site.1, [""; 0]);

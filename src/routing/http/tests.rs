@@ -70,7 +70,7 @@ fn faults(status: &Value) -> String {
 }
 
 #[test]
-fn each_kind_of_match_goes_before_the_last() {
+fn match_precedence() {
     let mut view = cluster([gateway(HTTP)]);
     let ladder = [
         ("", ""),
@@ -92,7 +92,7 @@ fn each_kind_of_match_goes_before_the_last() {
 }
 
 #[test]
-fn a_listener_keeps_its_requests_to_itself() {
+fn listeners_are_isolated() {
     let any = yaml_object("HTTPRoute", "any", "parentRefs: [{name: door, sectionName: http}], rules: [{}]");
     let view =
         cluster([gateway(&format!("{HTTP}, {{name: own, port: 80, protocol: HTTP, hostname: '*.example'}}")), any]);
@@ -101,7 +101,7 @@ fn a_listener_keeps_its_requests_to_itself() {
 }
 
 #[test]
-fn a_route_is_told_what_is_wrong_with_it() {
+fn route_status_reports_errors() {
     let door = || gateway("{name: http, port: 80, protocol: HTTP, hostname: a.example}");
     let to = |backend: &str| route("r", &format!("rules: [{{backendRefs: [{{{backend}}}]}}]"));
     for (route, expected) in [
@@ -123,7 +123,7 @@ fn a_route_is_told_what_is_wrong_with_it() {
 }
 
 #[test]
-fn other_namespaces_need_leave_and_other_controllers_keep_their_say() {
+fn cross_namespace_needs_grant_and_foreign_status_is_kept() {
     let mut guest = yaml_object(
         "HTTPRoute",
         "r",
@@ -155,7 +155,7 @@ fn other_namespaces_need_leave_and_other_controllers_keep_their_say() {
 }
 
 #[test]
-fn a_listener_is_told_too() {
+fn listener_status_reports_errors() {
     for (listener, expected) in [
         ("port: 80, protocol: UDP", ""),
         ("port: 53, protocol: TCP", "PortUnavailable Invalid"),
@@ -173,7 +173,7 @@ fn a_listener_is_told_too() {
 }
 
 #[test]
-fn with_a_range_a_gateway_is_at_its_own_address_only() {
+fn gateway_with_pool_listens_only_on_own_address() {
     let view = cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9"})), gateway(HTTP)]);
     let places: Vec<_> =
         Reader::track(&view, GatewayConfig::of).0.ports.iter().map(|(listen, _)| listen.to_string()).collect();
@@ -181,7 +181,7 @@ fn with_a_range_a_gateway_is_at_its_own_address_only() {
 }
 
 #[test]
-fn ingresses_share_hosts_and_the_first_has_a_path() {
+fn ingresses_share_hosts_and_oldest_wins_path() {
     let backend = "{service: {name: web, port: {name: http}}}";
     let ingress = |name, host, path| {
         yaml_object(
@@ -210,7 +210,7 @@ fn a_default_backend_takes_other_hosts_unless_an_ingress_without_rules_does() {
 }
 
 #[test]
-fn no_object_takes_all_memory() {
+fn object_size_is_limited() {
     let list = |count, item: &dyn Fn(usize) -> String| (0..count).map(item).collect::<Vec<_>>().join(", ");
     let matches = list(64, &|n| format!("{{path: {{type: RegularExpression, value: '/{n}/\\w{{32}}'}}}}"));
     for (hosts, expected) in [(15, ""), (16, "UnsupportedValue")] {
@@ -233,7 +233,7 @@ fn no_object_takes_all_memory() {
 }
 
 #[test]
-fn a_gateway_is_told_which_addresses_it_can_have() {
+fn gateway_status_reports_usable_addresses() {
     for (requested, gateway_faults, listener_faults, shown) in [
         ("{type: IPAddress}", "", "", "192.0.2.9"),
         ("{value: 192.0.2.10}", "", "", "192.0.2.10"),
@@ -257,7 +257,7 @@ fn a_gateway_is_told_which_addresses_it_can_have() {
 }
 
 #[test]
-fn a_class_lists_its_features_as_the_api_wants_them() {
+fn class_features_are_sorted_and_bounded() {
     let class = cluster([]).list(skein_object::gateway::kind("GatewayClass"), None).next().unwrap().value();
     let names: Vec<_> = items(&class["status"]["supportedFeatures"]).map(|feature| text(&feature["name"])).collect();
     assert!(names.is_sorted() && names.len() <= 64, "{names:?}");
@@ -267,7 +267,7 @@ fn a_class_lists_its_features_as_the_api_wants_them() {
 }
 
 #[test]
-fn of_two_policies_for_a_backend_the_older_counts_and_a_bundle_is_kept_once() {
+fn oldest_backend_policy_wins_and_bundles_are_deduplicated() {
     let pem = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap().cert.pem();
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "shop", "name": "ca"}, "data": {"ca.crt": pem}});
     let policy = |name, to: &str| {
@@ -303,7 +303,7 @@ fn of_two_policies_for_a_backend_the_older_counts_and_a_bundle_is_kept_once() {
 }
 
 #[test]
-fn paths_have_one_spelling() {
+fn paths_are_normalized() {
     for (path, expected) in [
         ("/a//b%2Fc", Some("/a/b/c")),
         ("/%2561%3f%é%4", Some("/%2561%3f%é%4")),
@@ -331,7 +331,7 @@ fn a_prefix_is_replaced_by_whole_segments() {
 }
 
 #[test]
-fn shares_are_drawn_by_weight() {
+fn backends_are_picked_by_weight() {
     let shares = [0, 3, 0, 1].map(|weight| WeightedBackend { weight, to: Err(500), filters: Vec::new() });
     assert_eq!([0, 1, 2, 3, 4].map(|lot| pick_weighted(&shares, lot).unwrap().weight), [3, 3, 3, 1, 3]);
     assert_eq!(pick_weighted(&shares[..1], 0), None);

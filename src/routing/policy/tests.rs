@@ -53,7 +53,7 @@ fn allows(policy: &Policy, from: &str, to: &str) -> bool {
 }
 
 #[test]
-fn who_is_let_in() {
+fn ingress_rules_admit_expected_clients() {
     let clients = [
         ("web", "10.240.1.2"),
         ("far", "10.240.2.2"),
@@ -95,14 +95,14 @@ fn who_is_let_in() {
 }
 
 #[test]
-fn a_named_port_on_the_way_out_is_the_other_pods() {
+fn named_egress_port_resolves_on_destination_pod() {
     let policy = policy(&["policyTypes: [Egress], egress: [{ports: [{port: http}]}]"]);
     let found = ["10.240.2.3:8080", "10.240.2.3:80", "192.0.2.9:8080"].map(|to| allows(&policy, "10.240.1.3", to));
     assert_eq!(found, [true, false, false]);
 }
 
 #[test]
-fn a_service_is_shut_only_to_those_who_may_reach_none_of_its_endpoints() {
+fn service_is_blocked_only_if_no_endpoint_is_allowed() {
     let (mut blocker, policy) =
         (ServiceBlocker::default(), policy(&["policyTypes: [Ingress, Egress], egress: [{ports: [{port: 1}]}]"]));
     for (endpoints, expected) in [
@@ -116,7 +116,7 @@ fn a_service_is_shut_only_to_those_who_may_reach_none_of_its_endpoints() {
 }
 
 #[test]
-fn a_pod_that_is_not_known_yet_is_shut_while_there_is_any_policy() {
+fn unknown_pod_is_blocked_while_any_policy_exists() {
     for (policy, open) in [(policy(&[]), true), (policy(&["policyTypes: [Ingress]"]), false)] {
         assert_eq!(
             [allows(&policy, "10.240.1.9", "192.0.2.9:80"), allows(&policy, "10.240.2.2", "10.240.1.9:80")],

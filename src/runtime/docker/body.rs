@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn command_and_args_replace_what_kubernetes_says_they_do() {
+    fn command_and_args_map_to_entrypoint_and_cmd() {
         for (command, args, entrypoint, cmd) in [
             (&[][..], &[][..], None, None),
             (&["a"], &[], Some(words(&["a"])), None),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_and_rights_reach_docker() {
+    fn limits_and_security_context_reach_docker() {
         let resources = ResourceSpec {
             memory_limit: Some(64 << 20),
             nano_cpus: Some(250_000_000),
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_that_docker_would_refuse_are_the_nearest_that_it_takes() {
+    fn out_of_range_limits_are_clamped() {
         for (cores, quota) in [(1_000_000, 1_000), (64_000_000_000, 6_400_000), (i64::MAX, 922_337_203_685_477)] {
             let resources = ResourceSpec { nano_cpus: Some(cores), memory_limit: Some(1), ..ResourceSpec::default() };
             let body = container("n", &pod(), &ContainerSpec { resources, ..spec() }, "s", vec![]);

@@ -76,7 +76,7 @@ mod tests {
 
     /// Runs on each cgroup version that this machine has.
     #[test]
-    fn a_writer_stands_still_until_whoever_has_frozen_it_dies() {
+    fn writer_stays_frozen_until_the_agent_dies() {
         let hierarchies = [("freezer", V1_STATE_FILE), ("unified", "cgroup.freeze"), ("", "cgroup.freeze")];
         let hierarchies = hierarchies.map(|(name, file)| (Path::new(ROOT).join(name), file));
         let hierarchies = Vec::from_iter(hierarchies.iter().filter(|(root, _)| root.join("cgroup.procs").exists()));

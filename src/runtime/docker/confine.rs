@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_users_path_gives_a_bind_no_options() {
+    fn user_path_cannot_inject_bind_options() {
         assert_eq!(shared_bind(&bind("/d/v".as_ref(), "/data", true)).unwrap(), "/d/v:/data:ro,z");
         assert_eq!(shared_bind(&bind("/d/v".as_ref(), "/data:rw", true)), None);
     }

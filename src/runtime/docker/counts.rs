@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_are_read_and_cache_that_nobody_uses_does_not_count() {
+    fn reads_v1_and_v2_and_excludes_inactive_cache() {
         let root = tempfile::tempdir().unwrap();
         for (file, text) in [
             ("cpuacct/docker/c0ffee/cpuacct.usage", "5000\n"),

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn states_of_podman_spoil_no_list() {
+    fn podman_states_do_not_break_listings() {
         let contents = r#"[{"State":"stopped"},{"State":"initialized"},{"State":"running"}]"#.into();
         let listed: Vec<ContainerSummary> =
             fix_podman_states(Err(Error::JsonDataError { message: String::new(), contents, column: 0 })).unwrap();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn daemons_that_cannot_see_pods_files_are_named() {
+    fn snap_and_rootless_daemons_are_rejected() {
         let snap =
             SystemInfo { docker_root_dir: Some("/var/snap/docker/common/var-lib-docker".into()), ..Default::default() };
         assert!(incompatibility(&snap, "/var/lib/skein".as_ref()).unwrap().contains("--data"));

@@ -121,13 +121,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_socket_is_one_sentence() {
+    fn missing_socket_gives_one_line_message() {
         let error = Error::classify("/run/d.sock", bollard::errors::Error::SocketNotFoundError("/run/d.sock".into()));
         assert_eq!(error.to_string(), "cannot reach Docker at /run/d.sock: no such file or directory");
     }
 
     #[test]
-    fn the_innermost_cause_is_told_without_its_number() {
+    fn root_cause_is_reported_without_errno() {
         let io = io::Error::from_raw_os_error(13);
         let error = Error::classify("/run/d.sock", bollard::errors::Error::IOError { err: io });
         assert_eq!(error.to_string(), "cannot reach Docker at /run/d.sock: permission denied");
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_daemons_own_words_are_kept_on_one_line() {
+    fn daemon_message_is_kept_on_one_line() {
         let refused = |status_code| bollard::errors::Error::DockerResponseServerError {
             status_code,
             message: "no such\n image: x".into(),

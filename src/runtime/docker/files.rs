@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_replaced_as_one() {
+    fn files_are_replaced_atomically() {
         let fixture = test_volume();
         fixture.write(&[file("a", "1", 0o644), file("sub/b", "2", 0o400)]);
         assert_eq!((fixture.read("a").as_deref(), fixture.read("sub/b").as_deref()), (Some("1"), Some("2")));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_left_is_swept() {
+    fn crash_leftovers_are_removed() {
         let fixture = test_volume();
         fs::create_dir(fixture.1.join("..0")).unwrap();
         symlink("..0", fixture.1.join(NEXT)).unwrap();
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_may_have_no_files_and_two_of_one_path() {
+    fn handles_empty_volume_and_duplicate_paths() {
         let fixture = test_volume();
         fixture.write(&[file("a", "1", 0o644), file("./a", "2", 0o644)]);
         assert_eq!(fixture.read("a").as_deref(), Some("2"));
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_groups_files_are_the_groups() {
+    fn files_get_the_fs_group() {
         let fixture = test_volume();
         let files = [file("sub/key", "k", 0o440)];
         write(&fixture.1, &files, None).unwrap();
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_made_for_a_sub_path_are_not_in_the_way() {
+    fn sub_path_directories_are_preserved() {
         let fixture = test_volume();
         fixture.write(&[file("a", "1", 0o644)]);
         fs::create_dir(fixture.1.join("later")).unwrap();
@@ -286,7 +286,7 @@ mod tests {
     type Tamper = fn(&Path, &Path);
 
     #[test]
-    fn links_that_a_pod_made_lead_nowhere() {
+    fn symlinks_planted_by_a_pod_are_not_followed() {
         // Changes that a container with write access can make. Each targets one step of the writer.
         let hostile: [(&str, Tamper); 6] = [
             ("the data's link", |volume, host| {

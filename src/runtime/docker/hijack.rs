@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_said_together_with_the_answer_is_heard_first() {
+    async fn output_sent_with_the_response_is_read_first() {
         const HEAD: &str = "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("docker.sock");
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_told_apart_wherever_the_pieces_end() {
+    fn streams_are_demultiplexed_at_any_split() {
         let whole = b"\x01\0\0\0\0\0\0\x03out\x02\0\0\0\0\0\0\x04fail\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\x01!";
         for at in 0..whole.len() {
             let (mut out, mut err) = (Vec::new(), Vec::new());
@@ -189,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_may_say_anything() {
+    fn terminal_output_is_not_parsed() {
         let raw = b"\x01\0\0\0\0\0\0\x03not a head";
         assert_eq!(read(true, &[raw]), [Frame::Output(Bytes::from_static(raw))]);
     }
 
     #[test]
-    fn half_a_head_at_the_end_is_nothing() {
+    fn partial_header_at_eof_is_dropped() {
         assert_eq!(read(false, &[b"\x01\0\0"]), []);
     }
 }

@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_found_wherever_it_is_mounted() {
+    fn a_dir_is_found_wherever_it_is_mounted() {
         let table = read(
             "21 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
              22 21 8:2 / /data rw shared:1 - ext4 /dev/sdb1 rw\n\
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_links_nor_detours_lead_to_the_data_folder() {
+    fn neither_links_nor_detours_lead_to_the_data_dir() {
         let keep = tempfile::tempdir().unwrap();
         let at = |path: &str| keep.path().join(path);
         let data_dir = at("var/skein");
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_in_the_data_folder() {
+    fn nothing_is_created_in_the_data_dir() {
         let keep = tempfile::tempdir().unwrap();
         let at = |path: &str| keep.path().join(path);
         let data_dir = at("skein");

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_says_whom_it_runs_as() {
+    fn image_user_is_parsed() {
         for (config, expected) in [
             (r#", "Config": {"User": "1000:1000"}"#, Some("1000:1000")),
             (r#", "Config": {"User": ""}"#, None),

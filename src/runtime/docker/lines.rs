@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_has_one_time() {
+    fn split_line_gets_one_timestamp() {
         assert_eq!(read(true, 9, &[(1, "a"), (1, "b\n"), (2, "\n")]), at(1, "ab\n") + &at(2, "\n"));
         let long = "x".repeat(MAX_CHUNK_BYTES);
         let message = (at(1, &long) + &at(1, "y\n")).into();
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_again_is_left_out_and_what_follows_a_clock_that_was_set_back_is_not() {
+    fn repeats_are_dropped_but_lines_after_clock_reset_are_kept() {
         let pieces = [(3, "a\n"), (4, "b\n"), (4, "c\n"), (3, "a\n"), (4, "b\n"), (4, "c\n"), (5, "d\n")];
         assert_eq!(read(false, 9, &pieces), "a\nb\nc\nd\n");
         assert_eq!(read(false, 2, &[(8, "a\n"), (1, "b\n"), (2, "c\n")]), "a\nb\nc\n");

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_limit_cuts_within_a_piece() {
+    async fn limit_truncates_within_a_chunk() {
         let pieces = [Ok("hello\n"), Ok("goose\n")];
         assert_eq!(read(&pieces, None).await, [ok("hello\n"), ok("goose\n")]);
         assert_eq!(read(&pieces, Some(8)).await, [ok("hello\n"), ok("go")]);

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_made_for_a_sub_path_are_as_open_as_the_volume() {
+    fn created_sub_path_inherits_volume_permissions() {
         let keep = tempfile::tempdir().unwrap();
         fs::set_permissions(keep.path(), Permissions::from_mode(0o777)).unwrap();
         fs::create_dir(keep.path().join("there")).unwrap();

@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_fit_an_interface_and_are_told_apart() {
+    fn port_names_fit_and_are_recognized() {
         let uid = Uid::derived(&[b"a"]);
         let (port, unfinished) = (port_name(uid), unfinished_name(uid));
         assert!(port.len() < 16 && unfinished.len() < 16);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hosts_own_namespace_is_never_taken_for_a_pods() {
+    fn host_namespace_is_never_used_for_a_pod() {
         let own = std::process::id();
         assert!(matches!(namespace_of(own), Err(NetworkError::NoNamespace(pid)) if pid == own));
         assert!(matches!(namespace_of(u32::MAX), Err(NetworkError::NoNamespace(_))));

@@ -136,7 +136,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(5);
 
     #[tokio::test]
-    async fn tcp_says_whether_somebody_listens() {
+    async fn tcp_probe_detects_a_listener() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         assert_eq!(tcp("127.0.0.1", port, TIMEOUT).await, Ok(String::new()));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ports_are_asked_without_a_daemon_and_commands_are_not_answered() {
+    async fn network_probes_work_without_daemon_and_exec_probes_get_no_result() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (out, mut observations) = mpsc::channel(4);

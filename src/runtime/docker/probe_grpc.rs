@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_service_says_how_it_is() {
+    async fn serving_status_and_errors_are_reported() {
         let port = serve().await;
         let ask = async |service| check("127.0.0.1", port, service, TIMEOUT).await;
         assert_eq!(ask("").await, Ok("service healthy".into()));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_listen_is_waited_for() {
+    async fn connect_is_retried_until_timeout() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         drop(listener);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_grpc_server_fails() {
+    async fn non_grpc_server_fails() {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_sent_as_a_url_has_it() {
+    fn path_is_url_encoded() {
         for (written, sent) in [
             ("/a b/ü", "/a%20b/%C3%BC"),
             ("good", "/good"),
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_hook_is_told_whatever_is_answered() {
+    async fn hook_succeeds_on_any_response() {
         let (port, _) = serve(vec![status(500, "")]).await;
         assert_eq!(call_hook(url(port, "/"), &[], TIMEOUT).await, Ok(String::new()));
         let (port, _) = serve(vec![String::new()]).await;
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_has_to_come_to_its_end() {
+    async fn truncated_body_fails() {
         let cut = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok".to_owned();
         let (port, _) = serve(vec![cut]).await;
         assert!(get(url(port, "/"), &[], TIMEOUT).await.is_err());
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_that_was_asked_for_is_kept_within_the_server() {
+    async fn host_header_is_kept_on_relative_redirects() {
         let to = |location: &str| status(302, &format!("Location: {location}\r\n"));
         let (port, requested) = serve(vec![to("/there"), to("/ü"), status(200, "")]).await;
         let headers = [("Host".to_owned(), "shop.example".to_owned())];
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn failures_are_told_in_gos_words() {
+    async fn errors_use_go_wording() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let outcome = get(url(port, "/slow"), &[], Duration::from_millis(100)).await.unwrap_err();
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_nobody_signed_is_fine() {
+    async fn self_signed_certificate_is_accepted() {
         let key = rcgen::generate_simple_self_signed(vec!["goose".into()]).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn use_is_what_lies_between_two_looks() {
+    fn usage_is_the_difference_between_two_samples() {
         let began = Instant::now();
         let seen = |after: u64, cpu: u64, containers: &[(&str, u64)]| Sample {
             taken: began + Duration::from_secs(after),

@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_volume_keeps_what_it_holds_and_everybody_may_write() {
+    fn empty_dir_keeps_contents_and_is_world_writable() {
         let (_keep, pod) = pod();
         let spec = [volume("data", VolumeSource::Empty { memory: false, limit: None })];
         pod.write_volumes(&spec).unwrap();
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_group_gets_is_the_groups() {
+    fn volume_gets_the_fs_group() {
         use std::os::unix::fs::MetadataExt;
         let (_keep, pod) = pod();
         let data = volume("data", VolumeSource::Empty { memory: false, limit: None });
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_path_is_checked_and_made_as_its_type_says() {
+    fn host_path_is_checked_and_created_by_type() {
         let ((_agents, pod), keep) = (pod(), tempfile::tempdir().unwrap());
         let at = |name: &str| keep.path().join(name);
         let try_write = |path: &Path, kind: &str| pod.write_volumes(&[host(path, kind)]).map_err(|e| e.to_string());
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_resolver_has_a_line_for_what_there_is() {
+    fn resolv_conf_omits_empty_lines_and_escapes_newlines() {
         let dns = DnsSpec {
             servers: vec!["10.96.0.10".into()],
             searches: vec![],

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_do_not_depend_on_order_and_name_the_part_that_differs() {
+    fn sums_are_order_independent_and_locate_differences() {
         let (one, other) = (held(&[1, 200, 255]), held(&[255, 200, 1]));
         assert_eq!((Fingerprint::of(&one), Buckets::of(&one)), (Fingerprint::of(&other), Buckets::of(&other)));
         assert!(Buckets::of(&one).differing(&other).is_empty());

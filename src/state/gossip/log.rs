@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_count_in_any_order_and_once() {
+    fn batches_are_counted_once_in_any_order() {
         let mut log = BatchLog::new(1, at(0));
         let new: Vec<bool> = [2, 2, 4, 1, 1, 3, 4].into_iter().map(|n| log.take(n)).collect();
         assert_eq!(new, [true, false, true, true, false, true, false]);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_pulled_after_its_grace_from_one_after_the_other() {
+    fn gap_is_pulled_after_delay_from_each_peer_in_turn() {
         let mut log = BatchLog::new(1, at(0));
         log.take(1);
         log.take(3);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_to_pull_is_exchanged() {
+    fn wide_gap_triggers_anti_entropy() {
         let mut log = BatchLog::new(1, at(0));
         log.peer_has(B, u64::MAX);
         assert_eq!(log.repair(at(0), None, |_| false), None);

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_of_one_of_a_thousand_can_be_pulled_and_all_together_stay_within_bounds() {
+    fn one_origins_burst_is_retained_and_total_is_bounded() {
         let me = Origin { node: node(1), incarnation: 1 };
         let mut logs = BatchLogs::new(me);
         let connected: BTreeSet<NodeId> = (2..1_000).map(node).collect();

@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn class_depends_on_kind_place_and_owner() {
+    fn class_depends_on_kind_namespace_and_manager() {
         let slice = Key::new(&kinds::ENDPOINT_SLICE, "shop", "web-1");
         let ours = json!({"metadata": {"labels": {MANAGED_BY: MANAGER}}});
         let theirs = json!({"metadata": {"labels": {MANAGED_BY: "me"}}});
@@ -253,14 +253,14 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_for_data_is_kept_whole() {
+    fn volumes_and_claims_represent_data() {
         let volume = |plural| Kind { plural, ..kinds::CONFIG_MAP };
         assert!(represents_data(&volume("persistentvolumes")) && represents_data(&volume("persistentvolumeclaims")));
         assert!(!represents_data(&kinds::CONFIG_MAP));
     }
 
     #[test]
-    fn a_kubelet_speaks_for_pods_and_nodes_only() {
+    fn kubelet_writes_only_pod_and_node_status() {
         assert_eq!(of_status(&kinds::POD, Author::Kubelet), Some(StatusClass::Observation));
         assert_eq!(of_status(&kinds::DEPLOYMENT, Author::Kubelet), None);
         assert_eq!(of_status(&kinds::DEPLOYMENT, Author::Leader), Some(StatusClass::Decision));

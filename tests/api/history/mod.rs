@@ -62,7 +62,7 @@ async fn runs(seeds: u64) -> Counts {
 }
 
 #[tokio::test]
-async fn forty_histories_with_kills_are_whole() {
+async fn forty_histories_with_crashes_are_consistent() {
     let counts = runs(40).await;
     for what in COUNTED {
         assert!(counts.get(what).is_some_and(|n| *n > 0), "this event never occurred: {what}");
@@ -71,14 +71,14 @@ async fn forty_histories_with_kills_are_whole() {
 
 #[tokio::test]
 #[ignore = "long: 1,000 runs"]
-async fn long_a_thousand_histories_with_kills_are_whole() {
+async fn long_thousand_histories_with_crashes_are_consistent() {
     let counts = runs(1_000).await;
     assert!(counts["crashes"] > 1_000 && counts["lines"] > 100_000, "{counts:?}");
 }
 
 /// Verifies that the checker detects each injected bug.
 #[tokio::test]
-async fn a_planted_bug_breaks_a_history() {
+async fn injected_bugs_are_detected() {
     for (bug, words) in INJECTED_BUGS {
         let mut last = String::new();
         for seed in 0..40 {

@@ -178,7 +178,7 @@ fn lose_a_voter(level: u32) -> (World, Key) {
 }
 
 #[test]
-fn a_backdated_record_of_a_lost_voter_is_given_up_and_reaches_nobody_else() {
+fn backdated_record_of_lost_voter_is_displaced_and_does_not_spread() {
     let (mut world, honest) = lose_a_voter(skein_base::features::LEVEL);
     let records = backdated_binding(&world, 5);
     send_records(&mut world, 5, 4, records);
@@ -333,7 +333,7 @@ fn a_status_or_event_that_clients_could_not_decode_is_refused() {
 }
 
 #[test]
-fn a_workers_batch_numbers_do_not_hide_what_an_author_sends_itself() {
+fn worker_batch_numbers_do_not_mask_authors_batches() {
     let mut world = five(9);
     let origin = Origin { node: world.hosts[1].id(), incarnation: world.hosts[1].incarnation };
     for number in 1..300 {
@@ -346,7 +346,7 @@ fn a_workers_batch_numbers_do_not_hide_what_an_author_sends_itself() {
 }
 
 #[test]
-fn a_workers_rumour_makes_no_member_of_twenty_lost() {
+fn worker_rumour_marks_no_member_lost_among_twenty() {
     let mut world = cluster(10, 20, &(WORKER..20).collect::<Vec<_>>(), skein_base::features::LEVEL);
     let before = revisions(&world);
     let accusers: Vec<_> = world.hosts[5..8].iter().map(|host| host.id()).collect();

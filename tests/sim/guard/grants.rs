@@ -155,7 +155,7 @@ fn an_envelope_of_level_7_migrates_without_a_restart_of_pods() {
 }
 
 #[test]
-fn a_rotation_shuts_a_worker_out_of_secrets_that_it_needs_no_more_and_its_removal_lists_them() {
+fn rotation_revokes_unneeded_secrets_and_removal_lists_them() {
     for level in [7, LEVEL] {
         let mut world = empty_world(4, level);
         run_on_worker(&mut world, "past", 2);
@@ -195,7 +195,7 @@ fn the_secrets_of_a_worker_that_left_by_itself_are_listed() {
 }
 
 #[test]
-fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_voter_is_off() {
+fn lost_voters_keys_decrypt_nothing_new_while_another_voter_is_off() {
     for level in [7, LEVEL] {
         let mut world = World::of(6, SimConfig::default(), 5);
         world.faults_enabled = false;
@@ -229,7 +229,7 @@ fn a_lost_voters_ring_opens_nothing_written_after_its_removal_while_another_vote
 }
 
 #[test]
-fn annotations_that_stood_in_clear_are_encrypted_at_level_8() {
+fn plaintext_annotations_are_encrypted_at_level_8() {
     let mut world = empty_world(7, 7);
     run_on_worker(&mut world, "shop", 1);
     let mut object = world.hosts[0].view.get(&secret("shop-0")).unwrap().value();

@@ -15,7 +15,7 @@ fn key_ids(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
+fn worker_decrypts_only_its_pods_secrets_and_never_votes() {
     let mut world = world(1);
     assert_eq!(["mine", "other"].map(|name| secret_value(&world, WORKER, name)), [Some(SECRET_VALUE.into()), None]);
     let worker = &world.hosts[WORKER];
@@ -35,7 +35,7 @@ fn a_worker_opens_the_secrets_of_its_pods_and_never_votes() {
 }
 
 #[test]
-fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
+fn key_rotation_loses_no_secret_under_partitions_and_power_loss() {
     for seed in 0..number("SKEIN_SEEDS").unwrap_or(6) {
         let mut world = world(seed);
         let (first, mut created) = (key_ids(&world), vec!["other".to_owned()]);
@@ -70,7 +70,7 @@ fn no_secret_is_lost_when_the_key_turns_through_cuts_and_power_cuts() {
 }
 
 #[test]
-fn a_machine_that_was_off_for_sixty_days_reads_what_was_sealed_meanwhile() {
+fn node_offline_for_sixty_days_reads_newer_secrets() {
     let mut world = world(2);
     let (first, away) = (key_ids(&world), (leader(&world) + 1) % 3);
     world.lose_power(away).expect("invariants hold");
@@ -87,7 +87,7 @@ fn a_machine_that_was_off_for_sixty_days_reads_what_was_sealed_meanwhile() {
 }
 
 #[test]
-fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
+fn plaintext_is_encrypted_once_last_member_is_upgraded() {
     let mut world = World::of(3, SimConfig::default(), 3);
     world.faults_enabled = false;
     world.hosts[2].level = 6;
@@ -110,7 +110,7 @@ fn what_stood_in_clear_is_sealed_when_the_last_member_is_upgraded() {
 }
 
 #[test]
-fn at_the_slow_pace_writes_spread_at_once_and_a_dead_leader_is_replaced() {
+fn slow_probe_rate_still_replicates_and_fails_over() {
     let mut world = world(4);
     order(&mut world, 0, &Order::Pace { slow: true }).unwrap();
     pass(&mut world, 120);

@@ -160,7 +160,7 @@ fn each_attempt_is_refused_and_named_in_an_event() {
 }
 
 #[test]
-fn it_makes_no_member_and_removes_none_by_records() {
+fn worker_cannot_add_or_remove_members() {
     let mut world = world(2);
     let (worker, before) = (&world.hosts[WORKER], node(&world, 0).trust_state());
     let own = worker.member.clone().expect("a member");
@@ -175,7 +175,7 @@ fn it_makes_no_member_and_removes_none_by_records() {
 }
 
 #[test]
-fn one_that_floods_is_cut_off_for_a_minute_and_others_go_on() {
+fn flooding_worker_is_disconnected_for_a_minute() {
     let mut world = world(3);
     let (leader, worker) = (leader(&world), world.hosts[WORKER].id());
     (0..100).for_each(|_| send_from_worker(&mut world, leader, ordered(Order::RotateKey)));
@@ -188,7 +188,7 @@ fn one_that_floods_is_cut_off_for_a_minute_and_others_go_on() {
 }
 
 #[test]
-fn calls_that_it_may_not_make_are_told_of_a_few_times_and_do_not_cut_it_off() {
+fn forbidden_calls_are_reported_without_disconnecting() {
     let mut world = world(4);
     let (worker, what) = (world.hosts[WORKER].id(), "upgrade other nodes");
     for _ in 0..100 {
@@ -202,7 +202,7 @@ fn calls_that_it_may_not_make_are_told_of_a_few_times_and_do_not_cut_it_off() {
 #[test]
 #[ignore = "long: benchmark"]
 #[allow(clippy::disallowed_methods)]
-fn long_a_workers_record_costs_a_tenth_more_at_most() {
+fn long_worker_record_costs_at_most_a_tenth_more() {
     let (mut world, mut times) = (world(4), [Vec::new(), Vec::new()]);
     for round in 0..300 {
         for (times, (host, name)) in times.iter_mut().zip([(WORKER, "mine"), (0, "other")]) {

@@ -13,7 +13,7 @@ pub(super) fn remove(host: usize, is_lost: bool) -> Order {
 }
 
 #[test]
-fn a_voter_that_is_gone_gives_its_seat_back_and_hears_no_more() {
+fn removed_voter_leaves_configuration_and_mesh() {
     let mut world = world(1);
     assert!(order(&mut world, 1, &remove(0, false)).unwrap_err().contains("kubectl drain n1"));
     assert!(order(&mut world, 1, &remove(8, false)).unwrap_err().contains("has no node \"n9\""));
@@ -38,7 +38,7 @@ fn a_voter_that_is_gone_gives_its_seat_back_and_hears_no_more() {
 }
 
 #[test]
-fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
+fn lost_nodes_writes_in_minority_are_displaced() {
     let mut world = world(2);
     let (lost, planted) = (2, Key::new(&kinds::CONFIG_MAP, "default", "planted"));
     let honest = Key::new(&kinds::CONFIG_MAP, "default", "honest");
@@ -68,7 +68,7 @@ fn what_a_lost_machine_told_one_that_was_cut_off_with_it_is_given_up() {
 }
 
 #[test]
-fn of_two_that_remove_each_other_across_a_cut_the_side_with_the_majority_wins() {
+fn mutual_removal_across_partition_is_won_by_majority() {
     let mut world = world(3);
     world.isolate(1);
     pass(&mut world, 10);

@@ -110,7 +110,7 @@ fn promote_after_leaves_a_node_whose_disk_has_failed() {
 }
 
 #[test]
-fn the_drain_of_a_node_whose_disk_has_failed_ends_and_the_volume_waits_for_the_word() {
+fn drain_of_failed_disk_completes_and_volume_awaits_promotion() {
     let (mut scenario, user) = Scenario::with_primary(1, "run");
     let old = scenario.world.hosts[user].view.get(&pod()).expect("it exists").uid;
     scenario.fail_disk(1);
@@ -141,7 +141,7 @@ fn long_a_node_that_has_dropped_records_still_stops_a_superseded_pod() {
 }
 
 #[test]
-fn a_full_log_beside_a_sound_volume_gives_up_no_write() {
+fn full_log_with_healthy_volume_loses_no_write() {
     let (mut scenario, user) = Scenario::with_primary(1, "run");
     scenario.annotate(user, "skein.dev/when-lost", "promote-after=5s");
     scenario.world.fill_disk(1, true).expect("invariants hold");
@@ -150,7 +150,7 @@ fn a_full_log_beside_a_sound_volume_gives_up_no_write() {
 }
 
 #[test]
-fn a_node_whose_docker_is_dead_is_promoted_away_from_only_by_hand() {
+fn dead_docker_fails_over_only_manually() {
     for partition in ["run", "hold"] {
         let (mut scenario, user) = Scenario::with_primary(1, partition);
         scenario.annotate(user, "skein.dev/when-lost", "promote-after=5s");
@@ -180,7 +180,7 @@ fn the_drain_of_a_node_whose_docker_is_dead_loses_nothing() {
 }
 
 #[test]
-fn deleting_the_node_of_a_live_machine_gives_up_no_write() {
+fn deleting_node_of_live_machine_loses_no_write() {
     // In the second case, the machine cannot recreate its Node while its WAL is full.
     for is_log_full in [false, true] {
         let (mut scenario, user) = Scenario::with_primary(1, "run");
@@ -207,7 +207,7 @@ fn deleting_the_node_of_a_dead_machine_ends_the_wait() {
 }
 
 #[test]
-fn a_drain_passes_over_a_replica_whose_disk_is_full() {
+fn drain_skips_replica_with_full_disk() {
     for (full, other) in [(0, 2), (2, 0)] {
         let (mut scenario, user) = Scenario::with_primary(1, "run");
         scenario.volumes.disks[full] = DiskState::Full;

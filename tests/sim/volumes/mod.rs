@@ -103,7 +103,7 @@ impl Scenario {
 }
 
 #[test]
-fn the_disk_is_the_lock_with_or_without_a_leader() {
+fn volume_pins_pod_with_or_without_leader() {
     let mut scenario = Scenario::new("run");
     let primary = scenario.writers()[0];
     scenario.world.isolate(primary);
@@ -118,7 +118,7 @@ fn the_disk_is_the_lock_with_or_without_a_leader() {
 }
 
 #[test]
-fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
+fn drain_partitioned_at_any_moment_loses_nothing() {
     let mut scenario = Scenario::new("run");
     for seed in 0..number("SKEIN_SEEDS").unwrap_or(4) {
         let (mut random, primary) = (StdRng::seed_from_u64(seed), scenario.writers()[0]);
@@ -138,7 +138,7 @@ fn a_drain_that_is_cut_at_any_moment_loses_nothing() {
 }
 
 #[test]
-fn with_a_run_lease_not_even_a_promotion_makes_two_writers() {
+fn run_lease_prevents_two_writers_during_promotion() {
     let mut scenario = Scenario::new("hold");
     let primary = scenario.writers()[0];
     scenario.world.isolate(primary);

@@ -198,7 +198,7 @@ fn check_schedules_with_disk_faults(memo: &mut Memo, seeds: u64) {
 }
 
 #[test]
-fn a_volume_has_one_writer_and_moves_whole_while_disks_fill_up_and_fail() {
+fn volume_has_one_writer_and_moves_intact_under_disk_faults() {
     check_schedules_with_disk_faults(&mut Memo::new(true), number("SKEIN_SEEDS").unwrap_or(60));
 }
 

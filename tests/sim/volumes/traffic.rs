@@ -202,7 +202,7 @@ fn no_write_is_acknowledged_by_a_superseded_volume_while_its_node_is_reachable()
 }
 
 #[test]
-fn the_address_leaves_a_node_that_cannot_write_and_so_misses_the_new_pod() {
+fn address_leaves_node_whose_log_is_unwritable() {
     let mut run = Run::new("run", "wait", None).expect("start succeeds");
     let (primary, holder) = (run.primary(), run.paths.holder.expect("it is held"));
     let user = (holder + 1) % 3;
@@ -238,7 +238,7 @@ fn the_only_pod_answers_through_every_node_while_its_agent_is_away() {
 }
 
 #[test]
-fn whichever_link_breaks_the_address_ends_on_a_node_that_reaches_the_pod() {
+fn address_ends_on_node_that_reaches_pod_for_any_broken_link() {
     let moves_and_answers = |one, other, bug| {
         let mut run = Run::new("run", "wait", bug).expect("start succeeds");
         let (primary, holder) = (run.primary(), run.paths.holder.expect("it is held"));

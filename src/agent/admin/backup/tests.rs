@@ -78,7 +78,7 @@ fn backup(of: &TempDir) -> (std::path::PathBuf, BackupReport) {
 }
 
 #[test]
-fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
+fn restore_creates_new_cluster_with_same_objects() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, report) = backup(&old);
     assert_eq!(
@@ -114,7 +114,7 @@ fn a_backup_becomes_a_new_cluster_with_the_same_objects() {
 }
 
 #[test]
-fn a_history_and_its_node_survive_a_restore_and_secrets_are_never_told() {
+fn history_survives_restore_and_hides_secrets() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, _) = backup(&old);
     restore(config(&fresh.path().join("data"), "m1"), &file, None).unwrap();
@@ -136,7 +136,7 @@ fn a_history_and_its_node_survive_a_restore_and_secrets_are_never_told() {
 }
 
 #[test]
-fn a_backup_cut_or_changed_anywhere_is_refused_by_name_and_nothing_is_written() {
+fn damaged_backup_is_rejected_before_any_write() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, _) = backup(&old);
     let bytes = std::fs::read(&file).unwrap();
@@ -165,7 +165,7 @@ fn a_backup_cut_or_changed_anywhere_is_refused_by_name_and_nothing_is_written() 
 }
 
 #[test]
-fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
+fn restore_rejects_non_empty_dir_and_conflicting_ranges() {
     let (old, fresh) = (cluster(), tempfile::tempdir().unwrap());
     let (file, report) = backup(&old);
     let error = restore(config(old.path(), "n1"), &file, None).unwrap_err().to_string();
@@ -189,7 +189,7 @@ fn a_restore_keeps_off_what_is_there_and_ranges_that_are_not_the_backups() {
 }
 
 #[test]
-fn a_backup_leaves_out_what_was_replaced() {
+fn backup_drops_superseded_records() {
     let old = cluster();
     let log = Wal::open(DirFiles::open(old.path().join("log")).unwrap()).unwrap().1.records;
     let (living, _) = live_records(&[log.clone(), log.clone()].concat());

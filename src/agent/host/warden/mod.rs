@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_in_the_same_boot_only() {
+    fn deadlines_are_read_in_the_same_boot_only() {
         let dir = tempfile::tempdir().unwrap();
         // Hold the lock so that no fencer is started.
         let _other = lock(dir.path()).unwrap().unwrap();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_line_costs_no_other() {
+    fn skips_only_damaged_lines() {
         let dir = tempfile::tempdir().unwrap();
         let text = format!("a\nnonsense\n{} x\n{} 5\n", Uid([1; 16]), Uid([2; 16]));
         std::fs::write(dir.path().join(DEADLINES), text).unwrap();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_one_warden() {
+    fn lock_allows_only_one_fencer() {
         let dir = tempfile::tempdir().unwrap();
         let first = lock(dir.path()).unwrap();
         assert!(first.is_some() && lock(dir.path()).unwrap().is_none());

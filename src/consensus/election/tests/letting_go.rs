@@ -25,7 +25,7 @@ fn with_deleted_register(seed: u64, absent: Option<u8>) -> (World, u8) {
 }
 
 #[test]
-fn what_was_let_go_of_is_forgotten_by_the_next_leader_and_never_comes_back() {
+fn deleted_register_is_dropped_by_the_next_leader_and_never_returns() {
     for seed in 0..30 {
         let absent = u8::try_from(seed % 4).expect("small");
         let (mut world, leader) = with_deleted_register(seed, (1..=3).contains(&absent).then_some(absent));
@@ -62,7 +62,7 @@ fn what_was_let_go_of_is_forgotten_by_the_next_leader_and_never_comes_back() {
 }
 
 #[test]
-fn a_register_that_says_something_else_takes_one_save_and_is_there_after_a_crash() {
+fn register_update_takes_one_save_and_survives_a_crash() {
     let mut world = World::new(5, FINE);
     world.start(1);
     world.run(100);
@@ -84,7 +84,7 @@ fn a_register_that_says_something_else_takes_one_save_and_is_there_after_a_crash
 }
 
 #[test]
-fn a_journal_can_say_what_is_known_in_a_word() {
+fn commit_can_be_journaled_as_one_stamp() {
     let register = |seq: u64| Register { stamp: Stamp { term: Term(3), seq }, value: vec![1] };
     let registers = |all: &[(&str, u64)]| -> Registers {
         all.iter().map(|(key, seq)| ((*key).to_owned(), register(*seq))).collect()

@@ -40,13 +40,13 @@ fn watch(graph: u32) -> u64 {
 }
 
 #[test]
-fn with_a_connected_majority_there_is_one_leader_that_stays() {
+fn connected_majority_has_one_stable_leader() {
     assert!((0..1024).step_by(41).filter(|graph| has_majority(*graph)).all(|graph| watch(graph) <= MAX_ELECTION_MILLIS));
 }
 
 #[test]
 #[ignore = "long: a minute of each of 1,024 graphs"]
-fn long_in_every_graph_with_a_connected_majority_there_is_one_leader_that_stays() {
+fn long_every_connected_majority_has_one_stable_leader() {
     let graphs: Vec<u32> = (0..1024).filter(|graph| has_majority(*graph)).collect();
     println!("{} of 1,024 graphs have a connected majority", graphs.len());
     println!("a leader is elected after {:?} ms at the latest", graphs.into_iter().map(watch).max());

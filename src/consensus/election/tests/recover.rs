@@ -23,7 +23,7 @@ fn without_quorum(seed: u64) -> (World, u8, [u8; 2]) {
 }
 
 #[test]
-fn one_that_is_left_leads_and_others_become_voters() {
+fn survivor_leads_and_others_become_voters() {
     for seed in 0..30 {
         let (mut world, left, gone) = without_quorum(seed);
         world.recover(left);
@@ -52,7 +52,7 @@ fn one_that_is_left_leads_and_others_become_voters() {
 }
 
 #[test]
-fn a_majority_that_was_only_cut_off_gives_way() {
+fn partitioned_majority_yields_to_the_new_generation() {
     for seed in 0..30 {
         let mut world = World::settled(seed, FINE, 5);
         world.run(2000);
@@ -79,7 +79,7 @@ fn a_majority_that_was_only_cut_off_gives_way() {
 }
 
 #[test]
-fn of_two_recoveries_one_stands() {
+fn newer_of_two_recoveries_wins() {
     for seed in 0..30 {
         let (mut world, left, gone) = without_quorum(seed);
         world.isolate(&nodes([4]));

@@ -66,7 +66,7 @@ fn a_witness_votes_where_it_makes_the_number_odd() {
 }
 
 #[test]
-fn one_that_leaves_votes_no_more() {
+fn removed_member_stops_voting() {
     let mut world = World::settled(3, FINE, 3);
     world.run(2000);
     let leader = world.leader().unwrap();
@@ -105,7 +105,7 @@ fn a_voter_that_is_gone_for_good_is_replaced() {
 }
 
 #[test]
-fn a_voter_is_not_removed_where_nobody_can_take_its_place() {
+fn voter_is_not_removed_without_a_replacement() {
     let mut world = World::settled(3, FINE, 5);
     world.run(2000);
     let leader = world.leader().unwrap();
@@ -116,7 +116,7 @@ fn a_voter_is_not_removed_where_nobody_can_take_its_place() {
 }
 
 #[test]
-fn a_leader_that_resigns_is_followed_at_once() {
+fn resigning_leader_is_replaced_at_once() {
     let mut times: Vec<u64> = (0..100).map(hand_over).collect();
     times.sort_unstable();
     println!("handed over: median {} ms, worst {} ms", times[50], times[99]);
@@ -136,7 +136,7 @@ fn hand_over(seed: u64) -> u64 {
 }
 
 #[test]
-fn a_leader_that_nobody_can_follow_goes_on() {
+fn leader_without_a_successor_stays() {
     let mut world = World::new(1, FINE);
     world.start(1);
     world.run(50);
@@ -181,13 +181,13 @@ fn changes_on_a_bad_network(seconds: u64) -> u64 {
 }
 
 #[test]
-fn lost_messages_cost_no_leader_its_office() {
+fn message_loss_causes_no_leader_change() {
     assert_eq!(changes_on_a_bad_network(1200), 0);
 }
 
 #[test]
 #[ignore = "long: a day"]
-fn long_lost_messages_cost_no_leader_its_office_in_a_day() {
+fn long_message_loss_rarely_changes_the_leader_in_a_day() {
     let changes = changes_on_a_bad_network(24 * 3600);
     println!("{changes} changes of the leader in a day with 5 % lost");
     assert!(changes <= 5, "{changes}");
@@ -240,7 +240,7 @@ fn a_leader_without_a_majority_steps_down_and_loses_its_proposals() {
 }
 
 #[test]
-fn a_follower_decides_nothing() {
+fn follower_rejects_proposals() {
     let mut machine =
         Election::new(node(1), 1, Timing::default(), crate::election::Ballot::default(), Default::default());
     let propose = Input::Propose { id: ProposalId(1), key: "key".into(), value: Vec::new() };
@@ -309,13 +309,13 @@ fn a_voter_that_has_lost_its_files_becomes_another_voter() {
 }
 
 #[test]
-fn a_voter_with_an_older_disk_is_told_so_and_becomes_another_voter() {
+fn voter_detects_a_disk_rollback_and_becomes_another_voter() {
     let world = lose_follower_state(false, None);
     assert_eq!(world.count["unseated"], 1);
 }
 
 #[test]
-fn a_voter_that_does_not_know_its_disk_to_be_old_loses_what_was_decided() {
+fn undetected_disk_rollback_loses_a_committed_write() {
     for (lose, broken) in [(true, Rule::OwnSeat), (false, Rule::RecallFirst)] {
         let outcome = std::panic::catch_unwind(|| drop(lose_follower_state(lose, Some(broken))));
         assert!(outcome.is_err(), "{broken:?} is not caught");
@@ -323,7 +323,7 @@ fn a_voter_that_does_not_know_its_disk_to_be_old_loses_what_was_decided() {
 }
 
 #[test]
-fn a_sole_voter_with_an_older_disk_goes_on_above_what_it_has_said() {
+fn sole_voter_with_a_rolled_back_disk_skips_used_terms() {
     let mut world = World::new(7, FINE);
     world.start(1);
     world.run(50);
@@ -343,7 +343,7 @@ fn a_sole_voter_with_an_older_disk_goes_on_above_what_it_has_said() {
 }
 
 #[test]
-fn one_that_was_the_only_voter_long_ago_leads_nobody_now() {
+fn former_sole_voter_with_a_rolled_back_disk_does_not_lead() {
     let mut world = World::new(7, FINE);
     world.start(1);
     world.run(50);
@@ -362,7 +362,7 @@ fn one_that_was_the_only_voter_long_ago_leads_nobody_now() {
 }
 
 #[test]
-fn a_member_that_does_not_answer_holds_nobody_up() {
+fn unanswered_rollback_check_does_not_block_elections() {
     // Like a node of the previous release, which does not know the request.
     let mut world = World::settled(5, FINE, 3);
     world.run(2000);

@@ -37,14 +37,14 @@ fn samples() -> Vec<Message> {
 }
 
 #[test]
-fn messages_read_back() {
+fn messages_round_trip() {
     for message in samples() {
         assert_eq!(Message::of_bytes(&message.to_bytes()), Ok(message));
     }
 }
 
 #[test]
-fn what_is_out_of_bounds_is_refused() {
+fn out_of_bounds_fields_are_rejected() {
     let value = vec![0; MAX_VALUE + 1];
     let registers = Registers::from([("key".to_owned(), Register { stamp: Stamp::default(), value })]);
     for message in [Message::Newer { term: Term(u64::MAX) }, Message::Held { term: Term(1), registers }] {
@@ -60,7 +60,7 @@ fn unknown_fields_are_skipped() {
 }
 
 #[test]
-fn what_the_release_before_says_has_seat_nought() {
+fn previous_release_messages_decode_with_seat_zero() {
     // Voted { term: 5, held: (2, 8) } and a heartbeat with voters { term: 3, version: 4, members: [] }, as the previous
     // release encoded them.
     let voted = [0x82, 3, 0xa2, 0, 5, 1, 0xa2, 0, 2, 1, 8];

@@ -81,7 +81,7 @@ impl Rig {
 }
 
 #[test]
-fn a_cut_member_is_unreachable_after_two_seconds_and_lost_after_seven() {
+fn partitioned_member_is_unreachable_after_two_seconds_and_lost_after_seven() {
     for cut in (1_000..1_400).step_by(100) {
         let mut rig = Rig::new(3);
         rig.run(ms(cut));
@@ -115,7 +115,7 @@ fn history(rig: &Rig, peer: u8) -> Vec<(u64, State)> {
 }
 
 #[test]
-fn one_whose_host_refuses_is_unreachable_at_once_and_lost_after_thirty_seconds() {
+fn refusing_host_is_unreachable_at_once_and_lost_after_thirty_seconds() {
     for peers in [3, 20] {
         let mut rig = Rig::new(peers);
         rig.run(ms(10_000));
@@ -153,7 +153,7 @@ fn a_host_that_falls_silent_has_no_grace() {
 }
 
 #[test]
-fn a_refusal_says_nothing_of_one_that_answers() {
+fn refusal_is_ignored_while_the_member_acks() {
     for peers in [3, 20] {
         let mut rig = Rig::new(peers);
         rig.run(ms(3_000));
@@ -164,7 +164,7 @@ fn a_refusal_says_nothing_of_one_that_answers() {
 }
 
 #[test]
-fn who_has_grace_keeps_it_when_few_become_many() {
+fn grace_period_survives_the_switch_to_swim() {
     let mut rig = Rig::new(16);
     rig.run(ms(1_000));
     rig.answering.remove(&id(7));
@@ -189,7 +189,7 @@ fn a_lost_member_that_answers_is_alive_at_once() {
 }
 
 #[test]
-fn probes_of_others_are_answered_and_are_no_sign_of_life() {
+fn incoming_probes_are_acked_but_prove_no_liveness() {
     let mut rig = Rig::new(1);
     rig.answering.clear();
     for number in 0..100 {
@@ -202,7 +202,7 @@ fn probes_of_others_are_answered_and_are_no_sign_of_life() {
 }
 
 #[test]
-fn an_answer_to_no_probe_of_ours_says_nothing() {
+fn unmatched_ack_is_ignored() {
     let mut rig = Rig::new(2);
     rig.answering.clear();
     for number in 0..100 {
@@ -231,7 +231,7 @@ fn a_node_that_was_suspended_declares_nobody_lost() {
 }
 
 #[test]
-fn a_slow_node_still_notices() {
+fn slow_node_still_detects_failures() {
     let mut rig = Rig::new(1);
     rig.answering.clear();
     for _ in 0..60 {
@@ -278,7 +278,7 @@ fn members_come_and_go_and_a_new_one_counts_as_alive() {
 }
 
 #[test]
-fn who_is_lost_stays_lost_when_few_become_many() {
+fn lost_state_survives_the_switch_to_swim() {
     let mut rig = Rig::new(16);
     rig.run(ms(1_000));
     rig.answering.remove(&id(7));
@@ -320,7 +320,7 @@ fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
 }
 
 #[test]
-fn who_does_not_answer_is_asked_about_and_accused_only_if_others_do_not_reach_it_either() {
+fn silent_member_is_suspected_only_if_indirect_probes_fail() {
     let (requested, notified) = silence(true);
     assert!(requested.len() >= 6 && requested.len().is_multiple_of(3), "{requested:?}");
     assert_eq!(notified, []);
@@ -332,7 +332,7 @@ fn who_does_not_answer_is_asked_about_and_accused_only_if_others_do_not_reach_it
 }
 
 #[test]
-fn the_accused_refutes_and_who_is_behind_the_times_is_told() {
+fn suspect_refutes_and_stale_rumours_are_corrected() {
     let mut rig = Rig::new(20);
     rig.run(ms(1_000));
     let input = |from, message| Input::Received { from, message };
@@ -350,7 +350,7 @@ fn the_accused_refutes_and_who_is_behind_the_times_is_told() {
 }
 
 #[test]
-fn the_accused_of_many_has_less_time_than_the_accused_of_one() {
+fn more_accusers_shorten_the_suspicion_timeout() {
     let mut rig = Rig::new(20);
     rig.run(ms(1_000));
     rig.receive(id(1), news(8, 0, &[1]));
@@ -377,7 +377,7 @@ fn news(about: u8, incarnation: u64, accusers: &[u8]) -> Message {
 }
 
 #[test]
-fn messages_survive_the_wire_and_garbage_is_refused() {
+fn messages_round_trip_and_garbage_is_rejected() {
     for message in [Message::Probe(0), Message::Ack(u64::MAX)] {
         assert_eq!(Message::of_bytes(&message.to_bytes()), Ok(message.clone()));
         assert!(message.to_bytes().len() <= 12);

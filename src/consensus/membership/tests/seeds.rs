@@ -37,7 +37,7 @@ fn deaths(count: usize, seeds: u64, limit: Duration) {
 }
 
 #[test]
-fn a_death_is_seen_by_all_of_few_in_three_seconds_and_of_many_in_five() {
+fn death_is_detected_in_three_seconds_or_five_with_swim() {
     for count in [3, 5, 10] {
         deaths(count, 20, ms(3_000));
     }
@@ -46,7 +46,7 @@ fn a_death_is_seen_by_all_of_few_in_three_seconds_and_of_many_in_five() {
 
 #[test]
 #[ignore = "long: a thousand seeds a size"]
-fn long_a_death_is_seen_by_all_of_few_in_three_seconds_and_of_many_in_five() {
+fn long_death_is_detected_in_three_seconds_or_five_with_swim() {
     for count in 3..=10 {
         deaths(count, 1_000, ms(3_000));
     }
@@ -90,13 +90,13 @@ fn check_local_health(few: (u64, Duration), many: (usize, u64, Duration)) {
 }
 
 #[test]
-fn who_stalls_doubts_itself_first() {
+fn local_health_prevents_false_positives() {
     check_local_health((6, ms(200_000)), (40, 1, ms(30_000)));
 }
 
 #[test]
 #[ignore = "long: a thousand seeds"]
-fn long_who_stalls_doubts_itself_first() {
+fn long_local_health_prevents_false_positives() {
     check_local_health((1_000, ms(200_000)), (100, 20, ms(300_000)));
 }
 
@@ -124,7 +124,7 @@ fn a_member_behind_one_bad_link_is_degraded_and_not_lost_while_two_others_reach_
 }
 
 #[test]
-fn a_link_that_comes_and_goes_is_left_alone_until_it_is_steady() {
+fn flapping_link_is_avoided_until_stable() {
     // A connection that loses half of its packets behaves like this: nothing for seconds, then everything again.
     let mut few = Flock::new(5, 1, 10, Config::default());
     for _ in 0..40 {
@@ -139,7 +139,7 @@ fn a_link_that_comes_and_goes_is_left_alone_until_it_is_steady() {
 }
 
 #[test]
-fn halves_that_are_cut_lose_each_other_and_are_back_at_once() {
+fn partitioned_halves_lose_each_other_and_recover_quickly() {
     let mut sim = Flock::new(40, 7, 10, Config::default());
     let across = |a: &usize, b: &usize| (*a < 25) != (*b < 25);
     sim.run(ms(3_000));
@@ -187,7 +187,7 @@ fn long_one_message_in_twenty_lost_moves_no_pod_in_a_day() {
 }
 
 #[test]
-fn a_seed_fixes_everything() {
+fn simulation_is_deterministic() {
     let run = || {
         let mut sim = Flock::new(30, 3, 50, Config::default());
         sim.stalls(0, Stalls { every: (300, 3_000), long: (100, 5_000) });

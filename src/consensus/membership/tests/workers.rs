@@ -13,7 +13,7 @@ fn cluster(count: usize, seed: u64) -> Flock {
 }
 
 #[test]
-fn a_workers_accusations_change_nobodys_state() {
+fn worker_suspicions_change_no_state() {
     let mut sim = cluster(20, 1);
     for incarnation in [0, 1, 1 << 40, u64::MAX] {
         for victim in [0, 7] {
@@ -25,7 +25,7 @@ fn a_workers_accusations_change_nobodys_state() {
 }
 
 #[test]
-fn an_accusation_that_cannot_be_refuted_is_checked_whoever_passes_it_on() {
+fn irrefutable_suspicion_is_verified_whatever_its_source() {
     let mut sim = cluster(20, 2);
     sim.spread(1, 7, u64::MAX, &[0, 1, 2]);
     sim.run(ms(10_000));
@@ -73,7 +73,7 @@ fn a_death_among_a_hundred_workers_is_seen_by_all_in_five_seconds() {
 }
 
 #[test]
-fn halves_of_workers_that_were_cut_are_back_as_soon_as_trusted_ones() {
+fn partitioned_workers_recover_as_fast_as_trusted_members() {
     let mut sim = cluster(40, 5);
     sim.cut = (0..20).flat_map(|a| (20..40).flat_map(move |b| [(a, b), (b, a)])).collect();
     sim.run(ms(25_000));

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_is_due_unless_it_is_too_late() {
+    fn latest_run_is_due_unless_past_deadline() {
         for (schedule, since, deadline, now, expected) in [
             ("* * * * *", 30, None, 59, None),
             ("* * * * *", 30, None, 60, Some((60, false))),
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_is_waited_for_but_not_for_long() {
+    fn wait_for_next_run_is_capped() {
         let until = |schedule: &str, since: i64, now: i64| {
             let schedule = Schedule::parse(schedule).unwrap();
             let minute = Duration::from_secs(60);

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_ignores_what_makes_no_difference() {
+    fn hash_ignores_nulls_empty_lists_and_hash_label() {
         let one =
             json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "a"}]}});
         let same = json!({"metadata": {"creationTimestamp": null, "labels": {"app": "web", HASH: "abc"}},
@@ -132,13 +132,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_object_does_make_a_difference() {
+    fn hash_depends_on_empty_objects() {
         let term = |t: Value| json!({"spec": {"term": t}});
         assert_ne!(hash(&term(json!({"namespaceSelector": {}})), 0), hash(&term(json!({})), 0));
     }
 
     #[test]
-    fn history_grows_and_forgets_the_oldest() {
+    fn history_drops_oldest_revisions() {
         assert_eq!(appended("", "1"), "1");
         assert_eq!(appended("1,3", "5"), "1,3,5");
         let full = vec!["12"; 667].join(",");

@@ -132,13 +132,13 @@ mod tests {
     }
 
     #[test]
-    fn recreate_has_no_room_either_way() {
+    fn recreate_has_no_surge_or_unavailable() {
         let w = wanted(&json!({"replicas": 4, "strategy": {"type": "Recreate"}}));
         assert_eq!((w.rolling, w.surge, w.unavailable), (false, 0, 0));
     }
 
     #[test]
-    fn what_must_never_run_twice_has_no_surge() {
+    fn exactly_one_workload_has_no_surge() {
         for (replicas, unavailable) in [(0, 0), (1, 1), (10, 2)] {
             let mut w = wanted(&json!({"replicas": replicas}));
             w.disable_surge();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_has_upstreams_default() {
+    fn missing_fields_get_upstream_defaults() {
         let w = wanted(&json!({}));
         assert_eq!((w.replicas, w.rolling, w.surge, w.unavailable), (1, true, 1, 0));
         assert_eq!((w.deadline, w.history), (Some(Duration::from_secs(600)), Some(10)));

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_shared_out_or_kept_at_its_target_also_from_and_to_zero() {
+    fn value_and_average_value_targets_scale_from_and_to_zero() {
         for (sum, goal, counts, expected) in [
             (45.0, "averageValue", [2, 2, 2], 5),
             (21.0, "averageValue", [2, 2, 2], 2),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stays_one_part_of_the_path() {
+    fn name_stays_one_path_segment() {
         assert_eq!(segment("queue|length?x").unwrap(), "queue%7Clength%3Fx");
         assert!(segment("../other").is_err() && segment("..").is_err());
     }

@@ -73,7 +73,7 @@ fn calculate(pods: &str, used: &[i64], metric: &MetricSpec, current: i32) -> Res
 type Case = (&'static str, &'static [i64], [i32; 4], &'static str);
 
 #[test]
-fn as_many_are_wanted_as_upstream_wants() {
+fn replica_counts_match_upstream() {
     const TABLE: &[Case] = &[
         ("rrr", &[300, 500, 700], [30, 3, 5, 50], "scale up"),
         ("urr", &[300, 500, 700], [30, 3, 4, 60], "an unready one counts as idle"),
@@ -94,7 +94,7 @@ fn as_many_are_wanted_as_upstream_wants() {
 }
 
 #[test]
-fn an_amount_a_pod_may_be_wanted() {
+fn average_value_target_scales() {
     let amount = metric("memory", &json!({"type": "AverageValue", "averageValue": "100Mi"}));
     let (replicas, shown) = calculate("rr", &[200, 300], &amount, 2).unwrap();
     assert_eq!((replicas, &shown), (5, &json!({"averageValue": "262144k"})));
@@ -102,7 +102,7 @@ fn an_amount_a_pod_may_be_wanted() {
 }
 
 #[test]
-fn what_is_not_known_is_said() {
+fn missing_metrics_are_reported() {
     let share = |name| metric(name, &json!({"type": "Utilization", "averageUtilization": 50}));
     let table = [
         (
@@ -148,7 +148,7 @@ fn paced(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64,
 }
 
 #[test]
-fn it_grows_at_once_and_shrinks_after_five_minutes() {
+fn default_behavior_scales_up_at_once_and_down_after_five_minutes() {
     let none = Value::Null;
     assert_eq!(paced(&none, 1, (1, 100), &[(0, 50), (10, 50), (15, 50), (30, 50)]), [5, 5, 10, 20]);
     assert_eq!(paced(&none, 2, (1, 3), &[(0, 50)]), [3]);
@@ -158,7 +158,7 @@ fn it_grows_at_once_and_shrinks_after_five_minutes() {
 }
 
 #[test]
-fn behaviour_says_how_fast() {
+fn behavior_limits_scaling_rate() {
     let slow = json!({
         "scaleUp": {"stabilizationWindowSeconds": 30, "selectPolicy": "Min",
             "policies": [{"type": "Pods", "value": 2, "periodSeconds": 60}, {"type": "Percent", "value": 100, "periodSeconds": 60}]},

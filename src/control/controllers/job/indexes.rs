@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_is_read_as_it_is_written() {
+    fn index_set_round_trips() {
         for (set, text) in
             [(&[][..], ""), (&[3], "3"), (&[0, 1], "0,1"), (&[0, 1, 2, 4], "0-2,4"), (&[1, 3, 4, 5, 7], "1,3-5,7")]
         {

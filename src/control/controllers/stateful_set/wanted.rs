@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_has_upstreams_default() {
+    fn missing_fields_get_upstream_defaults() {
         let w = wanted(json!({}));
         assert_eq!((w.ordinals, w.ordered, w.rolling, w.partition), (0..1, true, true, 0));
         assert_eq!((w.min_ready, w.unavailable, w.history), (Duration::ZERO, None, Some(10)));
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn one_pod_at_least_may_be_unavailable() {
+    fn max_unavailable_is_at_least_one() {
         for (most, replicas, expected) in
             [(json!(2), 5, 2), (json!("50%"), 5, 2), (json!("10%"), 5, 1), (json!(0), 5, 1)]
         {

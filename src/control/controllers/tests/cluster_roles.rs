@@ -21,7 +21,7 @@ fn may(cluster: &Cluster, name: &str, resource: &str, verb: &str) -> bool {
 }
 
 #[test]
-fn every_cluster_has_the_default_roles_and_they_are_made_again() {
+fn default_roles_exist_and_are_recreated() {
     let mut c = Cluster::new(1);
     for key in defaults::all().keys() {
         assert!(c.exists(key), "{key}");
@@ -35,7 +35,7 @@ fn every_cluster_has_the_default_roles_and_they_are_made_again() {
 }
 
 #[test]
-fn view_edit_and_admin_are_put_together_of_each_other() {
+fn view_edit_and_admin_aggregate_each_other() {
     let mut c = Cluster::new(2);
     assert!(may(&c, "view", "pods/log", "get") && !may(&c, "view", "secrets", "get"));
     assert!(!may(&c, "view", "pods", "create"));
@@ -60,7 +60,7 @@ fn view_edit_and_admin_are_put_together_of_each_other() {
 }
 
 #[test]
-fn an_empty_selector_takes_in_every_role_and_no_selector_none() {
+fn empty_selector_aggregates_all_roles_and_no_selector_none() {
     let mut c = Cluster::new(4);
     for (name, selectors) in [("all", json!([{}])), ("none", json!([]))] {
         c.create(json!({
@@ -74,7 +74,7 @@ fn an_empty_selector_takes_in_every_role_and_no_selector_none() {
 }
 
 #[test]
-fn what_is_written_into_an_aggregate_is_replaced_and_what_a_default_lacks_is_put_back() {
+fn aggregated_rules_are_overwritten_and_defaults_repaired() {
     let mut c = Cluster::new(3);
     let rule = json!({"apiGroups": [""], "resources": ["nodes"], "verbs": ["delete"]});
     c.edit(&role("view"), |view| view["rules"] = json!([rule]));

@@ -58,7 +58,7 @@ fn end(c: &mut Cluster, job: &Key, outcome: &str) {
 }
 
 #[test]
-fn a_run_is_made_every_minute_and_the_newest_are_kept() {
+fn creates_job_every_minute_and_keeps_newest() {
     for seed in 0..6 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 2 == 1;
@@ -91,7 +91,7 @@ fn a_run_is_made_every_minute_and_the_newest_are_kept() {
 }
 
 #[test]
-fn what_runs_still_is_joined_waited_for_or_replaced() {
+fn concurrency_policy_allows_forbids_or_replaces() {
     for (policy, at_once, later) in
         [("Allow", vec![1, 2], vec![2]), ("Forbid", vec![1], vec![2]), ("Replace", vec![2], vec![2])]
     {
@@ -109,7 +109,7 @@ fn what_runs_still_is_joined_waited_for_or_replaced() {
 }
 
 #[test]
-fn nothing_is_started_of_what_is_suspended_or_too_late() {
+fn suspended_or_late_runs_do_not_start() {
     let mut c = Cluster::new(2);
     let key = cron(&mut c, &json!({"suspend": true, "startingDeadlineSeconds": 20, "schedule": "*/5 * * * *"}));
     c.wait(130);
@@ -122,7 +122,7 @@ fn nothing_is_started_of_what_is_suspended_or_too_late() {
 }
 
 #[test]
-fn a_clock_that_jumps_starts_one_run() {
+fn clock_jump_starts_one_run() {
     let mut c = Cluster::new(3);
     let today = c.now.wall;
     c.now.wall = Wall::from_secs(5);
@@ -140,7 +140,7 @@ fn a_clock_that_jumps_starts_one_run() {
 }
 
 #[test]
-fn a_run_that_is_there_is_never_made_again() {
+fn existing_run_is_not_recreated() {
     let mut c = Cluster::new(4);
     let key = cron(&mut c, &json!({}));
     c.wait(41);
@@ -160,7 +160,7 @@ fn a_run_that_is_there_is_never_made_again() {
 }
 
 #[test]
-fn a_schedule_of_every_second_makes_a_run_a_minute_and_says_so() {
+fn per_second_schedule_runs_once_a_minute_and_warns() {
     let mut c = Cluster::new(4);
     cron(&mut c, &json!({"schedule": "@every 1s"}));
     c.wait(130);
@@ -170,7 +170,7 @@ fn a_schedule_of_every_second_makes_a_run_a_minute_and_says_so() {
 }
 
 #[test]
-fn what_a_user_starts_is_no_run_and_goes_with_the_others() {
+fn manual_job_does_not_block_runs_and_is_cleaned_up() {
     let mut c = Cluster::new(5);
     let key = cron(&mut c, &json!({"concurrencyPolicy": "Forbid", "successfulJobsHistoryLimit": 1}));
     let owner = json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": "tidy", "controller": true,

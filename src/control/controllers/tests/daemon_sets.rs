@@ -91,7 +91,7 @@ fn counts(c: &Cluster, key: &Key) -> [i64; 7] {
 }
 
 #[test]
-fn each_node_gets_a_pod_that_is_tied_to_it() {
+fn each_node_gets_a_pinned_pod() {
     let mut c = cluster(1, 2);
     let mut set = daemon_set("web");
     set["spec"]["template"]["spec"]["hostNetwork"] = true.into();
@@ -133,7 +133,7 @@ fn each_node_gets_a_pod_that_is_tied_to_it() {
 }
 
 #[test]
-fn a_node_that_joins_gets_its_pod_and_what_it_says_of_itself_wakes_nobody() {
+fn new_node_gets_pod_and_heartbeats_trigger_nothing() {
     let mut c = cluster(2, 2);
     let key = c.create(daemon_set("web"));
     c.settle();
@@ -153,7 +153,7 @@ fn a_node_that_joins_gets_its_pod_and_what_it_says_of_itself_wakes_nobody() {
 }
 
 #[test]
-fn it_runs_where_its_template_may() {
+fn pods_run_only_on_eligible_nodes() {
     let gpu = json!({"nodeSelector": {"gpu": "yes"}});
     let named = json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
         {"nodeSelectorTerms": [{"matchExpressions": [{"key": "gpu", "operator": "In", "values": ["yes"]}]}]}}}});
@@ -216,7 +216,7 @@ fn roll(seed: u64, strategy: &Value, fewest: usize, most: usize) {
 }
 
 #[test]
-fn a_new_template_keeps_within_its_limits() {
+fn rollout_respects_surge_and_unavailable() {
     for seed in 0..6 {
         roll(seed, &json!({"maxUnavailable": 1, "maxSurge": 0}), 4, 5);
         roll(seed, &json!({"maxUnavailable": "50%", "maxSurge": 0}), 2, 5);
@@ -225,7 +225,7 @@ fn a_new_template_keeps_within_its_limits() {
 }
 
 #[test]
-fn with_on_delete_only_what_its_user_deletes_is_replaced() {
+fn on_delete_replaces_only_deleted_pods() {
     let mut c = cluster(4, 3);
     let mut set = daemon_set("web");
     set["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
@@ -242,7 +242,7 @@ fn with_on_delete_only_what_its_user_deletes_is_replaced() {
 }
 
 #[test]
-fn availability_is_waited_for() {
+fn rollout_waits_for_min_ready_seconds() {
     let mut c = cluster(5, 2);
     let mut set = daemon_set("web");
     set["spec"]["minReadySeconds"] = 5.into();
@@ -259,7 +259,7 @@ fn availability_is_waited_for() {
 }
 
 #[test]
-fn a_pod_that_failed_is_replaced_later_each_time() {
+fn failed_pod_is_replaced_with_backoff() {
     let mut c = cluster(6, 1);
     c.nodes = vec!["n1"];
     c.delete(&node("n2"), Propagation::Background);
@@ -311,7 +311,7 @@ fn orphans_are_adopted_and_strays_released() {
 }
 
 #[test]
-fn what_waits_for_a_node_that_is_no_more_goes() {
+fn pending_pod_of_deleted_node_is_deleted() {
     let mut c = cluster(8, 2);
     c.nodes = vec!["n1"];
     let key = c.create(daemon_set("web"));
@@ -324,7 +324,7 @@ fn what_waits_for_a_node_that_is_no_more_goes() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_keeps_its_pod_and_others_roll_on() {
+fn unreachable_node_keeps_its_pod_and_rollout_continues() {
     let mut c = cluster(9, 3);
     let mut set = daemon_set("web");
     // This holds even for pods that tolerate everything.
@@ -359,7 +359,7 @@ fn a_node_that_does_not_answer_keeps_its_pod_and_others_roll_on() {
 }
 
 #[test]
-fn of_two_pods_on_a_node_the_older_one_that_is_ready_stays() {
+fn older_ready_pod_wins_on_a_node() {
     let mut c = cluster(10, 2);
     c.create(daemon_set("web"));
     c.settle();
@@ -383,7 +383,7 @@ fn of_two_pods_on_a_node_the_older_one_that_is_ready_stays() {
 }
 
 #[test]
-fn a_caretaker_fills_gaps_and_rolls_nothing_out() {
+fn caretaker_creates_missing_pods_but_does_not_roll_out() {
     let mut c = cluster(11, 2);
     let key = c.create(daemon_set("web"));
     c.settle();
@@ -405,7 +405,7 @@ fn a_caretaker_fills_gaps_and_rolls_nothing_out() {
 }
 
 #[test]
-fn whatever_happens_each_node_comes_to_have_one() {
+fn random_changes_converge_to_one_pod_per_node() {
     for seed in 0..20 {
         let mut c = cluster(seed, 4);
         c.lags = seed % 2 == 0;
@@ -443,7 +443,7 @@ fn whatever_happens_each_node_comes_to_have_one() {
 }
 
 #[test]
-fn a_set_with_cluster_wide_rights_runs_on_a_worker_only_if_it_asks() {
+fn privileged_set_skips_workers_by_default() {
     let mut c = cluster(1, 2);
     c.edit(&node("n2"), |node| node["metadata"]["labels"]["node-role.kubernetes.io/worker"] = json!(""));
     let binding = c.create(json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
@@ -461,7 +461,7 @@ fn a_set_with_cluster_wide_rights_runs_on_a_worker_only_if_it_asks() {
 }
 
 #[test]
-fn a_privileged_set_keeps_its_pod_on_a_worker_and_asks_by_tolerating_everything() {
+fn privileged_set_keeps_worker_pod_and_opts_in_by_wildcard_toleration() {
     let mut c = cluster(1, 3);
     let mark = |c: &mut Cluster, name: &str| {
         c.edit(&node(name), |node| node["metadata"]["labels"]["node-role.kubernetes.io/worker"] = json!(""));

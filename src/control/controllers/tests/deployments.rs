@@ -61,7 +61,7 @@ fn a_new_deployment_comes_up() {
 }
 
 #[test]
-fn conditions_tell_how_a_rollout_gets_on() {
+fn conditions_report_rollout_progress() {
     let mut c = Cluster::new(2);
     c.kubelets = false;
     let key = c.create(deployment("web", 2, "nginx:1"));
@@ -89,7 +89,7 @@ fn conditions_tell_how_a_rollout_gets_on() {
 }
 
 #[test]
-fn the_first_look_says_that_a_set_was_made() {
+fn first_reconcile_reports_new_replica_set() {
     let mut c = Cluster::new(2);
     let key = c.create(deployment("web", 2, "nginx:1"));
     let plan = reconcile(Controller::Deployment, &c.view, &key, c.now);
@@ -124,7 +124,7 @@ fn a_rollback_brings_the_old_set_back_with_a_new_revision() {
 }
 
 #[test]
-fn a_rollout_that_gets_nowhere_is_given_up_and_can_be_repaired() {
+fn stuck_rollout_times_out_and_can_be_fixed() {
     let mut c = Cluster::new(4);
     let key = c.create(deployment("web", 4, "nginx:1"));
     c.settle();
@@ -181,7 +181,7 @@ fn a_paused_deployment_scales_but_does_not_roll() {
 }
 
 #[test]
-fn a_resize_during_a_rollout_is_shared_out() {
+fn scaling_during_rollout_is_proportional() {
     // The example from the Kubernetes documentation on Deployments.
     let mut c = Cluster::new(6);
     let mut web = deployment("web", 10, "nginx:1");
@@ -206,7 +206,7 @@ fn a_resize_during_a_rollout_is_shared_out() {
 }
 
 #[test]
-fn of_two_sets_of_a_size_the_newer_grows_and_the_older_shrinks() {
+fn newer_of_equal_sets_grows_and_older_shrinks() {
     for (replicas, sizes) in [(5, (4, 5)), (3, (3, 4))] {
         let mut c = Cluster::new(6);
         let mut web = deployment("web", 4, "nginx:1");
@@ -266,7 +266,7 @@ fn scaling_up_and_down_keeps_the_set() {
 }
 
 #[test]
-fn both_ends_resized_at_once_come_to_rest() {
+fn scaling_deployment_and_set_together_converges() {
     // Upstream treats such a Deployment as scaling forever.
     let mut c = Cluster::new(7);
     let key = c.create(deployment("web", 3, "nginx:1"));
@@ -280,7 +280,7 @@ fn both_ends_resized_at_once_come_to_rest() {
 }
 
 #[test]
-fn old_sets_beyond_the_limit_go() {
+fn old_sets_beyond_history_limit_are_deleted() {
     let mut c = Cluster::new(8);
     let mut web = deployment("web", 1, "nginx:0");
     web["spec"]["revisionHistoryLimit"] = 2.into();
@@ -300,7 +300,7 @@ fn old_sets_beyond_the_limit_go() {
 }
 
 #[test]
-fn a_name_that_is_taken_makes_another_one() {
+fn name_collision_increments_collision_count() {
     let mut c = Cluster::new(9);
     let key = c.create(deployment("web", 1, "nginx:1"));
     c.settle();
@@ -320,7 +320,7 @@ fn a_name_that_is_taken_makes_another_one() {
 }
 
 #[test]
-fn a_deployment_made_again_adopts_what_the_orphaning_left() {
+fn recreated_deployment_adopts_orphaned_set() {
     let mut c = Cluster::new(10);
     let key = c.create(deployment("web", 3, "nginx:1"));
     c.settle();
@@ -348,7 +348,7 @@ fn stray_set(replicas: i32) -> serde_json::Value {
 }
 
 #[test]
-fn a_stray_set_is_adopted_and_rolled_away() {
+fn stray_set_is_adopted_and_scaled_down() {
     for strategy in ["RollingUpdate", "Recreate"] {
         let mut c = Cluster::new(10);
         let mut web = deployment("web", 3, "nginx:1");
@@ -366,7 +366,7 @@ fn a_stray_set_is_adopted_and_rolled_away() {
 }
 
 #[test]
-fn recreate_ends_a_stray_set_though_its_own_does_not_work() {
+fn recreate_scales_down_stray_set_even_if_newest_is_broken() {
     let mut c = Cluster::new(10);
     let mut web = deployment("web", 3, BROKEN);
     web["spec"]["strategy"] = json!({"type": "Recreate"});
@@ -379,7 +379,7 @@ fn recreate_ends_a_stray_set_though_its_own_does_not_work() {
 }
 
 #[test]
-fn a_set_that_a_user_deletes_is_made_again() {
+fn deleted_set_is_recreated() {
     for propagation in [Propagation::Background, Propagation::Foreground, Propagation::Orphan] {
         let mut c = Cluster::new(11);
         let key = c.create(deployment("web", 2, "nginx:1"));
@@ -423,7 +423,7 @@ fn new_annotations_reach_the_set_without_a_rollout() {
 }
 
 #[test]
-fn what_makes_no_sense_is_left_alone() {
+fn invalid_deployments_are_ignored() {
     let mut c = Cluster::new(14);
     let mut odd = deployment("odd", 1, "nginx:1");
     odd["spec"]["selector"] = json!({});

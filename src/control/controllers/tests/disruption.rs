@@ -22,7 +22,7 @@ fn numbers(c: &Cluster, key: &Key) -> [i64; 4] {
 }
 
 #[test]
-fn a_budget_says_how_many_pods_may_go() {
+fn budget_reports_allowed_disruptions() {
     for (spec, expected) in [
         (json!({"minAvailable": 3}), [4, 3, 4, 1]),
         (json!({"minAvailable": 9}), [4, 9, 4, 0]),
@@ -44,7 +44,7 @@ fn a_budget_says_how_many_pods_may_go() {
 }
 
 #[test]
-fn a_pod_in_the_ledger_is_no_healthy_one_until_its_time_is_over() {
+fn pod_in_ledger_is_unhealthy_until_entry_expires() {
     let mut c = Cluster::new(2);
     c.create(deployment("web", 2, "app:1"));
     let key = budget(&mut c, &json!({"minAvailable": 1}));
@@ -61,7 +61,7 @@ fn a_pod_in_the_ledger_is_no_healthy_one_until_its_time_is_over() {
 }
 
 #[test]
-fn what_has_no_scale_cannot_be_a_share_of_anything() {
+fn max_unavailable_fails_without_scale_subresource() {
     let mut c = Cluster::new(3);
     c.create(json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "web", "namespace": "shop"},
         "spec": {"selector": {"matchLabels": {"app": "web"}}, "template": {"metadata": {"labels": {"app": "web"}},

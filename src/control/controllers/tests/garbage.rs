@@ -36,7 +36,7 @@ fn running(seed: u64) -> (Cluster, Key) {
 }
 
 #[test]
-fn background_deletes_all_that_was_owned() {
+fn background_deletes_all_dependents() {
     for seed in 0..10 {
         let (mut c, key) = running(seed);
         c.delete(&key, Propagation::Background);
@@ -47,7 +47,7 @@ fn background_deletes_all_that_was_owned() {
 }
 
 #[test]
-fn foreground_keeps_the_owner_until_the_last_dependant_is_gone() {
+fn foreground_keeps_owner_until_dependents_are_gone() {
     for seed in 0..10 {
         let (mut c, key) = running(seed);
         c.delete(&key, Propagation::Foreground);
@@ -62,7 +62,7 @@ fn foreground_keeps_the_owner_until_the_last_dependant_is_gone() {
 }
 
 #[test]
-fn orphaning_leaves_the_dependants_without_an_owner() {
+fn orphan_policy_removes_owner_references() {
     let (mut c, key) = running(1);
     let pods = c.pod_names();
     c.delete(&key, Propagation::Orphan);
@@ -91,7 +91,7 @@ fn an_object_lives_while_one_owner_does() {
 }
 
 #[test]
-fn a_foreground_owner_does_not_wait_for_what_another_holds() {
+fn foreground_owner_does_not_wait_for_shared_dependent() {
     let mut c = Cluster::new(1);
     let (a, b) = (c.create(config_map("a")), c.create(config_map("b")));
     let child = owned(&c, "child", &[&a, &b]);
@@ -104,7 +104,7 @@ fn a_foreground_owner_does_not_wait_for_what_another_holds() {
 }
 
 #[test]
-fn a_circle_of_owners_can_be_deleted_in_the_foreground() {
+fn ownership_cycle_can_be_deleted_in_foreground() {
     for seed in 0..10 {
         let mut c = Cluster::new(seed);
         let a = c.create(config_map("a"));
@@ -120,7 +120,7 @@ fn a_circle_of_owners_can_be_deleted_in_the_foreground() {
 }
 
 #[test]
-fn an_owner_that_cannot_be_looked_for_is_not_gone() {
+fn unresolvable_owner_is_not_treated_as_deleted() {
     let mut c = Cluster::new(1);
     let strange = |kind: &str| {
         json!([{"apiVersion": "v1", "kind": kind, "name": "x",
@@ -151,7 +151,7 @@ fn finalizers_of_others_are_kept() {
 }
 
 #[test]
-fn what_every_node_computes_is_not_collected() {
+fn projections_are_not_collected() {
     let mut c = Cluster::new(1);
     let a = c.create(config_map("a"));
     let mut slice = owned(&c, "web-1", &[&a]);
@@ -164,7 +164,7 @@ fn what_every_node_computes_is_not_collected() {
 }
 
 #[test]
-fn a_dependant_that_begins_to_block_is_deleted_too() {
+fn dependent_that_starts_blocking_is_deleted() {
     let mut c = Cluster::new(1);
     let a = c.create(config_map("a"));
     let mut held = owned(&c, "held", &[&a]);
@@ -185,7 +185,7 @@ fn a_dependant_that_begins_to_block_is_deleted_too() {
 }
 
 #[test]
-fn nothing_is_concluded_from_an_absence_after_records_were_lost() {
+fn missing_owner_is_not_deleted_in_incomplete_snapshot() {
     let (c, key) = running(1);
     let set = c.entries(&kinds::REPLICA_SET).into_iter().next().expect("a running Deployment has a ReplicaSet");
     let mut view = Snapshot::default();
@@ -198,7 +198,7 @@ fn nothing_is_concluded_from_an_absence_after_records_were_lost() {
 }
 
 #[test]
-fn what_a_displaced_owner_had_lives_on_and_is_taken_over_by_whoever_selects_it() {
+fn dependents_of_displaced_owner_are_adopted() {
     let (mut c, key) = running(1);
     let (set, pods) = (c.entries(&kinds::REPLICA_SET)[0].clone(), c.pod_names());
     // An older Deployment of the same name arrives from the other side of a partition.
@@ -215,7 +215,7 @@ fn what_a_displaced_owner_had_lives_on_and_is_taken_over_by_whoever_selects_it()
 }
 
 #[test]
-fn an_owner_that_is_not_known_to_be_gone_is_not_gone_because_another_has_its_name() {
+fn name_reuse_does_not_prove_owner_deleted() {
     let mut c = Cluster::new(1);
     let owner = c.create(config_map("a"));
     let mut child = owned(&c, "child", &[&owner]);

@@ -61,7 +61,7 @@ fn tracked(c: &Cluster) -> usize {
 }
 
 #[test]
-fn as_many_run_at_once_as_asked_until_enough_have_succeeded() {
+fn runs_parallel_pods_until_completions_reached() {
     for seed in 0..20 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 2 == 0;
@@ -98,7 +98,7 @@ fn an_attempt_is_counted_once_even_if_its_pod_is_deleted_at_once() {
 }
 
 #[test]
-fn failures_are_tried_again_later_and_later_and_then_given_up() {
+fn failures_back_off_until_backoff_limit() {
     let mut c = Cluster::new(1);
     let key = start(&mut c, &json!({"backoffLimit": 2}));
     for (failures, wait) in [(1, 10), (2, 20)] {
@@ -122,7 +122,7 @@ fn failures_are_tried_again_later_and_later_and_then_given_up() {
 }
 
 #[test]
-fn what_runs_is_ended_when_the_deadline_is_over() {
+fn active_deadline_stops_running_pods() {
     let mut c = Cluster::new(2);
     let key = start(&mut c, &json!({"activeDeadlineSeconds": 30, "parallelism": 2, "completions": 2}));
     c.wait(29);
@@ -133,7 +133,7 @@ fn what_runs_is_ended_when_the_deadline_is_over() {
 }
 
 #[test]
-fn a_suspended_job_has_no_pods_and_its_clock_stands() {
+fn suspended_job_has_no_pods_and_no_start_time() {
     let mut c = Cluster::new(3);
     let key = start(&mut c, &json!({"suspend": true, "completions": 2, "parallelism": 2, "activeDeadlineSeconds": 60}));
     assert_eq!((names(&c).len(), is(&c, &key, "Suspended")), (0, true));
@@ -150,7 +150,7 @@ fn a_suspended_job_has_no_pods_and_its_clock_stands() {
 }
 
 #[test]
-fn fewer_at_once_is_no_failure() {
+fn lowering_parallelism_is_not_a_failure() {
     let mut c = Cluster::new(4);
     let key = start(&mut c, &json!({"completions": 10, "parallelism": 8, "backoffLimit": 0}));
     c.edit(&key, |job| job["spec"]["parallelism"] = json!(3));
@@ -159,7 +159,7 @@ fn fewer_at_once_is_no_failure() {
 }
 
 #[test]
-fn each_index_is_worked_on_until_it_is_done() {
+fn each_index_is_retried_until_it_succeeds() {
     for seed in 0..10 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 2 == 1;
@@ -190,7 +190,7 @@ fn each_index_is_worked_on_until_it_is_done() {
 }
 
 #[test]
-fn the_time_after_the_end_is_over_and_the_job_goes_with_its_pods() {
+fn ttl_deletes_finished_job_and_pods() {
     let mut c = Cluster::new(5);
     let key = start(&mut c, &json!({"ttlSecondsAfterFinished": 20}));
     finish(&mut c, "Succeeded");
@@ -221,7 +221,7 @@ fn a_pod_of_a_lost_node_is_replaced_and_counts_when_it_is_back() {
 }
 
 #[test]
-fn rules_say_which_failures_count_and_which_end_it_all() {
+fn pod_failure_policy_ignores_or_fails_job() {
     let rules = json!({"podFailurePolicy": {"rules": [
         {"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}},
         {"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}},
@@ -249,7 +249,7 @@ fn finish_index(c: &mut Cluster, index: &str, phase: &str, code: i32) {
 }
 
 #[test]
-fn an_index_that_fails_too_often_is_given_up_and_the_others_go_on() {
+fn index_over_backoff_limit_fails_and_others_continue() {
     for seed in 0..10 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 2 == 1;
@@ -277,7 +277,7 @@ fn an_index_that_fails_too_often_is_given_up_and_the_others_go_on() {
 }
 
 #[test]
-fn a_job_fails_when_more_indexes_are_given_up_than_may_be() {
+fn job_fails_above_max_failed_indexes() {
     let rules = json!([{"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [42]}},
         {"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}]);
     let spec = json!({"completions": 4, "parallelism": 4, "completionMode": "Indexed", "backoffLimitPerIndex": 5,
@@ -298,7 +298,7 @@ fn a_job_fails_when_more_indexes_are_given_up_than_may_be() {
 }
 
 #[test]
-fn a_job_has_done_enough_when_its_policy_says_so() {
+fn success_policy_completes_job_early() {
     for (rule, done) in [
         (json!({"succeededIndexes": "0,2"}), ["1", "0", "2"]),
         (json!({"succeededCount": 3}), ["3", "1", "0"]),
@@ -322,7 +322,7 @@ fn a_job_has_done_enough_when_its_policy_says_so() {
 }
 
 #[test]
-fn the_pods_of_a_job_that_goes_are_let_go_of() {
+fn deleting_job_removes_tracking_finalizers() {
     for (propagation, left) in [(Propagation::Background, 0), (Propagation::Foreground, 0), (Propagation::Orphan, 2)] {
         let mut c = Cluster::new(8);
         let key = start(&mut c, &json!({"completions": 2, "parallelism": 2}));

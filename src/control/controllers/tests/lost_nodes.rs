@@ -110,7 +110,7 @@ fn pods_of_an_unreachable_node_count_but_are_not_ready() {
 }
 
 #[test]
-fn lost_pods_are_kept_left_out_and_replaced_slot_by_slot() {
+fn lost_pods_are_kept_uncounted_and_replaced_by_slot() {
     for seed in 1..10 {
         let (mut c, key, set) = running(seed, deployment("web", 3, "nginx:1"));
         c.lags = seed % 3 == 0;
@@ -134,7 +134,7 @@ fn lost_pods_are_kept_left_out_and_replaced_slot_by_slot() {
 }
 
 #[test]
-fn after_a_heal_the_originals_stay_and_nothing_goes_before_all_is_known() {
+fn originals_are_kept_after_heal_and_deletion_waits_for_sync() {
     for seed in 1..20 {
         let (mut c, key, set) = running(seed, deployment("web", 3, "nginx:1"));
         c.lags = seed % 2 == 0;
@@ -181,7 +181,7 @@ fn a_node_that_flaps_loses_no_pod() {
 }
 
 #[test]
-fn of_two_in_a_slot_the_one_that_works_stays() {
+fn ready_pod_wins_a_shared_slot() {
     let (mut c, _, set) = running(3, deployment("web", 3, "nginx:1"));
     let lost = on(&c, "n2");
     c.wait(5);
@@ -201,7 +201,7 @@ fn of_two_in_a_slot_the_one_that_works_stays() {
 }
 
 #[test]
-fn a_slot_is_trimmed_before_any_other_pod_goes() {
+fn duplicates_in_a_slot_are_deleted_first() {
     let (mut c, _, _) = running(3, deployment("web", 3, "nginx:1"));
     let all = c.pod_names();
     c.wait(5);
@@ -264,7 +264,7 @@ fn a_pod_that_tolerates_for_ever_is_never_lost() {
 }
 
 #[test]
-fn scaling_goes_on_without_the_lost_node_and_settles_after_the_heal() {
+fn scaling_continues_without_lost_node_and_converges_after_heal() {
     for (to, name) in [(5, "up"), (1, "down")] {
         let (mut c, key, set) = running(5, deployment("web", 3, "nginx:1"));
         let lost = on(&c, "n2");
@@ -301,7 +301,7 @@ fn scaling_down_waits_for_a_node_that_returns() {
 }
 
 #[test]
-fn a_rollout_goes_on_without_a_node_that_is_lost_on_the_way() {
+fn rollout_continues_when_node_is_lost_midway() {
     for seed in 1..15 {
         let (mut c, key, set) = running(seed, deployment("web", 4, "nginx:1"));
         c.wait(5);
@@ -332,7 +332,7 @@ fn a_rollout_goes_on_without_a_node_that_is_lost_on_the_way() {
 }
 
 #[test]
-fn recreate_waits_for_what_may_still_run() {
+fn recreate_waits_for_lost_pods() {
     let mut web = deployment("web", 3, "nginx:1");
     web["spec"]["strategy"] = json!({"type": "Recreate"});
     let (mut c, key, _) = running(7, web);
@@ -349,7 +349,7 @@ fn recreate_waits_for_what_may_still_run() {
 }
 
 #[test]
-fn what_is_deleted_stays_terminating_until_its_node_is_back_or_it_is_forced() {
+fn deleted_pods_stay_terminating_until_node_returns() {
     let namespace = Key::cluster(&kinds::NAMESPACE, "shop");
     let owners: [fn(&Key, &Key) -> Key; 3] =
         [|d, _| d.clone(), |_, s| s.clone(), |_, _| Key::cluster(&kinds::NAMESPACE, "shop")];
@@ -373,7 +373,7 @@ fn what_is_deleted_stays_terminating_until_its_node_is_back_or_it_is_forced() {
 }
 
 #[test]
-fn removing_a_lost_node_ends_its_pods_and_no_other() {
+fn removing_lost_node_deletes_only_its_pods() {
     let (mut c, _, set) = running(9, deployment("web", 3, "nginx:1"));
     let lost = on(&c, "n2");
     c.wait(5);

@@ -29,7 +29,7 @@ fn every_namespace_is_active_and_has_its_default_account() {
 }
 
 #[test]
-fn a_terminating_namespace_is_emptied_and_goes() {
+fn terminating_namespace_is_emptied_and_removed() {
     for seed in 0..10 {
         let mut c = Cluster::new(seed);
         let web = c.create(deployment("web", 3, "nginx:1"));
@@ -47,7 +47,7 @@ fn a_terminating_namespace_is_emptied_and_goes() {
 }
 
 #[test]
-fn it_shows_as_terminating_while_a_finalizer_holds_something() {
+fn namespace_stays_terminating_while_content_has_finalizer() {
     let mut c = Cluster::new(1);
     let held = c.create(json!({"apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "held", "namespace": "shop", "finalizers": ["example.com/hold"]}}));
@@ -62,7 +62,7 @@ fn it_shows_as_terminating_while_a_finalizer_holds_something() {
 }
 
 #[test]
-fn a_finalizer_of_its_own_holds_an_empty_namespace() {
+fn namespace_finalizer_blocks_removal() {
     let mut c = Cluster::new(1);
     c.edit(&shop(), |n| n["metadata"]["finalizers"] = json!(["example.com/hold"]));
     c.delete(&shop(), Propagation::Background);
@@ -74,7 +74,7 @@ fn a_finalizer_of_its_own_holds_an_empty_namespace() {
 }
 
 #[test]
-fn pods_get_their_grace() {
+fn pods_get_their_grace_period() {
     let mut c = Cluster::new(1);
     c.create(deployment("web", 1, "nginx:1"));
     c.settle();

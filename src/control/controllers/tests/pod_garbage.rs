@@ -20,7 +20,7 @@ fn pod(name: &str, node: Option<&str>, phase: &str) -> Value {
 }
 
 #[test]
-fn pods_of_a_removed_node_go_after_the_quarantine() {
+fn pods_of_removed_node_are_deleted_after_quarantine() {
     let mut c = Cluster::new(1);
     c.create(deployment("web", 4, "nginx:1"));
     c.settle();
@@ -37,7 +37,7 @@ fn pods_of_a_removed_node_go_after_the_quarantine() {
 }
 
 #[test]
-fn a_clock_that_was_ahead_keeps_no_pod_of_a_removed_node() {
+fn future_timestamp_restarts_quarantine() {
     const SINCE: &str = "skein.dev/node-missing-since";
     let mut c = Cluster::new(1);
     c.kubelets = false;
@@ -69,7 +69,7 @@ fn pods_of_a_node_that_registers_again_stay() {
 }
 
 #[test]
-fn a_terminating_pod_without_a_node_goes_at_once() {
+fn unscheduled_terminating_pod_is_deleted_immediately() {
     let mut c = Cluster::new(3);
     c.kubelets = false;
     // The store removes unscheduled pods immediately, so simulate one that was marked while bound elsewhere.
@@ -82,7 +82,7 @@ fn a_terminating_pod_without_a_node_goes_at_once() {
 }
 
 #[test]
-fn a_finalizer_still_holds_it() {
+fn finalizer_blocks_pod_removal() {
     let mut c = Cluster::new(4);
     let mut held = pod("held", Some("gone"), "Running");
     held["metadata"]["finalizers"] = json!(["example.com/hold"]);
@@ -96,7 +96,7 @@ fn a_finalizer_still_holds_it() {
 }
 
 #[test]
-fn what_is_on_its_way_out_goes_at_once_from_a_machine_that_is_down() {
+fn terminating_pod_on_out_of_service_node_is_force_deleted() {
     let taints = |keys: &[&str]| keys.iter().map(|key| json!({"key": key, "effect": "NoSchedule"})).collect::<Value>();
     let down = "node.kubernetes.io/out-of-service";
     let table: [(&[&str], bool); 3] = [(&[down], false), (&[UNREACHABLE], false), (&[down, UNREACHABLE], true)];
@@ -112,7 +112,7 @@ fn what_is_on_its_way_out_goes_at_once_from_a_machine_that_is_down() {
 }
 
 #[test]
-fn running_pods_on_a_live_node_are_none_of_its_business() {
+fn running_pods_on_live_node_are_ignored() {
     let mut c = Cluster::new(5);
     c.kubelets = false;
     let key = c.create(pod("p", Some("n1"), "Running"));
@@ -122,7 +122,7 @@ fn running_pods_on_a_live_node_are_none_of_its_business() {
 }
 
 #[test]
-fn only_so_many_finished_pods_are_kept() {
+fn finished_pods_beyond_threshold_are_deleted() {
     let mut c = Cluster::new(6);
     c.kubelets = false;
     let kept = super::super::pod_garbage::MAX_FINISHED_PODS;

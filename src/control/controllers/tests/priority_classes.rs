@@ -7,7 +7,7 @@ use skein_state::store::Propagation;
 use super::cluster::Cluster;
 
 #[test]
-fn every_cluster_has_two_classes_and_they_are_made_again() {
+fn built_in_classes_exist_and_are_recreated() {
     let mut c = Cluster::new(1);
     for (name, value) in [("system-cluster-critical", 2_000_000_000_i64), ("system-node-critical", 2_000_001_000)] {
         let key = Key::cluster(&PRIORITY_CLASS, name);

@@ -18,14 +18,14 @@ fn no_two_controllers_share_a_name_or_an_account() {
 }
 
 #[test]
-fn whoever_reconciles_has_a_row() {
+fn every_controller_has_a_row() {
     let begins = ["pub fn reconcile(view: &Snapshot", "pub fn reconcile(_: &Snapshot"];
     let files = sources().into_iter().filter(|(_, code)| begins.iter().any(|begins| code.contains(begins)));
     assert_eq!(files.map(|(name, _)| name).collect::<BTreeSet<_>>(), ROWS.iter().map(name).collect());
 }
 
 #[test]
-fn controllers_are_woken_by_every_kind_that_they_name() {
+fn controllers_watch_every_kind_they_read() {
     let sources = sources();
     // The autoscaler rereads all its inputs whenever metrics are collected.
     let waits_for_load = |row: &&Row| row.controller == Controller::HorizontalPodAutoscaler;

@@ -47,7 +47,7 @@ fn slots(c: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn a_pod_is_made_from_the_template() {
+fn pod_is_created_from_template() {
     let mut c = Cluster::new(1);
     c.kubelets = false;
     let key = c.create(replica_set("web", 1));
@@ -89,7 +89,7 @@ fn status_counts_what_the_view_shows() {
 }
 
 #[test]
-fn a_deleted_pod_is_replaced_at_once_again_and_again() {
+fn deleted_pod_is_replaced_immediately_under_new_name() {
     let mut c = Cluster::new(3);
     c.create(replica_set("web", 3));
     c.settle();
@@ -106,7 +106,7 @@ fn a_deleted_pod_is_replaced_at_once_again_and_again() {
 }
 
 #[test]
-fn finished_pods_are_replaced_and_stay_to_be_read() {
+fn finished_pods_are_replaced_and_kept() {
     let mut c = Cluster::new(4);
     c.create(replica_set("web", 2));
     c.settle();
@@ -193,7 +193,7 @@ fn bursts_are_bounded() {
 }
 
 #[test]
-fn nothing_is_made_in_a_namespace_that_ends() {
+fn no_pods_are_created_in_terminating_namespace() {
     let mut c = Cluster::new(9);
     c.kubelets = false;
     let key = c.create(replica_set("web", 2));
@@ -205,7 +205,7 @@ fn nothing_is_made_in_a_namespace_that_ends() {
 }
 
 #[test]
-fn a_terminating_set_makes_and_deletes_nothing() {
+fn terminating_set_creates_and_deletes_nothing() {
     let mut c = Cluster::new(9);
     let key = c.create(replica_set("web", 2));
     c.settle();
@@ -292,7 +292,7 @@ fn deleted_first(first: P, second: P) -> bool {
 }
 
 #[test]
-fn surplus_goes_in_upstreams_order() {
+fn surplus_is_deleted_in_upstream_order() {
     let cases = [
         ("unscheduled before scheduled", P { node: None, ..GOOD }, GOOD),
         ("pending before unknown", P { phase: "Pending", ..GOOD }, P { phase: "Unknown", ..GOOD }),
@@ -312,7 +312,7 @@ fn surplus_goes_in_upstreams_order() {
 }
 
 #[test]
-fn refusals_are_told() {
+fn rejected_change_produces_event() {
     let mut c = Cluster::new(11);
     let key = c.create(replica_set("web", 1));
     let change = Change::Create { key: pod("web-x"), object: Value::Null };
@@ -323,7 +323,7 @@ fn refusals_are_told() {
 }
 
 #[test]
-fn a_set_says_why_it_is_short_of_pods_until_it_is_not() {
+fn replica_failure_is_set_while_pods_are_missing() {
     let mut c = Cluster::new(13);
     let key = c.create(replica_set("web", 1));
     c.settle();
@@ -353,7 +353,7 @@ fn a_set_says_why_it_is_short_of_pods_until_it_is_not() {
 }
 
 #[test]
-fn pods_that_never_start_do_not_run_away() {
+fn pending_pods_are_not_duplicated() {
     let mut c = Cluster::new(12);
     let mut set = replica_set("web", 3);
     set["spec"]["template"]["spec"]["containers"][0]["image"] = BROKEN.into();
@@ -364,7 +364,7 @@ fn pods_that_never_start_do_not_run_away() {
 }
 
 #[test]
-fn pods_that_their_node_refuses_are_made_again_ever_more_rarely() {
+fn rejected_pods_are_replaced_with_backoff() {
     let mut c = Cluster::new(1);
     c.kubelets = false;
     let mut set = replica_set("web", 2);

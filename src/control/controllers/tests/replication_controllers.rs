@@ -7,7 +7,7 @@ use skein_object::{Key, kinds};
 use super::cluster::Cluster;
 
 #[test]
-fn one_keeps_its_pods_adopts_and_releases() {
+fn maintains_adopts_and_releases_pods() {
     let mut c = Cluster::new(1);
     let pod = |name: &str| {
         json!({"apiVersion": "v1", "kind": "Pod",

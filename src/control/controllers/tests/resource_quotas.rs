@@ -13,7 +13,7 @@ fn quota(c: &mut Cluster, spec: &Value) -> Key {
 }
 
 #[test]
-fn a_quota_says_what_it_limits_and_how_much_of_that_there_is() {
+fn quota_reports_hard_and_used() {
     for seed in 0..20 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 2 == 0;
@@ -35,7 +35,7 @@ fn a_quota_says_what_it_limits_and_how_much_of_that_there_is() {
 }
 
 #[test]
-fn a_pod_that_its_node_does_not_end_makes_room_after_a_while() {
+fn terminating_pod_stops_counting_after_grace_period() {
     let mut c = Cluster::new(2);
     let web = c.create(deployment("web", 1, "app:1"));
     let key = quota(&mut c, &json!({"hard": {"pods": "1"}}));
@@ -52,7 +52,7 @@ fn a_pod_that_its_node_does_not_end_makes_room_after_a_while() {
 }
 
 #[test]
-fn a_quota_that_limits_nothing_says_nothing() {
+fn empty_quota_has_empty_status() {
     let mut c = Cluster::new(1);
     let key = quota(&mut c, &json!({}));
     c.settle();

@@ -69,7 +69,7 @@ fn key(name: &str) -> Key {
 }
 
 #[test]
-fn a_revision_is_the_patch_that_brings_its_template_back() {
+fn revision_stores_patch_that_restores_template() {
     let mut history = History::new();
     let revision = history.keep();
     let object = history.value(&revision.name);
@@ -83,7 +83,7 @@ fn a_revision_is_the_patch_that_brings_its_template_back() {
 }
 
 #[test]
-fn a_template_that_comes_back_gets_its_revision_back_under_a_new_number() {
+fn restored_template_reuses_revision_under_new_number() {
     let mut history = History::new();
     let first = history.keep();
     assert_eq!(history.roll("two").number, 2);
@@ -93,7 +93,7 @@ fn a_template_that_comes_back_gets_its_revision_back_under_a_new_number() {
 }
 
 #[test]
-fn what_makes_no_difference_makes_no_revision() {
+fn equivalent_template_creates_no_revision() {
     let mut history = History::new();
     history.keep();
     history.cluster.edit(&history.owner, |owner| {
@@ -105,7 +105,7 @@ fn what_makes_no_difference_makes_no_revision() {
 }
 
 #[test]
-fn a_name_that_is_taken_is_passed_over() {
+fn name_collision_is_skipped() {
     let mut history = History::new();
     let taken = history.read().current().name.clone();
     history.cluster.create(json!({"apiVersion": "apps/v1", "kind": "ControllerRevision", "revision": 7,
@@ -135,7 +135,7 @@ fn revisions_without_an_owner_are_adopted_and_then_numbered() {
 }
 
 #[test]
-fn the_oldest_go_first_and_none_that_is_live() {
+fn oldest_revisions_are_deleted_unless_live() {
     let mut history = History::new();
     let first = history.keep();
     for image in ["two", "three", "four", "five"] {

@@ -69,12 +69,12 @@ fn bounds_hold_for_percentages_in_any_order_of_moves() {
 }
 
 #[test]
-fn a_deployment_of_none_rolls() {
+fn deployment_with_zero_replicas_rolls_out() {
     roll(1, 0, &json!("25%"), &json!("25%"), (0, 0));
 }
 
 #[test]
-fn recreate_never_shows_old_beside_new() {
+fn recreate_never_overlaps_old_and_new_pods() {
     for seed in 0..20 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 4 == 3;
@@ -117,7 +117,7 @@ fn minimum_ready_seconds_slow_a_rollout_down() {
 }
 
 #[test]
-fn the_same_seed_makes_the_same_cluster() {
+fn same_seed_gives_same_result() {
     let run = |seed| {
         let mut c = Cluster::new(seed);
         let key = c.create(deployment("web", 4, "nginx:1"));
@@ -132,7 +132,7 @@ fn the_same_seed_makes_the_same_cluster() {
 
 /// Under any user actions and any interleaving, the cluster converges to the last desired state.
 #[test]
-fn any_mess_comes_to_rest_as_asked() {
+fn random_changes_converge_to_desired_state() {
     let mut refusals = 0;
     for seed in 0..40 {
         let mut c = Cluster::new(1_000 + seed);

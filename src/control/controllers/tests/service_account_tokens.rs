@@ -20,7 +20,7 @@ fn account(c: &mut Cluster, name: &str) -> Key {
 }
 
 #[test]
-fn a_secret_is_filled_once_its_account_is_there() {
+fn secret_is_filled_once_account_exists() {
     for seed in 0..20 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 2 == 1;
@@ -39,7 +39,7 @@ fn a_secret_is_filled_once_its_account_is_there() {
 }
 
 #[test]
-fn a_token_that_is_taken_out_is_made_anew() {
+fn removed_token_is_reissued() {
     let mut c = Cluster::new(1);
     account(&mut c, "robot");
     let robot = secret(&mut c, "robot", "robot");
@@ -54,7 +54,7 @@ fn a_token_that_is_taken_out_is_made_anew() {
 }
 
 #[test]
-fn a_caretaker_has_no_token_signed() {
+fn caretaker_requests_no_token() {
     let mut c = Cluster::new(1);
     account(&mut c, "robot");
     c.settle();

@@ -70,7 +70,7 @@ fn is_done(c: &Cluster, key: &Key) -> bool {
 }
 
 #[test]
-fn a_pod_has_a_name_that_dns_knows() {
+fn pod_has_stable_dns_identity() {
     let mut c = Cluster::new(1);
     let key = c.create(stateful_set("db", 1));
     c.settle();
@@ -93,7 +93,7 @@ fn a_pod_has_a_name_that_dns_knows() {
 }
 
 #[test]
-fn claims_are_volumes_in_place_of_those_of_the_same_name() {
+fn claim_templates_replace_volumes_of_same_name() {
     let mut c = Cluster::new(1);
     c.kubelets = false;
     let mut set = stateful_set("db", 1);
@@ -109,7 +109,7 @@ fn claims_are_volumes_in_place_of_those_of_the_same_name() {
 }
 
 #[test]
-fn pods_come_one_by_one_and_go_from_the_top() {
+fn pods_are_created_in_order_and_deleted_in_reverse() {
     for seed in 1..10 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 2 == 0;
@@ -131,7 +131,7 @@ fn pods_come_one_by_one_and_go_from_the_top() {
 }
 
 #[test]
-fn in_order_means_that_one_that_is_not_ready_holds_up_the_rest() {
+fn ordered_ready_blocks_on_unready_pod() {
     let mut c = Cluster::new(2);
     let key = c.create(stateful_set("db", 3));
     c.settle();
@@ -147,7 +147,7 @@ fn in_order_means_that_one_that_is_not_ready_holds_up_the_rest() {
 }
 
 #[test]
-fn in_parallel_nobody_waits() {
+fn parallel_policy_does_not_wait() {
     let mut c = Cluster::new(3);
     let mut set = parallel("db", 4);
     set_image(&mut set, BROKEN);
@@ -160,7 +160,7 @@ fn in_parallel_nobody_waits() {
 }
 
 #[test]
-fn a_pod_of_that_name_is_made_when_the_old_one_is_gone() {
+fn pod_is_recreated_once_old_one_is_gone() {
     for (seed, phase) in [(4, None), (5, Some("Failed")), (6, Some("Succeeded"))] {
         let mut c = Cluster::new(seed);
         let key = c.create(stateful_set("db", 2));
@@ -183,7 +183,7 @@ fn a_pod_of_that_name_is_made_when_the_old_one_is_gone() {
 }
 
 #[test]
-fn a_pod_that_its_node_refused_is_let_lie_for_a_while() {
+fn rejected_pod_is_replaced_after_backoff() {
     let mut c = Cluster::new(6);
     c.create(parallel("db", 2));
     c.settle();
@@ -201,7 +201,7 @@ fn a_pod_that_its_node_refused_is_let_lie_for_a_while() {
 }
 
 #[test]
-fn a_pod_counts_once_it_was_ready_for_long_enough() {
+fn pod_is_available_after_min_ready_seconds() {
     let mut c = Cluster::new(7);
     let mut set = stateful_set("db", 2);
     set["spec"]["minReadySeconds"] = 10.into();
@@ -214,7 +214,7 @@ fn a_pod_counts_once_it_was_ready_for_long_enough() {
 }
 
 #[test]
-fn a_rollout_goes_from_the_top_one_at_a_time() {
+fn rollout_replaces_one_pod_at_a_time_in_reverse() {
     for (seed, policy) in [(1, "OrderedReady"), (2, "Parallel"), (3, "OrderedReady"), (4, "Parallel")] {
         let mut c = Cluster::new(seed);
         c.lags = seed > 2;
@@ -254,7 +254,7 @@ fn below_the_partition_pods_keep_the_old_template_even_new_ones() {
 }
 
 #[test]
-fn on_delete_waits_for_somebody_to_delete() {
+fn on_delete_replaces_only_deleted_pods() {
     let mut c = Cluster::new(6);
     let mut set = stateful_set("db", 2);
     set["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
@@ -270,7 +270,7 @@ fn on_delete_waits_for_somebody_to_delete() {
 }
 
 #[test]
-fn a_broken_rollout_stops_and_has_to_be_helped_out() {
+fn broken_rollout_blocks_until_pod_is_deleted() {
     let mut c = Cluster::new(7);
     let key = c.create(stateful_set("db", 3));
     c.settle();
@@ -286,7 +286,7 @@ fn a_broken_rollout_stops_and_has_to_be_helped_out() {
 }
 
 #[test]
-fn as_many_are_replaced_at_once_as_may_be_unavailable() {
+fn rollout_respects_max_unavailable() {
     for seed in 1..5 {
         let mut c = Cluster::new(seed);
         let mut set = parallel("db", 5);
@@ -305,7 +305,7 @@ fn as_many_are_replaced_at_once_as_may_be_unavailable() {
 }
 
 #[test]
-fn old_revisions_go_but_those_that_pods_have() {
+fn old_revisions_are_deleted_unless_in_use() {
     let mut c = Cluster::new(8);
     let mut set = stateful_set("db", 2);
     set["spec"]["revisionHistoryLimit"] = 1.into();
@@ -353,7 +353,7 @@ fn orphans_of_the_right_name_are_adopted_and_others_left_alone() {
 }
 
 #[test]
-fn a_name_that_is_taken_is_waited_for() {
+fn taken_name_blocks_pod_creation() {
     let mut c = Cluster::new(10);
     c.create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db-0", "namespace": "shop"},
         "spec": {"containers": [{"name": "db", "image": "other"}]}}));
@@ -378,7 +378,7 @@ fn no_plan_is_larger_than_a_burst() {
 }
 
 #[test]
-fn nor_is_one_that_replaces_what_has_ended() {
+fn replacing_failed_pods_respects_burst() {
     let mut c = Cluster::new(11);
     c.kubelets = false;
     let key = c.create(parallel("db", BURST + 100));
@@ -392,7 +392,7 @@ fn nor_is_one_that_replaces_what_has_ended() {
 }
 
 #[test]
-fn who_may_not_make_a_pod_says_why() {
+fn rejected_create_produces_event() {
     let mut c = Cluster::new(12);
     let key = c.create(stateful_set("db", 1));
     let create = Change::Create { key: pod("db-0"), object: json!({}) };
@@ -432,7 +432,7 @@ fn a_lost_pod_may_run_and_keeps_its_name() {
 }
 
 #[test]
-fn who_says_that_the_machine_is_down_gets_another_pod_of_that_name() {
+fn out_of_service_taint_replaces_lost_pod() {
     let (mut c, _, _, lost, uid) = with_a_lost_pod(stateful_set("db", 3));
     c.settle();
     assert_eq!(c.value(&lost)["metadata"]["uid"], uid);
@@ -446,7 +446,7 @@ fn who_says_that_the_machine_is_down_gets_another_pod_of_that_name() {
 }
 
 #[test]
-fn a_lost_pod_that_holds_a_run_lease_gives_its_name_away() {
+fn lost_pod_with_run_lease_is_replaced() {
     let mut set = stateful_set("db", 3);
     set["metadata"]["annotations"] = json!({"skein.dev/partition": "hold"});
     let (mut c, _, _, lost, uid) = with_a_lost_pod(set);
@@ -458,7 +458,7 @@ fn a_lost_pod_that_holds_a_run_lease_gives_its_name_away() {
 }
 
 #[test]
-fn nothing_is_made_or_ended_while_a_node_may_hold_what_is_not_seen() {
+fn no_pod_changes_while_node_is_rejoining() {
     let mut c = Cluster::new(13);
     let key = c.create(parallel("db", 2));
     c.settle();
@@ -475,7 +475,7 @@ fn nothing_is_made_or_ended_while_a_node_may_hold_what_is_not_seen() {
 }
 
 #[test]
-fn a_caretaker_makes_no_pod_and_ends_only_what_is_too_much() {
+fn caretaker_only_deletes_surplus_pods() {
     let mut c = Cluster::new(14);
     let key = c.create(stateful_set("db", 3));
     c.settle();
@@ -498,7 +498,7 @@ fn a_caretaker_makes_no_pod_and_ends_only_what_is_too_much() {
 
 /// Any sequence of spec changes converges to the last one.
 #[test]
-fn random_wishes_end_where_they_should() {
+fn random_changes_converge_to_desired_state() {
     for seed in 1..25 {
         let mut c = Cluster::new(seed);
         c.lags = seed % 2 == 0;

@@ -22,7 +22,7 @@ fn pod(c: &mut Cluster, name: &str, tolerations: &Value) -> Key {
 }
 
 #[test]
-fn a_pod_that_does_not_tolerate_it_is_deleted_and_told() {
+fn intolerant_pod_is_evicted_with_condition() {
     let mut c = Cluster::new(1);
     let plain = pod(&mut c, "plain", &json!([]));
     let tough = pod(&mut c, "tough", &json!([{"key": "drain", "operator": "Exists", "effect": "NoExecute"}]));
@@ -48,7 +48,7 @@ fn a_pod_that_does_not_tolerate_it_is_deleted_and_told() {
 }
 
 #[test]
-fn patience_counts_from_when_the_taint_came() {
+fn toleration_seconds_count_from_time_added() {
     let mut c = Cluster::new(2);
     let tolerate = |seconds: i32| json!([{"key": "drain", "operator": "Exists", "tolerationSeconds": seconds}]);
     let (brief, long) = (pod(&mut c, "brief", &tolerate(10)), pod(&mut c, "long", &tolerate(60)));
@@ -67,7 +67,7 @@ fn patience_counts_from_when_the_taint_came() {
 }
 
 #[test]
-fn projected_taints_end_no_pod() {
+fn projected_taints_evict_no_pod() {
     let mut c = Cluster::new(4);
     let plain = pod(&mut c, "plain", &json!([]));
     c.settle();

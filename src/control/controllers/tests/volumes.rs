@@ -104,7 +104,7 @@ fn report_sync(c: &mut Cluster, node: &str) {
 }
 
 #[test]
-fn a_claim_gets_the_smallest_volume_that_will_do() {
+fn claim_binds_smallest_matching_volume() {
     for (name, size, more, gets) in [
         ("data", "1Gi", json!({}), "small"),
         ("data", "2Gi", json!({}), "large"),
@@ -132,7 +132,7 @@ fn a_claim_gets_the_smallest_volume_that_will_do() {
 }
 
 #[test]
-fn of_claims_that_race_on_a_lagging_view_each_volume_gets_one() {
+fn racing_claims_bind_each_volume_once() {
     for seed in 0..10 {
         let mut c = Cluster::new(seed);
         c.lags = true;
@@ -150,7 +150,7 @@ fn of_claims_that_race_on_a_lagging_view_each_volume_gets_one() {
 }
 
 #[test]
-fn a_claim_that_waits_says_why() {
+fn pending_claim_reports_reason() {
     for (size, more, reason, words) in [
         ("1Gi", json!({}), "WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
         ("1Ti", json!({}), "ProvisioningFailed", "requested 1Ti, but at most 10Gi is available, on node n2"),
@@ -173,7 +173,7 @@ fn a_claim_that_waits_says_why() {
 }
 
 #[test]
-fn what_is_in_use_stays_and_a_retained_volume_is_had_again_by_hand() {
+fn objects_in_use_are_protected_and_retained_volume_can_be_rebound() {
     let mut c = Cluster::new(1);
     let (volume, key) =
         (volume(&mut c, "one", "1Gi", json!({})), claim(&mut c, "data", "1Gi", json!({"storageClassName": ""})));
@@ -197,7 +197,7 @@ fn what_is_in_use_stays_and_a_retained_volume_is_had_again_by_hand() {
 }
 
 #[test]
-fn a_claim_that_has_not_come_here_is_not_taken_for_deleted() {
+fn unreplicated_claim_is_not_treated_as_deleted() {
     let (c, key, name) = with_local();
     let (mut view, uid) = (c.view.clone(), c.view.get(&key).unwrap().uid);
     view.publish(&key, None, view.revision().next());
@@ -210,7 +210,7 @@ fn a_claim_that_has_not_come_here_is_not_taken_for_deleted() {
 }
 
 #[test]
-fn a_local_volume_grows_within_its_disk_and_gets_its_deed_back() {
+fn local_volume_expands_within_disk_and_binding_is_restored() {
     let (mut c, key, name) = with_local();
     for size in ["4Gi", "11Gi"] {
         c.edit(&key, |claim| claim["spec"]["resources"]["requests"]["storage"] = size.into());
@@ -226,7 +226,7 @@ fn a_local_volume_grows_within_its_disk_and_gets_its_deed_back() {
 }
 
 #[test]
-fn only_a_leader_that_has_heard_of_everything_takes_a_missing_node_for_deleted() {
+fn missing_node_counts_as_deleted_only_in_complete_snapshot() {
     let mut c = with_disks();
     claim(&mut c, "data", "1Gi", json!({"storageClassName": "local"}));
     pod(&mut c, "db", "n1");
@@ -241,7 +241,7 @@ fn only_a_leader_that_has_heard_of_everything_takes_a_missing_node_for_deleted()
 }
 
 #[test]
-fn a_copy_is_promoted_only_when_its_time_has_come_and_no_old_word_counts() {
+fn replica_is_promoted_after_delay_and_stale_request_is_ignored() {
     let (mut c, key, name) = with_local();
     let annotations = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=10s", PROMOTE: "true"});
     c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &annotations));
@@ -261,7 +261,7 @@ fn a_copy_is_promoted_only_when_its_time_has_come_and_no_old_word_counts() {
 }
 
 #[test]
-fn claims_of_a_stateful_set_go_as_its_policy_says() {
+fn stateful_set_claims_follow_retention_policy() {
     for (scaled, deleted, left) in [
         ("Retain", "Retain", [2, 2]),
         ("Delete", "Retain", [1, 1]),
@@ -288,7 +288,7 @@ fn claims_of_a_stateful_set_go_as_its_policy_says() {
 }
 
 #[test]
-fn a_volume_for_one_node_is_attached_to_one_after_the_other() {
+fn single_node_volume_attaches_to_one_node_at_a_time() {
     let mut c = Cluster::new(1);
     volume(&mut c, "one", "1Gi", json!({"csi": {"driver": "disks", "volumeHandle": "h"}}));
     claim(&mut c, "data", "1Gi", json!({"volumeName": "one"}));
@@ -318,7 +318,7 @@ fn a_finished_pod_keeps_its_attachment_until_the_volume_is_unmounted() {
 }
 
 #[test]
-fn claims_that_an_earlier_build_has_stored_get_the_volumes_that_were_written_for_them() {
+fn claims_from_earlier_build_bind_to_precreated_volumes() {
     for seed in 0..5 {
         let mut c = Cluster::new(seed);
         let host = json!({"hostPath": {"path": "/srv"}, "persistentVolumeReclaimPolicy": "Delete"});
@@ -339,7 +339,7 @@ fn claims_that_an_earlier_build_has_stored_get_the_volumes_that_were_written_for
 }
 
 #[test]
-fn copies_outlive_the_class_that_asked_for_them() {
+fn replicas_outlive_their_storage_class() {
     let mut c = with_disks();
     let class = class(&mut c, "safe", "local.skein.dev", json!({"copies": "1"}));
     let (mut c, _, name) = with_provisioned(c, "safe");
@@ -352,7 +352,7 @@ fn copies_outlive_the_class_that_asked_for_them() {
 }
 
 #[test]
-fn a_copy_that_its_node_does_not_find_makes_way_for_an_older_one() {
+fn missing_replica_falls_back_to_older_one() {
     let (mut c, key, name) = with_local();
     c.create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n3"}}));
     report_sync(&mut c, "n3");
@@ -369,7 +369,7 @@ fn a_copy_that_its_node_does_not_find_makes_way_for_an_older_one() {
 }
 
 #[test]
-fn a_round_that_only_renews_a_copy_is_no_news_for_other_nodes() {
+fn routine_sync_does_not_wake_other_nodes() {
     let (mut c, key, name) = with_local();
     let is_news = |c: &mut Cluster, change: &dyn Fn(&mut Cluster)| {
         let old = c.view.get(&key).cloned();
@@ -393,7 +393,7 @@ fn a_round_that_only_renews_a_copy_is_no_news_for_other_nodes() {
 }
 
 #[test]
-fn a_claim_of_an_nfs_class_gets_a_folder_that_any_node_reaches_and_one_deletes() {
+fn nfs_claim_gets_shared_directory_that_any_node_can_delete() {
     let mut c = with_disks();
     class(&mut c, "nfs", "nfs.skein.dev", json!({"server": "nas", "path": "/export/"}));
     let (mut c, key, name) = with_provisioned(c, "nfs");
@@ -414,7 +414,7 @@ fn a_claim_of_an_nfs_class_gets_a_folder_that_any_node_reaches_and_one_deletes()
 }
 
 #[test]
-fn a_released_volume_goes_once_its_node_has_left_the_cluster() {
+fn released_volume_is_deleted_once_its_node_has_left() {
     let (mut c, key, name) = with_local();
     let volume = Key::cluster(&kinds::PERSISTENT_VOLUME, &name);
     c.create(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n1", "namespace": "kube-node-lease"},
@@ -431,7 +431,7 @@ fn a_released_volume_goes_once_its_node_has_left_the_cluster() {
 }
 
 #[test]
-fn data_of_another_cluster_is_set_aside_but_not_what_a_stale_view_does_not_know() {
+fn foreign_data_is_set_aside_unless_snapshot_is_stale() {
     let (mut c, _, name) = with_local();
     let aside = |c: &Cluster, node: &str, generation: u32, may_be_foreign: bool| {
         let held = LocalState { generations: [generation].into(), may_be_foreign, ..LocalState::default() };
@@ -445,7 +445,7 @@ fn data_of_another_cluster_is_set_aside_but_not_what_a_stale_view_does_not_know(
 }
 
 #[test]
-fn the_draft_of_a_volume_goes_with_its_claim() {
+fn draft_volume_is_discarded_with_its_claim() {
     let mut c = with_disks();
     let key = claim(&mut c, "data", "1Gi", json!({}));
     c.settle();

@@ -34,7 +34,7 @@ fn on(node: &str, victims: &[&str]) -> Result<(String, Vec<String>), String> {
 }
 
 #[test]
-fn as_few_go_as_will_do_and_the_least_important_first() {
+fn evicts_fewest_pods_lowest_priority_first() {
     let mut cluster = Cluster::of(1);
     for (name, priority, cpu) in [("a", 3, "1"), ("b", 1, "1"), ("c", 2, "1"), ("d", 9, "1")] {
         cluster.bound(name, "n1", ranked(priority, cpu));
@@ -48,7 +48,7 @@ fn as_few_go_as_will_do_and_the_least_important_first() {
 }
 
 #[test]
-fn the_node_is_taken_where_it_matters_least() {
+fn chooses_node_with_lowest_cost() {
     let mut cluster = Cluster::of(3);
     cluster.bound("a", "n1", ranked(5, "4"));
     cluster.bound("b1", "n2", ranked(4, "2"));
@@ -65,7 +65,7 @@ fn the_node_is_taken_where_it_matters_least() {
 }
 
 #[test]
-fn budgets_are_kept_as_far_as_can_be() {
+fn budgets_are_respected_where_possible() {
     let mut cluster = Cluster::of(2);
     cluster.show(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget",
         "metadata": {"name": "db", "namespace": "shop"}, "spec": {"selector": {"matchLabels": {"app": "db"}}},
@@ -89,7 +89,7 @@ fn sorted<'a>(cluster: &'a Cluster, app: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn whom_it_does_not_help_is_told_why() {
+fn unhelpful_preemption_reports_reason() {
     let mut cluster = Cluster::of(2);
     cluster.node("n2", json!({"taints": [{"key": "a", "effect": "NoSchedule"}]}));
     cluster.bound("a", "n1", ranked(5, "3"));
@@ -106,7 +106,7 @@ fn whom_it_does_not_help_is_told_why() {
 }
 
 #[test]
-fn the_room_of_who_goes_anyway_is_waited_for() {
+fn waits_for_terminating_pods() {
     let mut cluster = Cluster::of(1);
     cluster.bound("a", "n1", ranked(0, "2"));
     let going = |reason: &str, grace: i64| {
@@ -129,7 +129,7 @@ fn the_room_of_who_goes_anyway_is_waited_for() {
 }
 
 #[test]
-fn room_that_is_kept_is_nobody_elses() {
+fn nominated_resources_are_reserved() {
     let mut cluster = Cluster::of(2);
     cluster.bound("a", "n1", ranked(0, "2"));
     cluster.bound("b", "n2", ranked(0, "4"));
@@ -145,7 +145,7 @@ fn room_that_is_kept_is_nobody_elses() {
 
 /// Most unschedulable pods have the same priority as the running ones, so this case must be cheap.
 #[test]
-fn pods_that_are_no_less_important_are_not_gone_through() {
+fn equal_priority_pods_are_not_scanned() {
     let visited = |pods: usize| {
         let mut cluster = Cluster::of(2);
         (0..pods).for_each(|n| cluster.bound(&format!("p{n}"), ["n1", "n2"][n % 2], ranked(0, "10m")));
@@ -159,7 +159,7 @@ fn pods_that_are_no_less_important_are_not_gone_through() {
 
 /// The pod fits once all victims are gone, and would not if any one stayed. No pod is a victim twice.
 #[test]
-fn nobody_goes_in_vain() {
+fn victim_set_is_sufficient_and_minimal() {
     let mut preemptions = 0;
     for seed in 0..150 {
         let mut random = StdRng::seed_from_u64(seed);

@@ -32,7 +32,7 @@ fn nowhere(why: &str) -> Result<String, String> {
 }
 
 #[test]
-fn room_is_promised_once_and_pods_of_one_claim_stay_together() {
+fn space_is_not_overcommitted_and_pods_of_one_claim_are_colocated() {
     let mut cluster = cluster("local", "ReadWriteOnce");
     assert_eq!(cluster.place(with("b")), Ok("n1".into()));
     cluster.bound("first", "n1", with("a"));
@@ -41,7 +41,7 @@ fn room_is_promised_once_and_pods_of_one_claim_stay_together() {
 }
 
 #[test]
-fn a_volume_that_is_written_by_hand_is_promised_once() {
+fn static_volume_is_assigned_once() {
     let mut cluster = cluster("manual", "ReadWriteOnce");
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"]}]});
     cluster.show(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "disk"}, "spec": {"storageClassName": "manual",
@@ -52,7 +52,7 @@ fn a_volume_that_is_written_by_hand_is_promised_once() {
 }
 
 #[test]
-fn what_lies_with_the_claim_is_said_in_upstreams_words() {
+fn claim_problems_use_upstream_messages() {
     let unbound = cluster("", "ReadWriteOnce");
     assert_eq!(unbound.place(with("c")), nowhere("persistentvolumeclaim \"c\" not found"));
     assert_eq!(unbound.place(with("a")), nowhere("pod has unbound immediate PersistentVolumeClaims"));

@@ -37,7 +37,7 @@ fn share_of_worker(cluster: &Cluster, pods: usize) -> usize {
 }
 
 #[test]
-fn a_worker_gets_its_share_whatever_it_reports() {
+fn worker_gets_fair_share_regardless_of_reports() {
     let image = json!([{"names": ["x"], "sizeBytes": 1_u64 << 40}]);
     for (cpu, memory, images) in [("4", "8Gi", json!([])), ("4000", "8000Gi", json!([])), ("4", "8Gi", image)] {
         let mut cluster = Cluster::of(3);
@@ -54,7 +54,7 @@ fn a_large_worker_takes_what_fits_nowhere_else() {
 }
 
 #[test]
-fn a_pod_of_kube_system_goes_to_a_worker_only_if_it_asks() {
+fn kube_system_pod_runs_on_worker_only_if_opted_in() {
     let place = |spec: Value| only_a_worker().place(json!({"metadata": {"namespace": "kube-system"}, "spec": spec}));
     let requires = |terms: Value| json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}});
     let label = |key: &str, operator: &str, values: Value| json!({"matchExpressions": [{"key": key, "operator": operator, "values": values}]});

@@ -40,14 +40,14 @@ async fn serve(mut events: mpsc::Receiver<Event>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_to_nobody_fails_at_once() {
+async fn call_to_unknown_node_fails_immediately() {
     let (one, _two) = pair().await;
     let error = one.mesh.call("n7", target()).await.err().unwrap();
     assert_eq!(error.kind(), std::io::ErrorKind::NotConnected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_calls_at_a_time_each_hear_their_own_echo() {
+async fn thousand_concurrent_calls_each_get_their_own_echo() {
     let (one, mut two) = pair().await;
     echo(&mut two);
     let mut calls = tokio::task::JoinSet::new();
@@ -66,7 +66,7 @@ async fn a_thousand_calls_at_a_time_each_hear_their_own_echo() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_close_by_halves() {
+async fn calls_support_half_close() {
     let (one, mut two) = pair().await;
     echo(&mut two);
     let mut stream = one.mesh.call("n2", target()).await.unwrap();
@@ -106,7 +106,7 @@ async fn too_many_calls_are_refused_and_the_connection_lives() {
 /// Prints latency and throughput without asserting on them. Run it in a release build.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "benchmark: prints results and asserts nothing"]
-async fn figures() {
+async fn benchmark() {
     let (one, mut two) = pair().await;
     let mut events = std::mem::replace(&mut two.events, mpsc::channel(1).1);
     let mut times = Vec::new();

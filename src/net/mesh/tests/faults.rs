@@ -48,7 +48,7 @@ async fn is_refused(node: &mut Node, seconds: u64) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_without_an_agent_refuses_and_one_that_does_not_answer_or_is_another_does_not() {
+async fn only_host_without_agent_reports_refused() {
     let (mut one, two) = pair().await;
     let address = two.address;
     drop(two);
@@ -65,7 +65,7 @@ async fn a_host_without_an_agent_refuses_and_one_that_does_not_answer_or_is_anot
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_peer_is_gone_without_reset_and_redialled_when_the_line_is_mended() {
+async fn silent_peer_is_gone_without_reset_and_redialed() {
     let (a, b) = (free(), free());
     let line = FlakyLink::to(b).await;
     let mut one = Node::start(1, a, directory(&[(2, Some(line.address))])).await;
@@ -96,7 +96,7 @@ async fn a_silent_peer_is_gone_without_reset_and_redialled_when_the_line_is_mend
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dials_that_cross_settle_without_a_gap() {
+async fn simultaneous_dials_converge_without_disconnect() {
     for _ in 0..3 {
         let (a, b) = (free(), free());
         let (n, m) = ordered();
@@ -122,7 +122,7 @@ async fn dials_that_cross_settle_without_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_taken_port_is_refused_in_a_sentence() {
+async fn port_in_use_is_an_error() {
     let one = Node::start(1, free(), directory(&[])).await;
     let config = crate::mesh::Config { key: super::world::key(2), listen: one.address, discover: false };
     let (events, _keep) = tokio::sync::mpsc::channel(1);

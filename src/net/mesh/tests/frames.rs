@@ -46,7 +46,7 @@ async fn a_removed_member_is_cut_off_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_of_which_the_address_becomes_known_is_dialled_at_once() {
+async fn member_is_dialed_once_its_address_is_known() {
     let (a, b) = (free(), free());
     let mut one = Node::start(1, a, directory(&[(2, None)])).await;
     let mut two = Node::start(2, b, directory(&[(1, None)])).await;
@@ -57,7 +57,7 @@ async fn a_member_of_which_the_address_becomes_known_is_dialled_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_reader_of_events_holds_up_its_peer_and_loses_no_control_of_others() {
+async fn slow_event_consumer_applies_backpressure() {
     let (one, mut two) = pair().await;
     // More than the event channel and the lane's window can hold.
     for _ in 0..40 {

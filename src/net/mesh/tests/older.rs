@@ -49,7 +49,7 @@ async fn meet(mut listener: Built, mut dialer: Built) -> [PeerId; 2] {
 }
 
 #[tokio::test]
-async fn members_of_older_builds_are_met_by_noise() {
+async fn falls_back_to_noise_for_older_builds() {
     let keys = [1, 2].map(|n| identity::keypair(&key(n)));
     let [one, two] = [0, 1].map(|n: usize| keys[n].public().to_peer_id());
     let ours = || transport::build(&keys[0], tokio::sync::mpsc::channel(1).0).unwrap();

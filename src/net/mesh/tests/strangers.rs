@@ -17,7 +17,7 @@ use crate::mesh::{Directory, Event};
 use super::world::{Node, TEST_TIMEOUT, directory, free, id, name, pair};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_raw_connection_is_closed_and_hears_nothing_of_the_cluster() {
+async fn raw_connection_is_closed_without_leaking_data() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let mut raw = TcpStream::connect(one.address).await.unwrap();
     raw.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
@@ -28,7 +28,7 @@ async fn a_raw_connection_is_closed_and_hears_nothing_of_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_may_ask_to_join_and_nothing_else() {
+async fn unknown_peer_may_only_call_join() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let two = Node::start(2, free(), Directory::new()).await;
     let target = Call::Tcp("10.240.0.2:80".parse().unwrap());
@@ -56,7 +56,7 @@ async fn a_stranger_may_ask_to_join_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_that_takes_itself_for_a_member_gets_no_frame_in_or_out() {
+async fn unknown_peer_cannot_send_or_receive_frames() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let mut two = Node::start(2, free(), directory(&[(1, Some(one.address))])).await;
     one.mesh.send(two.id, Lane::Control, Bytes::from_static(b"secret"));
@@ -70,7 +70,7 @@ async fn a_stranger_that_takes_itself_for_a_member_gets_no_frame_in_or_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_that_is_admitted_becomes_a_member_on_the_connection_it_has() {
+async fn admitted_peer_keeps_its_connection() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let mut two = Node::start(2, free(), Directory::new()).await;
     let call = two.mesh.call_address(&[one.address], Some(one.id), Call::Join, TEST_TIMEOUT).await.unwrap();
@@ -85,7 +85,7 @@ async fn a_stranger_that_is_admitted_becomes_a_member_on_the_connection_it_has()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_key_than_the_expected_one_is_refused_in_a_sentence() {
+async fn unexpected_key_is_refused() {
     let one = Node::start(1, free(), Directory::new()).await;
     let two = Node::start(2, free(), Directory::new()).await;
     let nobody = free();
@@ -98,7 +98,7 @@ async fn another_key_than_the_expected_one_is_refused_in_a_sentence() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_can_be_called_as_strangers_too() {
+async fn members_can_be_called_by_address() {
     let (one, mut two) = pair().await;
     let (reached, _stream) = one.mesh.call_address(&[two.address], Some(two.id), Call::Join, TEST_TIMEOUT).await.unwrap();
     assert_eq!(reached, two.id);
@@ -134,7 +134,7 @@ async fn join_call(caller: &Node, one: &mut Node, address: SocketAddrV4) -> Opti
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn four_idle_clients_of_one_address_leave_room_for_a_join() {
+async fn idle_clients_of_one_address_do_not_block_a_join() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let routed = router([127, 0, 0, 2], one.address).await;
     let mut idle = Vec::new();

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backend_may_have_signed_its_own_certificate() {
+    fn self_signed_backend_certificate_is_accepted_if_pinned() {
         let generate = || {
             let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
             (params.is_ca, params.not_after) =

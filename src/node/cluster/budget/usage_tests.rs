@@ -36,7 +36,7 @@ fn thirty_greedy_owners_leave_room_for_another_in_every_pool() {
 }
 
 #[test]
-fn no_number_of_tenants_takes_the_reserves() {
+fn tenants_cannot_exhaust_the_reserves() {
     for is_large in [false, true] {
         let mut usage = Usage::default();
         for (pool, n) in POOLS.into_iter().flat_map(|pool| (0..150).map(move |n| (pool, n))) {
@@ -55,7 +55,7 @@ fn no_number_of_tenants_takes_the_reserves() {
 }
 
 #[test]
-fn the_budgets_add_up_to_no_more_than_tenants_may_have() {
+fn budgets_fit_into_tenant_capacity() {
     let (capacity, reserve) = capacity_and_reserve(true);
     assert!(POOLS.iter().map(|pool| pool.limits(true).total()).sum::<usize>() <= capacity - reserve);
 }
@@ -70,7 +70,7 @@ fn below_level_8_leases_and_bindings_stay_within_what_an_old_leader_renews() {
 }
 
 #[test]
-fn a_namespace_that_is_over_its_share_renews_and_starves_nobody() {
+fn namespace_over_its_share_can_renew_and_starves_no_other() {
     let mut usage = Usage::default();
     (0..33).for_each(|n| usage.adopt(demand(Pool::Leases, "old", n, 15_500)));
     assert!(write(&mut usage, demand(Pool::Leases, "old", 99, 400), true).is_err());

@@ -16,7 +16,7 @@ fn write(expected: Option<u64>, version: u64) -> LeaseWrite {
 }
 
 #[test]
-fn a_record_reads_back() {
+fn record_round_trips() {
     let bytes = Record::new(&lease("a"), 9, Some(Uid([3; 16]))).to_bytes();
     let (record, object) = Record::read(&bytes).expect("a record");
     assert_eq!((object, record.version, record.namespace_uid()), (lease("a"), 9, Some(Uid([3; 16]))));
@@ -25,7 +25,7 @@ fn a_record_reads_back() {
 }
 
 #[test]
-fn what_is_asked_and_answered_reads_back() {
+fn requests_and_responses_round_trip() {
     for request in [write(None, 1), write(Some(4), 5), LeaseWrite { record: None, ..write(Some(4), 5) }] {
         assert_eq!(decode_request(&encode_request(8, &request)).expect("the request decodes"), (8, request));
     }

@@ -57,14 +57,14 @@ fn the_tables_are_in_upstreams_order() {
 }
 
 #[test]
-fn a_careful_pod_is_let_in_everywhere() {
+fn compliant_pod_passes_every_standard() {
     for standard in ["privileged", "baseline", "restricted", "baseline:v1.0", "restricted:v1.0", "restricted:v1.24"] {
         check(standard, &[], "");
     }
 }
 
 #[test]
-fn what_is_shared_with_the_host() {
+fn host_sharing_is_checked() {
     let yes = || json!(true);
     let all = [("/spec/hostNetwork", yes()), ("/spec/hostPID", yes()), ("/spec/hostIPC", yes())];
     check("baseline", &all, "host namespaces (hostNetwork=true, hostPID=true, hostIPC=true)");
@@ -102,7 +102,7 @@ fn what_is_shared_with_the_host() {
 }
 
 #[test]
-fn what_may_be_mounted() {
+fn volume_types_are_checked() {
     let volumes = |all: Value| [("/spec/volumes", all)];
     let two = volumes(
         json!([{"name": "a", "hostPath": {"path": "/"}}, {"name": "b", "nfs": {}}, {"name": "c", "emptyDir": {}}]),
@@ -135,7 +135,7 @@ const ALLOWED_VOLUMES: [&str; 9] = [
 ];
 
 #[test]
-fn what_processes_may_do() {
+fn process_privileges_are_checked() {
     let privileged = [(&*of_c("privileged"), json!(true))];
     check("baseline", &privileged, r#"privileged (container "c" must not set securityContext.privileged=true)"#);
 
@@ -185,7 +185,7 @@ fn what_processes_may_do() {
 }
 
 #[test]
-fn what_the_kernel_keeps_from_a_pod() {
+fn kernel_confinement_is_checked() {
     let kind = |name: &str| json!({"type": name});
     let annotated = |name: &str, value: &str| ("/metadata/annotations", json!({name: value}));
     let name = "container.apparmor.security.beta.kubernetes.io/c";
@@ -262,14 +262,14 @@ fn what_the_kernel_keeps_from_a_pod() {
 }
 
 #[test]
-fn ephemeral_containers_are_looked_at_too() {
+fn ephemeral_containers_are_checked() {
     let shell = json!([{"name": "e", "securityContext": {"privileged": true}}]);
     let message = r#"privileged (container "e" must not set securityContext.privileged=true)"#;
     check("baseline", &[("/spec/ephemeralContainers", shell)], message);
 }
 
 #[test]
-fn what_a_pod_says_of_its_system_spares_it_nothing() {
+fn windows_and_user_namespace_pods_are_not_exempt() {
     let settings =
         [("/spec/os", json!({"name": "windows"})), ("/spec/hostUsers", json!(false)), (D, json!({"runAsUser": 0}))];
     let message = violation_message("restricted", &settings);

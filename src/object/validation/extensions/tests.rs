@@ -30,7 +30,7 @@ fn of_schema(schema: &Value) -> Vec<String> {
 }
 
 #[test]
-fn a_plain_definition_is_valid_and_completed() {
+fn minimal_crd_is_valid_and_defaulted() {
     assert_eq!(errors(|_| {}), Vec::<String>::new());
     let mut crd = definition();
     defaults::apply(&kinds::CUSTOM_RESOURCE_DEFINITION, &mut crd);
@@ -44,7 +44,7 @@ fn a_plain_definition_is_valid_and_completed() {
 }
 
 #[test]
-fn names_and_versions_are_looked_at() {
+fn names_and_versions_are_checked() {
     let table: &[(Edit, &str)] = &[
         (
             |c| c["metadata"]["name"] = json!("x.example.com"),
@@ -160,7 +160,7 @@ fn schemas_must_be_structural() {
 }
 
 #[test]
-fn what_objects_go_by_stays() {
+fn crd_scope_is_immutable() {
     let (old, mut new) = (definition(), definition());
     new["spec"]["scope"] = json!("Cluster");
     let causes = validation::on_update(&kinds::CUSTOM_RESOURCE_DEFINITION, &new, &old);
@@ -179,7 +179,7 @@ fn of_rules(spec: &Value) -> (Vec<String>, Vec<String>) {
 }
 
 #[test]
-fn rules_that_make_no_sense_are_refused() {
+fn invalid_rules_are_rejected() {
     let at = "spec.validation.openAPIV3Schema.properties[spec].x-kubernetes-validations[0]";
     let spec = |rule: Value| {
         json!({"type": "object", "x-kubernetes-validations": [rule],
@@ -236,7 +236,7 @@ fn rules_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn rules_that_nobody_enforces_are_named() {
+fn unsupported_rules_cause_a_warning() {
     let (faults, warnings) =
         of_rules(&json!({"type": "string", "x-kubernetes-validations": [{"rule": "isSemver(self)"}]}));
     assert!(faults.is_empty());
@@ -250,7 +250,7 @@ fn rules_that_nobody_enforces_are_named() {
 }
 
 #[test]
-fn of_a_definition_that_is_there_only_new_rules_are_judged() {
+fn crd_update_checks_only_new_rules() {
     let with = |rule: &str| {
         let mut crd = definition();
         crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["x-kubernetes-validations"] = json!([{"rule": rule}]);

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn they_can_be_added_and_nothing_else() {
+    fn ephemeral_containers_can_only_be_added() {
         let debugger = json!({"name": "look", "image": "web:1", "targetContainerName": "web"});
         assert_eq!(causes(&json!([debugger]), &json!([])), [""; 0]);
         let removed = causes(&json!([]), &json!([debugger]));
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_a_service_or_lasts_is_refused() {
+    fn ports_resources_and_bad_names_are_rejected() {
         let bad = json!([{"name": "look", "image": "web:1", "ports": [{"containerPort": 80}], "targetContainerName": "nope",
             "resources": {"limits": {"cpu": "1"}}}]);
         let found = causes(&bad, &json!([]));

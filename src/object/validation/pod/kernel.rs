@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_kernel_takes_is_refused() {
+    fn invalid_kernel_settings_are_rejected() {
         let names = ["foo-", "kernel.shmmax", "safe-and-unsafe", "bar..", "kernel.shmmax", "net/core/somaxconn"];
         let spec = json!({"hostNetwork": true, "hostPID": true, "shareProcessNamespace": true, "securityContext": {
             "sysctls": names.map(|name| json!({"name": name, "value": "1"})),

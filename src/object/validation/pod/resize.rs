@@ -75,7 +75,7 @@ mod tests {
     use crate::{defaults, kinds, validation};
 
     #[test]
-    fn processors_and_memory_change_within_the_class() {
+    fn cpu_and_memory_resize_within_the_qos_class() {
         let pod = |requests: Value, limits: Value| {
             let resources = json!({"requests": requests, "limits": limits});
             let mut pod = json!({"spec": {"containers": [{"name": "c", "image": "x", "resources": resources}]}});

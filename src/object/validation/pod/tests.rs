@@ -42,7 +42,7 @@ fn check(table: &[(Value, &[&str])]) {
 }
 
 #[test]
-fn sound_pods_pass() {
+fn valid_pods_pass() {
     for spec in [
         with(json!({})),
         with_container(json!({
@@ -405,7 +405,7 @@ fn the_rest_of_the_spec_is_checked() {
 }
 
 #[test]
-fn hardly_anything_of_a_pod_may_be_changed() {
+fn most_pod_fields_are_immutable() {
     let old = pod(with(json!({"activeDeadlineSeconds": 100, "tolerations": [{"key": "a", "operator": "Exists"}]})));
     let changed = |change: fn(&mut Value)| {
         let mut new = old.clone();
@@ -449,7 +449,7 @@ fn hardly_anything_of_a_pod_may_be_changed() {
 }
 
 #[test]
-fn a_status_keeps_to_its_pod() {
+fn status_updates_are_checked() {
     let mut old = pod(with(json!({"restartPolicy": "Never"})));
     old["status"] = json!({"qosClass": "BestEffort",
         "containerStatuses": [{"name": "web", "state": {"terminated": {"exitCode": 0}}}]});
@@ -496,7 +496,7 @@ fn metadata_is_checked() {
 }
 
 #[test]
-fn odd_shapes_are_judged_without_panic() {
+fn wrongly_typed_objects_do_not_panic() {
     for odd in [
         json!(null),
         json!([]),

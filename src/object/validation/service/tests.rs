@@ -18,7 +18,7 @@ fn faults(spec: Value) -> Vec<String> {
 }
 
 #[test]
-fn sound_services_pass() {
+fn valid_services_pass() {
     for spec in [
         json!({"ports": [{"port": 80}]}),
         json!({"ports": [{"port": 53, "name": "a", "protocol": "UDP"}, {"port": 53, "name": "b"}]}),
@@ -33,7 +33,7 @@ fn sound_services_pass() {
 }
 
 #[test]
-fn faults_are_named_in_upstreams_words() {
+fn errors_match_upstream() {
     let table = [
         (json!({}), vec!["spec.ports: Required value"]),
         (

@@ -78,7 +78,7 @@ fn all_agree_after_a_storm() {
 }
 
 #[test]
-fn the_same_seed_makes_the_same_story() {
+fn same_seed_gives_same_run() {
     let run = |seed| {
         let (world, _) = storm(seed);
         (world.sent.clone(), world.bytes, world.counts())

@@ -63,7 +63,7 @@ fn many_differences_cost_a_few_hundred_bytes_each() {
 }
 
 #[test]
-fn a_newcomer_is_given_all_without_a_search() {
+fn empty_node_gets_everything_without_probes() {
     let mut world = World::new(2, 1);
     world.write(1, 2_000, 10);
     world.connect(0, 1);
@@ -78,7 +78,7 @@ fn a_newcomer_is_given_all_without_a_search() {
 }
 
 #[test]
-fn what_replaces_a_record_while_it_is_looked_for_is_not_missed() {
+fn record_replaced_during_session_is_not_missed() {
     // Replace the record between each pair of messages in turn.
     for pause in 0..8 {
         let mut world = synced_pair(5_000);
@@ -100,7 +100,7 @@ fn what_replaces_a_record_while_it_is_looked_for_is_not_missed() {
 }
 
 #[test]
-fn a_record_that_is_refused_makes_no_difference() {
+fn refused_record_is_not_a_difference() {
     let mut world = synced_pair(1_000);
     let bad = world.write(0, 1, 10)[0].id();
     world.refuse(1, bad);
@@ -140,7 +140,7 @@ fn a_record_that_is_refused_makes_no_difference() {
 }
 
 #[test]
-fn ranges_that_overlap_are_not_taken_for_a_list() {
+fn overlapping_ranges_are_rejected() {
     let mut world = synced_pair(1_000);
     let session = message::SessionId { incarnation: 9, number: 9 };
     let begin = SessionStep::Begin { fingerprint: Default::default(), numbers: VersionVector::new() };

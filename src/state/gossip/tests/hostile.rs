@@ -38,7 +38,7 @@ fn messages() -> Vec<Message> {
 }
 
 #[test]
-fn every_message_survives_the_wire() {
+fn every_message_round_trips() {
     for message in messages() {
         let bytes = message.to_bytes();
         assert_eq!(Message::of_bytes(&bytes).unwrap().to_bytes(), bytes, "{}", kind(&message));
@@ -83,7 +83,7 @@ fn mutated_bytes_neither_panic_nor_stop_a_node() {
 }
 
 #[test]
-fn a_liar_about_numbers_costs_little() {
+fn false_version_vectors_cost_little() {
     let mut world = World::connected(3, 1);
     world.sent.clear();
     let liar = world.nodes[0].id;
@@ -102,7 +102,7 @@ fn a_liar_about_numbers_costs_little() {
 }
 
 #[test]
-fn exchanges_begun_without_end_are_not_all_answered() {
+fn session_flood_is_rate_limited() {
     let mut world = World::connected(2, 1);
     let from = world.nodes[0].id;
     let held = TestRecords::default();
@@ -138,7 +138,7 @@ fn messages_that_are_too_large_are_refused() {
 }
 
 #[test]
-fn absurd_counts_are_refused_by_name() {
+fn oversized_counts_are_refused_with_a_reason() {
     let session = message::SessionId { incarnation: 1, number: 1 };
     let part = message::Part { number: 0, last: true };
     let refusal = |step| {

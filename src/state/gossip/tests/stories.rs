@@ -5,7 +5,7 @@ use crate::gossip::*;
 use super::world::*;
 
 #[test]
-fn what_is_published_is_everywhere_after_one_hop() {
+fn broadcast_reaches_all_members_in_one_hop() {
     let mut world = World::connected(4, 1);
     world.sent.clear();
     world.publish(2, 3, 100);
@@ -16,7 +16,7 @@ fn what_is_published_is_everywhere_after_one_hop() {
 }
 
 #[test]
-fn much_is_published_in_batches_of_bounded_size() {
+fn large_publish_is_split_into_bounded_batches() {
     let mut world = World::connected(2, 1);
     world.sent.clear();
     world.publish(0, 64, 10);
@@ -79,7 +79,7 @@ fn a_batch_that_is_merely_late_is_not_pulled() {
 }
 
 #[test]
-fn a_long_outage_of_batches_is_made_good_by_pulls_in_bounded_messages() {
+fn long_outage_is_repaired_by_bounded_pulls() {
     let mut world = World::connected(2, 1);
     world.sent.clear();
     world.drop_if = |_, _, message| matches!(message, Message::Batches { .. });
@@ -90,7 +90,7 @@ fn a_long_outage_of_batches_is_made_good_by_pulls_in_bounded_messages() {
 }
 
 #[test]
-fn what_nobody_keeps_any_more_is_exchanged() {
+fn evicted_batches_are_recovered_by_anti_entropy() {
     let mut world = World::connected(2, 1);
     world.drop_if = |_, _, message| matches!(message, Message::Batches { .. });
     (0..300).for_each(|_| world.publish(0, 1, 10));
@@ -105,7 +105,7 @@ fn what_nobody_keeps_any_more_is_exchanged() {
 }
 
 #[test]
-fn two_that_meet_give_each_other_what_they_lack() {
+fn connecting_nodes_exchange_missing_records() {
     let mut world = World::new(2, 1);
     world.write(0, 40, 100);
     world.write(1, 50, 100);
@@ -119,7 +119,7 @@ fn two_that_meet_give_each_other_what_they_lack() {
 }
 
 #[test]
-fn one_that_has_nothing_gets_all_in_bounded_frames() {
+fn empty_node_gets_everything_in_bounded_frames() {
     let mut world = World::new(2, 1);
     world.write(0, 1_500, 1_000);
     world.write(0, 1, 4_000_000);
@@ -131,7 +131,7 @@ fn one_that_has_nothing_gets_all_in_bounded_frames() {
 }
 
 #[test]
-fn an_exchange_of_few_differences_lists_only_their_parts() {
+fn small_difference_lists_only_its_buckets() {
     let mut world = World::new(2, 1);
     world.write(0, 3_000, 20);
     world.connect(0, 1);
@@ -146,7 +146,7 @@ fn an_exchange_of_few_differences_lists_only_their_parts() {
 }
 
 #[test]
-fn both_may_begin_at_once_and_one_exchange_serves_both() {
+fn simultaneous_starts_share_one_session() {
     let mut world = World::connected(2, 1);
     world.write(0, 1, 100);
     world.write(1, 1, 100);
@@ -162,7 +162,7 @@ fn both_may_begin_at_once_and_one_exchange_serves_both() {
 }
 
 #[test]
-fn of_two_that_begin_at_once_neither_waits_for_what_the_other_gave_up() {
+fn simultaneous_starts_do_not_wait_for_abandoned_session() {
     let mut slowest = Duration::ZERO;
     for seed in 0..200 {
         let mut world = World::connected(2, seed);
@@ -183,7 +183,7 @@ fn of_two_that_begin_at_once_neither_waits_for_what_the_other_gave_up() {
 }
 
 #[test]
-fn an_exchange_asked_for_before_the_connection_begins_with_it() {
+fn session_requested_early_starts_on_connect() {
     let mut world = World::new(2, 1);
     world.write(0, 1, 100);
     // The request is on the larger node, which does not initiate by itself. The smaller node's `Begin` is lost.
@@ -198,7 +198,7 @@ fn an_exchange_asked_for_before_the_connection_begins_with_it() {
 }
 
 #[test]
-fn a_beginning_that_is_quicker_than_the_news_of_the_connection_is_made_good() {
+fn begin_that_overtakes_connection_event_is_recovered() {
     let mut world = World::new(2, 1);
     world.write(0, 1, 100);
     let (small, large) = (world.nodes[0].id, world.nodes[1].id);
@@ -213,7 +213,7 @@ fn a_beginning_that_is_quicker_than_the_news_of_the_connection_is_made_good() {
 }
 
 #[test]
-fn an_exchange_asked_for_during_one_is_made_after_it() {
+fn session_requested_during_another_runs_after_it() {
     let mut world = World::new(2, 1);
     world.connect(0, 1);
     world.run(ms(2));
@@ -225,7 +225,7 @@ fn an_exchange_asked_for_during_one_is_made_after_it() {
 }
 
 #[test]
-fn an_exchange_that_lost_a_message_begins_again() {
+fn session_restarts_after_lost_message() {
     for lost in ["begin", "reply", "ids", "want", "records", "ack"] {
         let mut world = World::new(2, 1);
         world.write(0, 10, 100);
@@ -249,7 +249,7 @@ fn an_exchange_that_lost_a_message_begins_again() {
 }
 
 #[test]
-fn a_newcomer_among_many_is_served_though_few_exchanges_go_at_a_time() {
+fn new_node_syncs_with_all_despite_session_limit() {
     let mut world = World::connected(8, 1);
     world.publish(0, 20, 100);
     world.run(ms(100));
@@ -264,7 +264,7 @@ fn a_newcomer_among_many_is_served_though_few_exchanges_go_at_a_time() {
 }
 
 #[test]
-fn a_restarted_node_counts_anew_and_its_batches_are_taken() {
+fn restarted_node_renumbers_its_batches() {
     let mut world = World::connected(3, 1);
     (0..20).for_each(|_| world.publish(0, 1, 10));
     world.run(ms(10));
@@ -284,7 +284,7 @@ fn a_restarted_node_counts_anew_and_its_batches_are_taken() {
 }
 
 #[test]
-fn a_wanted_record_that_is_gone_makes_for_another_exchange() {
+fn removed_wanted_record_triggers_another_session() {
     let mut world = World::new(2, 1);
     world.write(0, 3, 100);
     world.connect(0, 1);
@@ -301,7 +301,7 @@ fn a_wanted_record_that_is_gone_makes_for_another_exchange() {
 }
 
 #[test]
-fn a_quiet_flock_compares_fingerprints_and_no_more() {
+fn idle_cluster_only_compares_fingerprints() {
     let mut world = World::connected(3, 1);
     (0..3).for_each(|at| world.publish(at, 200, 100));
     world.run(ms(20_000));
@@ -316,7 +316,7 @@ fn a_quiet_flock_compares_fingerprints_and_no_more() {
 }
 
 #[test]
-fn an_exchange_vouches_only_for_what_can_be_durable() {
+fn session_vouches_only_for_settled_batches() {
     let mut world = World::new(3, 1);
     world.connect(0, 1);
     world.run(ms(1_000));
@@ -332,7 +332,7 @@ fn an_exchange_vouches_only_for_what_can_be_durable() {
 }
 
 #[test]
-fn what_is_not_signed_rightly_is_left_out_and_not_passed_on() {
+fn badly_signed_record_is_dropped_and_not_forwarded() {
     let mut world = World::connected(2, 1);
     let origin = Origin { node: world.nodes[0].id, incarnation: 1 };
     let good: Vec<Arc<[u8]>> = world.write(0, 2, 10).iter().map(|r| Arc::clone(&r.record().raw)).collect();
@@ -353,7 +353,7 @@ fn what_is_not_signed_rightly_is_left_out_and_not_passed_on() {
 }
 
 #[test]
-fn frames_of_strangers_and_of_other_exchanges_do_nothing() {
+fn frames_from_unknown_peers_and_sessions_are_ignored() {
     let mut world = World::connected(2, 1);
     let peer = world.nodes[0].id;
     let held = TestRecords::default();

@@ -78,7 +78,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_two_sides_may_make_at_once_has_an_origin() {
+    fn only_concurrently_creatable_objects_have_an_origin() {
         let map = |v: Value| v.as_object().cloned().unwrap();
         let none = map(json!({}));
         let namespace_uid = Some(Uid([1; 16]));

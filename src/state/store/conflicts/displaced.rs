@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_copied_into_a_secret_and_nowhere_else() {
+    fn secret_is_copied_only_into_a_secret() {
         let key = Key::new(&kinds::SECRET, "shop", "db");
         let copy = copied(&key, &json!({"type": "Opaque", "data": {"password": "b2xk"}}));
         assert_eq!((&copy["kind"], &copy["data"]["password"]), (&json!("Secret"), &json!("b2xk")));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copys_uid_follows_from_what_it_is_a_copy_of() {
+    fn copy_records_uid_of_original() {
         let key = Key::new(&kinds::CONFIG_MAP, "shop", "conf");
         let copy = copied(&key, &json!({}));
         assert_eq!(of_intent(copy.as_object().unwrap()), Some(Uid([7; 16])));

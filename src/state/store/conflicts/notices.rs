@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_and_values_are_shown_as_users_write_them() {
+    fn paths_and_values_are_formatted_for_users() {
         assert_eq!(
             format_path("/spec/template/spec/containers#\"web\"/ports#80,\"TCP\"/hostPort"),
             "spec.template.spec.containers[web].ports[80,TCP].hostPort"

@@ -173,7 +173,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_field_is_found_whatever_its_name() {
+    fn field_paths_split_into_segments() {
         assert_eq!(steps("spec.containers[0].image"), ["spec", "containers", "0", "image"]);
         assert_eq!(steps("data[a.b/c]"), ["data", "a.b/c"]);
         assert_eq!(steps("metadata"), ["metadata"]);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_volume_sources_goes_and_what_is_incomplete_goes() {
+    fn repair_drops_second_volume_source_and_incomplete_container() {
         let both = deployment(&json!({
             "containers": [{"name": "web", "image": "nginx"}, {"name": "left", "ports": [{"containerPort": 80}]}],
             "volumes": [{"name": "v", "emptyDir": {}, "hostPath": {"path": "/x"}}]}));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_strategy_loses_what_goes_with_another() {
+    fn repair_drops_fields_of_other_strategy() {
         let mut mixed = deployment(&json!({}));
         mixed["spec"]["strategy"] = json!({"type": "Recreate", "rollingUpdate": {"maxSurge": 1}});
         let repaired = repaired(&key(), mixed).unwrap();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_repaired_is_given_up() {
+    fn repair_fails_on_selector_mismatch() {
         let mut foreign = deployment(&json!({}));
         foreign["spec"]["template"]["metadata"]["labels"] = json!({"app": "other"});
         assert_eq!(repaired(&key(), foreign), None);

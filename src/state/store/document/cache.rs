@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_large_documents_are_kept_alive_and_many_small_ones() {
+    fn cache_is_bounded_by_count_and_size() {
         let uid = |n: u8| Uid([n; 16]);
         let alive = |cache: &Cache| (0..200).filter(|n| cache.has(uid(*n))).count();
         let document = |bytes: usize| {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_used_stays_alive_and_the_rest_goes() {
+    fn idle_documents_are_evicted() {
         let (used, idle) = (Uid([1; 16]), Uid([2; 16]));
         let mut cache = Cache::default();
         [used, idle].into_iter().for_each(|uid| cache.put(uid, Document::default()));

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn both_nodes_know_who_gave_way_and_what_each_side_saw() {
+    fn replicas_agree_on_conflicts_and_branches() {
         let mut a = Document::default();
         let first = write(&mut a, 1, "/x", "1");
         let mut b = Document::of(&[first]);

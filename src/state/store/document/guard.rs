@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_is_an_error_and_what_comes_after_is_no_longer_guarded() {
+    fn panic_becomes_error_and_guard_is_released() {
         assert_eq!(guarded(|| 7), Ok(7));
         let broken = || guarded::<()>(|| panic!("inner"));
         let inner = guarded(|| (broken(), DEPTH.get()));

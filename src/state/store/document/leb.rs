@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_unfold_to_their_rows_and_no_further_than_the_bound() {
+    fn columns_decode_up_to_the_row_limit() {
         assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 5), Ok(vec![7, 7, 7, 1, 2]));
         assert_eq!(numbers(&[3, 7, 0x7e, 1, 2], 4), Err(ScanError::TooManyRows { max: 4 }));
         assert_eq!(deltas(&[2, 3, 1, 0x7f], 9), Ok(vec![3, 6, 5]));

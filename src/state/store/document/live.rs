@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_travel_and_merge_in_any_order() {
+    fn changes_merge_in_any_order() {
         let mut a = Document::default();
         let first = Chunk::read(&a.write(&actor(1), put("/x", "1")).unwrap().chunk).unwrap();
         let mut b = Document::of(std::slice::from_ref(&first));

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_key_survives() {
+    fn any_key_round_trips() {
         for key in ["", "a", "~", "a/b#c~d", "~1", "äöü/💧", "#", "x\u{0}y"] {
             let mut path = String::new();
             push_key(&mut path, "spec");
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_path_is_refused() {
+    fn invalid_paths_are_rejected() {
         for path in ["x", "é/a", "/a~", "/a~3"] {
             assert_eq!(parse(path), None, "{path:?}");
         }

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_chunk_that_unfolds_to_millions_is_refused() {
+    fn decompression_bomb_is_rejected() {
         const MILLIONS: [u8; 6] = [0x80, 0xa8, 0xd6, 0xb9, 0x07, 0x00];
         assert_eq!(refusal(&[(0x15, &MILLIONS)]), Some(ScanError::TooManyRows { max: MAX_ROWS }));
         let one: [(u8, &[u8]); 2] = [(0x15, &[1, 1, b'a']), (0x34, &[1])];
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_writer_of_ours_makes_is_refused() {
+    fn unsupported_features_are_rejected() {
         let columns = |action: u8, meta: u8| -> Option<ScanError> {
             refusal(&[(0x15, &[1, 1, b'a']), (0x34, &[1]), (0x42, &[1, action]), (0x56, &[1, meta]), (0x70, &[1, 0])])
         };

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_counts_what_is_not_above_it() {
+    fn clock_covers_records_up_to_its_sequence() {
         let mut clock = VectorClock::default();
         clock.raise(serial(1, 1, 5), 0);
         clock.raise(serial(1, 1, 3), 0);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_forgets_old_runs_and_never_the_last_one() {
+    fn clock_prunes_old_runs_but_keeps_the_latest() {
         let mut clock = VectorClock::default();
         for run in 1..=100 {
             clock.raise(serial(1, run, 9), run);

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn one_author_cannot_have_another_forgotten_and_all_is_bounded() {
+    fn quarantine_is_bounded_and_fair_between_authors() {
         let mut quarantine = Quarantine::default();
         assert!(quarantine.add(refused(1, 0), Some([9; 32])));
         assert!(!quarantine.add(refused(1, 0), None), "known");
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_are_cut_between_characters() {
+    fn reasons_are_truncated_at_char_boundaries() {
         assert_eq!(crop("short"), "short");
         assert_eq!(crop(&"é".repeat(300)).len(), MAX_REASON_BYTES);
         assert_eq!(crop(&format!("x{}", "é".repeat(300))).len(), MAX_REASON_BYTES - 1);

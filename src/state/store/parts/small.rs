@@ -74,7 +74,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_small_map_is_a_map() {
+    fn behaves_like_btree_map() {
         let (mut small, mut map) = (SmallMap::default(), BTreeMap::new());
         for step in 0..200_u32 {
             let key = step.wrapping_mul(2_654_435_761) % 13;
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn one_element_takes_the_room_of_one() {
+    fn single_entry_has_no_spare_capacity() {
         let mut small = SmallMap::default();
         small.insert(1, [0_u8; 100]);
         assert_eq!(small.0.capacity(), 1);

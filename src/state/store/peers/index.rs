@@ -192,7 +192,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn sums_are_those_of_a_recount_whatever_came_and_went(
+        fn sums_match_recount_after_inserts_and_removes(
             first in 0..1_500_u32,
             steps in prop::collection::vec((any::<bool>(), 0..2_000_u32, 1..400_u32), 0..12),
         ) {
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_divided_only_where_it_is_full_and_counts_what_goes() {
+    fn splits_only_full_ranges_and_counts_removals() {
         let mut index: Index = (0..5_000).map(record).collect();
         assert!(index.sums.parts.is_some());
         (0..4_990).for_each(|n| index.remove(&record(n)));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_costs_few_bytes() {
+    fn memory_per_id_is_small() {
         // A B-tree leaf holds 11 entries and is two thirds full on average. Inner nodes add an eighth.
         let id = (size_of::<RecordId>() + size_of::<Arc<[u8]>>()) * 3 / 2 * 9 / 8;
         let sums = size_of::<Node>() as u64 * 2 / MERGE_THRESHOLD;

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_holds_what_its_parts_hold_and_no_more() {
+    fn subranges_partition_their_parent() {
         let mut range = Range::ALL;
         assert_eq!((range.parent(), range.ends()), (None, RecordId([0; 16])..=RecordId([255; 16])));
         for depth in 1..=Range::MAX_DEPTH {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn only_ranges_that_can_be_are_made() {
+    fn invalid_ranges_are_rejected() {
         assert_eq!(Range::new(0, 0), Some(Range::ALL));
         assert_eq!(Range::new(1 << 60, 0), None, "digit beyond the depth");
         assert_eq!(Range::new(1 << 60, 1), Some(Range::ALL.parts().unwrap()[1]));

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn depth_is_that_of_the_brackets_outside_of_strings() {
+    fn depth_ignores_brackets_in_strings() {
         assert_eq!(depth(br#"{"a":[1,{"b":"[[[\"[["}]}"#), 3);
         assert_eq!((depth(b"7"), depth(b""), depth(b"]]]["), depth(b"\"[")), (0, 0, 1, 0));
         assert_eq!(depth("[".repeat(100_000).as_bytes()), 100_000);

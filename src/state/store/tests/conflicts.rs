@@ -52,7 +52,7 @@ fn secret() -> Value {
 }
 
 #[test]
-fn one_of_two_edits_of_a_field_stays_everywhere_and_its_loser_is_told_once() {
+fn conflicting_edits_converge_and_loser_is_reported_once() {
     let (mut a, mut b) = pair();
     let key = deployment_key("web");
     a.create(complete(deployment("web", 1, "nginx:1")));
@@ -81,7 +81,7 @@ fn edits_of_different_fields_or_to_the_same_value_are_no_conflict() {
 }
 
 #[test]
-fn a_secrets_value_is_in_no_event() {
+fn secret_values_never_appear_in_events() {
     let (mut a, mut b) = pair();
     let key = Key::new(&kinds::SECRET, "shop", "s");
     a.create(complete(secret()));
@@ -95,7 +95,7 @@ fn a_secrets_value_is_in_no_event() {
 }
 
 #[test]
-fn an_edit_of_a_container_that_another_side_took_out_is_dropped_and_told() {
+fn edit_of_concurrently_removed_container_is_dropped_and_reported() {
     let (mut a, mut b) = pair();
     let key = deployment_key("web");
     let mut object = deployment("web", 1, "nginx:1");
@@ -116,7 +116,7 @@ fn an_edit_of_a_container_that_another_side_took_out_is_dropped_and_told() {
 }
 
 #[test]
-fn of_two_sources_of_one_volume_one_stays_everywhere() {
+fn conflicting_volume_sources_converge_to_one() {
     let (mut a, mut b) = pair();
     let key = deployment_key("web");
     let mut object = deployment("web", 1, "nginx:1");
@@ -137,7 +137,7 @@ fn of_two_sources_of_one_volume_one_stays_everywhere() {
 }
 
 #[test]
-fn what_cannot_be_repaired_stays_as_one_side_had_it() {
+fn unrepairable_merge_falls_back_to_one_branch() {
     let (mut a, mut b) = pair();
     let key = deployment_key("web");
     let mut object = deployment("web", 1, "nginx:1");
@@ -166,7 +166,7 @@ fn what_cannot_be_repaired_stays_as_one_side_had_it() {
 }
 
 #[test]
-fn a_write_that_says_what_a_merge_left_joins_the_sides() {
+fn writing_the_merged_state_is_a_no_op() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "0"})));
     b.take_all(&a);

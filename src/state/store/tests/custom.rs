@@ -31,7 +31,7 @@ fn update_widget(rig: &mut Rig, object: Value) -> Value {
 }
 
 #[test]
-fn sides_merge_maps_by_key_and_take_lists_as_one_value() {
+fn maps_merge_by_key_and_lists_are_atomic() {
     let (mut a, mut b) = pair();
     create_widget(&mut a, json!({"size": 1, "color": "red", "list": [{"name": "a"}]}));
     b.take_all(&a);
@@ -49,7 +49,7 @@ fn sides_merge_maps_by_key_and_take_lists_as_one_value() {
 }
 
 #[test]
-fn versions_are_one_object_and_it_goes_with_all_of_them() {
+fn all_versions_share_one_object() {
     let mut a = Rig::new(1);
     create_widget(&mut a, json!({"size": 1}));
     let beta = Key::new(kind("v1beta1"), "shop", "w");
@@ -65,7 +65,7 @@ fn versions_are_one_object_and_it_goes_with_all_of_them() {
 }
 
 #[test]
-fn a_status_apart_is_told_and_one_within_is_a_field() {
+fn status_works_with_and_without_subresource() {
     let mut a = Rig::new(1);
     create_widget(&mut a, json!({"size": 1}));
     let written = a.done(status(&key(), json!({"ready": true}))).unwrap().entry.value();
@@ -94,7 +94,7 @@ fn a_status_apart_is_told_and_one_within_is_a_field() {
 }
 
 #[test]
-fn conditions_that_are_not_told_apart_by_type_are_kept_as_they_are() {
+fn conditions_without_unique_types_are_stored_verbatim() {
     let mut a = Rig::new(1);
     create_widget(&mut a, json!({}));
     for conditions in [json!(["up", "down"]), json!([{"type": "A", "n": 1}, {"type": "A", "n": 2}]), json!([{"x": 1}])]

@@ -17,7 +17,7 @@ fn bound_pod(rig: &mut Rig, name: &str) -> Key {
 }
 
 #[test]
-fn what_nothing_holds_goes_at_once_and_the_name_is_free() {
+fn object_without_finalizers_is_deleted_immediately() {
     let mut rig = Rig::new(1);
     let created = rig.create(config_map("a", json!({"x": "1"})));
     let gone = rig.done(delete(&map_key("a"))).unwrap();
@@ -30,7 +30,7 @@ fn what_nothing_holds_goes_at_once_and_the_name_is_free() {
 }
 
 #[test]
-fn delete_and_create_in_one_batch_are_two_steps() {
+fn delete_and_create_in_one_batch_are_two_events() {
     let mut rig = Rig::new(1);
     rig.create(config_map("a", json!({"x": "1"})));
     let from = rig.store.snapshot().revision();
@@ -44,7 +44,7 @@ fn delete_and_create_in_one_batch_are_two_steps() {
 }
 
 #[test]
-fn a_bound_pod_gets_its_grace_which_only_shortens() {
+fn grace_period_of_bound_pod_only_shortens() {
     let mut rig = Rig::new(1);
     let key = bound_pod(&mut rig, "a");
     let marked = rig.done(delete(&key)).unwrap();
@@ -64,7 +64,7 @@ fn a_bound_pod_gets_its_grace_which_only_shortens() {
 }
 
 #[test]
-fn a_pod_that_runs_nowhere_goes_at_once() {
+fn pod_that_is_not_running_is_deleted_immediately() {
     let mut rig = Rig::new(1);
     rig.create(pod("unbound"));
     assert!(rig.done(delete(&pod_key("unbound"))).unwrap().removed);
@@ -81,7 +81,7 @@ fn a_pod_that_runs_nowhere_goes_at_once() {
 }
 
 #[test]
-fn finalizers_hold_and_only_shrink() {
+fn finalizers_block_deletion_and_only_shrink() {
     let mut rig = Rig::new(1);
     let mut object = config_map("a", json!({}));
     object["metadata"]["finalizers"] = json!(["x/a", "x/b"]);
@@ -113,7 +113,7 @@ fn finalizers_hold_and_only_shrink() {
 }
 
 #[test]
-fn a_bound_pod_with_finalizers_needs_both_to_end() {
+fn bound_pod_waits_for_finalizers_and_kubelet() {
     let mut rig = Rig::new(1);
     let mut object = pod("a");
     object["metadata"]["finalizers"] = json!(["x/a"]);
@@ -160,7 +160,7 @@ fn propagation_is_a_finalizer() {
 }
 
 #[test]
-fn propagation_comes_too_late_once_it_is_to_go() {
+fn propagation_policy_is_ignored_once_terminating() {
     let mut rig = Rig::new(1);
     let mut object = config_map("a", json!({}));
     object["metadata"]["finalizers"] = json!(["x/a"]);
@@ -173,7 +173,7 @@ fn propagation_comes_too_late_once_it_is_to_go() {
 }
 
 #[test]
-fn a_namespace_is_marked_and_ended_by_removal() {
+fn namespace_terminates_until_removed() {
     let mut rig = Rig::new(1);
     let key = Key::cluster(&kinds::NAMESPACE, "shop");
     let marked = rig.done(delete(&key)).unwrap();
@@ -201,7 +201,7 @@ fn preconditions_hold_for_deletion() {
 }
 
 #[test]
-fn deleted_stays_deleted_over_a_crash() {
+fn deletion_survives_crash() {
     let mut rig = Rig::new(1);
     rig.create(config_map("a", json!({})));
     rig.done(delete(&map_key("a"))).unwrap();

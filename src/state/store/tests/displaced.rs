@@ -51,7 +51,7 @@ fn uid(object: &Value) -> Uid {
 }
 
 #[test]
-fn the_younger_of_two_objects_of_one_name_is_kept_as_a_copy() {
+fn younger_duplicate_is_kept_as_a_copy() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     let older = a.create(config_map("x", json!({"k": "a"})));
@@ -76,7 +76,7 @@ fn the_younger_of_two_objects_of_one_name_is_kept_as_a_copy() {
 }
 
 #[test]
-fn a_secret_that_gives_way_is_kept_in_a_secret() {
+fn displaced_secret_is_kept_in_a_secret() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(secret("YWFh"));
@@ -89,7 +89,7 @@ fn a_secret_that_gives_way_is_kept_in_a_secret() {
 }
 
 #[test]
-fn dependants_of_what_gives_way_are_let_go_of_and_live_on() {
+fn dependents_of_displaced_owner_are_orphaned() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(deployment("web", 1, "a"));
@@ -122,7 +122,7 @@ fn owned_by(owner: &Value) -> Value {
 }
 
 #[test]
-fn dependants_of_what_is_deleted_while_it_is_hidden_are_looked_after() {
+fn dependents_of_deleted_hidden_owner_are_released() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(deployment("web", 1, "a"));
@@ -136,7 +136,7 @@ fn dependants_of_what_is_deleted_while_it_is_hidden_are_looked_after() {
 }
 
 #[test]
-fn dependants_of_what_was_never_seen_wait_until_all_are_heard() {
+fn dependents_of_unseen_owner_wait_for_full_sync() {
     let (mut a, mut b) = pair();
     let owner = b.create(deployment("web", 1, "b"));
     let dependant = b.create(owned_by(&owner));
@@ -156,7 +156,7 @@ fn dependants_of_what_was_never_seen_wait_until_all_are_heard() {
 }
 
 #[test]
-fn who_does_not_lead_forgets_what_was_in_disorder_and_is_gone() {
+fn follower_drops_conflict_of_deleted_object() {
     let (mut a, mut b) = pair();
     let mut held = config_map("x", json!({}));
     held["metadata"]["finalizers"] = json!(["example.com/hold"]);
@@ -169,7 +169,7 @@ fn who_does_not_lead_forgets_what_was_in_disorder_and_is_gone() {
 }
 
 #[test]
-fn of_two_tombstones_all_keep_the_same_in_whatever_order_they_come() {
+fn competing_tombstones_converge_in_any_order() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(config_map("x", json!({"k": "a"})));
@@ -197,7 +197,7 @@ fn of_two_tombstones_all_keep_the_same_in_whatever_order_they_come() {
 }
 
 #[test]
-fn what_is_hidden_is_shown_if_the_older_one_is_deleted_first() {
+fn hidden_object_appears_when_older_one_is_deleted() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(config_map("x", json!({"k": "a"})));
@@ -211,7 +211,7 @@ fn what_is_hidden_is_shown_if_the_older_one_is_deleted_first() {
 }
 
 #[test]
-fn two_leaders_make_one_copy() {
+fn two_leaders_create_one_copy() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(config_map("x", json!({"k": "a"})));
@@ -229,7 +229,7 @@ fn two_leaders_make_one_copy() {
 }
 
 #[test]
-fn what_a_controller_makes_again_is_not_copied() {
+fn controlled_object_is_not_copied() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     let owned = |owner: u8| {
@@ -246,7 +246,7 @@ fn what_a_controller_makes_again_is_not_copied() {
 }
 
 #[test]
-fn a_name_that_looks_like_a_copy_keeps_the_object_from_going() {
+fn object_stays_hidden_when_copy_name_is_taken() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(config_map("x", json!({"k": "a"})));
@@ -259,7 +259,7 @@ fn a_name_that_looks_like_a_copy_keeps_the_object_from_going() {
 }
 
 #[test]
-fn what_is_too_large_for_a_copy_stays_hidden_and_its_user_is_told() {
+fn object_too_large_to_copy_stays_hidden_and_is_reported() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     a.create(config_map("x", json!({"k": "a"})));
@@ -272,7 +272,7 @@ fn what_is_too_large_for_a_copy_stays_hidden_and_its_user_is_told() {
 }
 
 #[test]
-fn what_is_written_into_a_namespace_while_another_side_deletes_it_is_kept() {
+fn object_in_concurrently_deleted_namespace_is_copied() {
     let (mut a, mut b) = pair();
     a.create(namespace("kube-system"));
     let shop = Key::cluster(&kinds::NAMESPACE, "shop");
@@ -300,7 +300,7 @@ fn what_is_written_into_a_namespace_while_another_side_deletes_it_is_kept() {
 }
 
 #[test]
-fn a_namespace_made_on_two_sides_with_contents_loses_nothing() {
+fn concurrently_created_namespace_loses_nothing() {
     let (mut a, mut b) = (Rig::bare(1), Rig::bare(2));
     b.wait(Duration::from_secs(1));
     for (rig, mine) in [(&mut a, "a"), (&mut b, "b")] {
@@ -327,7 +327,7 @@ fn service(name: &str, spec: Value) -> Value {
 }
 
 #[test]
-fn the_younger_of_services_with_one_address_and_port_moves_and_its_user_is_told() {
+fn younger_service_is_reallocated_on_collision() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     let spec = json!({"type": "NodePort", "clusterIP": "10.96.1.1",
@@ -362,7 +362,7 @@ fn the_younger_of_services_with_one_address_and_port_moves_and_its_user_is_told(
 }
 
 #[test]
-fn a_service_that_is_not_durable_yet_moves_too() {
+fn unsaved_service_is_reallocated_too() {
     let (mut a, mut b) = pair();
     let spec = json!({"clusterIP": "10.96.1.1", "ports": [{"port": 80, "protocol": "TCP"}]});
     b.create(service("two", spec.clone()));
@@ -387,7 +387,7 @@ fn a_service_that_is_not_durable_yet_moves_too() {
 }
 
 #[test]
-fn a_service_whose_type_two_sides_changed_gets_an_address_again() {
+fn service_regains_address_after_concurrent_type_changes() {
     let (mut a, mut b) = pair();
     let key = Key::new(&kinds::SERVICE, "shop", "x");
     a.create(service("x", json!({"type": "ClusterIP", "ports": [{"port": 80, "protocol": "TCP"}]})));

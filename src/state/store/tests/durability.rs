@@ -7,7 +7,7 @@ use skein_base::ids::Revision;
 use super::*;
 
 #[test]
-fn what_was_answered_is_there_after_a_crash_and_what_was_not_may_be_gone() {
+fn acknowledged_writes_survive_crash() {
     let mut rig = Rig::new(1);
     rig.create(config_map("kept", json!({"x": "1"})));
     rig.update(config_map("kept", json!({"x": "2"})));
@@ -39,7 +39,7 @@ fn an_idle_store_writes_nothing() {
 }
 
 #[test]
-fn revisions_grow_over_any_number_of_crashes_and_are_never_shown_twice() {
+fn revisions_increase_and_never_repeat_across_crashes() {
     let mut rig = Rig::new(1);
     let mut highest = Revision(0);
     let mut revisions = std::collections::BTreeMap::new();
@@ -67,7 +67,7 @@ fn revisions_grow_over_any_number_of_crashes_and_are_never_shown_twice() {
 }
 
 #[test]
-fn a_run_with_an_old_number_writes_as_a_new_one() {
+fn restart_with_old_run_number_uses_a_new_one() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     rig.done_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
@@ -89,7 +89,7 @@ fn a_run_with_an_old_number_writes_as_a_new_one() {
 }
 
 #[test]
-fn no_revision_is_shown_above_a_durable_ceiling() {
+fn no_revision_exceeds_the_durable_ceiling() {
     let mut rig = Rig::new(1);
     rig.wait(Duration::from_secs(5 * 3_600));
     rig.create(config_map("a", json!({})));
@@ -116,7 +116,7 @@ fn a_store_opened_from_its_live_records_is_the_same() {
 }
 
 #[test]
-fn a_log_rewritten_before_anything_is_written_keeps_the_ceiling() {
+fn early_wal_rewrite_keeps_the_ceiling() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     let shown = rig.store.snapshot().revision();
@@ -127,7 +127,7 @@ fn a_log_rewritten_before_anything_is_written_keeps_the_ceiling() {
 }
 
 #[test]
-fn live_records_hold_what_is_not_written_yet() {
+fn live_records_include_unsaved_ones() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     rig.try_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
@@ -159,7 +159,7 @@ fn busy() -> Rig {
 }
 
 #[test]
-fn bad_records_are_named_and_the_rest_is_taken() {
+fn corrupt_records_are_reported_and_skipped() {
     let rig = busy();
     let visible = rig.visible();
     let (mut opened, mut hidden) = (0, 0);
@@ -184,7 +184,7 @@ fn bad_records_are_named_and_the_rest_is_taken() {
 }
 
 #[test]
-fn what_a_disk_has_lost_comes_back_from_a_peer() {
+fn lost_records_are_recovered_from_a_peer() {
     let mut rig = busy();
     let mut peer = Rig::bare(2);
     peer.take_all(&rig);
@@ -236,7 +236,7 @@ proptest! {
     /// Everything published before a crash survives it, except for lazily persisted status. Every ticket is answered
     /// exactly once.
     #[test]
-    fn any_crash_keeps_what_was_acknowledged(ops in prop::collection::vec(any_op(), 1..60)) {
+    fn any_crash_keeps_acknowledged_writes(ops in prop::collection::vec(any_op(), 1..60)) {
         let mut rig = Rig::new(1);
         let mut open = std::collections::BTreeSet::new();
         let mut revision = rig.store.snapshot().revision();
@@ -305,7 +305,7 @@ fn acknowledged(rig: &Rig) -> Vec<Value> {
 }
 
 #[test]
-fn a_lease_that_is_not_shown_yet_after_a_start_is_there_all_the_same() {
+fn unpublished_lease_is_stale_not_missing_after_restart() {
     let mut rig = Rig::new(1);
     let key = Key::new(&kinds::LEASE, "default", "contest");
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {"holderIdentity": "a"},

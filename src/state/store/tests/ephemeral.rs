@@ -13,7 +13,7 @@ fn key(name: &str) -> Key {
 }
 
 #[test]
-fn events_are_shown_at_once_and_never_written() {
+fn events_are_published_immediately_and_never_persisted() {
     let mut rig = Rig::new(1);
     let before = rig.disk.len();
     let Ok(Receipt::Published(created)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
@@ -45,7 +45,7 @@ fn deliver(rig: &mut Rig, records: &[Verified]) {
 }
 
 #[test]
-fn events_are_told_once_and_shown_by_peers_alike() {
+fn events_are_broadcast_once_and_converge() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
     take_immediate(&mut a);
     take_immediate(&mut b);
@@ -97,7 +97,7 @@ fn a_deleted_event_stays_deleted_everywhere() {
 }
 
 #[test]
-fn what_peers_say_is_bounded_too() {
+fn events_from_peers_are_bounded_too() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
     take_immediate(&mut a);
     for i in 0..5_003 {
@@ -117,7 +117,7 @@ fn what_peers_say_is_bounded_too() {
 }
 
 #[test]
-fn a_peers_event_that_cannot_be_one_is_refused_or_made_readable() {
+fn invalid_peer_event_is_refused_or_normalized() {
     let mut rig = Rig::new(1);
     let faulty = config(2, 1);
     let mut record_writer = RecordWriter::new(faulty.node, 1, faulty.key);
@@ -141,7 +141,7 @@ fn a_peers_event_that_cannot_be_one_is_refused_or_made_readable() {
 }
 
 #[test]
-fn events_go_after_an_hour_without_news() {
+fn events_expire_an_hour_after_last_write() {
     let mut rig = Rig::new(1);
     rig.try_as(Author::Kubelet, create(event("old", 1))).unwrap();
     rig.try_as(Author::Kubelet, create(event("kept", 1))).unwrap();
@@ -154,7 +154,7 @@ fn events_go_after_an_hour_without_news() {
 }
 
 #[test]
-fn the_oldest_go_when_there_are_too_many() {
+fn oldest_events_are_evicted_over_the_limit() {
     let mut rig = Rig::new(1);
     for i in 0..5_003 {
         rig.try_as(Author::Kubelet, create(event(&format!("e{i}"), 1))).unwrap();
@@ -164,7 +164,7 @@ fn the_oldest_go_when_there_are_too_many() {
 }
 
 #[test]
-fn an_event_before_the_first_ceiling_is_shown_with_it() {
+fn event_waits_for_first_revision_ceiling() {
     let (store, _) = Store::open(config(1, 1), Rig::new(1).disk, start());
     let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), in_flight: None };
     let Ok(Receipt::Pending(ticket)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };

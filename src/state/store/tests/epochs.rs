@@ -80,7 +80,7 @@ fn bytes(rig: &Rig) -> usize {
 }
 
 #[test]
-fn a_long_history_is_cut_and_nobody_sees_it() {
+fn compaction_is_invisible_to_readers() {
     let (mut a, mut b) = pair();
     a.create(deployment("web", 1, "v0"));
     for n in 1..=100 {
@@ -119,7 +119,7 @@ fn a_long_history_is_cut_and_nobody_sees_it() {
 }
 
 #[test]
-fn what_writes_of_a_large_object_leave_is_let_go_of_everywhere() {
+fn old_versions_of_large_object_are_freed_everywhere() {
     let mut rigs = [Rig::new(1), Rig::bare(2)];
     rigs[0].create(config_map("m", json!({"k": ""})));
     (10..30).for_each(|n| set(&mut rigs[0], "m", "k", &n.to_string().repeat(100_000)));
@@ -140,7 +140,7 @@ fn what_writes_of_a_large_object_leave_is_let_go_of_everywhere() {
 }
 
 #[test]
-fn a_large_object_at_rest_takes_little_wherever_the_last_cut_fell() {
+fn idle_large_object_stays_small_whenever_compacted() {
     for late in 0..4 {
         let mut rig = Rig::new(1);
         let write = |rig: &mut Rig, n: usize| set(rig, "m", "k", &n.to_string().repeat(300_000));
@@ -162,7 +162,7 @@ fn a_large_object_at_rest_takes_little_wherever_the_last_cut_fell() {
 }
 
 #[test]
-fn a_node_that_has_nothing_needs_only_the_decision() {
+fn empty_node_needs_only_the_epoch_decision() {
     let mut a = Rig::new(1);
     a.create(config_map("x", json!({"k": "1"})));
     for n in 0..9 {
@@ -181,7 +181,7 @@ fn a_node_that_has_nothing_needs_only_the_decision() {
 }
 
 #[test]
-fn late_changes_are_taken_over_alike_whatever_the_order() {
+fn late_changes_converge_in_any_order() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1", "gone": "1"})));
     let mut c = Rig::bare(3);
@@ -219,7 +219,7 @@ fn late_changes_are_taken_over_alike_whatever_the_order() {
 }
 
 #[test]
-fn of_two_decisions_one_stands_and_the_changes_of_the_other_are_late() {
+fn competing_decisions_converge_and_lose_nothing() {
     for seed in 0..8 {
         let (mut a, mut b) = pair();
         a.create(config_map("x", json!({"k": "1"})));
@@ -245,7 +245,7 @@ fn of_two_decisions_one_stands_and_the_changes_of_the_other_are_late() {
 }
 
 #[test]
-fn who_was_away_for_several_epochs_loses_nothing_and_undoes_nothing() {
+fn node_away_for_several_epochs_loses_and_reverts_nothing() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "0"})));
     b.take_all(&a);
@@ -263,7 +263,7 @@ fn who_was_away_for_several_epochs_loses_nothing_and_undoes_nothing() {
 }
 
 #[test]
-fn what_counts_already_is_not_taken_again() {
+fn covered_changes_are_not_applied_again() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     set(&mut a, "x", "k", "2");
@@ -278,7 +278,7 @@ fn what_counts_already_is_not_taken_again() {
 }
 
 #[test]
-fn a_wrong_decision_is_refused_and_does_not_last() {
+fn invalid_decision_is_refused_and_corrected() {
     let (mut a, mut b) = pair();
     let mut c = Rig::bare(3);
     a.create(config_map("x", json!({"k": "1"})));
@@ -319,7 +319,7 @@ fn forge_decision(rig: &Rig, name: &str, number: u64, head: Serial, last: Serial
 }
 
 #[test]
-fn who_is_misquoted_puts_a_decision_right_that_nobody_can_check() {
+fn misrepresented_author_corrects_unverifiable_decision() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -348,7 +348,7 @@ fn who_is_misquoted_puts_a_decision_right_that_nobody_can_check() {
 }
 
 #[test]
-fn the_last_epoch_of_all_stands_and_can_be_written_to() {
+fn max_epoch_is_accepted_and_writable() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -367,7 +367,7 @@ fn the_last_epoch_of_all_stands_and_can_be_written_to() {
 }
 
 #[test]
-fn what_a_change_claims_to_build_on_must_be_so() {
+fn claimed_parents_must_be_accurate() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -405,7 +405,7 @@ fn what_a_change_claims_to_build_on_must_be_so() {
 }
 
 #[test]
-fn nothing_takes_the_place_of_what_an_epoch_begins_with() {
+fn epoch_base_cannot_be_evicted() {
     let mut a = Rig::new(1);
     a.create(config_map("x", json!({"k": "1"})));
     assert!(compact(&mut a, "x"));
@@ -426,7 +426,7 @@ fn nothing_takes_the_place_of_what_an_epoch_begins_with() {
 }
 
 #[test]
-fn what_a_late_change_and_a_counted_one_make_together_is_valid() {
+fn late_and_covered_changes_merge_into_valid_object() {
     let two = json!([{"name": "a", "image": "x"}, {"name": "b", "image": "x"}]);
     let with = |keep: &str| {
         let mut object = deployment("web", 1, "x");
@@ -451,7 +451,7 @@ fn what_a_late_change_and_a_counted_one_make_together_is_valid() {
 }
 
 #[test]
-fn what_was_refused_in_one_epoch_is_looked_at_again_in_the_next() {
+fn refused_record_is_retried_in_next_epoch() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -542,7 +542,7 @@ fn with_k(rig: &Rig, n: u64) -> Value {
 }
 
 #[test]
-fn what_is_told_of_a_history_begins_with_its_epoch() {
+fn edit_history_starts_at_current_epoch() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -561,7 +561,7 @@ fn what_is_told_of_a_history_begins_with_its_epoch() {
 }
 
 #[test]
-fn a_tombstone_beats_a_decision() {
+fn tombstone_wins_over_epoch_decision() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -590,7 +590,7 @@ fn a_decision_survives_a_crash_at_any_record() {
 }
 
 #[test]
-fn changes_of_an_older_version_go_on_being_read() {
+fn changes_from_older_version_are_still_read() {
     // Strip the fields that records of the older version do not have.
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));

@@ -169,12 +169,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn replicas_come_to_the_same_and_lose_nothing((nodes, steps) in scenarios(60)) {
+    fn replicas_converge_and_lose_nothing((nodes, steps) in scenarios(60)) {
         run_scenario(nodes, true, steps);
     }
 
     #[test]
-    fn replicas_come_to_the_same_whoever_decides_what((nodes, steps) in scenarios(40)) {
+    fn replicas_converge_with_uncoordinated_compaction((nodes, steps) in scenarios(40)) {
         run_scenario(nodes, false, steps);
     }
 }
@@ -184,13 +184,13 @@ proptest! {
 
     #[test]
     #[ignore = "long: thousands of scenarios"]
-    fn long_replicas_come_to_the_same_and_lose_nothing((nodes, steps) in scenarios(200)) {
+    fn long_replicas_converge_and_lose_nothing((nodes, steps) in scenarios(200)) {
         run_scenario(nodes, true, steps);
     }
 
     #[test]
     #[ignore = "long: thousands of scenarios"]
-    fn long_replicas_come_to_the_same_whoever_decides_what((nodes, steps) in scenarios(120)) {
+    fn long_replicas_converge_with_uncoordinated_compaction((nodes, steps) in scenarios(120)) {
         run_scenario(nodes, false, steps);
     }
 }
@@ -199,7 +199,7 @@ proptest! {
 /// the losing epoch covers. The node's next change does not depend on the waiting one, so a clock that covers the next
 /// change must not also cover the waiting one.
 #[test]
-fn what_waits_for_another_epoch_is_not_counted_with_what_its_author_writes_next() {
+fn waiting_change_is_not_covered_by_authors_next_one() {
     use Step::{Crash, Compact, Edit, Note};
     let steps = vec![
         Edit { node: 2 },

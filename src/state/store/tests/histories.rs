@@ -483,14 +483,14 @@ fn assert_all_happened(counts: &Counts) {
 }
 
 #[test]
-fn merging_commutes_associates_is_idempotent_and_makes_what_is_valid() {
+fn merge_is_commutative_associative_idempotent_and_valid() {
     let counts = histories(0..(TOTAL_OPERATIONS / LENGTH) as u64);
     assert_all_happened(&counts);
 }
 
 #[test]
 #[ignore = "long: 100,000 operations"]
-fn long_histories_merge_alike() {
+fn long_histories_converge() {
     assert_all_happened(&histories(1_000..1_400));
 }
 

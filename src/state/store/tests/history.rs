@@ -55,7 +55,7 @@ fn try_undo(rig: &mut Rig, name: &str, force: bool) -> Result<Value, UndoError> 
 }
 
 #[test]
-fn a_history_tells_who_changed_which_field_when() {
+fn history_records_user_field_and_time() {
     let mut rig = changed();
     rig.crash();
     let edits = history(&mut rig);
@@ -81,7 +81,7 @@ fn a_history_tells_who_changed_which_field_when() {
 }
 
 #[test]
-fn a_change_is_told_as_its_author_saw_it_even_where_another_won() {
+fn history_shows_losing_change_as_its_author_saw_it() {
     let mut rig = changed();
     let mut other = Rig::bare(2);
     for raw in &rig.disk {
@@ -100,7 +100,7 @@ fn a_change_is_told_as_its_author_saw_it_even_where_another_won() {
 }
 
 #[test]
-fn an_undone_change_leaves_what_came_after_it() {
+fn undo_keeps_later_changes() {
     let mut rig = changed();
     let image = history(&mut rig)[1].name();
     let wanted = try_undo(&mut rig, &image, false).unwrap();
@@ -115,7 +115,7 @@ fn an_undone_change_leaves_what_came_after_it() {
 }
 
 #[test]
-fn an_element_comes_back_whole() {
+fn undo_restores_whole_list_element() {
     let mut rig = changed();
     let containers = |o: &Value| o["spec"]["template"]["spec"]["containers"].clone();
     edit(&mut rig, ANN, |o| {
@@ -129,7 +129,7 @@ fn an_element_comes_back_whole() {
 }
 
 #[test]
-fn an_undo_is_refused_where_it_would_take_back_more_or_means_nothing() {
+fn conflicting_or_invalid_undo_is_refused() {
     let mut rig = changed();
     edit(&mut rig, ANN, |o| o["spec"]["template"]["spec"]["containers"][0]["image"] = "web:3".into());
     let names: Vec<String> = history(&mut rig).iter().map(Edit::name).collect();
@@ -144,7 +144,7 @@ fn an_undo_is_refused_where_it_would_take_back_more_or_means_nothing() {
 }
 
 #[test]
-fn what_a_newer_build_says_besides_survives_untouched() {
+fn unknown_fields_from_newer_build_are_preserved() {
     // A change body from a newer version: the current fields plus an unknown one.
     let rig = changed();
     let raw = rig.disk.iter().rfind(|raw| matches!(Record::read(raw.as_slice()).unwrap().body, Body::Change { .. }));
@@ -186,7 +186,7 @@ fn pod(name: &str, more: Value) -> Value {
 }
 
 #[test]
-fn a_restored_cluster_has_the_objects_and_histories_but_no_machines_of_the_old_one() {
+fn restore_keeps_objects_and_histories_but_not_nodes() {
     let mut old = changed();
     let owner = old.store.snapshot().get(&web()).unwrap().uid;
     let owners = json!({"ownerReferences": [{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web",
@@ -244,7 +244,7 @@ fn a_restored_cluster_has_the_objects_and_histories_but_no_machines_of_the_old_o
 }
 
 #[test]
-fn a_record_taken_over_says_the_same_under_another_name() {
+fn re_signed_record_keeps_its_body() {
     let record_writer = RecordWriter::new(config(1, 3).node, 3, config(1, 3).key);
     let raw = record_writer.write_as(7, Draft::Ceiling(5));
     let mut other = RecordWriter::new(config(2, 1).node, 1, config(2, 1).key);

@@ -422,7 +422,7 @@ fn slept() -> (Rig, Rig, Watermark) {
 }
 
 #[test]
-fn the_disk_of_who_slept_too_long_does_not_bring_back_what_a_forgotten_tombstone_had_ended() {
+fn rejoined_node_does_not_resurrect_object_from_disk() {
     let (mut sleeper, awake, register) = slept();
     sleeper.store.set_watermark(sleeper.now, register.clone());
     assert!(sleeper.store.is_too_old());
@@ -443,7 +443,7 @@ fn the_disk_of_who_slept_too_long_does_not_bring_back_what_a_forgotten_tombstone
 }
 
 #[test]
-fn what_a_history_was_cut_to_meanwhile_is_nothing_that_the_sleeper_alone_had() {
+fn compacted_changes_are_not_reported_as_local_only() {
     let (mut sleeper, mut awake, register) = slept();
     awake.create(config_map("y", json!({"k": "0"})));
     awake.create(config_map("z", json!({"k": "0"})));
@@ -460,7 +460,7 @@ fn what_a_history_was_cut_to_meanwhile_is_nothing_that_the_sleeper_alone_had() {
 }
 
 #[test]
-fn what_is_told_of_the_horizon_is_on_disk() {
+fn reported_gc_progress_is_durable() {
     let (mut sleeper, _, register) = slept();
     sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
     sleeper.store.ack(1);
@@ -474,7 +474,7 @@ fn what_is_told_of_the_horizon_is_on_disk() {
 }
 
 #[test]
-fn a_disk_that_has_lost_records_takes_its_ack_back() {
+fn lost_records_retract_the_ack() {
     let (mut sleeper, _, _) = slept();
     sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
     sleeper.store.ack(1);
@@ -489,14 +489,14 @@ fn a_disk_that_has_lost_records_takes_its_ack_back() {
 }
 
 #[test]
-fn nothing_that_is_gone_comes_back_whatever_is_collected() {
+fn deleted_objects_never_return_under_gc() {
     let displaced: usize = (0..12).map(seed_of).sum();
     assert!(displaced > 0, "no node fell behind the watermark");
 }
 
 #[test]
 #[ignore = "long: 3,000 seeds"]
-fn long_nothing_that_is_gone_comes_back() {
+fn long_deleted_objects_never_return() {
     let seeds: u64 = std::env::var("SKEIN_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(3_000);
     let displaced: usize = (0..seeds).map(seed_of).sum();
     assert!(displaced > 0);

@@ -66,7 +66,7 @@ fn odd_birth(rig: &Rig) -> (Uid, Birth) {
 }
 
 #[test]
-fn signed_garbage_neither_stops_a_node_nor_keeps_it_from_starting() {
+fn signed_garbage_neither_crashes_node_nor_blocks_restart() {
     let mut a = Rig::new(1);
     let mut faulty = FaultyMember::new(2, 1);
     let mut random = StdRng::from_seed([7; 32]);
@@ -99,7 +99,7 @@ fn signed_garbage_neither_stops_a_node_nor_keeps_it_from_starting() {
 }
 
 #[test]
-fn a_refused_record_is_named_and_not_asked_for_again() {
+fn refused_record_is_reported_and_not_requested_again() {
     let mut rig = Rig::new(1);
     let (mut faulty, mut other) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
     let (uid, birth) = odd_birth(&rig);
@@ -138,7 +138,7 @@ fn a_refused_record_is_named_and_not_asked_for_again() {
 }
 
 #[test]
-fn who_writes_in_anothers_name_gives_way_to_that_one() {
+fn impersonated_change_loses_to_the_actors_own() {
     let (uid, birth) = odd_birth(&Rig::new(1));
     for squatter_first in [true, false] {
         let mut rig = Rig::new(1);
@@ -167,7 +167,7 @@ fn who_writes_in_anothers_name_gives_way_to_that_one() {
 }
 
 #[test]
-fn a_user_goes_on_from_the_last_good_state_and_all_agree() {
+fn user_edits_last_good_state_and_replicas_agree() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(3));
     let mut faulty = FaultyMember::new(2, 1);
     let (uid, birth) = odd_birth(&a);
@@ -190,7 +190,7 @@ fn a_user_goes_on_from_the_last_good_state_and_all_agree() {
 }
 
 #[test]
-fn who_says_two_things_under_one_number_is_heard_alike_by_all() {
+fn equivocation_resolves_the_same_on_all_nodes() {
     let mut faulty = FaultyMember::new(2, 1);
     let rigs = || (Rig::new(1), Rig::new(3));
     let (uid, birth) = odd_birth(&rigs().0);
@@ -223,7 +223,7 @@ fn who_says_two_things_under_one_number_is_heard_alike_by_all() {
 }
 
 #[test]
-fn a_value_that_is_nested_too_deep_to_be_read_again_is_refused() {
+fn too_deeply_nested_value_is_refused() {
     let mut rig = Rig::new(1);
     let mut faulty = FaultyMember::new(2, 1);
     let uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
@@ -241,7 +241,7 @@ fn a_value_that_is_nested_too_deep_to_be_read_again_is_refused() {
 }
 
 #[test]
-fn numbers_cannot_be_driven_to_where_they_overflow() {
+fn counters_cannot_be_driven_to_overflow() {
     let mut rig = Rig::new(1);
     let mut faulty = FaultyMember::new(2, 1);
     let (uid, birth) = odd_birth(&rig);
@@ -262,7 +262,7 @@ fn numbers_cannot_be_driven_to_where_they_overflow() {
 }
 
 #[test]
-fn a_change_that_is_dear_to_apply_is_refused_and_none_of_ours_is() {
+fn expensive_change_is_refused_but_local_changes_fit() {
     let mut faulty = FaultyMember::new(2, 1);
     let (mut a, mut b) = (Rig::new(1), Rig::new(3));
     let (uid, birth) = odd_birth(&a);
@@ -334,7 +334,7 @@ const ODD_VALUES: [&str; 8] = [
 ];
 
 #[test]
-fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
+fn malformed_objects_never_cause_a_panic() {
     let mut rig = Rig::new(1);
     rig.store.set_reach(rig.now, "n1", Reach::Lost);
     let faulty = config(2, 1);
@@ -394,7 +394,7 @@ fn nothing_a_member_says_of_an_object_makes_showing_or_changing_it_panic() {
 }
 
 #[test]
-fn of_two_first_changes_that_give_one_uid_two_names_the_same_stands_whichever_comes_first() {
+fn conflicting_names_for_one_uid_converge_in_any_order() {
     let namespace_uid = Rig::new(1);
     let (uid, younger) = odd_birth(&namespace_uid);
     let older = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
@@ -448,7 +448,7 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
 }
 
 #[test]
-fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
+fn pending_write_is_answered_when_object_is_renamed() {
     let mut rig = Rig::new(1);
     let (uid, younger) = odd_birth(&rig);
     let older = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
@@ -472,7 +472,7 @@ fn a_user_who_waits_while_an_object_loses_its_name_is_answered() {
 }
 
 #[test]
-fn a_namespace_does_not_lose_its_uid_to_an_older_birth_of_another_name() {
+fn derived_uid_wins_over_older_birth_with_other_name() {
     let mut rig = Rig::new(1);
     let shop = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     let mut faulty = FaultyMember::new(2, 1);
@@ -485,7 +485,7 @@ fn a_namespace_does_not_lose_its_uid_to_an_older_birth_of_another_name() {
 }
 
 #[test]
-fn a_machine_that_was_set_back_while_it_ran_writes_under_other_numbers_once_it_hears_of_it() {
+fn rolled_back_node_starts_new_run_on_detection() {
     let mut ran = Rig::new(1);
     ran.create(config_map("note", json!({"a": "0"})));
     let (mut witness, disk) = (Rig::bare(3), ran.disk.clone());

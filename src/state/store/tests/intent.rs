@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_new_object_gets_what_the_store_gives() {
+fn new_object_gets_server_managed_fields() {
     let mut rig = Rig::new(1);
     let created = rig.create(deployment("web", 3, "nginx:1"));
     let meta = &created["metadata"];
@@ -21,7 +21,7 @@ fn a_new_object_gets_what_the_store_gives() {
 }
 
 #[test]
-fn what_a_client_says_of_the_stores_own_fields_counts_for_nothing() {
+fn client_values_for_server_managed_fields_are_ignored() {
     let mut rig = Rig::new(1);
     let mut object = deployment("web", 1, "a");
     object["metadata"]["uid"] = "11111111-1111-8111-8111-111111111111".into();
@@ -37,7 +37,7 @@ fn what_a_client_says_of_the_stores_own_fields_counts_for_nothing() {
 }
 
 #[test]
-fn who_makes_an_object_may_draw_its_uid_if_nothing_ever_had_it() {
+fn creator_may_choose_an_unused_random_uid() {
     const DRAWN: &str = "11111111-1111-4111-8111-111111111111";
     let mut rig = Rig::new(1);
     let drawn = |name: &str| {
@@ -50,7 +50,7 @@ fn who_makes_an_object_may_draw_its_uid_if_nothing_ever_had_it() {
 }
 
 #[test]
-fn an_equal_object_makes_no_change() {
+fn identical_update_is_a_no_op() {
     let mut rig = Rig::new(1);
     let created = rig.create(deployment("web", 3, "nginx:1"));
     let before = rig.disk.len();
@@ -85,7 +85,7 @@ fn every_kind_reads_back_as_it_was_written() {
 }
 
 #[test]
-fn a_lease_renewed_for_long_gathers_no_history() {
+fn lease_renewals_accumulate_no_history() {
     let mut rig = Rig::new(1);
     let lease = |n: u64| {
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -122,7 +122,7 @@ fn generation_counts_changes_of_the_spec() {
 }
 
 #[test]
-fn nothing_is_shown_before_it_is_durable() {
+fn nothing_is_published_before_it_is_durable() {
     let mut rig = Rig::new(1);
     let key = map_key("a");
     let Ok(Receipt::Pending(created)) = rig.try_as(Author::Client, create(config_map("a", json!({"x": "1"})))) else {
@@ -153,7 +153,7 @@ fn nothing_is_shown_before_it_is_durable() {
 }
 
 #[test]
-fn an_equal_update_of_what_is_not_durable_yet_waits_for_it() {
+fn identical_update_waits_for_pending_write() {
     let mut rig = Rig::new(1);
     rig.try_as(Author::Client, create(config_map("a", json!({"x": "1"})))).unwrap();
     let batch = rig.store.take_batch().unwrap();
@@ -191,7 +191,7 @@ fn a_stale_revision_or_another_uid_is_refused() {
 }
 
 #[test]
-fn an_update_without_precondition_keeps_what_is_on_its_way() {
+fn unconditional_update_keeps_pending_changes() {
     let mut rig = Rig::new(1);
     let seen = rig.create(deployment("web", 1, "a"));
     let mut scaled = seen.clone();
@@ -206,7 +206,7 @@ fn an_update_without_precondition_keeps_what_is_on_its_way() {
 }
 
 #[test]
-fn namespaced_objects_need_a_living_namespace() {
+fn namespaced_objects_need_an_active_namespace() {
     let mut rig = Rig::bare(1);
     let refused = rig.try_as(Author::Client, create(config_map("a", json!({}))));
     assert_eq!(refused, Err(Rejected::NoNamespace { key: map_key("a"), namespace: "shop".into() }));
@@ -219,7 +219,7 @@ fn namespaced_objects_need_a_living_namespace() {
 }
 
 #[test]
-fn uids_of_namespaces_are_derived_by_turn_and_others_are_not() {
+fn namespace_uids_are_derived_and_pod_uids_are_random() {
     let key = Key::cluster(&kinds::NAMESPACE, "shop");
     let mut rigs = [Rig::new(1), Rig::new(2)];
     let uids = rigs.each_mut().map(|rig| rig.entry(&key).uid);
@@ -256,7 +256,7 @@ fn a_dry_run_answers_the_same_and_leaves_no_trace() {
 }
 
 #[test]
-fn what_is_too_large_or_too_deep_is_refused() {
+fn too_large_or_too_deep_object_is_refused() {
     let mut rig = Rig::new(1);
     let large = config_map("a", json!({"x": "y".repeat(MAX_OBJECT_BYTES)}));
     assert!(matches!(rig.try_as(Author::Client, create(large)), Err(Rejected::Invalid { .. })));
@@ -270,7 +270,7 @@ fn what_is_too_large_or_too_deep_is_refused() {
 }
 
 #[test]
-fn an_empty_object_is_an_object() {
+fn empty_object_survives_restart() {
     let mut rig = Rig::new(1);
     let key = Key::new(&kinds::SERVICE_ACCOUNT, "shop", "ci");
     rig.done(Change::Create { key: key.clone(), object: json!({}) }).unwrap();
@@ -280,7 +280,7 @@ fn an_empty_object_is_an_object() {
 }
 
 #[test]
-fn a_pods_node_is_not_for_an_update_to_say() {
+fn update_cannot_change_a_pods_node() {
     let mut rig = Rig::new(1);
     let mut object = rig.create(pod("a"));
     rig.done_as(Author::Leader, bind(&pod_key("a"), "n1")).unwrap();

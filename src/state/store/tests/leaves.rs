@@ -60,7 +60,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_object_comes_back_as_it_was(object in any_object()) {
+    fn any_object_round_trips(object in any_object()) {
         for kind in [&kinds::DEPLOYMENT, &kinds::POD, &kinds::CONFIG_MAP, &kinds::REPLICA_SET] {
             let leaves = flatten(shape(kind), &object);
             prop_assert_eq!(&inflate(shape(kind), &leaves), &object);
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_a_merge_leaves_is_an_object_and_settles(
+    fn any_merge_result_inflates_to_a_stable_object(
         base in any_object(), left in any_object(), right in any_object()
     ) {
         let shape = shape(&kinds::DEPLOYMENT);
@@ -115,7 +115,7 @@ fn keyed_lists_merge_by_element_and_keep_their_order() {
 }
 
 #[test]
-fn a_pods_spec_is_one_leaf_but_for_what_may_change() {
+fn pod_spec_is_one_leaf_except_mutable_fields() {
     let leaves = flatten(shape(&kinds::POD), &pod("a"));
     let paths: Vec<&str> = leaves.keys().map(String::as_str).filter(|p| p.starts_with("/spec")).collect();
     assert_eq!(paths, ["/spec", "/spec/containers#\"web\"/image", "/spec/terminationGracePeriodSeconds"]);

@@ -37,7 +37,7 @@ fn replicas_edited_here_and_image_edited_there_both_survive() {
 }
 
 #[test]
-fn both_of_two_ports_live() {
+fn concurrently_added_ports_both_survive() {
     let (mut a, mut b) = pair();
     let service = |ports: Value| {
         json!({"apiVersion": "v1", "kind": "Service",
@@ -54,7 +54,7 @@ fn both_of_two_ports_live() {
 }
 
 #[test]
-fn a_deleted_object_stays_deleted_whatever_was_done_to_it() {
+fn deletion_wins_over_concurrent_edit() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -67,7 +67,7 @@ fn a_deleted_object_stays_deleted_whatever_was_done_to_it() {
 }
 
 #[test]
-fn of_two_objects_of_one_name_the_older_stays() {
+fn older_object_keeps_a_duplicate_name() {
     let (mut a, mut b) = pair();
     b.wait(Duration::from_secs(1));
     let older = a.create(config_map("x", json!({"k": "a"})));
@@ -88,7 +88,7 @@ fn of_two_objects_of_one_name_the_older_stays() {
 }
 
 #[test]
-fn namespaces_and_replica_sets_made_on_two_sides_are_one() {
+fn concurrent_namespaces_and_replica_sets_merge() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
     let owned = |image: &str| {
         json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
@@ -108,7 +108,7 @@ fn namespaces_and_replica_sets_made_on_two_sides_are_one() {
 }
 
 #[test]
-fn a_run_of_a_cron_job_that_two_leaders_make_is_one() {
+fn cron_job_run_created_by_two_leaders_merges() {
     let (mut a, mut b) = pair();
     let run = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "tidy-29398334", "namespace": "shop",
         "annotations": {skein_object::cron::SCHEDULED: "2025-11-23T12:14:00Z"},
@@ -125,7 +125,7 @@ fn a_run_of_a_cron_job_that_two_leaders_make_is_one() {
 }
 
 #[test]
-fn what_every_node_makes_for_itself_is_one() {
+fn objects_that_every_node_creates_merge() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
     let node = |label: &str| {
         json!({"apiVersion": "v1", "kind": "Node",
@@ -163,7 +163,7 @@ fn what_every_node_makes_for_itself_is_one() {
 }
 
 #[test]
-fn marks_that_add_nothing_are_kept_by_nobody() {
+fn redundant_deletion_marks_are_dropped() {
     let (mut a, mut b) = pair();
     a.create(pod("p"));
     a.done_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
@@ -189,7 +189,7 @@ fn held_by(finalizers: &[&str]) -> Value {
 }
 
 #[test]
-fn finalizers_taken_away_on_two_sides_end_the_object() {
+fn concurrent_finalizer_removals_complete_deletion() {
     let (mut a, mut b) = pair();
     a.create(held_by(&["x/a", "x/b"]));
     a.done(delete(&map_key("x"))).unwrap();
@@ -203,7 +203,7 @@ fn finalizers_taken_away_on_two_sides_end_the_object() {
 }
 
 #[test]
-fn a_deletion_that_comes_before_the_finalizer_it_names_does_not_end_the_object() {
+fn mark_arriving_before_its_finalizer_does_not_delete() {
     let (mut a, mut b) = pair();
     a.create(held_by(&[]));
     a.update(held_by(&["x/a"]));
@@ -224,7 +224,7 @@ fn a_deletion_that_comes_before_the_finalizer_it_names_does_not_end_the_object()
 }
 
 #[test]
-fn a_finalizer_added_while_another_side_deletes_does_not_hold() {
+fn finalizer_added_concurrently_with_deletion_is_ignored() {
     let (mut a, mut b) = pair();
     a.create(held_by(&["x/a"]));
     b.take_all(&a);
@@ -266,7 +266,7 @@ fn an_object_deleted_on_two_sides_has_one_tombstone() {
 }
 
 #[test]
-fn what_two_sides_made_as_one_is_as_old_as_the_older() {
+fn merged_object_keeps_earlier_creation_time() {
     let (mut a, mut b) = (Rig::bare(1), Rig::bare(2));
     a.create(namespace("extra"));
     b.wait(Duration::from_secs(60));
@@ -277,7 +277,7 @@ fn what_two_sides_made_as_one_is_as_old_as_the_older() {
 }
 
 #[test]
-fn a_turn_counts_what_is_gone_also_if_only_its_tombstone_came() {
+fn tombstone_alone_advances_the_incarnation() {
     let (mut a, mut b) = (Rig::bare(1), Rig::bare(2));
     let key = Key::cluster(&kinds::NAMESPACE, "extra");
     let mut uids = std::collections::BTreeSet::new();
@@ -296,7 +296,7 @@ fn a_turn_counts_what_is_gone_also_if_only_its_tombstone_came() {
 }
 
 #[test]
-fn two_deletions_of_a_pod_make_the_quicker_one() {
+fn concurrent_pod_deletions_keep_shorter_grace() {
     let (mut a, mut b) = pair();
     a.create(pod("p"));
     a.done_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
@@ -315,7 +315,7 @@ fn two_deletions_of_a_pod_make_the_quicker_one() {
 }
 
 #[test]
-fn conditions_told_on_two_sides_both_stay() {
+fn concurrent_client_conditions_both_survive() {
     let (mut a, mut b) = pair();
     a.create(pod("p"));
     b.take_all(&a);
@@ -327,7 +327,7 @@ fn conditions_told_on_two_sides_both_stay() {
 }
 
 #[test]
-fn a_record_is_taken_once_and_waits_for_what_it_builds_on() {
+fn record_waits_for_dependencies_and_merges_once() {
     let (mut a, mut b) = pair();
     let known = a.disk.len();
     a.create(deployment("web", 1, "a"));
@@ -353,7 +353,7 @@ fn a_record_is_taken_once_and_waits_for_what_it_builds_on() {
 }
 
 #[test]
-fn merged_records_are_shown_when_durable() {
+fn merged_records_are_published_when_durable() {
     let (mut a, mut b) = pair();
     let known = a.disk.len();
     a.create(config_map("x", json!({})));

@@ -30,7 +30,7 @@ fn repair(to: &mut Rig, from: &Rig) -> usize {
 }
 
 #[test]
-fn own_changes_are_news_once_their_batch_is_durable() {
+fn local_changes_are_broadcast_once_durable() {
     for batch_first in [false, true] {
         let mut rig = Rig::new(1);
         rig.store.take_news();
@@ -48,7 +48,7 @@ fn own_changes_are_news_once_their_batch_is_durable() {
 }
 
 #[test]
-fn every_kind_of_own_record_is_told_but_ceilings() {
+fn all_local_records_except_ceilings_are_broadcast() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     rig.done_as(Author::Leader, bind(&pod_key("a"), "n1")).unwrap();
@@ -70,7 +70,7 @@ fn every_kind_of_own_record_is_told_but_ceilings() {
 }
 
 #[test]
-fn observations_are_told_at_once_each_newest_value_once_in_the_bytes_that_go_to_disk() {
+fn latest_observation_is_broadcast_once_with_its_disk_bytes() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     rig.store.take_news();
@@ -92,7 +92,7 @@ fn observations_are_told_at_once_each_newest_value_once_in_the_bytes_that_go_to_
 }
 
 #[test]
-fn what_peers_said_and_what_was_on_disk_is_no_news() {
+fn peer_and_loaded_records_are_not_broadcast() {
     let (mut a, mut b) = pair();
     a.create(deployment("web", 1, "a"));
     b.store.take_news();
@@ -106,7 +106,7 @@ fn what_peers_said_and_what_was_on_disk_is_no_news() {
 }
 
 #[test]
-fn only_what_is_durable_is_held() {
+fn only_durable_records_are_indexed() {
     let mut rig = Rig::new(1);
     rig.create(config_map("x", json!({"k": "1"})));
     let before = ids(&rig);
@@ -123,7 +123,7 @@ fn only_what_is_durable_is_held() {
 }
 
 #[test]
-fn what_another_lacks_is_given_in_an_order_that_merges() {
+fn missing_records_are_sent_in_dependency_order() {
     let (mut a, mut b) = pair();
     a.create(deployment("web", 1, "a"));
     for replicas in 2..6 {
@@ -165,7 +165,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn stores_that_tell_news_and_repair_what_was_lost_converge(
+    fn broadcast_plus_anti_entropy_converges(
         steps in prop::collection::vec((0..3_usize, any_event()), 1..60),
     ) {
         let mut rigs = [Rig::new(1), Rig::new(2), Rig::new(3)];

@@ -80,7 +80,7 @@ fn an_unreachable_node_is_unknown_and_its_pods_are_not_ready() {
 }
 
 #[test]
-fn a_lost_nodes_pods_say_so_and_what_has_ended_stays() {
+fn lost_node_marks_running_pods_but_not_terminated_ones() {
     let mut rig = rig();
     bound(&mut rig, "ended");
     rig.done_as(Author::Kubelet, status(&pod_key("ended"), json!({"phase": "Succeeded"}))).unwrap();
@@ -101,7 +101,7 @@ fn a_lost_nodes_pods_say_so_and_what_has_ended_stays() {
 }
 
 #[test]
-fn every_flip_is_one_event_an_object_and_nothing_is_written() {
+fn reach_change_emits_one_event_per_object_and_no_records() {
     let mut rig = rig();
     rig.flush();
     rig.store.take_news();
@@ -122,7 +122,7 @@ fn every_flip_is_one_event_an_object_and_nothing_is_written() {
 }
 
 #[test]
-fn what_comes_later_is_projected_when_shown() {
+fn later_objects_are_projected_when_published() {
     let mut rig = Rig::new(1);
     rig.store.set_reach(rig.now, "n2", Reach::Lost);
     rig.create(node(json!([])));
@@ -169,7 +169,7 @@ fn a_node_without_taints_of_its_own_has_none_stored() {
 }
 
 #[test]
-fn a_status_written_back_does_not_store_what_is_projected() {
+fn written_back_status_does_not_store_projected_values() {
     for author in [Author::Client, Author::Leader] {
         let mut rig = rig();
         let plain = [node_key(), pod_key("p")].map(|key| rig.get(&key).unwrap()["status"].clone());
@@ -194,7 +194,7 @@ fn a_status_written_back_does_not_store_what_is_projected() {
 }
 
 #[test]
-fn a_store_without_revisions_shows_a_flip_with_its_first_batch() {
+fn reach_change_waits_for_first_revision_ceiling() {
     let (store, _) = Store::open(config(1, 2), rig().disk, start());
     let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), in_flight: None };
     reach(&mut rig, Reach::Lost);

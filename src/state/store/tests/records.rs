@@ -17,7 +17,7 @@ fn record_writer() -> RecordWriter {
 }
 
 #[test]
-fn a_record_is_read_as_it_was_written() {
+fn record_round_trips() {
     let value = br#"{"phase":"Running"}"#;
     let raw = record_writer().write(Draft::Register(Uid([5; 16]), Slot::Observation, (7, 3), value));
     let record = Record::read(Arc::clone(&raw)).unwrap();
@@ -29,7 +29,7 @@ fn a_record_is_read_as_it_was_written() {
 }
 
 #[test]
-fn what_collects_tombstones_is_read_as_it_was_written() {
+fn gc_records_round_trip() {
     let uids = [Uid([1; 16]), Uid([2; 16])];
     let ids = [RecordId([3; 16])];
     let watermark = Watermark::default().advanced(0, ids[0]);
@@ -82,7 +82,7 @@ fn newer(version: u8, kind: u8) -> Vec<u8> {
 }
 
 #[test]
-fn unknown_fields_are_passed_over_and_kept() {
+fn unknown_fields_are_ignored_and_preserved() {
     let raw = newer(1, 6);
     let record = Record::read(raw.clone()).unwrap();
     record.verify().unwrap();
@@ -90,7 +90,7 @@ fn unknown_fields_are_passed_over_and_kept() {
 }
 
 #[test]
-fn records_of_a_newer_version_are_named_and_kept() {
+fn records_of_a_newer_version_are_reported_and_kept() {
     let mut rig = Rig::new(1);
     let unknown = [newer(2, 6), newer(1, 200)];
     rig.disk.extend(unknown.clone());
@@ -103,7 +103,7 @@ fn records_of_a_newer_version_are_named_and_kept() {
 }
 
 #[test]
-fn an_older_ceilings_tombstones_and_births_read_back() {
+fn ceilings_tombstones_and_births_read_back() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     rig.done(delete(&pod_key("a"))).unwrap();

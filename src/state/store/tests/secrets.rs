@@ -50,7 +50,7 @@ fn live(rig: &Rig) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn who_is_given_one_secret_opens_no_other_and_changes_none_blindly() {
+fn single_secret_key_neither_reads_nor_writes_others() {
     let (mut a, mut b) = pair();
     give_keys(&mut a, &[FIRST]);
     for name in ["mine", "other"] {
@@ -65,7 +65,7 @@ fn who_is_given_one_secret_opens_no_other_and_changes_none_blindly() {
 }
 
 #[test]
-fn what_lives_outlasts_the_key_and_what_was_deleted_does_not() {
+fn live_secrets_survive_rotation_and_deleted_ones_do_not() {
     let mut rig = Rig::new(1);
     give_keys(&mut rig, &[FIRST]);
     rig.create(secret("lives", &json!({"word": WORD})));
@@ -80,7 +80,7 @@ fn what_lives_outlasts_the_key_and_what_was_deleted_does_not() {
 }
 
 #[test]
-fn edits_on_two_sides_merge_while_the_key_turns() {
+fn concurrent_edits_merge_during_key_rotation() {
     let (mut a, mut b) = pair();
     give_keys(&mut a, &[FIRST]);
     give_keys(&mut b, &[FIRST]);
@@ -96,7 +96,7 @@ fn edits_on_two_sides_merge_while_the_key_turns() {
 }
 
 #[test]
-fn what_stood_in_clear_is_sealed_with_its_history() {
+fn plaintext_secret_is_encrypted_with_its_history() {
     let mut rig = Rig::new(1);
     let before = rig.create(secret("old", &json!({"word": WORD})));
     let has_plaintext =

@@ -36,7 +36,7 @@ fn is_in_clear(rig: &Rig) -> bool {
 }
 
 #[test]
-fn values_of_similar_length_look_alike_and_come_back_whole() {
+fn padding_hides_similar_lengths_and_round_trips() {
     for pads in [false, true] {
         let mut rig = rig(pads);
         let mut length_of = |bytes: usize, fill: u8| {
@@ -51,7 +51,7 @@ fn values_of_similar_length_look_alike_and_come_back_whole() {
 }
 
 #[test]
-fn a_return_to_an_earlier_value_does_not_show() {
+fn salt_hides_return_to_earlier_value() {
     for pads in [false, true] {
         let (mut rig, word) = (rig(pads), json!({"word": WORD}));
         rig.create(secret("db", &word));

@@ -17,7 +17,7 @@ fn refusal(rig: &mut Rig, object: Value) -> String {
 }
 
 #[test]
-fn an_address_is_picked_kept_and_given_back() {
+fn address_is_allocated_kept_and_released() {
     let mut rig = Rig::new(1);
     let created = rig.create(service("web", json!({"type": "ClusterIP", "ports": ports()})));
     let address = created["spec"]["clusterIP"].as_str().unwrap().to_owned();
@@ -106,7 +106,7 @@ fn node_ports_follow_the_type() {
 }
 
 #[test]
-fn an_address_goes_with_the_type() {
+fn external_name_type_drops_the_address() {
     let mut rig = Rig::new(1);
     let mut created = rig.create(service("web", json!({"type": "ClusterIP", "ports": ports()})));
     created["spec"]["type"] = "ExternalName".into();
@@ -119,7 +119,7 @@ fn an_address_goes_with_the_type() {
 }
 
 #[test]
-fn a_dry_run_takes_nothing() {
+fn dry_run_allocates_nothing() {
     let mut rig = Rig::new(1);
     let wanted = service("web", json!({"clusterIP": "10.96.7.7"}));
     rig.store.dry_run(rig.now, Author::Client, Term(1), create(wanted.clone())).unwrap();

@@ -7,7 +7,7 @@ fn published_status(rig: &Rig, key: &Key) -> Value {
 }
 
 #[test]
-fn what_a_kubelet_sees_is_shown_at_once_and_kept_lazily() {
+fn observation_is_published_immediately_and_persisted_lazily() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     let key = pod_key("a");
@@ -44,7 +44,7 @@ fn a_status_before_its_object_is_durable_waits_for_it() {
 }
 
 #[test]
-fn a_nodes_first_status_comes_with_it() {
+fn nodes_initial_status_is_kept_on_create() {
     let mut rig = Rig::new(1);
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "status": {"nodeInfo": {"architecture": "amd64"}}});
@@ -100,7 +100,7 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
 }
 
 #[test]
-fn a_client_has_the_say_where_nobody_else_has() {
+fn client_status_applies_without_other_writers() {
     let mut rig = Rig::new(1);
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
         "spec": {"type": "LoadBalancer", "ports": [{"port": 80, "protocol": "TCP"}]}});
@@ -117,7 +117,7 @@ fn a_client_has_the_say_where_nobody_else_has() {
 }
 
 #[test]
-fn what_a_client_says_counts_whatever_the_clock() {
+fn client_status_wins_even_if_clock_goes_back() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     let gate = |n: u64| status(&pod_key("a"), json!({"conditions": [{"type": "x", "n": n}]}));
@@ -131,7 +131,7 @@ fn what_a_client_says_counts_whatever_the_clock() {
 }
 
 #[test]
-fn the_leaders_status_is_shown_when_durable_and_a_later_terms_stands() {
+fn leader_status_is_published_when_durable_and_later_term_wins() {
     let mut rig = Rig::new(1);
     rig.create(deployment("web", 1, "a"));
     let key = deployment_key("web");
@@ -156,7 +156,7 @@ fn the_leaders_status_is_shown_when_durable_and_a_later_terms_stands() {
 }
 
 #[test]
-fn what_a_client_says_against_a_controller_stands_until_that_counts_again() {
+fn client_override_lasts_until_controller_writes_again() {
     for counter in [Author::Leader, Author::Caretaker] {
         let (mut rig, key) = (Rig::new(1), deployment_key("web"));
         rig.create(deployment("web", 2, "a"));
@@ -180,7 +180,7 @@ fn what_a_client_says_against_a_controller_stands_until_that_counts_again() {
 }
 
 #[test]
-fn a_clients_condition_stays_its_own_though_a_controller_writes_it_back() {
+fn client_keeps_its_condition_when_controller_writes_it_back() {
     let (mut rig, key) = (Rig::new(1), deployment_key("web"));
     rig.create(deployment("web", 2, "a"));
     let with = |replicas: u64, audited: &str| {
@@ -199,7 +199,7 @@ fn a_clients_condition_stays_its_own_though_a_controller_writes_it_back() {
 }
 
 #[test]
-fn a_scheduled_pod_says_so_until_its_kubelet_does() {
+fn binding_sets_pod_scheduled_until_kubelet_reports() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     let key = pod_key("a");
@@ -217,7 +217,7 @@ fn a_scheduled_pod_says_so_until_its_kubelet_does() {
 }
 
 #[test]
-fn a_kubelet_has_no_say_in_other_kinds() {
+fn kubelet_cannot_write_status_of_other_kinds() {
     let mut rig = Rig::new(1);
     rig.create(deployment("web", 1, "a"));
     let refused = rig.try_as(Author::Kubelet, status(&deployment_key("web"), json!({})));
@@ -225,7 +225,7 @@ fn a_kubelet_has_no_say_in_other_kinds() {
 }
 
 #[test]
-fn a_status_and_what_is_asked_for_are_changed_in_one_step() {
+fn status_and_intent_change_in_one_step() {
     let mut rig = Rig::new(1);
     let mut created = deployment("web", 1, "nginx:1");
     created["metadata"]["finalizers"] = json!(["example.com/hold"]);
@@ -256,7 +256,7 @@ fn a_status_and_what_is_asked_for_are_changed_in_one_step() {
 }
 
 #[test]
-fn a_client_adds_resources_to_a_node_and_takes_them_away() {
+fn client_adds_and_removes_extended_resources() {
     let (mut rig, key) = (Rig::new(1), Key::cluster(&kinds::NODE, "n1"));
     rig.create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}));
     let has = |amounts: Value| json!({"capacity": amounts, "allocatable": amounts});
@@ -269,7 +269,7 @@ fn a_client_adds_resources_to_a_node_and_takes_them_away() {
 }
 
 #[test]
-fn a_pod_has_failed_if_a_client_says_so_unless_it_has_succeeded() {
+fn client_can_fail_a_pod_unless_it_succeeded() {
     for (seen, shown) in [("Running", "Failed"), ("Succeeded", "Succeeded")] {
         let (mut rig, key) = (Rig::new(1), pod_key("p"));
         rig.create(pod("p"));

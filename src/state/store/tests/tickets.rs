@@ -22,7 +22,7 @@ fn answers(rig: &mut Rig, tickets: &[Ticket]) -> Vec<Committed> {
 }
 
 #[test]
-fn a_change_of_what_a_peer_has_ended_is_answered() {
+fn write_to_object_deleted_by_peer_is_answered() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     b.take_all(&a);
@@ -38,7 +38,7 @@ fn a_change_of_what_a_peer_has_ended_is_answered() {
 }
 
 #[test]
-fn a_creation_that_an_older_object_hides_is_answered() {
+fn create_hidden_by_older_object_is_answered() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "old"})));
     b.wait(Duration::from_secs(1));
@@ -53,7 +53,7 @@ fn a_creation_that_an_older_object_hides_is_answered() {
 }
 
 #[test]
-fn a_change_of_what_a_merge_ends_is_answered() {
+fn write_to_object_deleted_after_merge_is_answered() {
     let (mut a, mut b) = pair();
     a.create(with_finalizers(&["x/a", "x/b"], "1"));
     a.done(delete(&map_key("x"))).unwrap();
@@ -70,7 +70,7 @@ fn a_change_of_what_a_merge_ends_is_answered() {
 }
 
 #[test]
-fn what_is_taken_away_in_between_is_answered_as_removed() {
+fn write_to_removed_object_is_answered_as_removed() {
     let mut rig = Rig::new(1);
     let created = ticket(rig.try_as(Author::Client, create(config_map("x", json!({"k": "1"})))).unwrap());
     let no_op = ticket(rig.try_as(Author::Client, update(config_map("x", json!({"k": "1"})))).unwrap());
@@ -82,7 +82,7 @@ fn what_is_taken_away_in_between_is_answered_as_removed() {
 }
 
 #[test]
-fn the_leaders_and_a_kubelets_word_on_what_is_gone_are_answered() {
+fn bind_and_status_of_deleted_pod_are_answered() {
     let (mut a, mut b) = pair();
     a.create(pod("p"));
     b.take_all(&a);

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_horizon_survives_its_wire_form() {
+    fn watermark_round_trips() {
         let mut watermark = Watermark::default();
         for n in 1..=200 {
             watermark = watermark.advanced(n - 1, id(n));
@@ -139,13 +139,13 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_makes_void_what_it_has_not_acked() {
+    fn leader_voids_unacked_batches() {
         let watermark = Watermark::default().advanced(0, id(1)).advanced(1, id(2)).advanced(1, id(3));
         assert_eq!((watermark.batch(1), watermark.batch(2), watermark.batch(3)), (Some(id(1)), None, Some(id(3))));
     }
 
     #[test]
-    fn what_is_collected_never_comes_back() {
+    fn collection_is_monotonic() {
         let watermark = Watermark::default().advanced(0, id(1)).advanced(1, id(2)).collected(2, 1);
         assert_eq!((watermark.floor, watermark.cleared), (2, 0), "cleared lags behind floor");
         let watermark = watermark.collected(1, 9);

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_is_what_going_through_all_finds() {
+    fn index_lookups_match_full_scan() {
         let mut random = StdRng::seed_from_u64(7);
         let mut view = Snapshot::default();
         for _ in 0..1_500 {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_all_have_costs_nothing() {
+    fn common_label_adds_no_cost() {
         let mut view = Snapshot::default();
         for n in 0..500 {
             let labels = json!({"chart": "web", "release": format!("r{n}")});
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_found_by_what_they_are_about() {
+    fn events_are_found_by_involved_object() {
         let mut view = Snapshot::default();
         let about = |n: u8| json!({"involvedObject": {"uid": Uid([n; 16])}});
         for n in 0..9 {

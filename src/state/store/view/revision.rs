@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ceiling_is_asked_for_only_when_half_is_used() {
+    fn new_ceiling_is_requested_when_half_is_used() {
         let mut r = Revisions::new(0, 0, None);
         let ceiling = r.wanted(at(10), 0).unwrap();
         r.reserved(ceiling);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_goes_on_above_the_ceiling() {
+    fn restart_continues_above_the_ceiling() {
         let mut r = Revisions::new(1, 9_000_000, None);
         assert_eq!(r.next_loaded(), Revision((9_000_001 << 16) | 1));
         assert!(r.wanted(at(10), 0).unwrap() > 9_000_001);

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kept_sum_is_what_counting_comes_to() {
+    fn incremental_totals_match_recount() {
         let mut random = StdRng::seed_from_u64(7);
         let mut view = Snapshot::starting_at(Revision(1));
         for step in 2..2_000 {

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn of_all_kinds_together_the_largest_give_way() {
+    fn total_limit_trims_largest_kinds_first() {
         let mut snapshot = Snapshot::starting_at(Revision(0));
         (1..=100).for_each(|n| show(&mut snapshot, &POD, n, 500));
         let others = KINDS.iter().filter(|kind| ***kind != POD);

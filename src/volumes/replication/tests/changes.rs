@@ -8,7 +8,7 @@ use super::*;
 const SETTLE_TIME: Duration = Duration::from_millis(1_200);
 
 #[test]
-fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
+fn changes_in_stable_dirs_just_before_freeze_are_replicated() {
     let changes: [fn(&Path) -> io::Result<()>; 11] = [
         |at| {
             let (file, was) = (File::options().write(true).open(at.join("file"))?, at.join("file").metadata()?);
@@ -52,7 +52,7 @@ fn what_changes_in_calm_folders_just_before_the_freeze_is_in_the_copy() {
 }
 
 #[test]
-fn a_large_file_that_several_threads_read_is_as_it_was_frozen() {
+fn large_file_read_in_parallel_matches_the_freeze() {
     let (pair, random) = (Pair::new(), RefCell::new(StdRng::seed_from_u64(1)));
     let file = File::create(pair.from.join("file")).unwrap();
     for megabytes in [40, 16, 33] {
@@ -69,7 +69,7 @@ fn a_large_file_that_several_threads_read_is_as_it_was_frozen() {
 }
 
 #[test]
-fn a_write_that_goes_on_after_it_has_set_the_time_is_copied_to_its_end() {
+fn write_that_continues_after_setting_ctime_is_fully_copied() {
     let pair = Pair::new();
     fs::write(pair.from.join("file"), "the beginning").unwrap();
     pair.sync();
@@ -84,7 +84,7 @@ fn a_write_that_goes_on_after_it_has_set_the_time_is_copied_to_its_end() {
 
 #[test]
 #[ignore = "long: writes 20 GiB"]
-fn long_of_a_dense_file_of_ten_gigabytes_one_block_travels() {
+fn long_dense_ten_gigabyte_file_sends_one_block() {
     let (pair, mut piece) = (Pair::new(), noise(&mut StdRng::seed_from_u64(1), 1 << 20));
     let file = File::create_new(pair.from.join("file")).unwrap();
     for number in 0..10_u64 << 10 {

@@ -6,7 +6,7 @@ use super::super::item::Attributes;
 use super::*;
 
 #[test]
-fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
+fn unsupported_op_is_rejected_before_touching_the_replica() {
     let pair = Pair::new();
     fs::write(pair.from.join("file"), "one").unwrap();
     pair.sync();
@@ -24,7 +24,7 @@ fn what_the_disk_cannot_hold_is_refused_before_the_copy_is_touched() {
 }
 
 #[test]
-fn a_journal_that_can_never_be_applied_does_not_keep_out_later_rounds() {
+fn unusable_journal_does_not_block_later_syncs() {
     let pair = Pair::new();
     pair.sync();
     let too_long = Message::Op([&b"./"[..], &[b'a'; 300]].concat().into(), FileOp::Create(EntryKind::Dir));
@@ -36,7 +36,7 @@ fn a_journal_that_can_never_be_applied_does_not_keep_out_later_rounds() {
 
 #[test]
 #[ignore = "long: needs a loop device"]
-fn long_a_copys_disk_that_stalls_holds_up_the_round_and_not_the_pod() {
+fn long_stalled_replica_disk_delays_the_sync_but_not_the_pod() {
     let (pair, stall) = (Pair::new(), Duration::from_secs(3));
     let shell = |script: &str| {
         let done = Command::new("sh").args(["-ec", script]).current_dir(pair.top.path()).status()?;

@@ -70,13 +70,13 @@ fn interrupted(state: &str) -> Pair {
 }
 
 #[test]
-fn frames_mean_what_they_meant() {
+fn golden_frames_decode_unchanged() {
     assert_eq!(read_all(&golden("journal")), journal());
     assert_eq!(read_all(&golden("talk")), control_messages());
 }
 
 #[test]
-fn a_build_that_knows_no_version_passes_over_it() {
+fn older_build_ignores_the_version_field() {
     #[derive(Debug, PartialEq, minicbor::Decode)]
     enum Former {
         #[n(0)]

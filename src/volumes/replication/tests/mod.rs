@@ -116,7 +116,7 @@ fn mutate(random: &mut StdRng, root: &Path) {
 }
 
 #[test]
-fn a_copy_is_as_the_folder_was_while_it_was_frozen() {
+fn replica_matches_source_as_of_the_freeze() {
     for seed in 0..6 {
         let (mut pair, random) = (Pair::new(), RefCell::new(StdRng::seed_from_u64(seed)));
         for round in 0..12 {
@@ -141,7 +141,7 @@ fn a_copy_is_as_the_folder_was_while_it_was_frozen() {
 }
 
 #[test]
-fn a_journal_that_was_applied_in_part_is_applied_again() {
+fn partially_applied_journal_is_replayed() {
     let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(1));
     pair.sync();
     for round in 0..60 {
@@ -163,7 +163,7 @@ fn a_journal_that_was_applied_in_part_is_applied_again() {
 }
 
 #[test]
-fn a_round_that_fails_changes_no_whole_copy_and_a_first_one_goes_on() {
+fn failed_sync_keeps_complete_replica_and_first_sync_resumes() {
     let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(1));
     let fails = || -> io::Result<Thaw> { Ok(Box::new(|| Err(io::Error::other("thawed early")))) };
     fs::write(pair.from.join("file"), noise(&mut random, 3 << 20)).unwrap();
@@ -179,7 +179,7 @@ fn a_round_that_fails_changes_no_whole_copy_and_a_first_one_goes_on() {
 }
 
 #[test]
-fn of_a_huge_file_only_what_has_changed_travels_and_holes_stay() {
+fn huge_sparse_file_sends_only_changes_and_keeps_holes() {
     let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(1));
     let file = File::create(pair.from.join("disk")).unwrap();
     file.set_len(1 << 40).unwrap();
@@ -194,7 +194,7 @@ fn of_a_huge_file_only_what_has_changed_travels_and_holes_stay() {
 }
 
 #[test]
-fn a_quiet_folder_is_not_frozen_and_a_forged_time_hides_nothing() {
+fn idle_dir_is_not_frozen_and_forged_mtime_hides_nothing() {
     let (pair, frozen) = (Pair::new(), Cell::new(false));
     let file = File::create(pair.from.join("file")).unwrap();
     file.write_all_at(b"one", 0).unwrap();
@@ -208,7 +208,7 @@ fn a_quiet_folder_is_not_frozen_and_a_forged_time_hides_nothing() {
 }
 
 #[test]
-fn a_copy_that_lacks_a_file_is_not_whole_until_it_is_mended() {
+fn replica_missing_a_file_is_incomplete_until_repaired() {
     let pair = Pair::new();
     fs::write(pair.from.join("file"), "one").unwrap();
     pair.sync();
@@ -220,7 +220,7 @@ fn a_copy_that_lacks_a_file_is_not_whole_until_it_is_mended() {
 }
 
 #[test]
-fn no_step_leaves_the_copy() {
+fn no_op_escapes_the_replica() {
     let pair = Pair::new();
     fs::write(pair.from.join("own"), "mine").unwrap();
     pair.to.prepare().unwrap();
@@ -239,7 +239,7 @@ fn no_step_leaves_the_copy() {
 }
 
 #[test]
-fn a_damaged_frame_is_refused_and_its_sender_told() {
+fn corrupt_frame_is_rejected_and_reported() {
     let frame = Message::Op(b"./a".to_vec().into(), FileOp::Write(1, b"text".to_vec().into())).frame();
     for bit in 0..frame.len() * 8 {
         let mut damaged = frame.clone();

@@ -161,7 +161,7 @@ impl Scenario {
 }
 
 #[test]
-fn a_hostile_worker_changes_only_what_it_is_granted() {
+fn hostile_worker_changes_only_what_it_is_granted() {
     let replayed = seeds::replayed();
     let all = replayed.map_or(0..seeds::number("SKEIN_SEEDS").unwrap_or(SEEDS), |seed| seed..seed + 1);
     let (mut honest, mut sent) = (BTreeMap::new(), BTreeSet::new());

@@ -39,33 +39,33 @@ fn count(bounds: Bounds, max_states: usize) -> usize {
 }
 
 #[test]
-fn a_growing_cluster_is_sound_in_every_state_of_one_election() {
+fn growing_cluster_is_safe_for_one_election() {
     assert_eq!(count(GROWING, usize::MAX), 30_473);
 }
 
 #[test]
 #[ignore = "long: half a million states of machines"]
-fn long_one_election_is_sound_in_every_state() {
+fn long_one_election_is_safe_in_every_state() {
     assert_eq!(count(STEADY, usize::MAX), 259_067);
     assert_eq!(count(Bounds { crashes: 1, ..GROWING }, usize::MAX), 178_673);
 }
 
 #[test]
 #[ignore = "long: five million states of machines"]
-fn long_two_elections_of_a_growing_cluster_are_sound_in_every_state() {
+fn long_growing_cluster_is_safe_for_two_elections() {
     assert_eq!(count(Bounds { elections: 2, ..GROWING }, usize::MAX), 5_051_950);
 }
 
 #[test]
 #[ignore = "long: ten million states of machines"]
-fn long_slow_disks_and_torn_saves_do_no_harm() {
+fn long_slow_disks_and_torn_saves_are_safe() {
     let bounds = Bounds { slow: true, crashes: 1, ..STEADY };
     assert!(count(bounds, 60_000_000) >= 10_000_000);
 }
 
 #[test]
 #[ignore = "long: ten million states of machines"]
-fn long_two_elections_with_questions_slow_disks_and_crashes_do_no_harm() {
+fn long_two_elections_with_pre_votes_slow_disks_and_crashes_are_safe() {
     let bounds = Bounds { elections: 2, versions: 2, crashes: 2, pre_vote: true, slow: true, ..SHRINKING };
     assert!(count(bounds, 60_000_000) >= 10_000_000);
 }

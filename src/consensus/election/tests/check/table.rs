@@ -58,13 +58,13 @@ fn assert_caught(rows: &[Row]) {
 }
 
 #[test]
-fn a_rule_that_is_left_out_is_missed() {
+fn disabled_rule_is_caught() {
     assert_caught(&QUICK);
 }
 
 #[test]
 #[ignore = "long: millions of states"]
-fn long_each_rule_that_is_left_out_is_missed() {
+fn long_every_disabled_rule_is_caught() {
     assert_caught(&QUICK);
     assert_caught(&EXPENSIVE);
 }

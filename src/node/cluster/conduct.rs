@@ -159,7 +159,7 @@ impl Cluster {
         match message {
             Ack { term, .. } => (term <= own).then_some(message),
             Recall { .. } => Some(message),
-            Recalled { .. } => Some(Recalled { term: own, told: None, registers: Registers::new() }),
+            Recalled { .. } => Some(Recalled { term: own, acked: None, registers: Registers::new() }),
             Newer { .. } => None,
             _ => {
                 self.penalize(now, ledger, from, "a worker may not vote or lead");
